@@ -20,14 +20,7 @@ from types import AsyncGeneratorType
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 from weakref import WeakSet
 
-from meshswarm.answers import (
-    Answer,
-    Elected,
-    FileRow,
-    LogLine,
-    NodeStats,
-    TaskLines,
-)
+from meshswarm.answers import Answer, Elected, FileRow, LogLine, NodeStats, TaskLines
 from meshswarm.calls.attempts import PATIENCE, PATIENCE_S, Attempts, Patience
 from meshswarm.calls.known_tables import KnownTables
 from meshswarm.calls.manager_calls import ManagerCalls

@@ -3,12 +3,12 @@
 import io
 import tarfile
 from collections.abc import Iterator, Mapping
+from ipaddress import ip_address, ip_interface, ip_network
 from typing import Any
 
 from attrs import evolve
 
 from meshswarm.actions.checks.before import check_services
-from meshswarm.actions.checks.floating_address import address_warnings, check_address
 from meshswarm.actions.checks.routes import left_outside, problems_after
 from meshswarm.actions.events import Accepted, Tell, info, warn, warning
 from meshswarm.actions.registries.deploying import resolved_service
@@ -21,7 +21,9 @@ from meshswarm.entry.labels import site_of
 from meshswarm.entry.routing import Source, route, sources_of
 from meshswarm.entry.services import attached, labels_of, owner_of, shared_ports, trespasses
 from meshswarm.errors import Conflict, Invalid, RolledBack
+from meshswarm.features.entry.decide.address import interfaces_of, nodes_for
 from meshswarm.features.entry.decide.traefik import START_FILE, service_of, start_file
+from meshswarm.formats.wording import first_few
 from meshswarm.ids import ServiceId
 from meshswarm.model.entry import ENTRY, EntrySettings
 from meshswarm.model.network import Protocol
@@ -49,6 +51,10 @@ AUTHORITIES = {
     "letsencrypt-staging": "https://acme-staging-v02.api.letsencrypt.org/directory",
     "none": "",
 }
+
+MOST_NAMED = 5
+
+_FREE = "choose an address that no host has, and that DHCP does not give out"
 
 
 async def put_entry(
@@ -225,3 +231,32 @@ def closed_port(node: Node, settings: EntrySettings) -> str:
     ports = (settings.http_port, settings.https_port) if carries_traffic(node) else ()
     problems = (node.description.wire.port_problem(port, Protocol.TCP) for port in ports)
     return next(filter(None, problems), "")
+
+
+def check_address(view: View, former: EntrySettings, settings: EntrySettings) -> None:
+    """Raise `Invalid` if the settings bring an address that cannot float."""
+    address, command = settings.address, settings.address_command
+    if not address or (address, command) == (former.address, former.address_command):
+        return
+    for node in view.sorted_nodes():
+        wire = node.description.wire
+        # A cloud's floating address is set up on each host, so there it may be on an interface.
+        more = () if command else (str(ip_interface(one).ip) for one in interfaces_of(node))
+        if address in (wire.address, *node.description.addresses, *more):
+            raise Invalid(f"{address} is an address of {node.name} itself", hint=_FREE)
+        if wire.pool and ip_address(address) in ip_network(wire.pool):
+            raise Invalid(f"{address} lies in the overlay's range {wire.pool}", hint=_FREE)
+    if not nodes_for(view, settings):
+        wired = (node for node in view.nodes.values() if node.description.wire.is_usable)
+        known = {str(ip_interface(one).network) for node in wired for one in interfaces_of(node)}
+        raise Invalid(
+            f"{address} is not a host's address in the network of any node of the overlay",
+            details=[f"their networks: {first_few(sorted(known), MOST_NAMED)}"] if known else [],
+            hint="if a cloud or a router leads the address to a host, add --address-command",
+        )
+
+
+def address_warnings(view: View, settings: EntrySettings) -> Iterator[str]:
+    """Yield a sentence if the address would not survive its host."""
+    if settings.address and len(nodes := nodes_for(view, settings)) == 1:
+        yield f"only {nodes[0].name} can hold {settings.address}, so no node can take it over"

@@ -7,7 +7,7 @@ from typing import Any
 from meshswarm.actions.child import Caller
 from meshswarm.actions.events import Event, Progress, info, warn
 from meshswarm.actions.stacks.deploy import deploy as deploy_stack
-from meshswarm.actions.stacks.plan import plan as plan_stack
+from meshswarm.actions.stacks.dry_run import plan as plan_stack
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.stack_plan import PlannedService
 from meshswarm.actions.waiting.lines import Lines

@@ -17,9 +17,10 @@ from meshswarm.actions.images import push
 from meshswarm.actions.nodes import availability as nodes
 from meshswarm.actions.registries import deploying as registries
 from meshswarm.actions.services import change, verbs
-from meshswarm.actions.stacks import contents, deployed_files, kept_files, project, waiting_tasks
+from meshswarm.actions.stacks import contents, deployed_files, project, waiting_tasks
+from meshswarm.actions.stacks import contents as kept_files
 from meshswarm.actions.stacks import deploy as deploying
-from meshswarm.actions.stacks import plan as planning
+from meshswarm.actions.stacks import dry_run as planning
 from meshswarm.actions.stacks.dry_run import Planned, dry_run
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.stack_plan import StackPlan

@@ -15,12 +15,13 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any, cast
 
 import typer
+from attrs import evolve
 from typer.core import TyperArgument, TyperCommand, TyperGroup, TyperOption
 from typer.main import get_command, get_param_completion
 
-from meshswarm.cli.contexts.late_option import add_context_option
 from meshswarm.cli.help_groups import OTHER_NAMES, write_groups
 from meshswarm.cli.terminal import complete
+from meshswarm.contexts.files import file_named
 
 if TYPE_CHECKING:
     Command = TyperCommand | TyperGroup
@@ -150,3 +151,30 @@ def _parameter(described: Mapping[str, Any]) -> TyperArgument | TyperOption:
     find = getattr(complete, values) if isinstance(values, str) else lambda: values
     kind = TyperOption if names[-1].startswith("-") else TyperArgument
     return kind(param_decls=names, autocompletion=get_param_completion(find), **fields)
+
+
+def add_context_option(command: Any) -> None:
+    """Give the option to this command, and to all commands below it."""
+    if not any("--context" in one.opts for one in command.params):
+        option = TyperOption(
+            param_decls=["late_context", "--context"],
+            metavar="NAME|PATH",
+            help="The cluster to use, as `meshswarm context ls` names it.",
+            expose_value=False,
+            callback=_choose,
+        )
+        command.params.append(option)
+    for below in getattr(command, "commands", {}).values():
+        add_context_option(below)
+
+
+def _choose(ctx: typer.Context, _: object, named: str | None) -> None:
+    """Act as if the option had been given to `meshswarm` itself."""
+    if named is None:
+        return
+    root = ctx.find_root()
+    root.params["context"] = named
+    if source := ctx.get_parameter_source("late_context"):
+        root.set_parameter_source("context", source)
+    if not ctx.resilient_parsing:
+        ctx.obj = evolve(ctx.obj, context=file_named(named))

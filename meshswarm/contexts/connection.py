@@ -7,13 +7,7 @@ from pathlib import Path
 
 from meshswarm.actions.user_folders import hosts_folder, state_home
 from meshswarm.client import Client, connected
-from meshswarm.contexts.files import (
-    SYSTEM,
-    USER,
-    built_in_contexts,
-    current,
-    existing,
-)
+from meshswarm.contexts.files import SYSTEM, USER, built_in_contexts, current, existing
 from meshswarm.contexts.known_managers import present_managers
 from meshswarm.contexts.line import context_in
 from meshswarm.errors import MeshswarmError, NotFound

@@ -127,7 +127,7 @@ def built_in_contexts() -> dict[str, Path]:
     dev = [(DEV, latest), *((str(file), file) for file in older)]
     own = [(USER, user_context()), (SYSTEM, SYSTEM_CONTEXT)]
     if not any(isfile(file) for _, file in own) and isfile(node_file()):
-        from meshswarm.contexts.own_node import is_manager
+        from meshswarm.contexts.line import is_manager
 
         own = [(MANAGER, node_file())] if is_manager(node_file()) else []
     places = [*dev, *own] if latest is not None and _runs(latest) else [*own, *dev]

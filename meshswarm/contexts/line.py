@@ -7,22 +7,25 @@ end of an array.
 
 import os
 import struct
+import tomllib
+from os.path import isfile
 from pathlib import Path
 
 from attrs import frozen
 
-from meshswarm.contexts.own_node import is_node_file, managers_of
-from meshswarm.errors import Invalid
+from meshswarm.errors import Denied, Invalid, MeshswarmError
 from meshswarm.formats import codec
 from meshswarm.formats.pasted_line import CONTEXT, LINE_LENGTH_MAX, decode, encode
 from meshswarm.ids import ClusterId
 from meshswarm.mesh import keys
 from meshswarm.mesh.keys import KeyPair
+from meshswarm.model.node import NodeRole
 from meshswarm.node.root_key import root_key, saved_number
 from meshswarm.settings import (
     ClientSection,
     ClusterSection,
     ManagerRow,
+    Settings,
     load_client_context,
     load_settings,
 )
@@ -137,3 +140,44 @@ def _manager(plain: object) -> ManagerRow:
             return ManagerRow(name=name, address=address, public_key=keys.of_raw(key))
         case _:
             raise ValueError("the values of a manager are missing")
+
+
+def is_node_file(file: Path) -> bool:
+    """Return whether the file has the settings of a node."""
+    try:
+        return isfile(file) and "node" in tomllib.loads(file.read_text(encoding="utf-8"))
+    except (OSError, ValueError):  # reading it as a context says what is wrong
+        return False
+
+
+def is_manager(file: Path) -> bool:
+    """Return whether the node with these settings is a manager now."""
+    try:
+        return bool(managers_of(load_settings(file, os.environ)))
+    except MeshswarmError:
+        return False
+
+
+def managers_of(settings: Settings) -> tuple[ManagerRow, ...]:
+    """Return the managers that the node knows, itself first.
+
+    :raises MeshswarmError: if the node is a worker, or was removed.
+    """
+    from meshswarm.node.roster_file import RosterFile
+    from meshswarm.node.start import start_of
+
+    try:
+        stored = RosterFile(settings.node.data_dir).load()
+    except PermissionError:  # reading the key fails too, and says what helps
+        stored = None
+    start = start_of(settings, stored)
+    if start.role is not NodeRole.MANAGER:
+        raise Denied(
+            f"{settings.node.name} is a worker, and only the key of a manager can run commands",
+            hint="run the command on a manager, or `meshswarm client add NAME` there",
+        )
+    return tuple(
+        ManagerRow(name=peer.name, address=peer.address, public_key=peer.public_key)
+        for peer in sorted(start.managers, key=lambda peer: peer.id != settings.me.id)
+        if peer.address
+    )

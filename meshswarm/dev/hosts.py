@@ -1,10 +1,13 @@
 """End what a node has started on its host: processes, containers and networks."""
 
+import socket
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
 
 from meshswarm.agent.files.files_dir import FilesRoot, home_of
+from meshswarm.agent.runtimes.docker.engine.address import USUAL_SOCKET, default_address
 from meshswarm.agent.runtimes.process import runtime
 from meshswarm.dev.layout import NodeFiles
 from meshswarm.errors import MeshswarmError
@@ -17,6 +20,9 @@ if TYPE_CHECKING:
 
 ENGINE_CALLS = 8
 """The number of containers that are ended at the same time."""
+
+USUAL = USUAL_SOCKET
+PATIENCE_S = 1.0
 
 
 class Remains:
@@ -100,3 +106,27 @@ def end_all(nodes: list[NodeFiles]) -> int:
     for one in remains:  # nodes may have shared them
         one.remove_networks()
     return ended
+
+
+def answers() -> bool:
+    """Return whether the engine at $DOCKER_HOST, or else at the usual address, answers a ping."""
+    url = urlsplit(default_address())
+    try:
+        with _dialed(url.scheme, url.path, url.hostname, url.port) as connection:
+            connection.sendall(b"GET /_ping HTTP/1.0\r\n\r\n")
+            return b" 200 " in connection.recv(64)
+    except OSError:
+        return False
+
+
+def _dialed(scheme: str, path: str, host: str | None, port: int | None) -> socket.socket:
+    if scheme != "unix":
+        return socket.create_connection((host or "localhost", port or 2375), timeout=PATIENCE_S)
+    connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    connection.settimeout(PATIENCE_S)
+    try:
+        connection.connect(path)
+    except OSError:
+        connection.close()
+        raise
+    return connection

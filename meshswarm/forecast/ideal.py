@@ -15,17 +15,20 @@ from meshswarm.cluster.agents.last_heard import LastHeard
 from meshswarm.cluster.change_feed import ChangeFeed
 from meshswarm.cluster.control_loop import ControlLoop
 from meshswarm.cluster.settings import ClusterSettings
+from meshswarm.control.decide import Decision, decide
 from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
+from meshswarm.control.pass_cache import Kept
+from meshswarm.control.pass_state import MAX_COMMANDS
 from meshswarm.control.scheduling.rebalance import EVERY_MS, Rounds
 from meshswarm.errors import Unavailable
-from meshswarm.forecast.checked_decisions import CheckedDecide
 from meshswarm.forecast.clock import Clock, EventLoop
 from meshswarm.forecast.trace import Trace
+from meshswarm.forecast.violation import Violation
 from meshswarm.ids import Index, NodeId, Term
 from meshswarm.store.apply import Applied, advance, apply_command
 from meshswarm.store.commands import Batch, Command
 from meshswarm.store.outcome import Outcome
-from meshswarm.store.view import View
+from meshswarm.store.view import Key, View
 
 Observer = Callable[[View, Command, Applied], None]
 """Called for each entry with the view before it, the command and its result."""
@@ -38,6 +41,9 @@ time."""
 LONG_S = 3_600.0
 """The pause between two unprompted looks at the nodes. It is long, because every change wakes the
 loop."""
+
+CHECK_EVERY = 8
+"""One pass in this number is repeated without caches, and must give the same decision."""
 
 
 @frozen(kw_only=True)
@@ -241,3 +247,36 @@ class _Leader:
     def last_index(self) -> Index:
         """The last index. Everything up to it is applied."""
         return self.feed.view.index
+
+
+class CheckedDecide:
+    """Takes the place of `control.decide` in one manager's control loop."""
+
+    def __init__(self, name: str) -> None:
+        self._name, self._passes = name, 0
+
+    def __call__(
+        self,
+        view: View,
+        dirty: frozenset[Key] | None,
+        liveness: Liveness,
+        policy: LivenessPolicy,
+        now_ms: int,
+        kept: Kept | None = None,
+        most: int = MAX_COMMANDS,
+    ) -> Decision:
+        """Return the decision.
+
+        Raise `Violation` if it depends on `kept`, the cache of earlier passes, or if it has no
+        commands and asks to be called again at once.
+        """
+        decision = decide(view, dirty, liveness, policy, now_ms, kept, most)
+        self._passes += 1
+        if self._passes % CHECK_EVERY == 0:
+            anew = decide(view, dirty, liveness, policy, now_ms, most=most)
+            if anew != decision:
+                raise Violation(f"{self._name} decides {decision} with its cache, {anew} without")
+        wake_at_ms = decision.wake_at_ms
+        if not decision.commands and wake_at_ms is not None and wake_at_ms <= now_ms:
+            raise Violation(f"{self._name} decides nothing, but asks to be called again at once")
+        return decision

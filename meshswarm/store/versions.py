@@ -24,13 +24,7 @@ from attrs import Factory, evolve, frozen
 from meshswarm.errors import Unavailable
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Node, NodeRole
-from meshswarm.store.commands import (
-    Batch,
-    Command,
-    Group,
-    RegisterNode,
-    ReportTasks,
-)
+from meshswarm.store.commands import Batch, Command, Group, RegisterNode, ReportTasks
 from meshswarm.store.news import release_0_2, release_0_3, release_0_4, release_0_5
 from meshswarm.store.news.news import News
 from meshswarm.store.view import View

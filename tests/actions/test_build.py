@@ -10,8 +10,7 @@ from pathlib import Path
 import pytest
 
 from meshswarm.actions.builds import buildx
-from meshswarm.actions.builds.context import dockerfile_of, pack
-from meshswarm.actions.builds.dockerignore import Ignored
+from meshswarm.actions.builds.context import Ignored, dockerfile_of, pack
 from meshswarm.actions.builds.order import in_order, platform_for
 from meshswarm.actions.stacks.project import load_stack
 from meshswarm.compose.convert.build_specs import Build

@@ -19,8 +19,7 @@ from meshswarm.actions.events import (
 from meshswarm.actions.services import verbs
 from meshswarm.actions.simulation import question_of
 from meshswarm.actions.stacks.deploy import deploy
-from meshswarm.actions.stacks.dry_run import dry_run
-from meshswarm.actions.stacks.plan import plan
+from meshswarm.actions.stacks.dry_run import dry_run, plan
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.project import load_stack
 from meshswarm.actions.stacks.report import DeployOutcome

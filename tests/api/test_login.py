@@ -10,7 +10,7 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response, StreamingResponse
 from starlette.routing import Route
 
-from meshswarm.api import health
+from meshswarm.api import app as health
 from meshswarm.api.access import caller_of
 from meshswarm.model.access import Access, AccessRole, Need
 from meshswarm.model.credential import SESSION_MS, CredentialKind, credential_id, digest_of

@@ -12,7 +12,8 @@ import docker
 import httpx2
 import pytest
 
-from meshswarm.api import connections, parsing, tcp_port, tls
+from meshswarm.api import connections, tcp_port, tls
+from meshswarm.api import connections as parsing
 from meshswarm.cluster.clients.http_authority import Authority, new_key, private_pem, public_pem
 from tests.support.http_api import free_address, on_socket, serving
 from tests.support.managers import OPS_PEER, Managers, idle_service, managers, until

@@ -12,7 +12,7 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from meshswarm.actions import clients as credential_calls
-from meshswarm.api import health
+from meshswarm.api import app as health
 from meshswarm.api.access import caller_of
 from meshswarm.api.forwarding import Forwarder, listening
 from meshswarm.client import Client, connected

@@ -9,8 +9,7 @@ from typer._click.shell_completion import ShellComplete
 from typer.core import TyperGroup
 from typer.main import get_command
 
-from meshswarm.cli.contexts.late_option import add_context_option
-from meshswarm.cli.lazy import OUTLINE
+from meshswarm.cli.lazy import OUTLINE, add_context_option
 from meshswarm.cli.main import app
 from meshswarm.cli.terminal.options import Options
 from tests.support.fake_cluster import FakeClient, cluster_of, stack, with_stack

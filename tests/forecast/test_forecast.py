@@ -8,7 +8,6 @@ from attrs import evolve
 
 from meshswarm.control.decide import Decision
 from meshswarm.errors import Invalid
-from meshswarm.forecast.checked_decisions import CheckedDecide
 from meshswarm.forecast.forecast import (
     Down,
     Forecast,
@@ -18,6 +17,7 @@ from meshswarm.forecast.forecast import (
     ServiceForecast,
     forecast,
 )
+from meshswarm.forecast.ideal import CheckedDecide
 from meshswarm.forecast.imported_cluster import Assumptions
 from meshswarm.forecast.shape import Shape
 from meshswarm.ids import NodeId

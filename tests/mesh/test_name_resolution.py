@@ -10,11 +10,10 @@ import pytest
 
 from meshswarm.errors import Unavailable
 from meshswarm.mesh import keys
-from meshswarm.mesh.address_cache import AddressCache
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.links import Link
-from meshswarm.mesh.name_resolution import Found, Host, look_up
+from meshswarm.mesh.name_resolution import AddressCache, Found, Host, look_up
 from meshswarm.mesh.peers import NODES, Lane
 from meshswarm.mesh.requests import Reply, Request
 from tests.mesh.meeting import eventually, peer_of

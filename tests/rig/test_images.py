@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.actions.images.local_image import LocalImage
+from meshswarm.actions.images.push import LocalImage
 from meshswarm.cli.contexts.connection import connect
 from meshswarm.cli.main import main
 from meshswarm.model.image_messages import DAMAGED, TIDY
@@ -28,7 +28,7 @@ MB = 10**6
 
 DYING_CLIENT = """
 import os, sys
-from meshswarm.actions.images.local_image import LocalImage
+from meshswarm.actions.images.push import LocalImage
 from meshswarm.cli.main import main
 read = LocalImage.read
 LocalImage.read = lambda s, b, at, n: os.kill(os.getpid(), 9) if at > 9e6 else read(s, b, at, n)

@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable, Coroutine
 
 from meshswarm.client import Client
-from meshswarm.dev import engine
+from meshswarm.dev import hosts as engine
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeState
 from meshswarm.model.resources import Resources

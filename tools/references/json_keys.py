@@ -18,11 +18,11 @@ from meshswarm.cli.cluster import join_tokens
 from meshswarm.cli.configs import config_and_secret
 from meshswarm.cli.contexts import commands as context
 from meshswarm.cli.doctor import command as doctor
-from meshswarm.cli.images.rows import image_row
+from meshswarm.cli.images.commands import image_row
 from meshswarm.cli.jobs import rows as job_rows
 from meshswarm.cli.logs import stream as log_stream
-from meshswarm.cli.networks import rows as network_rows
-from meshswarm.cli.registries.rows import login_row
+from meshswarm.cli.networks import commands as network_rows
+from meshswarm.cli.registries.commands import login_row
 from meshswarm.cli.services import why
 from meshswarm.cli.simulate import output as simulate_output
 from meshswarm.cli.stacks.revisions import revision_row

@@ -10,12 +10,12 @@ from meshswarm.agent.runtimes.process import free_ports
 from meshswarm.agent.serving import pipe_server
 from meshswarm.agent.volumes.data import MAX_STREAMS
 from meshswarm.api import connections, exchange, git_hooks, tcp_port
+from meshswarm.api.connections import MAX_HEAD_BYTES
 from meshswarm.api.dashboard import children, deploy, live, log_search, terminal
 from meshswarm.api.dashboard import logs as page_logs
 from meshswarm.api.dashboard.lists.page import MAX_ROWS
 from meshswarm.api.docker import bodies, filters, logs
 from meshswarm.api.docker.specs import templates
-from meshswarm.api.parsing import MAX_HEAD_BYTES
 from meshswarm.cluster.clients.http_tunnels import MAX_TUNNELS
 from meshswarm.cluster.outbound.children import MAX_MEMORY_BYTES
 from meshswarm.compose.convert import dependencies, ports, project_files

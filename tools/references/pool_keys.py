@@ -1,6 +1,6 @@
 """The meanings of the JSON keys of `node autoscale`."""
 
-from meshswarm.cli.pools import rows
+from meshswarm.cli.pools import commands as rows
 from meshswarm.model.node_pool import PoolPhase
 from tools.references.source import keys_of
 

@@ -17,8 +17,7 @@ from meshswarm.forecast.clock import Clock, EventLoop
 from meshswarm.forecast.disk import Disk
 from meshswarm.forecast.hosts import Host
 from meshswarm.forecast.ideal import CommitTiming, IdealManagers
-from meshswarm.forecast.ideal_agent import DirectAgent
-from meshswarm.forecast.runtime import Verb
+from meshswarm.forecast.ideal_agent import DirectAgent, Verb
 from meshswarm.forecast.shape import EPOCH_MS
 from meshswarm.forecast.trace import Listener, Trace
 from meshswarm.ids import NodeId, TaskId

@@ -19,10 +19,10 @@ from meshswarm.cluster.members.membership import Membership
 from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.cluster.snapshots.files import read_slices
 from meshswarm.control.nodes.liveness import LivenessPolicy
-from meshswarm.forecast.checked_decisions import CheckedDecide
 from meshswarm.forecast.clock import EventLoop, Work
 from meshswarm.forecast.hosts import Host
-from meshswarm.forecast.runtime import SimCalls, SimRuntime
+from meshswarm.forecast.ideal import CheckedDecide
+from meshswarm.forecast.ideal_agent import SimCalls, SimRuntime
 from meshswarm.forecast.shape import ELECTION_TICKS, HEARTBEAT_MS, PROPOSAL_MS, Shape
 from meshswarm.forecast.trace import Trace
 from meshswarm.ids import NodeId, TaskId

@@ -1,8 +1,12 @@
 """Bring images and data back into a restored cluster. Each step can be repeated."""
 
 import asyncio
+import tempfile
 from collections.abc import Callable, Sequence
 from contextlib import aclosing
+from pathlib import Path
+
+from attrs import evolve, field, frozen
 
 from meshswarm.actions.backups import enabling, restoring
 from meshswarm.actions.backups.running import views_from
@@ -10,10 +14,13 @@ from meshswarm.actions.events import Tell, ignore, info, note, warning
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import WAIT_S, wait
 from meshswarm.client import Client
-from meshswarm.errors import Conflict, MeshswarmError, WaitTimedOut
+from meshswarm.errors import Conflict, MeshswarmError, NotFound, WaitTimedOut
+from meshswarm.features.backup.decide.addresses import shown
 from meshswarm.features.backup.decide.rebuild import missing_images, needless_nodes, plan_rebuild
+from meshswarm.features.backup.repository import STATE_FILE, identify, snapshots
+from meshswarm.features.backup.restic import Restic, pieces_of
 from meshswarm.formats.wording import listed
-from meshswarm.model.backup import Restore
+from meshswarm.model.backup import Restore, backup_id
 from meshswarm.model.backup_messages import Repository
 from meshswarm.model.node import NodeState
 from meshswarm.store.commands import RetryService
@@ -127,3 +134,33 @@ async def _remove_old_nodes(client: Client, tell: Tell) -> None:
                 tell(note(f"{node.name} stays in the list of nodes: {error.sentence}"))
         elif node.labels and not view.node_named(name := former_name(node)):
             tell(note(f"{node.name} keeps its labels for a host that joins as {name}"))
+
+
+@frozen(kw_only=True)
+class SavedState:
+    """The state in one backup."""
+
+    repository: Repository
+    backup: str
+    file: bytes = field(repr=False)
+    """The encrypted file, as `cluster backup` writes it."""
+
+
+async def saved_state(repository: Repository, until_ms: int | None) -> SavedState:
+    """Return the newest state, or the newest up to `until_ms`. Raises `NotFound` without one."""
+    with tempfile.TemporaryDirectory(prefix="meshswarm-") as folder:
+        restic, url = Restic(repository, Path(folder)), shown(repository.url)
+        await identify(restic)
+        states = {one.backup: one.id for one in await snapshots(restic) if one.is_state}
+        if not states:
+            raise NotFound(f"{url} has no backup of a cluster", hint="check the address")
+        early = [key for key in states if until_ms is None or key <= backup_id(max(0, until_ms))]
+        if not early:
+            raise NotFound(
+                f"{url} has no backup up to that time", hint=f"the oldest is --at {min(states)}"
+            )
+        arguments = ("--no-lock", "dump", states[max(early)], f"/{STATE_FILE}")
+        async with restic.running(*arguments) as process:
+            file = b"".join([piece async for piece in pieces_of(process)])
+    access = evolve(repository, known_hosts=restic.known_hosts)
+    return SavedState(repository=access, backup=max(early), file=file)

@@ -8,8 +8,8 @@ from typing import IO
 from attrs import evolve
 
 from meshswarm.actions.builds import buildx, on_node
+from meshswarm.actions.builds.choice import platform_of
 from meshswarm.actions.builds.context import dockerfile_of, pack
-from meshswarm.actions.builds.users import platform_of
 from meshswarm.actions.events import Tell, ignore
 from meshswarm.actions.images.push import push_from_node, push_image
 from meshswarm.agent.disk_space import scratch_folder

@@ -1,6 +1,6 @@
 """Decide which images a deploy builds, and tell the user what happens to the others."""
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from attrs import evolve
 
@@ -13,9 +13,13 @@ from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.client import Client
 from meshswarm.compose.convert.build_specs import Build
 from meshswarm.compose.load import Loaded
+from meshswarm.control.scheduling.filters import holds
 from meshswarm.errors import Invalid
 from meshswarm.formats.wording import listed
 from meshswarm.model.image import familiar
+from meshswarm.model.node import Node
+from meshswarm.model.service import RuntimeKind, ServiceSpec
+from meshswarm.model.stack import StackSpec
 from meshswarm.store.lookups.images import image_named, naming_of
 from meshswarm.store.view import Table, View
 
@@ -111,3 +115,32 @@ async def foretell_builds(
     if len(changed) < len(wanted):
         tell(note("a build that changes an image replaces its tasks, which is not shown here"))
     return {familiar(name) for build in changed for name in build.recipe.names}
+
+
+def platform_of(node: Node) -> str:
+    """Return the node's `OS/ARCHITECTURE`."""
+    return f"{node.description.os}/{node.description.arch}"
+
+
+def nodes_for(view: View, spec: StackSpec, names: Collection[str]) -> list[Node]:
+    """Return the nodes on which the constraints allow a task with one of these images."""
+    images = set(map(familiar, names))
+    services = (*spec.services, *(job.service for job in spec.jobs))
+    tasks = [one.task for one in services if familiar(one.task.image or "") in images]
+    return [
+        node
+        for node in view.nodes.values()
+        if RuntimeKind.DOCKER in node.description.runtimes
+        and any(all(holds(one, node) for one in task.constraints) for task in tasks)
+    ]
+
+
+def pinned_stack(spec: StackSpec, digests: Mapping[str, str]) -> StackSpec:
+    """Pin the digests, so that another user's push of the same name cannot come between."""
+
+    def pinned(service: ServiceSpec) -> ServiceSpec:
+        digest = digests.get(familiar(service.task.image or ""))
+        return evolve(service, task=service.task.pinned(digest)) if digest else service
+
+    jobs = tuple(evolve(job, service=pinned(job.service)) for job in spec.jobs)
+    return evolve(spec, services=tuple(map(pinned, spec.services)), jobs=jobs)

@@ -8,11 +8,10 @@ from attrs import evolve
 
 from meshswarm.actions.builds import buildx
 from meshswarm.actions.builds.builders import OnClient, OnNode
-from meshswarm.actions.builds.choice import recorded_sources
+from meshswarm.actions.builds.choice import nodes_for, pinned_stack, platform_of, recorded_sources
 from meshswarm.actions.builds.context import dockerfile_of
 from meshswarm.actions.builds.on_node import builder_named
 from meshswarm.actions.builds.order import in_order, platform_for
-from meshswarm.actions.builds.users import nodes_for, pinned_stack, platform_of
 from meshswarm.actions.events import Building, Level, Tell, info, note
 from meshswarm.actions.images.look_alikes import unpinned_users
 from meshswarm.actions.images.scope import scope_of

@@ -1,10 +1,13 @@
-"""Check new specs against the cluster before they are proposed. Pure.
+"""Check new specs against the cluster before they are proposed.
 
 Every way to change a stack or a service calls `check_stack` or `check_services`. These checks are
 not part of `store.apply`, because the result of a command in the log may never change.
 """
 
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+
+from attrs import evolve
 
 from meshswarm.actions.checks.effect import Effect, effect_of
 from meshswarm.actions.checks.network_changes import needs_check, refuse_stuck
@@ -13,8 +16,13 @@ from meshswarm.actions.checks.standby import check_standby
 from meshswarm.actions.checks.ties import changes_ties, check_ties, names_in
 from meshswarm.actions.checks.volume_warnings import shared_volumes
 from meshswarm.actions.events import Tell, warn
+from meshswarm.client import Client
+from meshswarm.errors import Conflict
+from meshswarm.model.access import AccessRole
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec, specs_of
+from meshswarm.store.command_access import check_command
+from meshswarm.store.commands import Command
 from meshswarm.store.guards.clashes import refuse_clashes, refuse_taken_names
 from meshswarm.store.guards.volume_changes import changes_held_volumes, refuse_changed_volumes
 from meshswarm.store.lookups import git
@@ -85,3 +93,26 @@ def check_services(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> None
 
 def _tell_effect(effect: Effect, specs: Sequence[ServiceSpec], tell: Tell) -> None:
     warn(tell, [*effect.left, *effect.deleted, *shared_volumes(specs)])
+
+
+@asynccontextmanager
+async def rights_first(client: Client, *commands: Command) -> AsyncIterator[None]:
+    """Raise `Denied` in place of a `Conflict` if a manager would deny one of the commands."""
+    try:
+        yield
+    except Conflict:
+        await check_rights(client, *commands)
+        raise
+
+
+async def check_rights(client: Client, *commands: Command, is_plan: bool = False) -> None:
+    """Raise `Denied` if the client is limited to stacks, and a manager would deny a command.
+
+    For a plan, a client that may only look is judged as if it could deploy.
+    """
+    member = (await client.read(Table.MEMBERS)).members.get(client.member_id, client.stand_in)
+    if member is not None and member.access.stacks:
+        access = evolve(member.access, role=AccessRole.DEPLOY) if is_plan else member.access
+        view = await client.read(*(table for table in Table if table is not Table.TASKS))
+        for command in commands:
+            check_command(command, member.name, access, view)

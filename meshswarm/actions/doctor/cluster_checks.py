@@ -5,14 +5,15 @@ from statistics import median_low
 
 from attrs import evolve
 
+from meshswarm.actions.checks.network_warnings import port_warnings
+from meshswarm.actions.checks.overlay_status import ENCRYPTING, Overlay
 from meshswarm.actions.doctor.address_checks import means_itself
-from meshswarm.actions.doctor.cluster_facts import ClockReading, ClusterFacts, HostReading
 from meshswarm.actions.doctor.data_checks import check_backups, check_outages, check_services
 from meshswarm.actions.doctor.engine_checks import is_too_old, too_old
 from meshswarm.actions.doctor.finding import Finding, error, ok, warning
+from meshswarm.actions.doctor.gather_cluster import ClockReading, ClusterFacts, HostReading
 from meshswarm.actions.doctor.host_checks import ROOM_BYTES, check_latency, clock_hint, of_error
 from meshswarm.actions.doctor.host_facts import HostTools
-from meshswarm.actions.doctor.overlay_checks import check_overlay, check_published_ports
 from meshswarm.answers import LEADER, LOCKED, Answer, leader_of
 from meshswarm.calls.attempts import denied
 from meshswarm.control.explain.outages import outages
@@ -23,14 +24,16 @@ from meshswarm.errors import KeyRefused
 from meshswarm.formats.wording import count, first_few, listed, size
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.alert import AlertKind
+from meshswarm.model.network import Network
 from meshswarm.model.node import Node, NodeState
-from meshswarm.model.service import RuntimeKind
+from meshswarm.model.service import RuntimeKind, Service
 from meshswarm.model.task import Reason, Task, TaskState
 from meshswarm.reports import git
 from meshswarm.reports.managers import differences, fenced_sentences, votes_of, without_leader
 from meshswarm.store.handlers.restored import GONE
 from meshswarm.store.lookups.volume_sets import sorted_sets
 from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.view import View, build_view
 
 THIS_MACHINE = "this machine"
 
@@ -45,6 +48,10 @@ MAX_NAMES = 5
 
 HOST = HostTools()
 """The tools that other hosts are assumed to have."""
+
+MANUAL = "meshswarm help networks"
+
+MOST_NAMED = 10
 
 
 def check_cluster(facts: ClusterFacts) -> Iterator[Finding]:
@@ -329,3 +336,31 @@ def check_room(facts: ClusterFacts) -> Iterator[Finding]:
     if known and not full and not low:
         least = size(min(known.values()))
         yield ok("disk", f"every node has at least {least} free")
+
+
+def check_overlay(nodes: Sequence[Node], networks: Sequence[Network]) -> Iterator[Finding]:
+    """Yield a warning for each node outside the overlay, and an error for each present problem.
+
+    An overlay without these gets a warning if traffic between its nodes is plain text.
+    """
+    overlay = Overlay(build_view(View(), nodes=nodes, networks=networks))
+    troubles = [(node, one) for node in nodes for one in overlay.troubles(node)]
+    for node, trouble in troubles:
+        finding = error if trouble in node.description.wire.problems else warning
+        yield finding("overlay", f"{node.name}: {trouble}", node.name, MANUAL)
+    if troubles or not overlay.wired:
+        return
+    plain = [node.name for node in overlay.wired if not node.description.wire.public_key]
+    if plain and len(overlay.wired) > 1:
+        what = f"the traffic of tasks to and from {listed(plain, most=MOST_NAMED)} is plain text"
+        yield warning("overlay", f"{what}: {ENCRYPTING}", hint=MANUAL)
+    else:
+        joined = count(len(overlay.wired), "node")
+        yield ok("overlay", f"the overlay has {joined}; its traffic is {overlay.transport.value}")
+
+
+def check_published_ports(services: Sequence[Service]) -> Iterator[Finding]:
+    """Yield a warning for each published port that does not lead to its service on every node."""
+    view = build_view(View(), services=services)
+    for said in port_warnings(view, (service.spec for service in view.sorted_services())):
+        yield warning("ports", said, hint=MANUAL)

@@ -6,9 +6,9 @@ from collections.abc import Mapping, Sequence
 
 from attrs import evolve
 
+from meshswarm.actions.builds.choice import nodes_for, pinned_stack, platform_of
 from meshswarm.actions.builds.order import platform_for
 from meshswarm.actions.builds.sources import sources_of
-from meshswarm.actions.builds.users import nodes_for, pinned_stack, platform_of
 from meshswarm.actions.events import Event, Notice, Tell
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.client import Client

@@ -5,16 +5,29 @@ from collections.abc import Iterator, Sequence
 from attrs import evolve
 
 from meshswarm.actions.events import Notice, Tell, info, note, warning
-from meshswarm.actions.git.keys import sealed_login
 from meshswarm.actions.git.source_spec import SourceChange, changed_spec, without_stacks
 from meshswarm.actions.git.sync_wait import Unreadable, synced
+from meshswarm.calls.attempts import TRY_S
+from meshswarm.calls.status_request import ask_each
 from meshswarm.client import Client
 from meshswarm.errors import Invalid, NotFound, Unavailable
 from meshswarm.features.git.decide.addresses import parsed
 from meshswarm.features.git.decide.logins import is_same_server
+from meshswarm.formats import codec
 from meshswarm.formats.wording import listed
-from meshswarm.model.git import LEAVES_DATA, GitSource, GitStack, SourceSpec
-from meshswarm.model.git_messages import LoginChange, LoginRequest
+from meshswarm.mesh.links import Link
+from meshswarm.mesh.peers import Lane
+from meshswarm.model.git import LEAVES_DATA, GitSource, GitStack, SealedLogin, SourceSpec
+from meshswarm.model.git_messages import (
+    HOOKS,
+    KEYS,
+    LOGIN,
+    PORT,
+    HookPort,
+    Keys,
+    LoginChange,
+    LoginRequest,
+)
 from meshswarm.model.node import NodeRole
 from meshswarm.reports.git import force_command, source_remarks
 from meshswarm.store.handlers.git.sources import check_source
@@ -25,6 +38,15 @@ from meshswarm.store.versions import WITH_GIT, behind
 from meshswarm.store.view import Table, View
 
 TABLES = (*git.TABLES, Table.NODES)
+
+_NO_PORT = (
+    "no manager takes webhooks from other hosts, unless a proxy passes them on; on a manager, "
+    'set `listen = "0.0.0.0:4780"` under `[http]` in its settings, and restart it'
+)
+_OWN_AUTHORITY = (
+    "git servers do not know the cluster's own authority, which signs the port's certificate; "
+    "set `cert_file` under `[http]`, as `meshswarm help logins` describes"
+)
 
 
 def check_release(view: View) -> None:
@@ -178,3 +200,37 @@ async def remove_source(client: Client, name: str, stacks: Sequence[str], tell: 
 
 def _stacks(spec: SourceSpec) -> list[str]:
     return [one.stack for one in spec.folders]
+
+
+async def sealed_login(client: Client, asked: LoginRequest) -> SealedLogin | None:
+    """Return the login that a manager has completed and sealed; None for a public repository."""
+    chunks = client.chunks(Lane.DATA, LOGIN, lambda: codec.encode(asked), resume=False)
+    data = b"".join([part async for chunk in chunks for part in chunk.payloads])
+    return codec.decode(data, SealedLogin, lenient=True) if data else None
+
+
+async def keys_of(client: Client, source: str) -> Keys:
+    """Return the cluster's keys, and those of the source unless its name is empty."""
+    reply = await client.call(Lane.DATA, KEYS, source, repeatable=True)
+    return codec.decode(b"".join(reply.payloads), Keys, lenient=True)
+
+
+async def webhook_urls(client: Client, source: str, tell: Tell) -> list[str]:
+    """Return the URL at each manager with an HTTP port, and say what a git server would lack."""
+
+    async def port_of(link: Link) -> HookPort | None:
+        try:
+            reply = await link.call(Lane.DATA, PORT, None, timeout_s=TRY_S)
+        except Unavailable as error:
+            tell(warning(f"cannot ask {link.peer.name} for its HTTP port: {error.message}"))
+            return None
+        return codec.decode(b"".join(reply.payloads), HookPort, lenient=True)
+
+    answers = await ask_each(client.links, port_of)
+    ports = [one for one in answers if one is not None]
+    public = [one for one in ports if one.origin.startswith("https:")]
+    if not public and None not in answers:
+        tell(note(_NO_PORT))
+    elif public and not any(one.has_cert_file for one in public):
+        tell(note(_OWN_AUTHORITY))
+    return list(dict.fromkeys(one.origin + HOOKS + source for one in ports if one.origin))

@@ -12,8 +12,16 @@ from attrs import frozen
 
 from meshswarm.actions.events import Tell, warning
 from meshswarm.actions.logs.choice import check_slots, chosen_tasks, labels
-from meshswarm.actions.logs.gaps import REMOVED, gap_text, kept_lines, why_unreadable
-from meshswarm.actions.logs.order import HOLD_S, Abreast, Line, Settling
+from meshswarm.actions.logs.order import (
+    HOLD_S,
+    REMOVED,
+    Abreast,
+    Line,
+    Settling,
+    gap_text,
+    kept_lines,
+    why_unreadable,
+)
 from meshswarm.actions.node_answer import watching_node
 from meshswarm.answers import TaskLines
 from meshswarm.client import Client

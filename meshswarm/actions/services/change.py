@@ -11,9 +11,9 @@ from meshswarm.actions.checks.after import (
     warn_of_ports,
     warn_of_running,
 )
+from meshswarm.actions.checks.before import rights_first
 from meshswarm.actions.checks.effect import unnamed_deleted
 from meshswarm.actions.checks.git import check_by_hand
-from meshswarm.actions.checks.rights import rights_first
 from meshswarm.actions.events import Accepted, Proposing, Recorder, Result, Tell, ignore, info, warn
 from meshswarm.actions.host_paths import locate
 from meshswarm.actions.standby.snapshots import before_update

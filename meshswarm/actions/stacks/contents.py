@@ -1,8 +1,9 @@
 """Store the contents of a stack's own configs and secrets, or make the commands for a trial."""
 
 import hashlib
+from collections.abc import Iterator, Sequence
 
-from meshswarm.actions.events import Tell, ignore, info
+from meshswarm.actions.events import Tell, ignore, info, warning
 from meshswarm.actions.files import OWNER_LABEL, put, row_of
 from meshswarm.actions.stacks.project_files import in_words
 from meshswarm.client import Client
@@ -10,8 +11,9 @@ from meshswarm.compose.convert.files import Content
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import Conflict
 from meshswarm.ids import Version
-from meshswarm.model.config import Config
-from meshswarm.model.file import FileKind, Secret, pin_key
+from meshswarm.model.config import PATH_LABEL, Config
+from meshswarm.model.file import FileForm, FileKind, FileUse, Secret, pin_key
+from meshswarm.model.service import ServiceSpec
 from meshswarm.store.commands import Command, PutConfig, PutSecret, PutSecretsKey
 from meshswarm.store.view import View
 
@@ -87,3 +89,43 @@ def _labels(stack: str, file: Content, present: Config | Secret | None) -> dict[
             hint="use it with `external: true`, or give yours another `name`",
         )
     return {**file.labels, OWNER_LABEL: stack}
+
+
+async def warn_of_kept_files(
+    client: Client, loaded: Loaded, services: Sequence[ServiceSpec], tell: Tell
+) -> None:
+    """Warn of each changed folder whose volume was filled by an earlier deploy.
+
+    Call this before the new files are stored. `services` are those that the deploy proposes.
+    """
+    contents = {one.name: one for one in loaded.files if one.kind is FileKind.CONFIG}
+    for service in services:
+        warned: set[str] = set()
+        for use in _filled(service):
+            content = contents.get(use.source)
+            if content is None or use.target in warned:
+                continue
+            stored = await row_of(client, FileKind.CONFIG, use.source)
+            if not isinstance(stored, Config):
+                continue
+            if stored.version == use.version and stored.data == content.data:
+                continue
+            warned.add(use.target)
+            path = content.labels.get(PATH_LABEL, use.source)
+            text = (
+                f"{service.name} does not get the changes in {path}: {use.target} is a volume, "
+                "which was filled once. Write `:ro` behind the mount if the service only reads it, "
+                f"or copy them: `meshswarm cp {path}/FILE {service.name}:{use.target}`"
+            )
+            tell(warning(text))
+
+
+def _filled(service: ServiceSpec) -> Iterator[FileUse]:
+    """Yield the files with which an earlier deploy has filled the service's volumes.
+
+    Leave out volumes that the service only reads: another service has them too and may write them.
+    """
+    files = service.task.files
+    volumes = {use.target for use in files if use.form is FileForm.SEED}
+    volumes -= {mount.target for mount in service.task.mounts if mount.read_only}
+    return (use for use in files if use.target in volumes and use.version)

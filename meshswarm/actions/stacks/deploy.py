@@ -5,11 +5,7 @@ from collections.abc import Collection, Iterator, Mapping
 from attrs import Factory, frozen
 
 from meshswarm.actions.builds.choice import chosen_builds
-from meshswarm.actions.checks.after import (
-    warn_of_names,
-    warn_of_ports,
-    warn_of_running,
-)
+from meshswarm.actions.checks.after import warn_of_names, warn_of_ports, warn_of_running
 from meshswarm.actions.checks.effect import effect_of
 from meshswarm.actions.checks.routes import confirm_routes
 from meshswarm.actions.checks.standby import tell_of_protection

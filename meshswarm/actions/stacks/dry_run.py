@@ -1,12 +1,13 @@
-"""Find out what a deploy would change, on a copy of the cluster's state."""
+"""Find out what a deploy would change, and where tasks would run, on a copy of the state."""
 
 from collections.abc import Iterator, Mapping
 
 from attrs import Factory, evolve, frozen
 
 from meshswarm.actions.builds.choice import foretell_builds
-from meshswarm.actions.checks.rights import check_rights
-from meshswarm.actions.events import Effects, Tell, ignore
+from meshswarm.actions.checks.after import warn_of_names
+from meshswarm.actions.checks.before import check_rights
+from meshswarm.actions.events import Effects, Recorder, Tell, ignore
 from meshswarm.actions.stacks.changes import project_paths, spec_changes
 from meshswarm.actions.stacks.contents import sealed_again, trial_commands
 from meshswarm.actions.stacks.deployed_files import check_project
@@ -14,15 +15,17 @@ from meshswarm.actions.stacks.folder_sending import with_contents
 from meshswarm.actions.stacks.prefetch import changed_specs, refuse_missing_images
 from meshswarm.actions.stacks.prepare import USUAL, Choices, in_part, prepare
 from meshswarm.actions.stacks.selection import part_of, with_rest
-from meshswarm.actions.stacks.stack_plan import SOURCES
+from meshswarm.actions.stacks.stack_plan import SOURCES, StackPlan, plan_of
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import Conflict, Invalid, MeshswarmError
+from meshswarm.forecast.forecast import Forecast, Question, forecast_with_view
 from meshswarm.formats.wording import count
 from meshswarm.ids import Index
 from meshswarm.model.image import familiar
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import specs_of
+from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.apply import apply_command
 from meshswarm.store.commands import Command, PutStack
 from meshswarm.store.view import View
@@ -112,3 +115,37 @@ def _change(before: View, after: View, name: str, is_rebuilt: bool) -> str:
     old, new = before.service_named(name), after.service_named(name)
     text = spec_changes(old.spec, new.spec, project_paths(before, after)) if old and new else ""
     return ", ".join(filter(None, (str(SOURCES) if is_rebuilt else "", text)))
+
+
+@frozen(kw_only=True)
+class Plan:
+    """The effects of a deploy on the cluster's present state."""
+
+    changes: StackPlan
+    forecast: Forecast | None
+    """None if nothing would change."""
+    dry_run: Planned
+    warnings: tuple[str, ...]
+
+
+async def plan(
+    client: Client, loaded: Loaded, choices: Choices = USUAL, *, tell: Tell = ignore
+) -> Plan:
+    """Return the plan for this stack. Raises the error with which a deploy would be refused.
+
+    The forecast takes processor time in the caller's thread, in a large cluster for seconds.
+    """
+    record = Recorder(tell)
+    found = await dry_run(client, loaded, choices, tell=record)
+    if found.refused is not None:
+        raise found.refused
+    by_name, foreseen, end = {}, None, found.before
+    if found.changes:
+        question = Question(commands=found.commands)
+        foreseen, end = forecast_with_view(found.before, question, now_ms())
+        by_name = {one.name: one for one in foreseen.services}
+    warn_of_names(end, loaded.spec.name, tell=record)
+    changes = plan_of(
+        loaded.spec.name, found.before, found.after, found.effects, by_name, found.rebuilt
+    )
+    return Plan(changes=changes, forecast=foreseen, dry_run=found, warnings=record.result.warnings)

@@ -8,24 +8,18 @@ from collections.abc import Collection
 from attrs import evolve, frozen
 
 from meshswarm.actions.checks import before
+from meshswarm.actions.checks.before import rights_first
 from meshswarm.actions.checks.git import check_by_hand
 from meshswarm.actions.checks.network_specs import upgrade_notes
-from meshswarm.actions.checks.rights import rights_first
 from meshswarm.actions.checks.ties import names_in
-from meshswarm.actions.events import (
-    Tell,
-    note,
-)
+from meshswarm.actions.events import Tell, note
 from meshswarm.actions.files import with_templates
 from meshswarm.actions.host_paths import locate
 from meshswarm.actions.images.engine_check import check_engines
 from meshswarm.actions.registries.deploying import resolved_stack
-from meshswarm.actions.stacks.changes import (
-    removed_by,
-    with_kept_replicas,
-)
+from meshswarm.actions.stacks.changes import removed_by, with_kept_replicas
+from meshswarm.actions.stacks.contents import warn_of_kept_files
 from meshswarm.actions.stacks.folder_sending import check_folders
-from meshswarm.actions.stacks.kept_files import warn_of_kept_files
 from meshswarm.actions.stacks.selection import narrowed
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded

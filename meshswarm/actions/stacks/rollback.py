@@ -3,8 +3,8 @@
 from attrs import evolve, frozen
 
 from meshswarm.actions.checks import before
+from meshswarm.actions.checks.before import rights_first
 from meshswarm.actions.checks.git import check_by_hand
-from meshswarm.actions.checks.rights import rights_first
 from meshswarm.actions.events import (
     Accepted,
     Proposing,

@@ -11,22 +11,24 @@ one.
 """
 
 import os
+import posixpath
 import shutil
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from pathlib import Path
 
 from attrs import frozen
 
 from meshswarm.agent.files import archive_folders
 from meshswarm.agent.files.files_dir import FilesRoot, disk_failures
-from meshswarm.agent.files.filled_files import filled_contents
+from meshswarm.agent.filled_placeholders import values_on_node
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.runtimes.process import launch_spec
 from meshswarm.errors import MeshswarmError
-from meshswarm.formats import codec
-from meshswarm.ids import TaskId
-from meshswarm.model.file import FileForm, FileUse
+from meshswarm.formats import codec, file_templates, placeholders
+from meshswarm.formats.file_templates import BadTemplate, Lookup
+from meshswarm.ids import NodeId, TaskId
+from meshswarm.model.file import FOLDERS, FileForm, FileKind, FileUse
 from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.model.task import Reason
 from meshswarm.store.assignments import Assignment
@@ -209,3 +211,39 @@ def _write(
     except OSError:
         aside.unlink(missing_ok=True)
         raise
+
+
+def filled_contents(assignment: Assignment, contents: Sequence[bytes], node: str) -> list[bytes]:
+    """Return the content of each file on the node with this name.
+
+    A template can read only the task's own variables, configs and secrets.
+
+    :raises RuntimeFailure: if a template cannot be filled in.
+    """
+    task, spec = assignment.task, assignment.spec
+    values = values_on_node(task, task.node_id or NodeId(""), node)
+    files = list(zip(spec.files, contents, strict=True))
+    by_target = {(use.kind, _path(use.kind, use.target)): content for use, content in files}
+
+    def value_of(lookup: Lookup) -> bytes:
+        if lookup.name in values:
+            return values[lookup.name].encode()
+        if lookup.name == "env":
+            return placeholders.filled(spec.environment.get(lookup.argument, ""), values).encode()
+        kind = FileKind(lookup.name)
+        if (content := by_target.get((kind, _path(kind, lookup.argument)))) is None:
+            raise BadTemplate(f"the service has no {kind.value} at {lookup.argument[:80]!r}")
+        return content
+
+    found = []
+    for use, content in files:
+        try:
+            found.append(file_templates.filled(content, value_of) if use.is_template else content)
+        except (BadTemplate, placeholders.UnknownPlaceholder) as error:
+            message = f"{use.kind.value} {use.source}: {error}"
+            raise RuntimeFailure(Reason.MOUNT_FAILED, message) from error
+    return found
+
+
+def _path(kind: FileKind, target: str) -> str:
+    return posixpath.normpath(posixpath.join(FOLDERS[kind], target))

@@ -10,7 +10,7 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 from itertools import islice
 
-from meshswarm.actions.logs.gaps import REMOVED, gap_text, kept_lines, why_unreadable
+from meshswarm.actions.logs.order import REMOVED, gap_text, kept_lines, why_unreadable
 from meshswarm.answers import TaskLines
 from meshswarm.api.backend import LOCAL_ADMIN, Backend
 from meshswarm.api.dashboard.stream import SHARE_OF_TURN

@@ -11,13 +11,12 @@ from meshswarm.cli.backup.login import CaCertificate, EnvFile, SshKey, repositor
 from meshswarm.cli.backup.rows import restore_listing
 from meshswarm.cli.backup.secret import PassphraseFile
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.hosts.options import Addresses, Docker, Managers, SshConfig, WheelFolder
-from meshswarm.cli.nodes.new_node_options import Config, DataDir, NodeName, Runtimes
-from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.hosts.dialogue import Addresses, Docker, Managers, SshConfig, WheelFolder
+from meshswarm.cli.nodes.new_node import Config, DataDir, NodeName, Runtimes
+from meshswarm.cli.terminal.messages import confirm, say
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Options, Output, Timeout, options_of
 from meshswarm.cli.terminal.output import show
 from meshswarm.cli.terminal.progress import act
-from meshswarm.cli.terminal.question import confirm
 from meshswarm.cli.terminal.timestamps import instant_of
 from meshswarm.client import Client
 from meshswarm.formats.wording import listed, span

@@ -14,7 +14,7 @@ from pathlib import Path
 from attrs import evolve
 
 from meshswarm.actions.backups import rebuilding
-from meshswarm.actions.backups.saved_state import saved_state
+from meshswarm.actions.backups.rebuilding import saved_state
 from meshswarm.actions.hosts.host import Host
 from meshswarm.actions.hosts.layout import DATA
 from meshswarm.cli.backup.cluster_backup import read_with
@@ -26,11 +26,10 @@ from meshswarm.cli.hosts.dialogue import new_job, opened
 from meshswarm.cli.hosts.over_ssh import Choices, form_cluster
 from meshswarm.cli.nodes.new_node import Place, address_of
 from meshswarm.cli.nodes.start_node import start_detached
-from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.messages import confirm, say
 from meshswarm.cli.terminal.options import Options
 from meshswarm.cli.terminal.output import show
 from meshswarm.cli.terminal.progress import printing
-from meshswarm.cli.terminal.question import confirm
 from meshswarm.contexts import named
 from meshswarm.contexts.files import named_contexts, named_folder
 from meshswarm.contexts.line import context_in

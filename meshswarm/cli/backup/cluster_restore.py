@@ -11,14 +11,18 @@ import typer
 from meshswarm.actions.hosts.uninstall import state_in
 from meshswarm.cli.backup.cluster_backup import opened, read
 from meshswarm.cli.backup.secret import KeyFile, PassphraseFile
-from meshswarm.cli.nodes.new_node import Place, add_first_tokens, address_of, place_of, write_first
-from meshswarm.cli.nodes.new_node_options import (
+from meshswarm.cli.nodes.new_node import (
     Address,
     Config,
     DataDir,
     NodeName,
     NoStart,
+    Place,
     Runtimes,
+    add_first_tokens,
+    address_of,
+    place_of,
+    write_first,
 )
 from meshswarm.cli.nodes.start_node import start_here
 from meshswarm.cli.terminal.messages import say

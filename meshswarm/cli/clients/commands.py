@@ -1,7 +1,7 @@
 """`meshswarm client`: let people and programs use the cluster, and take that back."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -14,6 +14,7 @@ from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Output, options_of
 from meshswarm.cli.terminal.output import Column, Listing, Row, show, show_result
 from meshswarm.cli.terminal.rows import effects, instant
+from meshswarm.client import Client
 from meshswarm.contexts.line import PortableContext, line_of
 from meshswarm.contexts.text import context_text
 from meshswarm.formats.wording import age
@@ -23,9 +24,6 @@ from meshswarm.model.member import Member
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.settings import ClientRow
 from meshswarm.store.view import Table, View
-
-if TYPE_CHECKING:
-    from meshswarm.client import Client
 
 app = typer.Typer(no_args_is_help=True, help="Manage who may use the cluster.")
 
@@ -154,7 +152,7 @@ def ls(
         Column("PUBLIC KEY", "public_key", is_wide=True),
     )
 
-    async def make(client: "Client", view: View) -> Listing:
+    async def make(client: Client, view: View) -> Listing:
         now = now_ms()
         rows = [client_row(member, now) for member in present_clients(view).values()]
         return Listing(columns=columns, rows=rows, if_empty="the cluster has no clients")

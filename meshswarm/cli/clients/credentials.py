@@ -1,7 +1,7 @@
 """`meshswarm client token|certificate|credentials|logout`: logins of clients over HTTP."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -13,6 +13,7 @@ from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Output, options_of
 from meshswarm.cli.terminal.output import Column, Listing, Row, show, show_result
 from meshswarm.cli.terminal.rows import effects, instant
+from meshswarm.client import Client
 from meshswarm.cluster.clients.needs import TABLE_NEEDS
 from meshswarm.compose.attributes import parse_text
 from meshswarm.errors import MeshswarmError, NotFound
@@ -24,9 +25,6 @@ from meshswarm.model.member import MemberRole
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.handlers.credentials import holder_of
 from meshswarm.store.view import Table, View
-
-if TYPE_CHECKING:
-    from meshswarm.client import Client
 
 Name = Annotated[
     str,
@@ -59,7 +57,7 @@ def token(
 
     lifetime_ms = _lifetime_ms(expires)
 
-    async def made(client: "Client") -> str:
+    async def made(client: Client) -> str:
         return await new_token(client, await _member_id(client, name), lifetime_ms)
 
     secret = ask(options_of(ctx, None), made)
@@ -93,7 +91,7 @@ def certificate(
     for file in ("ca.pem", "cert.pem", "key.pem"):
         whole_file.check_target(folder / file, force=force)
 
-    async def made(client: "Client") -> tuple[str, dict[str, bytes]]:
+    async def made(client: Client) -> tuple[str, dict[str, bytes]]:
         member_id = await _member_id(client, name)
         try:
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -124,7 +122,7 @@ def credentials(
         Column("AGE", "age"),
     )
 
-    async def make(client: "Client", view: View) -> Listing:
+    async def make(client: Client, view: View) -> Listing:
         if (me := view.members.get(client.member_id)) is not None:  # or the table is left out
             check_role(me.name, me.access, TABLE_NEEDS[Table.CREDENTIALS])
         now = now_ms()
@@ -175,7 +173,7 @@ def logout(
     """
     from meshswarm.actions.clients import end
 
-    async def ended(client: "Client") -> list[tuple[str, str]]:
+    async def ended(client: Client) -> list[tuple[str, str]]:
         return await end(client, await _member_id(client, name), ids or ())
 
     options = options_of(ctx, output)
@@ -190,7 +188,7 @@ def _lifetime_ms(expires: str) -> int | None:
     return round(1_000 * spec_edits.parsed(parse_text.duration, expires, "--expires"))
 
 
-async def _member_id(client: "Client", name: str) -> NodeId:
+async def _member_id(client: Client, name: str) -> NodeId:
     for one in (await client.read(Table.MEMBERS)).members.values():
         if one.name == name and one.role is MemberRole.CLIENT and not one.is_removed:
             return one.id

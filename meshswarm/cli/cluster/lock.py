@@ -5,12 +5,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from meshswarm.actions.nodes.lock import (
-    give_key,
-    is_locked,
-    late_managers,
-    unlock_permanently,
-)
+from meshswarm.actions.nodes.lock import give_key, is_locked, late_managers, unlock_permanently
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.messages import say, say_notice
 from meshswarm.cli.terminal.options import Output, options_of

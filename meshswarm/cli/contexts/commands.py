@@ -23,9 +23,8 @@ from meshswarm.contexts.files import (
     existing,
     file_named,
 )
-from meshswarm.contexts.line import context_of, line_in, line_of
+from meshswarm.contexts.line import context_of, is_node_file, line_in, line_of
 from meshswarm.contexts.named import portable
-from meshswarm.contexts.own_node import is_node_file
 from meshswarm.errors import MeshswarmError, NotFound
 from meshswarm.formats.pasted_line import CONTEXT
 from meshswarm.settings import load_client_context

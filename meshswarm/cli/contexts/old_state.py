@@ -1,12 +1,13 @@
 """Show what one manager knows, for `--stale`: it works without a majority, and may be old."""
 
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import typer
 
 from meshswarm.answers import FileRow
 from meshswarm.cli.terminal.messages import say
+from meshswarm.client import Client
 from meshswarm.formats.wording import age
 from meshswarm.mesh.peers import Lane
 from meshswarm.mesh.requests import whole_of
@@ -16,14 +17,11 @@ from meshswarm.store.handlers.files import listing
 from meshswarm.store.view import Table, View
 from meshswarm.store.view_encoding import decode_view
 
-if TYPE_CHECKING:
-    from meshswarm.client import Client
-
 
 class OldState:
     """A client whose `read` returns the state of the first manager that answers."""
 
-    def __init__(self, client: "Client") -> None:
+    def __init__(self, client: Client) -> None:
         self._client = client
 
     def __getattr__(self, name: str) -> Any:

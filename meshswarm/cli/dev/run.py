@@ -29,7 +29,8 @@ from meshswarm.cli.terminal.messages import say, say_notice
 from meshswarm.cli.terminal.options import Options
 from meshswarm.cli.terminal.progress import printing
 from meshswarm.compose.load import Loaded
-from meshswarm.dev import engine, layout
+from meshswarm.dev import hosts as engine
+from meshswarm.dev import layout
 from meshswarm.dev.cluster import START_S, wait_until_up
 from meshswarm.dev.dashboard import entrances
 from meshswarm.dev.layout import Layout

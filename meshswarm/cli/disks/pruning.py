@@ -8,10 +8,9 @@ from attrs import evolve, frozen
 from meshswarm.actions.volumes.survey import REMOVE_S, Survey, chosen_nodes, on_each, remove, survey
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.disks.prune_plan import FAILED, KEPT, REMOVED, UNUSED, Finding, listing, unused
-from meshswarm.cli.terminal.messages import say, say_notice
+from meshswarm.cli.terminal.messages import agrees, say, say_notice
 from meshswarm.cli.terminal.options import Options
 from meshswarm.cli.terminal.output import cells, plain_table, show
-from meshswarm.cli.terminal.question import agrees
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, Denied, Invalid, MeshswarmError, Unavailable
 from meshswarm.formats.wording import count, listed, size

@@ -27,8 +27,8 @@ from meshswarm.actions.doctor.host_facts import (
     NodeFacts,
     PeerFacts,
     PortUser,
+    Question,
 )
-from meshswarm.actions.doctor.questions import Question
 from meshswarm.agent.host_facts import addresses_towards
 from meshswarm.agent.runtimes.process.cgroup import MOUNT, is_version_2
 from meshswarm.errors import MeshswarmError

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 from attrs import frozen
@@ -16,14 +16,12 @@ from meshswarm.cli.terminal.listing import Filter, parse_filters
 from meshswarm.cli.terminal.options import Format, Options, Output, When, options_of
 from meshswarm.cli.terminal.output import show_json_line, terminal_width
 from meshswarm.cli.terminal.timestamps import instant_of
+from meshswarm.client import Client
 from meshswarm.ids import Index
 from meshswarm.model.member import MemberRole
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.event_history import Event, asked, changes, concerns, past
 from meshswarm.store.view import Table, View
-
-if TYPE_CHECKING:
-    from meshswarm.client import Client
 
 Show = Callable[["Sequence[Event]"], None]
 """Prints events."""
@@ -142,7 +140,7 @@ def _run(options: Options, wanted: Wanted, service: str | None = None) -> None:
     ask(options, lambda client: _tell(client, options, wanted, service))
 
 
-async def _tell(client: "Client", options: Options, wanted: Wanted, service: str | None) -> None:
+async def _tell(client: Client, options: Options, wanted: Wanted, service: str | None) -> None:
 
     view = await client.read(*_tables())
     is_meant = _chooser(view, service)
@@ -191,7 +189,7 @@ def _chooser(view: View, service: str | None) -> Callable[[Event], bool]:
     return lambda event: concerns(event, found)
 
 
-async def _asked(client: "Client", view: View) -> list[Event]:
+async def _asked(client: Client, view: View) -> list[Event]:
     """Return the users' commands near the end of the log, as events."""
 
     non_users = _non_users(view)
@@ -211,7 +209,7 @@ def _non_users(view: View) -> set[str]:
 
 
 async def _follow(
-    client: "Client",
+    client: Client,
     show: "Show",
     view: View,
     wanted: Wanted,
@@ -227,7 +225,7 @@ async def _follow(
 
 
 async def _follow_log(
-    client: "Client",
+    client: Client,
     show: "Show",
     view: View,
     wanted: Wanted,

@@ -7,8 +7,8 @@ from typing import Annotated
 import typer
 
 from meshswarm.actions.git import sources
-from meshswarm.actions.git.keys import keys_of, webhook_urls
 from meshswarm.actions.git.source_spec import SourceChange
+from meshswarm.actions.git.sources import keys_of, webhook_urls
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.git import add_options as given
 from meshswarm.cli.git import rows

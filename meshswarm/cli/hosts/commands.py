@@ -4,7 +4,7 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.cli.hosts.options import (
+from meshswarm.cli.hosts.dialogue import (
     NODE_S,
     Addresses,
     Docker,
@@ -16,8 +16,7 @@ from meshswarm.cli.hosts.options import (
     WheelFolder,
     Yes,
 )
-from meshswarm.cli.nodes.new_node import checked_runtimes
-from meshswarm.cli.nodes.new_node_options import Address, Runtimes
+from meshswarm.cli.nodes.new_node import Address, Runtimes, checked_runtimes
 from meshswarm.cli.terminal.options import options_of
 
 

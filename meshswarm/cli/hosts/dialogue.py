@@ -1,19 +1,23 @@
-"""Open hosts, show a plan, and ask the user for passwords and consent."""
+"""The options, the questions and the output of the commands that set hosts up."""
 
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from getpass import getpass
 from pathlib import Path
+from typing import Annotated
+
+import typer
 
 from meshswarm.actions.hosts.build import Wheels, this_build
 from meshswarm.actions.hosts.host import Host, Job, Plan, refuse, repeated
 from meshswarm.actions.hosts.layout import example_text
 from meshswarm.actions.hosts.shell import Passwords, over_ssh
 from meshswarm.actions.hosts.steps import Goal
-from meshswarm.cli.terminal.messages import say, say_notice
-from meshswarm.cli.terminal.question import agrees
+from meshswarm.cli.terminal.messages import agrees, say, say_notice
+from meshswarm.cli.terminal.options import Seconds, seconds_of
 from meshswarm.errors import Denied, Invalid, MeshswarmError
+from meshswarm.model.addresses import DEFAULT_POOL, check_pool
 
 
 def new_job(wheels: Path | None, *, docker: bool) -> Job:
@@ -72,3 +76,83 @@ def agree(plan: Plan, *, yes: bool, dry_run: bool) -> bool:
     if not agrees("Carry out this plan?"):
         raise MeshswarmError("nothing was changed")
     return True
+
+
+def _pool_of(text: str) -> str:
+    try:
+        check_pool(text)
+    except ValueError as error:
+        raise typer.BadParameter(f"write an IPv4 range such as {DEFAULT_POOL}: {error}") from error
+    return text
+
+
+Yes = Annotated[bool, typer.Option("--yes", "-y", help="Carry out the plan without asking.")]
+DryRun = Annotated[bool, typer.Option("--dry-run", help="Show the plan, and change nothing.")]
+Docker = Annotated[
+    bool, typer.Option("--docker", help="Install the distribution's Docker where there is none.")
+]
+WheelFolder = Annotated[
+    Path | None,
+    typer.Option(
+        "--wheels",
+        metavar="FOLDER",
+        exists=True,
+        file_okay=False,
+        resolve_path=True,
+        help="Take the wheels of the Python packages that meshswarm needs from this folder.",
+        show_default="from this machine's package index",
+    ),
+]
+SshConfig = Annotated[
+    Path | None,
+    typer.Option(
+        "--ssh-config",
+        metavar="FILE",
+        exists=True,
+        dir_okay=False,
+        resolve_path=True,
+        help="Let ssh read this file. Later commands for the cluster use it too.",
+        show_default="~/.ssh/config",
+    ),
+]
+Managers = Annotated[
+    int | None,
+    typer.Option(
+        "--managers",
+        min=1,
+        max=9,
+        metavar="N",
+        help="How many of the hosts become managers.",
+        show_default="3, or 1 with fewer hosts",
+    ),
+]
+Addresses = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--address",
+        metavar="HOST[:PORT]",
+        help="The address at which the others reach a host. Give one for each, in their order.",
+        show_default="found out",
+    ),
+]
+NetworkPool = Annotated[
+    str | None,
+    typer.Option(
+        "--network-pool",
+        parser=_pool_of,
+        metavar="RANGE",
+        help="Give containers their addresses from this range. No host may have a route into it.",
+        show_default=DEFAULT_POOL,
+    ),
+]
+NodeTimeout = Annotated[
+    float,
+    typer.Option(
+        "--timeout",
+        parser=seconds_of,
+        metavar="DURATION",
+        help="Stop if a node does not work this long after its start, such as 90s or 5m.",
+    ),
+]
+
+NODE_S = Seconds(180)

@@ -22,8 +22,15 @@ from meshswarm.actions.hosts.uninstall import (
     removal,
 )
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.hosts.dialogue import agree, ask_password, new_job
-from meshswarm.cli.hosts.options import Docker, DryRun, WheelFolder, Yes
+from meshswarm.cli.hosts.dialogue import (
+    Docker,
+    DryRun,
+    WheelFolder,
+    Yes,
+    agree,
+    ask_password,
+    new_job,
+)
 from meshswarm.cli.nodes.node_home import require_linux
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Options, options_of

@@ -10,27 +10,20 @@ from meshswarm.actions.jobs import TABLES, run_of
 from meshswarm.actions.services.names import find_job
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.jobs import rows as job_rows
-from meshswarm.cli.logs.options import (
+from meshswarm.cli.logs.stream import (
     LogFollow,
     LogGrep,
     LogSince,
     LogTail,
     LogTimestamps,
     LogUntil,
+    print_logs,
     request_of,
 )
-from meshswarm.cli.logs.stream import print_logs
 from meshswarm.cli.terminal.arguments import JobName, JobNames, JobsOrRuns
 from meshswarm.cli.terminal.listing import Filters, Watch, list_command, show_list
 from meshswarm.cli.terminal.messages import say
-from meshswarm.cli.terminal.options import (
-    WAIT_S,
-    Detach,
-    Output,
-    Stale,
-    Timeout,
-    options_of,
-)
+from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Stale, Timeout, options_of
 from meshswarm.cli.terminal.output import Listing, show_document
 from meshswarm.cli.terminal.progress import act
 from meshswarm.client import Client

@@ -7,16 +7,16 @@ import typer
 from meshswarm.actions.logs.choice import services_of
 from meshswarm.actions.services.names import full_name
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.logs.options import (
+from meshswarm.cli.logs.stream import (
     LogFollow,
     LogGrep,
     LogSince,
     LogTail,
     LogTimestamps,
     LogUntil,
+    print_logs,
     request_of,
 )
-from meshswarm.cli.logs.stream import print_logs
 from meshswarm.cli.project.choice import folder_of, stack_of
 from meshswarm.cli.terminal.complete import complete_log
 from meshswarm.cli.terminal.options import Output, options_of

@@ -1,8 +1,12 @@
-"""Print the logs of many tasks. Each line begins with the name of its task."""
+"""Define the options of the commands for logs, and print the lines."""
 
 import asyncio
+import re
 import sys
 from collections.abc import Sequence
+from typing import Annotated
+
+import typer
 
 from meshswarm.actions.logs.order import Line
 from meshswarm.actions.logs.read import LogRequest, read_logs
@@ -10,8 +14,10 @@ from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Options
 from meshswarm.cli.terminal.output import is_terminal, show_json_line
 from meshswarm.cli.terminal.plain_streams import unfiltered
+from meshswarm.cli.terminal.timestamps import instant_of
 from meshswarm.client import Client
 from meshswarm.ids import TaskId
+from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.wording import instant
 
 COLORS = (36, 33, 32, 35, 34, 96, 93, 92, 95, 94)
@@ -68,3 +74,82 @@ class _Printer:
             label = f"\x1b[{color}m{label.ljust(self._width)}\x1b[0m"
             at = f"\x1b[2m{at}\x1b[0m" if at else ""
         print(f"{at}{label} | {line.text}", file=unfiltered(sys.stdout), flush=self._request.follow)
+
+
+def _tail(text: str) -> int | None:
+    if text != "all" and not text.isdecimal():
+        raise typer.BadParameter(f"{text!r} is neither a number of lines nor `all`")
+    return None if text == "all" else int(text)
+
+
+LogFollow = Annotated[
+    bool, typer.Option("--follow", "-f", help="Keep printing new lines as they are written.")
+]
+LogTail = Annotated[
+    int | None,
+    typer.Option(
+        "--tail",
+        "-n",
+        parser=_tail,
+        metavar="N",
+        help="Print only this number of lines from the end of each task's log, or `all`.",
+    ),
+]
+LogSince = Annotated[
+    str | None,
+    typer.Option(
+        "--since",
+        metavar="TIME",
+        help="Print only lines after this time: 10m means ten minutes ago, and 2030-01-31T12:00Z "
+        "is a date.",
+    ),
+]
+LogUntil = Annotated[
+    str | None, typer.Option("--until", metavar="TIME", help="Print only lines before this time.")
+]
+LogGrep = Annotated[
+    str | None,
+    typer.Option(
+        "--grep",
+        metavar="PATTERN",
+        help="Print only lines that match this regular expression. Begin it with (?i) to ignore "
+        "case. With --tail, only the last lines are searched.",
+    ),
+]
+LogTimestamps = Annotated[
+    bool,
+    typer.Option(
+        "--timestamps", "-t", help="Begin each line with the time at which it was written."
+    ),
+]
+
+
+def request_of(
+    targets: Sequence[str],
+    follow: bool,
+    tail: int | None,
+    since: str | None,
+    until: str | None,
+    timestamps: bool,
+    grep: str | None = None,
+) -> LogRequest:
+    """Return the request that these options describe.
+
+    Raises a usage error if they do not fit together.
+    """
+    if follow and until is not None:
+        raise typer.BadParameter("does not go with --follow", param_hint="--until")
+    try:
+        pattern = None if grep is None else re.compile(grep)
+    except (re.error, OverflowError, RecursionError) as error:
+        message = f"is not a valid regular expression: {error}"
+        raise typer.BadParameter(message, param_hint="--grep") from error
+    return LogRequest(
+        targets=targets,
+        follow=follow,
+        tail=tail,
+        since_ms=instant_of(since, now_ms(), "--since"),
+        until_ms=instant_of(until, now_ms(), "--until"),
+        timestamps=timestamps,
+        grep=pattern,
+    )

@@ -1,7 +1,7 @@
 """`meshswarm config add-node`: write the files of one more node, and let it into the cluster."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 from attrs import evolve
@@ -10,6 +10,7 @@ from meshswarm.actions.nodes.members import add_member
 from meshswarm.cli.contexts.connection import ask, cluster_used
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import options_of
+from meshswarm.client import Client
 from meshswarm.contexts.new_cluster import (
     NewNode,
     checked_peer,
@@ -23,9 +24,6 @@ from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeRole
 from meshswarm.settings import ClusterSection, PeerRow
 from meshswarm.store.topics.members import NewMember
-
-if TYPE_CHECKING:
-    from meshswarm.client import Client
 
 
 def add_node(
@@ -64,7 +62,7 @@ def add_node(
     say(f"  meshswarm node start --config {new.config.name}")
 
 
-async def _add(client: "Client", cluster: ClusterSection, new: NewNode, pair: KeyPair) -> None:
+async def _add(client: Client, cluster: ClusterSection, new: NewNode, pair: KeyPair) -> None:
     """Write the files, then add the node to the cluster; remove the files if it is refused."""
 
     managers = [

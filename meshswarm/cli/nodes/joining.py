@@ -5,14 +5,18 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.cli.nodes.new_node import Place, add_first_tokens, address_of, place_of, write_first
-from meshswarm.cli.nodes.new_node_options import (
+from meshswarm.cli.nodes.new_node import (
     Address,
     Config,
     DataDir,
     NodeName,
     NoStart,
+    Place,
     Runtimes,
+    add_first_tokens,
+    address_of,
+    place_of,
+    write_first,
 )
 from meshswarm.cli.nodes.start_node import start_here
 from meshswarm.cli.terminal.messages import say

@@ -9,11 +9,7 @@ import typer
 from attrs import evolve
 
 from meshswarm.actions.events import Effects
-from meshswarm.actions.nodes.members import (
-    remove_nodes,
-    set_role,
-    tell_kept,
-)
+from meshswarm.actions.nodes.members import remove_nodes, set_role, tell_kept
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.nodes.node_home import settings_file
 from meshswarm.cli.terminal.arguments import Nodes, ThisNode
@@ -31,7 +27,7 @@ from meshswarm.cli.terminal.output import show
 from meshswarm.cli.terminal.rows import effects
 from meshswarm.contexts.connection import context_for
 from meshswarm.contexts.known_managers import doubt_managers
-from meshswarm.contexts.own_node import is_node_file
+from meshswarm.contexts.line import is_node_file
 from meshswarm.model.node import NodeRole
 from meshswarm.node.leave_request import ask_to_leave
 from meshswarm.settings import load_settings

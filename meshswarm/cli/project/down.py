@@ -11,10 +11,9 @@ from meshswarm.actions.stacks.removal import remove_with_volumes, volumes_to_del
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.disks.commands import Yes
 from meshswarm.cli.project.choice import Project, folder_of
-from meshswarm.cli.terminal.messages import say, say_notice
+from meshswarm.cli.terminal.messages import confirm, say, say_notice
 from meshswarm.cli.terminal.options import WAIT_S, Output, Timeout, options_of
 from meshswarm.cli.terminal.progress import act
-from meshswarm.cli.terminal.question import confirm
 from meshswarm.formats.wording import listed
 from meshswarm.store.lookups import git
 from meshswarm.store.lookups.disks import TABLES

@@ -13,10 +13,10 @@ from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.project.choice import Project, SomeServices, folder_of, services_in, stack_of
 from meshswarm.cli.services.update import update_command
 from meshswarm.cli.stacks import revisions
-from meshswarm.cli.stacks.revision_options import Message, WithData, Yes
+from meshswarm.cli.stacks.project import Message, WithData, Yes
 from meshswarm.cli.terminal.arguments import Service
 from meshswarm.cli.terminal.complete import complete_service
-from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.messages import confirm, say
 from meshswarm.cli.terminal.options import (
     WAIT_S,
     Detach,
@@ -28,7 +28,6 @@ from meshswarm.cli.terminal.options import (
 )
 from meshswarm.cli.terminal.output import show_document
 from meshswarm.cli.terminal.progress import act
-from meshswarm.cli.terminal.question import confirm
 from meshswarm.errors import Conflict, NotFound
 from meshswarm.formats.wording import listed
 from meshswarm.reports.plain import plain

@@ -12,15 +12,23 @@ from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.project import find_project, load
 from meshswarm.actions.stacks.selection import part_of, selected
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.logs.options import request_of
-from meshswarm.cli.logs.stream import print_logs
+from meshswarm.cli.logs.stream import print_logs, request_of
 from meshswarm.cli.project.choice import SomeServices
-from meshswarm.cli.registries.options import ResolveImage, WithRegistryAuth
-from meshswarm.cli.stacks.build_options import BuildOn, Rebuild, rebuild_of
 from meshswarm.cli.stacks.deploy import DryRun, NoSnapshot, Replace, carry_out, show_changes
 from meshswarm.cli.stacks.ending import refusals_reported
-from meshswarm.cli.stacks.project import EnvFiles, Files, Name, Profiles
-from meshswarm.cli.stacks.revision_options import Message, RollbackOnFailure
+from meshswarm.cli.stacks.project import (
+    BuildOn,
+    EnvFiles,
+    Files,
+    Message,
+    Name,
+    Profiles,
+    Rebuild,
+    ResolveImage,
+    RollbackOnFailure,
+    WithRegistryAuth,
+    rebuild_of,
+)
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import WAIT_S, Format, Options, Output, Timeout, options_of
 from meshswarm.cli.terminal.progress import printing

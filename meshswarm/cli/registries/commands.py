@@ -7,13 +7,13 @@ import typer
 
 from meshswarm.actions.registries.logins import check_login, remove_login, store_login
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.registries.rows import logins
 from meshswarm.cli.terminal.listing import list_command
 from meshswarm.cli.terminal.options import Output, options_of
-from meshswarm.cli.terminal.output import Listing, show
-from meshswarm.cli.terminal.rows import effects
+from meshswarm.cli.terminal.output import Column, Listing, Row, show
+from meshswarm.cli.terminal.rows import effects, instant
 from meshswarm.client import Client
-from meshswarm.model.registry import Credentials, host_of
+from meshswarm.formats.wording import age
+from meshswarm.model.registry import Credentials, RegistryLogin, host_of
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.handlers.registries import MAX_LOGIN_BYTES
 from meshswarm.store.outcome import Outcome
@@ -108,3 +108,26 @@ async def ls(_: Client, view: View) -> Listing:
     Example: `meshswarm registry ls`
     """
     return logins(view, now_ms())
+
+
+def logins(view: View, now_ms: int) -> Listing:
+    """List the cluster's logins, without anything that is derived from a password."""
+    updated = {host: login.updated_at_ms for host, login in view.registry_logins.items()}
+    return Listing(
+        columns=(
+            Column("REGISTRY", "name", is_kept=True),
+            Column("USERNAME", "username"),
+            Column("UPDATED", lambda row: age(updated[str(row["name"])], now_ms)),
+        ),
+        rows=[login_row(view.registry_logins[host]) for host in sorted(view.registry_logins)],
+        if_empty="no logins yet; `meshswarm registry login HOST` stores one",
+    )
+
+
+def login_row(login: RegistryLogin) -> Row:
+    """Return the row of a login."""
+    return {
+        "name": login.host,
+        "username": login.username,
+        "updated_at": instant(login.updated_at_ms),
+    }

@@ -12,16 +12,16 @@ from meshswarm.actions.waiting.wait import TABLES
 from meshswarm.cli.autoscale.command import autoscale
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.events import commands as events
-from meshswarm.cli.logs.options import (
+from meshswarm.cli.logs.stream import (
     LogFollow,
     LogGrep,
     LogSince,
     LogTail,
     LogTimestamps,
     LogUntil,
+    print_logs,
     request_of,
 )
-from meshswarm.cli.logs.stream import print_logs
 from meshswarm.cli.project.choice import resolved
 from meshswarm.cli.services.update import update_command
 from meshswarm.cli.tasks.ps import Every, show_tasks

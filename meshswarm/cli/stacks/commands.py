@@ -8,16 +8,16 @@ import typer
 
 from meshswarm.actions.services import verbs
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.logs.options import (
+from meshswarm.cli.logs.stream import (
     LogFollow,
     LogGrep,
     LogSince,
     LogTail,
     LogTimestamps,
     LogUntil,
+    print_logs,
     request_of,
 )
-from meshswarm.cli.logs.stream import print_logs
 from meshswarm.cli.project.choice import folder_of, stack_of
 from meshswarm.cli.stacks import revisions
 from meshswarm.cli.tasks.ps import Every, show_tasks, tasks_of_stack
@@ -25,11 +25,10 @@ from meshswarm.cli.terminal import rows
 from meshswarm.cli.terminal.arguments import Stack
 from meshswarm.cli.terminal.complete import complete_stack
 from meshswarm.cli.terminal.listing import Filters, Watch, list_command
-from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.messages import confirm, say
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Stale, Timeout, options_of
 from meshswarm.cli.terminal.output import Listing
 from meshswarm.cli.terminal.progress import act
-from meshswarm.cli.terminal.question import confirm
 from meshswarm.client import Client
 from meshswarm.model.task import Task
 from meshswarm.store.lookups.names import no_stack

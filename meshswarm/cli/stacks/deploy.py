@@ -12,20 +12,23 @@ from meshswarm.actions.stacks.dry_run import dry_run as try_out
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.project import find_project, load
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.registries.options import ResolveImage, WithRegistryAuth
-from meshswarm.cli.stacks.build_options import BuildOn, Rebuild, rebuild_of
 from meshswarm.cli.stacks.ending import refusals_reported, reported
-from meshswarm.cli.stacks.project import EnvFiles, File, Files, Name, Profiles
-from meshswarm.cli.stacks.revision_options import Message, RollbackOnFailure
-from meshswarm.cli.terminal.messages import say
-from meshswarm.cli.terminal.options import (
-    WAIT_S,
-    Format,
-    Options,
-    Output,
-    Timeout,
-    options_of,
+from meshswarm.cli.stacks.project import (
+    BuildOn,
+    EnvFiles,
+    File,
+    Files,
+    Message,
+    Name,
+    Profiles,
+    Rebuild,
+    ResolveImage,
+    RollbackOnFailure,
+    WithRegistryAuth,
+    rebuild_of,
 )
+from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.options import WAIT_S, Format, Options, Output, Timeout, options_of
 from meshswarm.cli.terminal.output import show_document
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import NotFound, Unavailable

@@ -5,13 +5,19 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.actions.stacks.plan import plan as plan_stack
+from meshswarm.actions.stacks.dry_run import plan as plan_stack
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.project import find_project, load
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.registries.options import ResolveImage
-from meshswarm.cli.stacks.build_options import Rebuild
-from meshswarm.cli.stacks.project import EnvFiles, File, Files, Name, Profiles
+from meshswarm.cli.stacks.project import (
+    EnvFiles,
+    File,
+    Files,
+    Name,
+    Profiles,
+    Rebuild,
+    ResolveImage,
+)
 from meshswarm.cli.terminal.options import Format, Output, options_of
 from meshswarm.cli.terminal.output import show_document
 from meshswarm.formats.wording import count

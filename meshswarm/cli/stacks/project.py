@@ -1,8 +1,12 @@
-"""The options of `deploy` and similar commands that name the Compose files."""
+"""The options of `up` and similar commands: for Compose files, images and revisions."""
 
 from typing import Annotated
 
 import typer
+
+from meshswarm.cli.terminal.messages import agrees
+from meshswarm.errors import MeshswarmError
+from meshswarm.model.resolve import Resolve
 
 File = Annotated[
     str | None,
@@ -50,3 +54,88 @@ EnvFiles = Annotated[
         show_default=".env of the project",
     ),
 ]
+
+Rebuild = Annotated[
+    bool | None,
+    typer.Option(
+        "--build/--no-build",
+        help="Build the images of all services and jobs that have `build`, or of none.",
+        show_default="build those that the cluster lacks",
+    ),
+]
+BuildOn = Annotated[
+    str | None,
+    typer.Option(
+        "--build-on",
+        metavar="NODE",
+        help="Do as --build does, with the Docker engine of this node.",
+    ),
+]
+
+Message = Annotated[
+    str,
+    typer.Option(
+        "--message",
+        "-m",
+        metavar="TEXT",
+        help="Say what this change is for. `stack history` shows the text.",
+        show_default=False,
+    ),
+]
+RollbackOnFailure = Annotated[
+    bool | None,
+    typer.Option(
+        "--rollback-on-failure/--no-rollback-on-failure",
+        help="If a service or job fails, return the whole stack to its last good revision.",
+        show_default="`x-meshswarm.rollback_on_failure` in the file, or no",
+    ),
+]
+Yes = Annotated[
+    bool,
+    typer.Option(
+        "--yes", "-y", help="Bring back replaced secrets, or earlier data, without asking."
+    ),
+]
+WithData = Annotated[
+    bool,
+    typer.Option(
+        "--with-data",
+        help="Also return volumes with a standby to their state at the end of that revision.",
+    ),
+]
+
+ResolveImage = Annotated[
+    Resolve,
+    typer.Option(
+        "--resolve-image",
+        help="When to ask registries for the digests of tags: at every deploy, only for new "
+        "services and changed names, or never.",
+    ),
+]
+
+WithRegistryAuth = Annotated[
+    bool,
+    typer.Option(
+        "--with-registry-auth",
+        help="Store this host's `docker login` for the registries of the images in the cluster.",
+    ),
+]
+
+Pull = Annotated[
+    bool, typer.Option("--pull", help="Look for a newer image with the same tag, and run that.")
+]
+
+
+def rebuild_of(build: bool | None, build_on: str | None) -> bool | None:
+    """Return whether all images are built, or none; None for those that are missing."""
+    if build_on is None:
+        return build
+    if build is False:
+        raise typer.BadParameter("does not go with --no-build", param_hint="--build-on")
+    return True
+
+
+def confirm(danger: str) -> None:
+    """Raise an error unless the user agrees to the rollback on the terminal."""
+    if not agrees(f"{danger[:1].upper()}{danger[1:]}. Roll back?"):
+        raise MeshswarmError("nothing was rolled back")

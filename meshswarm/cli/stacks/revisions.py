@@ -13,8 +13,8 @@ from meshswarm.actions.stacks.rollback import plan_rollback, roll_back
 from meshswarm.actions.waiting.wait import TABLES
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.stacks.ending import say_addresses
-from meshswarm.cli.stacks.revision_options import Message, WithData, Yes, confirm
-from meshswarm.cli.terminal import question
+from meshswarm.cli.stacks.project import Message, WithData, Yes, confirm
+from meshswarm.cli.terminal import messages as question
 from meshswarm.cli.terminal.arguments import Stack
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import say

@@ -1,7 +1,7 @@
 """`meshswarm ps`: list the tasks of the cluster, or of one stack, service or node."""
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -13,6 +13,7 @@ from meshswarm.cli.terminal.listing import Filters, Watch, parse_filters, show_l
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Options, Output, Stale, options_of
 from meshswarm.cli.terminal.output import Listing
+from meshswarm.client import Client
 from meshswarm.errors import NotFound
 from meshswarm.formats.wording import listed
 from meshswarm.model.service import Service
@@ -21,9 +22,6 @@ from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.lookups.names import no_stack
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.view import View
-
-if TYPE_CHECKING:
-    from meshswarm.client import Client
 
 Every = Annotated[
     bool | None,
@@ -86,7 +84,7 @@ def show_tasks(
     """Print the chosen tasks; `every` is the value of `--all/--live`."""
     scope = task_list.scope_of(every, options.format, parse_filters(filters))
 
-    async def make(_: "Client", view: View) -> Listing:
+    async def make(_: Client, view: View) -> Listing:
         return task_list.tasks(view, choose(view), now_ms(), scope)
 
     show_list(options, task_list.TABLES, make, filters=filters, watch=watch)

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Collection
 from contextlib import suppress
 from enum import Enum
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 from attrs import evolve
@@ -23,13 +23,11 @@ from meshswarm.cli.terminal.local_terminal import key_pressed
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Options, Output, Seconds, options_of, seconds_of
 from meshswarm.cli.terminal.output import Drawn, is_terminal, show, show_document
+from meshswarm.client import Client
 from meshswarm.errors import MeshswarmError
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeState
 from meshswarm.store.view import Table, View
-
-if TYPE_CHECKING:
-    from meshswarm.client import Client
 
 NODES_TOGETHER = 32
 """The number of nodes that are asked at the same time."""
@@ -120,7 +118,7 @@ def top(
 
 
 async def _print_once(
-    client: "Client", options: Options, sort: str, only: Collection[str] | None
+    client: Client, options: Options, sort: str, only: Collection[str] | None
 ) -> None:
     view = await _read(client)
     before, after = await measured_twice(client, view)
@@ -142,9 +140,7 @@ async def _print_once(
                 show(options, listing)
 
 
-async def _live(
-    client: "Client", interval_s: float, sort: str, only: Collection[str] | None
-) -> None:
+async def _live(client: Client, interval_s: float, sort: str, only: Collection[str] | None) -> None:
 
     console = PlainConsole()
     before: dict[NodeId, NodeStats] = {}
@@ -163,12 +159,12 @@ async def _live(
             before |= after  # a node that misses a measurement is compared with its previous one
 
 
-async def _read(client: "Client") -> View:
+async def _read(client: Client) -> View:
     return await client.read(Table.NODES, Table.SERVICES, Table.TASKS, Table.RUNS)
 
 
 async def measured_twice(
-    client: "Client", view: View
+    client: Client, view: View
 ) -> tuple[dict[NodeId, NodeStats], dict[NodeId, NodeStats]]:
     """Return the first and last measurement of each node that answered.
 
@@ -193,7 +189,7 @@ def _up(view: View) -> set[NodeId]:
 
 
 async def measured(
-    client: "Client", view: View, *, without: Collection[NodeId] = ()
+    client: Client, view: View, *, without: Collection[NodeId] = ()
 ) -> dict[NodeId, NodeStats]:
     """Return the measurements of the nodes that answer in time.
 

@@ -12,10 +12,7 @@ import typer
 from meshswarm.actions.events import Accepted, Event, Notice, Progress, Tell, WaitEnded
 from meshswarm.actions.waiting import wait as waiting
 from meshswarm.actions.waiting.lines import Lines, services_of
-from meshswarm.actions.waiting.slots import (
-    Goal,
-    SlotProgress,
-)
+from meshswarm.actions.waiting.slots import Goal, SlotProgress
 from meshswarm.actions.waiting.wait import LINES_MAX
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.messages import say

@@ -1,7 +1,7 @@
 """`meshswarm volume move` and `volume moves`: take a volume and its tasks to another node."""
 
 from functools import partial
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -12,16 +12,13 @@ from meshswarm.cli.terminal.options import Detach, Output, options_of, seconds_o
 from meshswarm.cli.terminal.output import Column, Listing
 from meshswarm.cli.terminal.progress import act
 from meshswarm.cli.terminal.rows import instant
+from meshswarm.client import Client
 from meshswarm.control.volumes.transfer_locks import state_of
 from meshswarm.model.volume_set import TakeoverKind, VolumeSet
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.store.lookups.volume_sets import sorted_sets
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import Table, View
-
-if TYPE_CHECKING:
-    from meshswarm.client import Client
-
 
 Volume = Annotated[
     str, typer.Argument(metavar="VOLUME", help="The volume's name, as `volume ls` shows it.")
@@ -100,7 +97,7 @@ def move(
 
 
 @list_command(Table.VOLUME_TRANSFERS, Table.NODES, Table.VOLUME_SETS)
-async def moves(client: "Client", view: View) -> Listing:
+async def moves(client: Client, view: View) -> Listing:
     """List the present and the latest moves and restores of volumes.
 
     Example: `meshswarm volume moves --watch`

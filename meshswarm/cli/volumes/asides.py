@@ -11,10 +11,9 @@ import typer
 from meshswarm.actions.standby.copies import asides, read_aside, remove_aside
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.listing import Filters, Watch, show_listings
-from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.messages import confirm, say
 from meshswarm.cli.terminal.options import Output, options_of
 from meshswarm.cli.terminal.output import Column, Listing, Row, show
-from meshswarm.cli.terminal.question import confirm
 from meshswarm.cli.terminal.rows import effects, instant
 from meshswarm.cli.terminal.whole_file import STDOUT, check_target, written
 from meshswarm.cli.volume_backups.saving import progress

@@ -10,10 +10,10 @@ from meshswarm.actions.standby import snapshots, takeovers
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.project.choice import volume_meant
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
+from meshswarm.cli.terminal.messages import confirm
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Timeout, options_of
 from meshswarm.cli.terminal.output import Column, Listing, Row, show
 from meshswarm.cli.terminal.progress import act
-from meshswarm.cli.terminal.question import confirm
 from meshswarm.cli.terminal.rows import effects, instant
 from meshswarm.cli.volume_transfers.commands import Volume
 from meshswarm.client import Client

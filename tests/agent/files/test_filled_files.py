@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshswarm.agent.files.filled_files import filled_contents
+from meshswarm.agent.files.file_store import filled_contents
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.formats import file_templates
 from meshswarm.model.file import FileKind, FileUse

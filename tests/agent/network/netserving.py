@@ -6,9 +6,8 @@ import socket
 from collections.abc import AsyncIterator, Callable, Iterator
 
 from meshswarm.agent.network.netserver import sockets
-from meshswarm.agent.network.netserver.resolver import Resolver
+from meshswarm.agent.network.netserver.resolver import Resolver, Upstream
 from meshswarm.agent.network.netserver.server import Ports
-from meshswarm.agent.network.netserver.upstream import Upstream
 from meshswarm.model.network import Protocol
 from meshswarm.network.served import Forward, Served
 from tests.support.patience import PATIENCE_S

@@ -10,8 +10,9 @@ import dns.rcode
 import dns.rrset
 import pytest
 
-from meshswarm.agent.network.netserver import resolver, upstream
-from meshswarm.agent.network.netserver.upstream import Upstream, framed, read_framed
+from meshswarm.agent.network.netserver import resolver
+from meshswarm.agent.network.netserver import resolver as upstream
+from meshswarm.agent.network.netserver.resolver import Upstream, framed, read_framed
 from tests.agent.network.netserving import HERE, accept, dial, listening, read, replying, serving
 from tests.support.names import MANY, SHOP, query, said, with_asker
 from tests.support.patience import PATIENCE_S

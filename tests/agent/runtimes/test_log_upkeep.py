@@ -2,7 +2,7 @@
 
 from concurrent.futures import ThreadPoolExecutor, wait
 
-from meshswarm.agent.runtimes.process.log_upkeep import LogTender
+from meshswarm.agent.runtimes.process.output import LogTender
 
 
 def test_forgetting_does_not_wait_for_a_round_that_is_under_way(tmp_path):

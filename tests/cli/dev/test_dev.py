@@ -19,7 +19,8 @@ from meshswarm.agent.runtimes.procfs import mark_of, send
 from meshswarm.cli.main import main
 from meshswarm.client import Client
 from meshswarm.contexts.files import dev_context
-from meshswarm.dev import engine, layout
+from meshswarm.dev import hosts as engine
+from meshswarm.dev import layout
 from meshswarm.dev.cluster import cost_of_losing_leader
 from meshswarm.dev.layout import Layout
 from meshswarm.errors import Conflict, NotFound, Unavailable
@@ -364,8 +365,8 @@ async def test_a_service_that_waits_for_minutes_is_not_waited_for() -> None:
 
 
 async def test_the_wait_ends_when_the_time_of_the_service_is_over(monkeypatch) -> None:
-    monkeypatch.setattr("meshswarm.dev.recovery.borne_ms", lambda spec, policy: 100)
-    monkeypatch.setattr("meshswarm.dev.recovery.DECIDING_S", 0.0)
+    monkeypatch.setattr("meshswarm.dev.cluster.borne_ms", lambda spec, policy: 100)
+    monkeypatch.setattr("meshswarm.dev.cluster.DECIDING_S", 0.0)
     once = RestartPolicy(condition=RestartCondition.NONE)
     cost = await _cost_of_n1(_on_the_leader(lost_after_s=1.0, restart=once), changes=3)
     assert ("shop_web.1",) == cost.not_replaced

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from attrs import evolve
 
 from meshswarm.actions.doctor.cluster_checks import check_clocks, check_cluster
-from meshswarm.actions.doctor.cluster_facts import ClockReading, ClusterFacts, HostReading
+from meshswarm.actions.doctor.gather_cluster import ClockReading, ClusterFacts, HostReading
 from meshswarm.answers import LOCKED, Answer, ManagerMetrics, PeerProgress
 from meshswarm.errors import KeyRefused, Unavailable
 from meshswarm.ids import Index, NodeId

@@ -222,7 +222,7 @@ def test_nothing_waits_for_a_silent_name_server_or_a_frozen_engine(tmp_path: Pat
 
 
 def test_a_bug_in_a_question_is_not_taken_for_silence() -> None:
-    from meshswarm.actions.doctor.questions import Question
+    from meshswarm.actions.doctor.host_facts import Question
 
     def broken() -> int:
         raise ZeroDivisionError
@@ -318,7 +318,7 @@ def test_the_program_ends_although_a_question_hangs(tmp_path: Path) -> None:
     with FakeEngine(tmp_path / "engine.sock") as engine:
         engine.hang_all()
         program = (
-            "import os; from meshswarm.actions.doctor.questions import Question;"
+            "import os; from meshswarm.actions.doctor.host_facts import Question;"
             "from meshswarm.actions.doctor.gather_engine import engine_facts;"
             "print(Question(lambda: engine_facts('', os.environ), 0.2).answer())"
         )

@@ -8,8 +8,8 @@ import pytest
 
 from meshswarm.actions.events import ignore
 from meshswarm.actions.git import sources
-from meshswarm.actions.git.keys import keys_of
 from meshswarm.actions.git.source_spec import SourceChange
+from meshswarm.actions.git.sources import keys_of
 from meshswarm.client import connected
 from meshswarm.errors import Denied, WaitTimedOut
 from meshswarm.features.git.leader.keys import AGE, webhook_secret

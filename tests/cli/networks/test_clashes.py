@@ -3,7 +3,7 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.doctor.overlay_checks import check_published_ports
+from meshswarm.actions.doctor.cluster_checks import check_published_ports
 from meshswarm.mesh import keys
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.stack import StackSpec

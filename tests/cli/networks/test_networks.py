@@ -8,7 +8,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.actions.checks.overlay_status import Overlay
-from meshswarm.actions.doctor.overlay_checks import check_overlay
+from meshswarm.actions.doctor.cluster_checks import check_overlay
 from meshswarm.errors import Conflict
 from meshswarm.ids import NodeId
 from meshswarm.model.network import Wire

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.waiting.endings import ending
 from meshswarm.actions.waiting.slots import Goal, is_reached, progress
+from meshswarm.actions.waiting.wait import ending
 from meshswarm.cli.main import main
 from meshswarm.errors import Conflict, MeshswarmError, RolledBack
 from meshswarm.model.node import NodeState

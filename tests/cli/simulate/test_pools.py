@@ -165,7 +165,7 @@ def test_screens_wrap_between_words_at_80_columns(run, monkeypatch, line):
     world.look(world.listed(error="the cloud's answer was long " * 9))
     monkeypatch.setattr("meshswarm.cli.terminal.output.terminal_width", lambda _: 80)
     monkeypatch.setattr("meshswarm.cli.simulate.commands.terminal_width", lambda _: 80)
-    monkeypatch.setattr("meshswarm.cli.pools.rows.terminal_width", lambda _: 80)
+    monkeypatch.setattr("meshswarm.cli.pools.commands.terminal_width", lambda _: 80)
     said = run(world, line)
     assert [] == [one for one in (said.out + said.err).splitlines() if len(one) > 80]
     assert "but the pool is at its maximum of 3" in " ".join(said.out.split())

@@ -9,7 +9,7 @@ from attrs import evolve
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
-from meshswarm.actions.stacks import plan as planning
+from meshswarm.actions.stacks import dry_run as planning
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.cli.main import main
 from meshswarm.compose.load import load

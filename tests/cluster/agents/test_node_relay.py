@@ -8,7 +8,7 @@ from attrs import evolve
 
 from meshswarm import __version__
 from meshswarm.cluster.agents.node_method import NodeMethod
-from meshswarm.cluster.agents.node_relay import NodeRelay
+from meshswarm.cluster.agents.relay import NodeRelay
 from meshswarm.errors import Denied, NotFound, Unavailable
 from meshswarm.mesh import keys
 from meshswarm.mesh.endpoint import Endpoint

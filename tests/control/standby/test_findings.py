@@ -6,7 +6,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.actions.doctor.cluster_checks import check_standbys
-from meshswarm.actions.doctor.cluster_facts import ClusterFacts
+from meshswarm.actions.doctor.gather_cluster import ClusterFacts
 from meshswarm.cluster.clients.earlier_clients import earlier_alerts
 from meshswarm.control.explain import sets
 from meshswarm.control.explain.why import why

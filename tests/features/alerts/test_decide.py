@@ -6,8 +6,8 @@ import pytest
 from attrs import evolve
 
 from meshswarm.features.alerts.decide import conditions
-from meshswarm.features.alerts.decide.causes import FRESH_MS
 from meshswarm.features.alerts.decide.firing import (
+    FRESH_MS,
     GATHER_MS,
     PAUSE_MS,
     RECOVERY_MS,

@@ -17,7 +17,7 @@ from meshswarm.features.autoscale.decide.rule import decide
 from meshswarm.features.autoscale.decide.supply import supply_of
 from meshswarm.features.autoscale.leader import amounts, fan_out
 from meshswarm.features.autoscale.leader.amounts import CommandSource, PrometheusSource
-from meshswarm.features.autoscale.leader.usage import UsageSource
+from meshswarm.features.autoscale.leader.sources import UsageSource
 from meshswarm.ids import TaskId
 from meshswarm.mesh.node_links import ON_AGENT
 from meshswarm.mesh.peers import Lane, PeerRole
@@ -39,7 +39,7 @@ COMMAND = Target(metric=Metric.COMMAND, value=1, command=("42",))
 def patient(monkeypatch):
     monkeypatch.setattr(fan_out, "ROUND_S", PATIENCE_S)
     monkeypatch.setattr(amounts, "NUMBER_S", PATIENCE_S)
-    monkeypatch.setattr("meshswarm.features.autoscale.leader.usage.ANSWER_S", PATIENCE_S)
+    monkeypatch.setattr("meshswarm.features.autoscale.leader.sources.ANSWER_S", PATIENCE_S)
 
 
 def web(*targets: Target, replicas: int = 2):

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from meshswarm.actions.backups.saved_state import saved_state
+from meshswarm.actions.backups.rebuilding import saved_state
 from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.features.backup import repository
 from meshswarm.features.backup.agent.fetching import Fetcher

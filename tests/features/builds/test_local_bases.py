@@ -7,7 +7,7 @@ import pytest
 from docker import errors
 
 from meshswarm.errors import Invalid
-from meshswarm.features.builds.agent.local_bases import use_local_bases
+from meshswarm.features.builds.agent.engine_build import use_local_bases
 from meshswarm.model.build import Recipe, name_on_node
 from tests.support.images import tar_of
 

@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from meshswarm.features.entry.agent.listening import Listening
+from meshswarm.features.entry.agent.holds import Listening
 
 
 @pytest.mark.parametrize("has_refused", [True, False])

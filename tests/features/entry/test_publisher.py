@@ -22,8 +22,8 @@ from meshswarm.agent.runtimes.interface import LogLine
 from meshswarm.entry.routing import Source
 from meshswarm.features.entry.agent import holds
 from meshswarm.features.entry.agent.challenges import Challenges
-from meshswarm.features.entry.agent.counters import counts_in, started_at
 from meshswarm.features.entry.agent.document import certificates_file, file_name
+from meshswarm.features.entry.agent.feed import counts_in, started_at
 from meshswarm.features.entry.agent.holds import Holds
 from meshswarm.features.entry.agent.publisher import Publisher
 from meshswarm.features.entry.agent.traefik_task import TraefikTask

@@ -5,7 +5,7 @@ from attrs import evolve
 
 from meshswarm.entry.traffic import METRICS, Counts, NodeCounts, Tally, unmeasured
 from meshswarm.errors import Unavailable
-from meshswarm.features.entry.agent.counters import counts_in
+from meshswarm.features.entry.agent.feed import counts_in
 from meshswarm.features.entry.decide.traefik import service_of
 from meshswarm.model.autoscale import Autoscale, Measures, Metric, Target
 from meshswarm.model.entry import EntrySettings

@@ -12,8 +12,8 @@ from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.errors import Conflict, Corrupt
 from meshswarm.features.images.agent.blob_cache import BlobCache
 from meshswarm.features.images.agent.blob_files import BlobFile, BlobFiles, surplus
+from meshswarm.features.images.agent.engine_store import partial_archive
 from meshswarm.features.images.agent.image_transfer import Transfer
-from meshswarm.features.images.agent.partial_archive import partial_archive
 from meshswarm.features.images.agent.saved_archive import SavedImage
 from meshswarm.model.image import Image
 from meshswarm.model.image_messages import Location

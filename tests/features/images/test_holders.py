@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 from attrs import evolve
 
-from meshswarm.cli.images.rows import images
+from meshswarm.cli.images.commands import images
 from meshswarm.errors import Unavailable
 from meshswarm.features.images.holders import find_holders
 from meshswarm.features.images.reminders import ImageReminders

@@ -10,7 +10,7 @@ from meshswarm.agent.runtimes.interface import RuntimeFailure, killed_by
 from meshswarm.agent.task_record import Held
 from meshswarm.forecast.clock import EventLoop
 from meshswarm.forecast.hosts import Host
-from meshswarm.forecast.runtime import SimRuntime
+from meshswarm.forecast.ideal_agent import SimRuntime
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.ailment import Ailment, AilmentKind
 from meshswarm.model.node import NodeDescription

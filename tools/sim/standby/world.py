@@ -16,7 +16,7 @@ from meshswarm.features.standby.agent.deputy import stand_in
 from meshswarm.features.standby.agent.keeper import SetKeeper
 from meshswarm.forecast.clock import EventLoop
 from meshswarm.forecast.hosts import Host
-from meshswarm.forecast.runtime import SimCalls, Verb
+from meshswarm.forecast.ideal_agent import SimCalls, Verb
 from meshswarm.forecast.shape import HEARTBEAT_MS, Shape
 from meshswarm.forecast.trace import Listener
 from meshswarm.ids import NodeId, TaskId

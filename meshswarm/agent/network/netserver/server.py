@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import errno
 import logging
 import os
 import resource
@@ -12,7 +13,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from meshswarm.agent.network.netserver import messages, shared_ports, sockets, tcp, udp
+from meshswarm.agent import host_claims
+from meshswarm.agent.network.netserver import messages, sockets, tcp, udp
 from meshswarm.agent.network.netserver.directory import Directory
 from meshswarm.agent.network.netserver.messages import Taken
 from meshswarm.agent.network.netserver.sockets import Acceptor, Receiver
@@ -33,6 +35,9 @@ REQUEST_S = 60.0
 """How long the agent may take to send a request."""
 
 Key = tuple[int, Protocol]
+
+LOCK_S = 1.0
+"""How long to wait while another node opens the same port."""
 
 
 class Ports:
@@ -114,7 +119,7 @@ class Ports:
                 stack.callback(Receiver(listener, wanted.take_datagram).close)
             return
         if self._served.shares_ports:
-            listener = await shared_ports.listen(*key, self._served.cluster_id, stack)
+            listener = await listen(*key, self._served.cluster_id, stack)
         else:
             listener = sockets.listen(*key)
         if is_tcp:
@@ -190,3 +195,21 @@ async def _answer(ports: Ports, connection: socket.socket) -> bool:
             log.warning("a request of the agent failed: %r", error)
             return False
     return True
+
+
+# SO_REUSEPORT alone would also share the port with another cluster, or with any program of the same
+# user that sets the option. So a netserver joins a taken port only if its own cluster has claimed
+# it.
+async def listen(
+    port: int, protocol: Protocol, cluster_id: str, stack: contextlib.ExitStack
+) -> socket.socket:
+    """Listen on a shared port, and put its claim on `stack`. Raises OSError."""
+    name = f"port {port}/{protocol.value}"
+    lock = await host_claims.lock(name, LOCK_S)
+    if lock is None:
+        raise OSError(errno.EBUSY, "Another node is opening it")
+    with lock:
+        if not host_claims.is_claimed(f"{name} of {cluster_id}"):
+            sockets.listen(port, protocol).close()  # raises if any program has the port
+        stack.enter_context(host_claims.claim(f"{name} of {cluster_id}"))
+        return sockets.listen(port, protocol, is_shared=True)

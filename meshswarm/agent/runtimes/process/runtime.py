@@ -30,8 +30,7 @@ from meshswarm.agent.runtimes.interface import Board, Executed, LogLine, Pipe, R
 from meshswarm.agent.runtimes.process import host_calls, log_times, pipes
 from meshswarm.agent.runtimes.process.fork_client import allow_many_descriptors
 from meshswarm.agent.runtimes.process.host_calls import Found, Owner, ProcessHost
-from meshswarm.agent.runtimes.process.log_upkeep import LogTender
-from meshswarm.agent.runtimes.process.output import TaskOutput
+from meshswarm.agent.runtimes.process.output import LogTender, TaskOutput
 from meshswarm.agent.runtimes.subprocesses import run_command
 from meshswarm.agent.saved.state_keys import StateKeys
 from meshswarm.agent.task_record import Held, HeldState

@@ -1,15 +1,16 @@
 """Turn a client's request into the command that creates, updates or rolls back a service."""
 
-from collections.abc import Sequence
+from collections.abc import Hashable, Iterator, Mapping, Sequence
+from copy import deepcopy
+from typing import Any
 
+import attrs
 from attrs import evolve
 
 from meshswarm.actions.registries.pins import known_digest, pinned
 from meshswarm.api.docker.bodies import Json
 from meshswarm.api.docker.query import rpc_error
-from meshswarm.api.docker.specs.merging import merged
-from meshswarm.api.docker.specs.names import check_name
-from meshswarm.api.docker.specs.old_clients import with_newer_fields
+from meshswarm.api.docker.specs.names import check_name, security_option
 from meshswarm.api.docker.specs.reading import Surroundings, our_spec
 from meshswarm.api.docker.specs.shape import PORT_WORDS, as_swarm_keeps
 from meshswarm.api.docker.specs.wording import reworded, wording_of
@@ -22,15 +23,45 @@ from meshswarm.ids import Version
 from meshswarm.model.cron_labels import checked_cron_job, is_cron_job
 from meshswarm.model.docker_objects import PostedService
 from meshswarm.model.entry import ENTRY
+from meshswarm.model.file import FileUse
 from meshswarm.model.image import familiar
+from meshswarm.model.network import NetworkUse, Port
 from meshswarm.model.resolve import Resolve
+from meshswarm.model.resources import DeviceRequest
 from meshswarm.model.rollout import UpdatePolicy
 from meshswarm.model.service import RuntimeKind, Service, ServiceSpec
+from meshswarm.model.volume import Mount
 from meshswarm.store.topics.docker_objects import PostService
 from meshswarm.store.view import View
 
 MOST_FAULTS = 20
 """How many faults of a spec a refusal lists."""
+
+SINCE = {
+    "ContainerSpec.Isolation": 35,
+    "ContainerSpec.Init": 38,
+    "ContainerSpec.Sysctls": 40,
+    "ContainerSpec.Mounts.BindOptions.NonRecursive": 40,
+    "Placement.MaxReplicas": 40,
+    "ContainerSpec.CapabilityAdd": 41,
+    "ContainerSpec.CapabilityDrop": 41,
+    "ContainerSpec.Ulimits": 41,
+    "Resources.Limits.Pids": 41,
+    "ContainerSpec.Mounts.BindOptions.CreateMountpoint": 42,
+    "ContainerSpec.Healthcheck.StartInterval": 44,
+    "ContainerSpec.Mounts.BindOptions.ReadOnlyForceRecursive": 44,
+    "ContainerSpec.Mounts.BindOptions.ReadOnlyNonRecursive": 44,
+    "ContainerSpec.Privileges.AppArmor": 44,
+    "ContainerSpec.Privileges.NoNewPrivileges": 44,
+    "ContainerSpec.Privileges.Seccomp": 44,
+    "ContainerSpec.Mounts.VolumeOptions.Subpath": 45,
+    "ContainerSpec.OomScoreAdj": 46,
+    "ContainerSpec.Mounts.ImageOptions": 48,
+}
+"""Fields of `TaskTemplate`, with the minor number of the first API that has them."""
+
+_KEYED = frozenset({"ports", "mounts", "networks", "files", "devices", "security_opt"})
+"""The lists whose items are merged one by one. Other lists are replaced as a whole."""
 
 
 class UnknownNetwork(Unclassified):
@@ -250,3 +281,88 @@ def _wording(view: View, kept: Json, spec: ServiceSpec) -> str:
         image = translated["TaskTemplate"]["ContainerSpec"]["Image"]
         kept["TaskTemplate"]["ContainerSpec"]["Image"] = image
     return wording_of(kept, translated)
+
+
+# A client updates a service by reading its spec and posting it again. Without this, scaling with
+# Docker 20 would take `no-new-privileges` from a service.
+def with_newer_fields(posted: Json, shown: Json, version: tuple[int, ...]) -> Json:
+    """Return the posted spec with the fields of `shown` that this version of the API lacks."""
+    posted = deepcopy(posted)
+    for path, minor in SINCE.items():
+        *parents, key = f"TaskTemplate.{path}".split(".")
+        for new, old in _pairs(posted, shown, parents) if version < (1, minor) else ():
+            if key in old:
+                new.setdefault(key, old[key])
+    return posted
+
+
+def _pairs(new: Json, old: Json, path: list[str]) -> Iterator[tuple[Json, Json]]:
+    """Yield the objects that both specs have at this path."""
+    if not path:
+        yield new, old
+    elif path[0] == "Mounts":
+        had = {(one.get("Source"), one.get("Target")): one for one in old.get("Mounts", ())}
+        for one in new.get("Mounts", ()):
+            yield from _pairs(one, had.get((one.get("Source"), one.get("Target")), {}), path[1:])
+    elif path[0] in new and path[0] in old:
+        yield from _pairs(new[path[0]], old[path[0]], path[1:])
+
+
+# This is a three-way merge. `before` is our reading of what the client was shown, `after` our
+# reading of what it has posted, and `present` the spec in the store.
+def merged(before: Any, after: Any, present: Any, *, name: str = "") -> Any:
+    """Return `present` with the changes from `before` to `after`. None stands for a missing key."""
+    if before == after:
+        return present
+    three = (before, after, present)
+    if name in _KEYED and all(isinstance(one, tuple | list | None) for one in three):
+        items = _merged_items(before or (), after or (), present or ())
+        return (items or None) if name == "security_opt" else tuple(items)
+    if all(attrs.has(type(one)) for one in three):
+        fields = (field.name for field in attrs.fields(type(present)))
+        changes = {key: merged(*(getattr(one, key) for one in three), name=key) for key in fields}
+        return attrs.evolve(present, **changes)
+    if all(isinstance(one, Mapping) for one in three):
+        values = {
+            key: merged(before.get(key), after.get(key), present.get(key), name=key)
+            for key in {**present, **after}
+        }
+        return {key: value for key, value in values.items() if value is not None}
+    return after
+
+
+def _merged_items(before: Sequence[Any], after: Sequence[Any], present: Sequence[Any]) -> list[Any]:
+    old, new, own = _by_key(before), _by_key(after), _by_key(present)
+    items = {
+        key: merged(old[key], item, own[key]) if key in old and key in own else item
+        for key, item in new.items()
+    }
+    items |= {key: item for key, item in own.items() if key not in old and key not in new}
+    # Docker's command line sorts mounts at every update, which must not replace the tasks.
+    return list(present if items == own else items.values())
+
+
+def _by_key(items: Sequence[Any]) -> dict[tuple[Hashable, int], Any]:
+    """Return the items by identity. Those that differ only where Docker cannot see are counted."""
+    found: dict[tuple[Hashable, int], Any] = {}
+    counts: dict[Hashable, int] = {}
+    for item in items:
+        identity = _identity(item)
+        counts[identity] = counts.get(identity, 0) + 1
+        found[identity, counts[identity]] = item
+    return found
+
+
+def _identity(item: object) -> Hashable:
+    match item:
+        case Port():
+            return item.inside, item.is_ingress
+        case Mount():
+            return item.kind, item.source, item.target
+        case NetworkUse():
+            return item.name
+        case FileUse():
+            return item.kind, item.source, item.target
+        case DeviceRequest():
+            return item.kind, bool(item.ids), item.capabilities
+    return security_option(str(item))[0]

@@ -13,9 +13,8 @@ from meshswarm.actions.services import verbs
 from meshswarm.actions.stacks.revisions import secrets_in_words
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.project.choice import resolved
-from meshswarm.cli.registries.options import Pull, ResolveImage, WithRegistryAuth
 from meshswarm.cli.services.update import flags, spec_edits
-from meshswarm.cli.stacks.revision_options import Yes, confirm
+from meshswarm.cli.stacks.project import Pull, ResolveImage, WithRegistryAuth, Yes, confirm
 from meshswarm.cli.terminal.arguments import Service, Services
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Timeout, options_of
 from meshswarm.cli.terminal.progress import act

@@ -1,12 +1,13 @@
 """Write the messages that receivers get. Pure. Their JSON keys are never renamed or removed."""
 
+import html
 import json
+import re
 from collections.abc import Sequence
 from datetime import UTC, datetime
 
 from attrs import evolve
 
-from meshswarm.features.alerts.leader import chats
 from meshswarm.formats.plain_text import plain_line
 from meshswarm.formats.wording import count
 from meshswarm.ids import digest_id
@@ -66,6 +67,13 @@ _ENDS = {
     AlertKind.DRIFT: "stack {} matches its repository again, or no longer has to",
 }
 
+MAX_BYTES = 2_000
+"""The size of a chat's text. Discord takes 2,000 characters, and the others take more."""
+
+_DISCORD_MARKUP = re.compile(r"[\\*_~`|<\[\]]")
+_NO_PREVIEWS = 1 << 2
+"""Discord's flag `SUPPRESS_EMBEDS`."""
+
 
 def notification_json(cluster: str, row: Notification, payload: Payload = Payload.JSON) -> bytes:
     """Return the message for a notification. It is the same in each attempt."""
@@ -75,7 +83,7 @@ def notification_json(cluster: str, row: Notification, payload: Payload = Payloa
         more = _count(row) - len(lines)
         return [*lines, f"[{cluster}] and {more} more; {_STATUS}"] if more else lines
 
-    while not chats.fits(payload, with_count()):
+    while not fits(payload, with_count()):
         lines = lines[:-1] or [lines[0][: len(lines[0]) * 3 // 4] + "..."]
     return _body(cluster, row, _status(row), with_count(), payload)
 
@@ -130,13 +138,13 @@ def _body(
     cluster: str, row: Notification, status: str, lines: Sequence[str], payload: Payload
 ) -> bytes:
     if payload is not Payload.JSON:
-        return chats.body_for(payload, lines)
+        return body_for(payload, lines)
     document = {
         "id": row.id,
         "cluster": cluster,
         "receiver": row.receiver,
         "status": status,
-        "text": chats.text_for(payload, lines),
+        "text": text_for(payload, lines),
         "alerts": [_alert(change) for change in row.changes],
         "left_out": row.more_firing + row.more_over,
     }
@@ -169,3 +177,36 @@ def _line(cluster: str, change: AlertChange) -> str:
 
 def _instant(at_ms: int) -> str:
     return f"{datetime.fromtimestamp(at_ms // 1_000, UTC):%Y-%m-%dT%H:%M:%SZ}"
+
+
+# A line may quote a task's output, so no chat may read it as markup or as a mention.
+def text_for(payload: Payload, lines: Sequence[str]) -> str:
+    """Return the lines as one text, with the chat's markup escaped."""
+    text = "\n".join(lines)
+    if payload is Payload.DISCORD:
+        return _DISCORD_MARKUP.sub(r"\\\g<0>", text)
+    # Slack reads `<!channel>` and `<URL|words>` as markup.
+    return html.escape(text, quote=False) if payload in (Payload.JSON, Payload.SLACK) else text
+
+
+def fits(payload: Payload, lines: Sequence[str]) -> bool:
+    """Return whether the receiver takes a text with these lines."""
+    return payload is Payload.JSON or len(text_for(payload, lines).encode()) <= MAX_BYTES
+
+
+def body_for(payload: Payload, lines: Sequence[str]) -> bytes:
+    """Return the body of the request to a chat."""
+    text = text_for(payload, lines)
+    document: dict[str, object] = {"text": text}
+    if payload is Payload.NTFY:
+        return text.encode()
+    if payload is Payload.DISCORD:
+        document = {"content": text, "allowed_mentions": {"parse": []}, "flags": _NO_PREVIEWS}
+    elif payload is Payload.TEAMS:
+        # A `TextRun` shows Markdown as it is, unlike a `TextBlock`.
+        runs = ({"type": "TextRun", "text": line} for line in lines)
+        blocks = [{"type": "RichTextBlock", "inlines": [run]} for run in runs]
+        card = {"type": "AdaptiveCard", "version": "1.2", "body": blocks}
+        attachment = {"contentType": "application/vnd.microsoft.card.adaptive", "content": card}
+        document = {"type": "message", "attachments": [attachment]}
+    return json.dumps(document).encode()

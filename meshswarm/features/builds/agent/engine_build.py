@@ -1,7 +1,10 @@
 """Carry out one build through the engine's API, with BuildKit or the classic builder."""
 
+import io
 import json
 import os
+import re
+import tarfile
 import threading
 from collections.abc import AsyncGenerator, Generator, Iterator, Mapping
 from contextlib import closing, suppress
@@ -11,21 +14,31 @@ import urllib3
 from attrs import evolve
 from docker import APIClient, auth, errors
 from docker.types import CancellableStream
-from docker.utils import parse_repository_tag
+from docker.utils import parse_repository_tag, version_lt
 
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.docker.engine import streams
 from meshswarm.agent.runtimes.docker.engine.cli_settings import proxies_for
 from meshswarm.agent.runtimes.docker.engine.clients import Clients, clients_of, has_containerd_store
 from meshswarm.agent.runtimes.docker.engine.connection import cause_of
-from meshswarm.errors import MeshswarmError
-from meshswarm.features.builds.agent.local_bases import use_local_bases
+from meshswarm.errors import Invalid, MeshswarmError
+from meshswarm.features.builds.agent.dockerfile import plain_images, renamed
 from meshswarm.features.builds.agent.logins import Logins, all_logins, logins_for, registry_of
 from meshswarm.features.builds.agent.output import BuildOutput
-from meshswarm.features.builds.agent.parameters import classic_may_help, parameters_of, why_classic
-from meshswarm.model.build import Recipe
+from meshswarm.model.build import OWN_NETWORKS, Recipe, name_on_node
 
 Lines = Generator[list[str], None, None]
+
+MAX_DOCKERFILE_BYTES = 1 << 20
+
+LIMITS_SINCE = "1.42"
+"""The first version of the API in which BuildKit applies `shm_size` and `ulimits` (engine 23)."""
+
+_UNSUPPORTED = re.compile(
+    r"no active session|no http response from session|build-context-\w+|buildkit not supported|"
+    "subdir not supported yet"
+)
+_NEEDS_LOGIN = re.compile(r"401 Unauthorized|pull access denied|failed to authorize|no basic auth")
 
 
 class EngineBuild:
@@ -164,3 +177,88 @@ def node_engine(host: str, timeout_s: float) -> Clients:
         return clients_of(host, 1, timeout_s, timeout_s)
     except (errors.DockerException, OSError) as error:
         raise MeshswarmError(f"its Docker engine does not answer: {cause_of(error)}") from error
+
+
+# With a containerd store, BuildKit asks the registry first if the build comes through the engine's
+# API. So each base gets a further name that no registry has, and the Dockerfile uses that name.
+def use_local_bases(api: Any, recipe: Recipe, context: IO[bytes]) -> None:
+    """Append the changed Dockerfile to the archive, where it replaces the first one. It blocks."""
+    try:
+        context.seek(0)
+        with tarfile.open(fileobj=context, mode="r:") as archive:
+            entry = archive.getmember(recipe.dockerfile)
+            file = archive.extractfile(entry) if entry.isfile() else None
+            if file is None or entry.size > MAX_DOCKERFILE_BYTES:
+                return
+            text = file.read().decode("utf-8-sig", errors="surrogateescape")
+        names = _further_names(api, plain_images(text, recipe.args))
+        if not names:
+            return
+        data = renamed(text, recipe.args, names).encode(errors="surrogateescape")
+        entry.size = len(data)
+        context.seek(0)
+        with tarfile.open(fileobj=context, mode="a", format=tarfile.GNU_FORMAT) as archive:
+            archive.addfile(entry, io.BytesIO(data))
+        context.flush()
+    except (tarfile.TarError, KeyError) as error:
+        raise Invalid(f"the context is not an archive with {recipe.dockerfile}: {error}") from error
+
+
+def _further_names(api: Any, images: set[str]) -> dict[str, str]:
+    """Name the images that the engine has, unless their names can mean only one image."""
+    names = {}
+    for image in images:
+        if "@" in image or ".invalid/" in image:
+            continue
+        try:
+            image_id = api.inspect_image(image)["Id"]
+        except errors.APIError:  # the builder reports a base that it cannot get either
+            continue
+        names[image] = name_on_node("", image)
+        api.tag(image_id, *parse_repository_tag(names[image]))
+    return names
+
+
+def why_classic(recipe: Recipe, api_version: str) -> str:
+    """Return why BuildKit would not do what the recipe says; empty if it would."""
+    if recipe.network not in (*OWN_NETWORKS, "host"):
+        return f"BuildKit cannot join the network {recipe.network}"
+    if (recipe.shm_size or recipe.ulimits) and version_lt(api_version, LIMITS_SINCE):
+        return "BuildKit applies `shm_size` and `ulimits` only since Docker 23"
+    return ""
+
+
+def classic_may_help(recipe: Recipe, error: str) -> bool:
+    """Return whether BuildKit failed for a reason that the classic builder does not have.
+
+    BuildKit asks for logins through a session, which only buildx offers. In Docker 20.10 it also
+    cannot build a folder of a Git repository.
+    """
+    if "exit code" in error or "secret" in error or "ssh" in error.lower():
+        return False
+    return bool(_UNSUPPORTED.search(error) or (recipe.remote and _NEEDS_LOGIN.search(error)))
+
+
+def parameters_of(recipe: Recipe, *, is_classic: bool) -> dict[str, object]:
+    """Return the query of `POST /build`."""
+    limits = [{"Name": k, "Soft": soft, "Hard": hard} for k, (soft, hard) in recipe.ulimits.items()]
+    found = {
+        "version": "1" if is_classic else "2",
+        "t": list(recipe.names),
+        "remote": recipe.remote,
+        "dockerfile": recipe.dockerfile,
+        "target": recipe.target,
+        "platform": recipe.platform,
+        "buildargs": json.dumps(dict(recipe.args)),
+        "labels": json.dumps(dict(recipe.labels)),
+        "cachefrom": recipe.cache_from and json.dumps(recipe.cache_from),
+        "nocache": recipe.no_cache,
+        # The bases of other builds are pulled beforehand.
+        "pull": recipe.pull and bool(recipe.remote),
+        "networkmode": recipe.network,
+        "extrahosts": list(recipe.extra_hosts),
+        "shmsize": recipe.shm_size,
+        "ulimits": limits and json.dumps(limits),
+        "forcerm": True,
+    }
+    return {key: value for key, value in found.items() if value}

@@ -2,11 +2,15 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator, Mapping, Sequence
+import math
+import re
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 
 from attrs import evolve
+from prometheus_client.parser import text_string_to_metric_families
 
 from meshswarm.agent.files.file_store import place_of
 from meshswarm.agent.files.files_dir import FilesRoot
@@ -16,9 +20,8 @@ from meshswarm.agent.task_record import Held, HeldState, TaskRecord
 from meshswarm.entry.traffic import COUNTS, WAKE, Counts, NodeCounts
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.features.entry.agent.challenges import LOOPBACK, Challenges, own_address_for
-from meshswarm.features.entry.agent.counters import counts_in, started_at
+from meshswarm.features.entry.agent.document import certificates_file
 from meshswarm.features.entry.agent.holds import Holds
-from meshswarm.features.entry.agent.keys import Keys
 from meshswarm.features.entry.agent.publisher import Publisher
 from meshswarm.features.entry.agent.traefik_task import TraefikTask
 from meshswarm.features.entry.decide.traefik import PORTS
@@ -31,7 +34,7 @@ from meshswarm.mesh.requests import Reply, Request
 from meshswarm.model.entry import ENTRY, KEYS, STATUS, EntryStatus
 from meshswarm.model.file import FileForm, FileUse
 from meshswarm.model.service import RuntimeKind
-from meshswarm.network.routes import Routes
+from meshswarm.network.routes import CertificateRoute, Routes
 
 log = logging.getLogger(__name__)
 
@@ -40,6 +43,22 @@ FETCH_S = 3.0
 
 WAKE_S = 1.0
 """The time between two calls that tell the leader of waiting requests."""
+
+_DURATIONS = "traefik_service_request_duration_seconds_"
+
+_SERVICE = re.compile(r'service="(?!held\+)[^"]*-([^"-]+)@file"')
+"""The service's id in a balancer's name. A held request counts on its second pass only."""
+
+_STARTED = re.compile(r"^process_start_time_seconds (\S+)$", re.MULTILINE)
+
+_STREAMS = ("websocket", "sse")
+"""Protocols whose durations say nothing about load: an hour would count in one moment."""
+
+TOGETHER = 20
+"""How many certificates one call fetches."""
+
+Fetch = Callable[[Sequence[str]], Awaitable[Mapping[str, tuple[str, str]]]]
+"""Gets the chain and the key for each name; raises `MeshswarmError`."""
 
 
 class EntryFeed:
@@ -182,3 +201,79 @@ class EntryFeed:
 def _thumbprint(routes: Routes) -> str:
     route = routes.http_entries.get(ENTRY)
     return route.thumbprint if route else ""
+
+
+def started_at(page: str) -> str:
+    """Return Traefik's time of start as it is written; empty if the page lacks it."""
+    found = _STARTED.search(page)
+    return found[1] if found else ""
+
+
+def counts_in(page: str, services: Collection[ServiceId]) -> dict[ServiceId, Counts]:
+    """Return the counts of each of these services, summed over its balancers.
+
+    :raises Unavailable: if the page is not in the format of Prometheus.
+    """
+    lines: dict[str, list[str]] = {one: [] for one in services}
+    for line in page.splitlines():
+        found = _SERVICE.search(line) if line.startswith(_DURATIONS) else None
+        if found and found[1] in lines:
+            lines[found[1]].append(line)
+    try:
+        return {one: _counts(lines[one]) for one in services}
+    except (ValueError, KeyError) as fault:
+        raise Unavailable(f"Traefik's metrics cannot be read: {fault!r:.200}") from None
+
+
+def _counts(lines: list[str]) -> Counts:
+    sums: dict[str, float] = defaultdict(float)
+    buckets: dict[float, float] = defaultdict(float)
+    for family in text_string_to_metric_families("\n".join([*lines, ""])):
+        for sample in family.samples:
+            kind, labels = sample.name.removeprefix(_DURATIONS), sample.labels
+            is_reached = labels["code"] != "502"
+            if kind == "count":
+                sums["requests" if is_reached else "unreached"] += sample.value
+            if not is_reached or labels["protocol"] in _STREAMS:
+                continue
+            if kind != "bucket":
+                sums[kind] += sample.value
+            elif math.isfinite(bound := float(labels["le"])):
+                buckets[bound] += sample.value
+    return Counts(
+        requests=sums["requests"],
+        unreached=sums["unreached"],
+        busy_s=sums["sum"],
+        timed=sums["count"],
+        buckets=tuple(sorted(buckets.items())),
+    )
+
+
+class Keys:
+    """The certificates of a node that runs an entry."""
+
+    def __init__(self, fetch: Fetch) -> None:
+        self._fetch = fetch
+        self._pairs: dict[CertificateRoute, tuple[str, str]] = {}
+        self._wanted: Mapping[str, CertificateRoute] = {}
+        self._file = certificates_file(())
+        self._error = ""
+
+    async def file(self, wanted: Mapping[str, CertificateRoute]) -> bytes | None:
+        """Return Traefik's file with these certificates; None if no manager provides them now."""
+        if wanted == self._wanted:
+            return self._file
+        self._pairs = {one: self._pairs[one] for one in wanted.values() if one in self._pairs}
+        lacking = [name for name, one in wanted.items() if one not in self._pairs]
+        try:
+            for at in range(0, len(lacking), TOGETHER):
+                pairs = await self._fetch(lacking[at : at + TOGETHER])
+                self._pairs |= {wanted[name]: pairs[name] for name in pairs if name in wanted}
+        except MeshswarmError as error:
+            if error.message != self._error:
+                log.warning("cannot fetch the entry's certificates: %s", error.message)
+            self._error = error.message
+            return None
+        self._wanted, self._error = wanted, ""
+        self._file = certificates_file(sorted(self._pairs.values()))
+        return self._file

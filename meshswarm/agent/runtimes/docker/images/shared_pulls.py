@@ -14,7 +14,7 @@ from meshswarm.agent.disk_space import DiskLow
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.docker.engine import descriptions
 from meshswarm.agent.runtimes.docker.engine.calls import Engine
-from meshswarm.agent.runtimes.docker.images import pull_policy
+from meshswarm.agent.runtimes.docker.engine.descriptions import image_for, instant_ms
 from meshswarm.agent.runtimes.docker.images.registries import Registries
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.model.service import TaskSpec
@@ -31,6 +31,11 @@ KNOWN_S = 60.0
 
 MAX_KNOWN = 1_000
 """How many images' volumes and last pulls are cached; beyond that both caches are cleared."""
+
+ALWAYS = "always"
+
+_DAY_S = 24 * 3_600.0
+_MAX_AGE_S = {ALWAYS: 0.0, "daily": _DAY_S, "weekly": 7 * _DAY_S}
 
 
 class Images:
@@ -72,18 +77,18 @@ class Images:
         policy `always` that is a failure instead, unless the node only lacks the disk space.
         """
         asked_s = time.time_ns() / 1e9
-        max_age_s = pull_policy.max_age_s(spec.pull_policy)
-        if max_age_s is None:
+        oldest_s = max_age_s(spec.pull_policy)
+        if oldest_s is None:
             return ""
         found = await self._change(self._engine.image, str(spec.image))
         if found is None:
             return ""
-        if pull_policy.tagged_s(found) > asked_s - max_age_s:
+        if tagged_s(found) > asked_s - oldest_s:
             return ""
         try:
-            await self._pull(spec, report, newer_than_s=asked_s - max_age_s)
+            await self._pull(spec, report, newer_than_s=asked_s - oldest_s)
         except RuntimeFailure as failure:
-            if spec.pull_policy == pull_policy.ALWAYS and failure.reason is not Reason.DISK_FULL:
+            if spec.pull_policy == ALWAYS and failure.reason is not Reason.DISK_FULL:
                 raise
             log.warning("image=%s stays the older one: %s", spec.image, failure.message)
             return f"it runs with an older image: {failure.message}"
@@ -91,7 +96,7 @@ class Images:
 
     async def get(self, spec: TaskSpec, report: Report) -> None:
         """Pull a missing image, unless its pull policy forbids that."""
-        if (refusal := pull_policy.refusal_of(spec)) is not None:
+        if (refusal := refusal_of(spec)) is not None:
             raise refusal
         await self._pull(spec, report, newer_than_s=None)
 
@@ -152,3 +157,29 @@ class Images:
         if len(self._pulls_begun) >= MAX_KNOWN:
             self._pulls_begun.clear()
         self._pulls_begun[image] = began_s
+
+
+def max_age_s(policy: str) -> float | None:
+    """Return how old the last pull may be, in seconds; None if only a missing image is pulled."""
+    if policy.startswith("every_"):
+        return float(policy.removeprefix("every_").removesuffix("s"))
+    return _MAX_AGE_S.get(policy)
+
+
+def tagged_s(image: dict[str, object]) -> float:
+    """Return when an inspected image got its name on this node, as Unix time; 0 if unknown."""
+    metadata = image.get("Metadata")
+    text = metadata.get("LastTagTime") if isinstance(metadata, dict) else None
+    return (instant_ms(str(text)) or 0) / 1_000
+
+
+def refusal_of(spec: TaskSpec) -> RuntimeFailure | None:
+    """Return why a missing image must not be pulled; None if it may be."""
+    image = image_for(str(spec.image), spec.platform)
+    if spec.pull_policy == "never":
+        why = "its `pull_policy` is never: run `docker pull` or `docker load` on the node"
+    elif spec.pull_policy == "build":
+        why = "the Compose file only builds it: run `meshswarm up -d --build`"
+    else:
+        return None
+    return RuntimeFailure(Reason.IMAGE_NOT_FOUND, f"image {image} is not on this node, and {why}")
