@@ -15,7 +15,7 @@ from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
 from meshswarm.control.nodes.liveness import LivenessPolicy
 from meshswarm.forecast.forecast import Managers, Question
-from meshswarm.forecast.set_forecast import Lags
+from meshswarm.forecast.standby import Lags
 from meshswarm.model.node import Availability, NodeRole
 from meshswarm.store.commands import Command, PutStack, ScaleService, UpdateNode
 from meshswarm.store.view import View

@@ -48,7 +48,7 @@ from meshswarm.agent.task_record import (
     Wait,
 )
 from meshswarm.agent.volume_slots import places_of
-from meshswarm.agent.volumes.sets import VolumeSets, task_lease_age_ms, why_held_back
+from meshswarm.agent.volumes.standby import VolumeSets, task_lease_age_ms, why_held_back
 from meshswarm.errors import Unavailable
 from meshswarm.ids import Index, TaskId
 from meshswarm.model.service import RuntimeKind

@@ -13,7 +13,7 @@ from attrs import Factory, evolve, field, frozen
 from attrs.validators import gt
 
 from meshswarm.control.explain.outages import outage_of
-from meshswarm.control.explain.sets import tell_sets
+from meshswarm.control.explain.standby import tell_sets
 from meshswarm.control.explain.ways_out import tell_outage
 from meshswarm.control.explain.why import why
 from meshswarm.control.nodes.liveness import LivenessPolicy
@@ -26,7 +26,7 @@ from meshswarm.forecast.imported_cluster import Assumptions, Programs, imported_
 from meshswarm.forecast.load_forecast import Load, SimulatedAutoscaler
 from meshswarm.forecast.outage_log import Meter, OutageLog
 from meshswarm.forecast.pool_forecast import AssumedProvider, SimulatedPools
-from meshswarm.forecast.set_forecast import Lags, SimulatedSets
+from meshswarm.forecast.standby import Lags, SimulatedSets
 from meshswarm.forecast.trace import Trace, unlogged
 from meshswarm.ids import NodeId, ServiceId
 from meshswarm.model.node import Node, NodeState

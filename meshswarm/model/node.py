@@ -11,7 +11,7 @@ from meshswarm.model.entry import AddressFacts
 from meshswarm.model.network import Wire
 from meshswarm.model.resources import DeviceOffer, Resources
 from meshswarm.model.service import RuntimeKind
-from meshswarm.model.volume_set import PoolFacts
+from meshswarm.model.standby import PoolFacts
 
 ARCHITECTURES: Mapping[str, str] = {
     "x86_64": "amd64", "x86-64": "amd64", "aarch64": "arm64", "armv7l": "arm", "i686": "386",

@@ -29,7 +29,7 @@ from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.node_links import serve_call
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.service import RuntimeKind
-from meshswarm.model.volume_set import PoolFacts
+from meshswarm.model.standby import PoolFacts
 from meshswarm.node import systemd
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from typing import TypeVar
 
 from attrs import evolve, frozen
 
-from meshswarm.control.explain.sets import set_changes
+from meshswarm.control.explain.standby import set_changes
 from meshswarm.control.nodes.events import FORGOT, LEADER
 from meshswarm.control.nodes.lost_tasks import why_lost
 from meshswarm.formats.plain_text import plain_line

@@ -10,11 +10,11 @@ from meshswarm.ids import Index, NodeId, ServiceId, TaskId
 from meshswarm.model.host_data import fenced
 from meshswarm.model.registry import NeededImage, images_needed
 from meshswarm.model.service import ServiceSpec, TaskSpec
+from meshswarm.model.standby import SetPeer, VolumeSet
 from meshswarm.model.task import DesiredState, Task, TaskState
 from meshswarm.model.volume import LostNode
-from meshswarm.model.volume_set import SetPeer, VolumeSet
 from meshswarm.store.commands import RegisterNode
-from meshswarm.store.lookups.volume_sets import has_moved, members_of, peers_of, set_of, sorted_sets
+from meshswarm.store.lookups.standby import has_moved, members_of, peers_of, set_of, sorted_sets
 from meshswarm.store.lookups.volumes import kept_for, running_spec
 from meshswarm.store.view import Key, Table, View, task_order
 

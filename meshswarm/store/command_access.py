@@ -41,7 +41,7 @@ from meshswarm.store.topics import volume_transfers as transfer_commands
 from meshswarm.store.topics import volumes as volume_commands
 from meshswarm.store.topics.git import PauseSource, SyncSource
 from meshswarm.store.topics.stack_revisions import RollBackStack
-from meshswarm.store.topics.volume_sets import UserSetCommand
+from meshswarm.store.topics.standby import UserSetCommand
 from meshswarm.store.view import View
 
 _OF_ENTRY = ("service", "job", "config", NETWORK)

@@ -65,7 +65,7 @@ from meshswarm.store.topics import owners as owner_commands
 from meshswarm.store.topics import pools as pool_commands
 from meshswarm.store.topics import registries as registry_commands
 from meshswarm.store.topics import stack_revisions as revision_commands
-from meshswarm.store.topics import volume_sets as set_commands
+from meshswarm.store.topics import standby as set_commands
 from meshswarm.store.topics import volume_transfers as transfer_commands
 from meshswarm.store.topics import volumes as volume_commands
 from meshswarm.store.transaction import Transaction

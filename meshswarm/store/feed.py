@@ -35,9 +35,9 @@ from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Revision, Service
 from meshswarm.model.stack import Owner, Stack
 from meshswarm.model.stack_revision import StackRevision
+from meshswarm.model.standby import VolumeSet
 from meshswarm.model.task import Task
 from meshswarm.model.volume import HeldVolumes
-from meshswarm.model.volume_set import VolumeSet
 from meshswarm.model.volume_transfer import VolumeTransfer
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.transaction import Transaction

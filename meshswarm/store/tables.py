@@ -30,9 +30,9 @@ from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Revision, Service
 from meshswarm.model.stack import Owner, Stack
 from meshswarm.model.stack_revision import StackRevision
+from meshswarm.model.standby import VolumeSet
 from meshswarm.model.task import Task
 from meshswarm.model.volume import HeldVolumes
-from meshswarm.model.volume_set import VolumeSet
 from meshswarm.model.volume_transfer import VolumeTransfer
 from meshswarm.store.outcome import ClientSession
 

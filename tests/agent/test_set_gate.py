@@ -7,7 +7,7 @@ from attrs import evolve, frozen
 
 from meshswarm.agent import plan
 from meshswarm.agent.task_record import Fetch, Held, Prepare, Report, Start, TaskRecord, Wait
-from meshswarm.agent.volumes.sets import task_lease_age_ms, why_held_back
+from meshswarm.agent.volumes.standby import task_lease_age_ms, why_held_back
 from meshswarm.model.task import Reason
 from meshswarm.store.assignments import AssignmentChange, SetAssignment, assignments_of
 from tests.support.set_world import A, SetWorld, stateful

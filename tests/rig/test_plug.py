@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.model.volume_set import LEASE_S, CopyState, TakeoverKind
+from meshswarm.model.standby import LEASE_S, CopyState, TakeoverKind
 from tests.support.dev import eventually
 from tests.support.seeds import sampled
 from tools.rig import postgres

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.model.volume_set import LEASE_S, CopyState, VolumeSet
+from meshswarm.model.standby import LEASE_S, CopyState, VolumeSet
 from tests.rig.test_services import are_ready, view
 from tests.support.dev import Dev, eventually
 from tests.support.docker_engine import IMAGE

@@ -3,10 +3,10 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshswarm.model.volume_set import Change, CopyState, TakeoverKind, VolumeSet
+from meshswarm.model.standby import Change, CopyState, TakeoverKind, VolumeSet
 from meshswarm.store.command_text import MAX_LENGTH, in_words
 from meshswarm.store.commands import Command, decode_command, encode_command
-from meshswarm.store.topics import volume_sets as sets
+from meshswarm.store.topics import standby as sets
 from meshswarm.store.topics.volumes import ForgetVolumes
 from meshswarm.store.view_encoding import decode_view, encode_view
 from tests.support.builders import commit

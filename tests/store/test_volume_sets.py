@@ -8,12 +8,12 @@ from meshswarm.errors import Conflict
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeRole
-from meshswarm.model.volume_set import LEASE_S, CopyState, TakeoverKind
+from meshswarm.model.standby import LEASE_S, CopyState, TakeoverKind
 from meshswarm.model.volume_transfer import TransferKind
 from meshswarm.store.assignments import AssignmentChange, Encoder, SentAssignments
 from meshswarm.store.commands import Command, RemoveService
 from meshswarm.store.handlers.standby.volume_sets import KEPT_RELEASES, MAX_KEPT
-from meshswarm.store.topics.volume_sets import (
+from meshswarm.store.topics.standby import (
     AcceptLoss,
     BeginTakeover,
     CancelTakeover,

@@ -8,14 +8,14 @@ from meshswarm.ids import NodeId
 from meshswarm.model.ailment import Ailment, AilmentKind, Symptoms
 from meshswarm.model.node import Node
 from meshswarm.model.service import RuntimeKind, ServiceSpec
+from meshswarm.model.standby import CopyState, PoolFacts, StandbyPolicy, VolumeSet
 from meshswarm.model.task import Task, TaskState
 from meshswarm.model.volume import Mount, MountKind
-from meshswarm.model.volume_set import CopyState, PoolFacts, StandbyPolicy, VolumeSet
 from meshswarm.store.commands import Command, PutService
-from meshswarm.store.lookups.volume_sets import set_of, sorted_sets
+from meshswarm.store.lookups.standby import set_of, sorted_sets
 from meshswarm.store.lookups.volume_transfers import tasks_using
 from meshswarm.store.topics.nodes import ReportSymptoms
-from meshswarm.store.topics.volume_sets import ReportDropped, ReportOwner, ReportStandby, SetReport
+from meshswarm.store.topics.standby import ReportDropped, ReportOwner, ReportStandby, SetReport
 from tests.support.builders import node, service_spec
 from tests.support.model_world import ModelWorld
 

@@ -26,7 +26,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from meshswarm.features.standby.agent.keeper import POLL_S
-from meshswarm.model.volume_set import CopyState
+from meshswarm.model.standby import CopyState
 from tests.support import forked
 from tests.support.dev import eventually
 from tests.support.docker_engine import IMAGE

@@ -2,8 +2,8 @@
 
 from meshswarm.cli.disks.prune_plan import Finding
 from meshswarm.cli.disks.volume_copies import Copies
-from meshswarm.cli.volumes.asides import aside_row
 from meshswarm.cli.volumes.standby import snapshot_row
+from meshswarm.cli.volumes.standby_asides import aside_row
 from tools.references.source import keys_of
 
 _PLACE = {

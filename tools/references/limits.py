@@ -42,8 +42,8 @@ from meshswarm.model.build import MAX_BUILDS, MAX_CONTEXT_BYTES
 from meshswarm.model.git import MAX_TEXT, MAX_WARNINGS
 from meshswarm.model.git_messages import MAX_CA_BYTES, MAX_TOKEN_BYTES
 from meshswarm.model.node_pool import MAX_POOL_EVENTS, MAX_POOL_NODES
+from meshswarm.model.standby import MAX_COPIES
 from meshswarm.model.volume_backup import MAX_KEPT_BACKUPS
-from meshswarm.model.volume_set import MAX_COPIES
 from meshswarm.store import revisions
 from meshswarm.store.handlers import (
     agents,

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 from meshswarm.errors import Unavailable
 from meshswarm.model.node import NodeState
-from meshswarm.model.volume_set import CopyState, VolumeSet
+from meshswarm.model.standby import CopyState, VolumeSet
 from tests.support.dev import Dev, eventually
 from tests.support.shop_hosts import view
 from tools.rig import postgres

@@ -15,7 +15,7 @@ from meshswarm.formats.wording import listed, size
 from meshswarm.model.backup import Restore, RestorePhase
 from meshswarm.model.volume_transfer import aside_name
 from meshswarm.store.lookups import backups
-from meshswarm.store.lookups.volume_sets import sets_by_volume
+from meshswarm.store.lookups.standby import sets_by_volume
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.topics.backups import BeginRestores
 from meshswarm.store.view import Table, View

@@ -5,7 +5,7 @@ from itertools import filterfalse
 
 from meshswarm.actions.checks.ties import MOST_NAMED, has_several_hosts
 from meshswarm.actions.events import Tell, note, warning
-from meshswarm.control.explain.sets import weaknesses
+from meshswarm.control.explain.standby import weaknesses
 from meshswarm.control.scheduling.filters import BY_NODE, first_refusal, offers_runtime
 from meshswarm.control.scheduling.loads import Load
 from meshswarm.control.standby.standbys import can_run
@@ -20,12 +20,12 @@ from meshswarm.model.host_data import data_paths
 from meshswarm.model.network import NetworkMode
 from meshswarm.model.node import Node
 from meshswarm.model.service import RuntimeKind, ServiceSpec
+from meshswarm.model.standby import CopyState, VolumeSet
 from meshswarm.model.volume import LostNode, MountKind
-from meshswarm.model.volume_set import CopyState, VolumeSet
 from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
 from meshswarm.store.lookups.disks import can_mean
-from meshswarm.store.lookups.set_prospects import copies_in_words
-from meshswarm.store.lookups.volume_sets import sets_by_volume, sorted_sets
+from meshswarm.store.lookups.standby import sets_by_volume, sorted_sets
+from meshswarm.store.lookups.standby_prospects import copies_in_words
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import name_for, places_of
 from meshswarm.store.view import View

@@ -17,8 +17,8 @@ from meshswarm.actions.doctor.host_facts import HostTools
 from meshswarm.answers import LEADER, LOCKED, Answer, leader_of
 from meshswarm.calls.attempts import denied
 from meshswarm.control.explain.outages import outages
-from meshswarm.control.explain.sets import copies_in_lines, findings
 from meshswarm.control.explain.sick_nodes import cure_for, sick_sentence
+from meshswarm.control.explain.standby import copies_in_lines, findings
 from meshswarm.control.standby.standbys import ANSWERING
 from meshswarm.errors import KeyRefused
 from meshswarm.formats.wording import count, first_few, listed, size
@@ -31,7 +31,7 @@ from meshswarm.model.task import Reason, Task, TaskState
 from meshswarm.reports import git
 from meshswarm.reports.managers import differences, fenced_sentences, votes_of, without_leader
 from meshswarm.store.handlers.restored import GONE
-from meshswarm.store.lookups.volume_sets import sorted_sets
+from meshswarm.store.lookups.standby import sorted_sets
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View, build_view
 

@@ -13,7 +13,7 @@ from meshswarm.ids import TaskId
 from meshswarm.model.node import Availability
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.commands import MoveTasks, UpdateNode
-from meshswarm.store.lookups.volume_sets import sorted_sets
+from meshswarm.store.lookups.standby import sorted_sets
 from meshswarm.store.view import Table
 
 

@@ -34,7 +34,7 @@ from meshswarm.errors import Conflict, Denied, NotFound
 from meshswarm.formats.wording import listed
 from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.model.stack_revision import RevisionOutcome, StackRevision
-from meshswarm.model.volume_set import VolumeSet
+from meshswarm.model.standby import VolumeSet
 from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.lookups.stack_revisions import (
     find_revision,

@@ -17,15 +17,15 @@ from meshswarm.ids import Version
 from meshswarm.model.file import pin_key
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
-from meshswarm.model.volume_set import KeptSnapshot, VolumeSet
+from meshswarm.model.standby import KeptSnapshot, VolumeSet
 from meshswarm.reports.wording import instant
 from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.handlers.standby.volume_sets import find_kept
 from meshswarm.store.lookups.stack_revisions import latest_revision, revisions_of
-from meshswarm.store.lookups.volume_sets import members_of, sorted_sets
+from meshswarm.store.lookups.standby import members_of, sorted_sets
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.outcome import Outcome
-from meshswarm.store.topics.volume_sets import DropSnapshot, KeepSnapshot, RestoreSnapshot
+from meshswarm.store.topics.standby import DropSnapshot, KeepSnapshot, RestoreSnapshot
 from meshswarm.store.view import Table, View
 
 BEFORE_DEPLOY = "before a deploy"

@@ -12,9 +12,9 @@ from meshswarm.actions.standby.copies import asides, copy_statuses
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, views, wait
 from meshswarm.client import Client
-from meshswarm.control.explain import losses
-from meshswarm.control.explain.losses import lack_of, return_in_words, writes_in_words
-from meshswarm.control.explain.sets import is_deputised
+from meshswarm.control.explain import standby_losses as losses
+from meshswarm.control.explain.standby import is_deputised
+from meshswarm.control.explain.standby_losses import lack_of, return_in_words, writes_in_words
 from meshswarm.control.standby.standbys import is_open
 from meshswarm.control.standby.takeovers import best_offer, takers_of
 from meshswarm.control.volumes.host_volumes import is_lost
@@ -23,20 +23,20 @@ from meshswarm.formats.wording import listed, seconds
 from meshswarm.ids import NodeId
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import Node
-from meshswarm.model.volume_set import CopyState, Takeover, TakeoverKind, VolumeSet
+from meshswarm.model.standby import CopyState, Takeover, TakeoverKind, VolumeSet
 from meshswarm.store.handlers.volumes import bound_by
 from meshswarm.store.lookups.names import meant
-from meshswarm.store.lookups.set_prospects import prospect_of
-from meshswarm.store.lookups.volume_sets import (
+from meshswarm.store.lookups.standby import (
     copied_ms,
     find_set,
     members_of,
     sets_by_volume,
     way_back_of,
 )
+from meshswarm.store.lookups.standby_prospects import prospect_of
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import refuse_slot
-from meshswarm.store.topics.volume_sets import AcceptLoss, MoveSet, ReturnSet, SeizeSet
+from meshswarm.store.topics.standby import AcceptLoss, MoveSet, ReturnSet, SeizeSet
 from meshswarm.store.versions import WITH_AILMENTS, is_earlier
 from meshswarm.store.view import View
 

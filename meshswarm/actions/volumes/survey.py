@@ -26,8 +26,8 @@ from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.store.lookups.disks import held_on
-from meshswarm.store.lookups.set_prospects import copies_in_words
-from meshswarm.store.lookups.volume_sets import set_among
+from meshswarm.store.lookups.standby import set_among
+from meshswarm.store.lookups.standby_prospects import copies_in_words
 from meshswarm.store.topics.volumes import ForgetVolumes
 from meshswarm.store.view import Table, View
 

@@ -19,9 +19,9 @@ from meshswarm.formats.wording import listed, span
 from meshswarm.ids import NodeId
 from meshswarm.model.volume_backup import BackupSource, Upload
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase
-from meshswarm.store.lookups.set_prospects import check_restore
+from meshswarm.store.lookups.standby import sets_by_volume
+from meshswarm.store.lookups.standby_prospects import check_restore
 from meshswarm.store.lookups.volume_backups import holders, node_with
-from meshswarm.store.lookups.volume_sets import sets_by_volume
 from meshswarm.store.lookups.volume_transfers import name_of, title_of, transfer_using, unfinished
 from meshswarm.store.topics.volume_transfers import BeginTransfer, CancelTransfer
 from meshswarm.store.view import Table, View

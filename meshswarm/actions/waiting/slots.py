@@ -8,7 +8,7 @@ from itertools import count, islice
 
 from attrs import Factory, evolve, frozen
 
-from meshswarm.actions.waiting.sets import sets_to_leave, work_on_sets
+from meshswarm.actions.waiting.standby import sets_to_leave, work_on_sets
 from meshswarm.control.explain.rollout import held_up
 from meshswarm.control.explain.why import while_silent
 from meshswarm.control.nodes.drain import why_here

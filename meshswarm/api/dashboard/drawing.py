@@ -19,7 +19,7 @@ from meshswarm.api.dashboard.models.usage import percent
 from meshswarm.api.dashboard.rendering import TEMPLATES, render
 from meshswarm.api.dashboard.stream import pieces_event
 from meshswarm.model.access import Access, AccessRole
-from meshswarm.store.lookups.volume_sets import sets_of
+from meshswarm.store.lookups.standby import sets_of
 
 TEMPLATES.globals.update(
     service_link=words.service_link,

@@ -10,7 +10,7 @@ from typing import Any
 
 from meshswarm.api.metrics.facts import Facts, JobFacts, ServiceFacts
 from meshswarm.api.metrics.metric import Each, Metric, Samples
-from meshswarm.control.explain.losses import lost_ms_of
+from meshswarm.control.explain.standby_losses import lost_ms_of
 from meshswarm.control.nodes.mass_outage import tell_mass_outage
 from meshswarm.control.scheduling.loads import Load
 from meshswarm.features.alerts.decide.conditions import is_failed
@@ -19,11 +19,11 @@ from meshswarm.model.entry import Certificate
 from meshswarm.model.job import Run, RunPhase
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.rollout import Rollout
+from meshswarm.model.standby import CopyState, Standby, VolumeSet
 from meshswarm.model.task import TaskState
-from meshswarm.model.volume_set import CopyState, Standby, VolumeSet
 from meshswarm.store.lookups.alerts import queue_of
 from meshswarm.store.lookups.jobs import has_failed
-from meshswarm.store.lookups.volume_sets import sorted_sets
+from meshswarm.store.lookups.standby import sorted_sets
 from meshswarm.store.lookups.volume_transfers import name_of
 
 

@@ -12,7 +12,7 @@ from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Output, options_of
 from meshswarm.cli.terminal.output import is_terminal
 from meshswarm.client import Client
-from meshswarm.control.explain.sets import findings
+from meshswarm.control.explain.standby import findings
 from meshswarm.control.explain.why import is_down, why
 from meshswarm.errors import Unavailable
 from meshswarm.features.alerts.decide.firing import firing

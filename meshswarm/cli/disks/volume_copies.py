@@ -8,17 +8,17 @@ from attrs import Factory, define
 from meshswarm.cli.disks.prune_plan import size_cell
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.cli.terminal.rows import instant, node_name
-from meshswarm.control.explain.sets import copies_in_lines, under_way
+from meshswarm.control.explain.standby import copies_in_lines, under_way
 from meshswarm.control.ties.groups import specs_in
 from meshswarm.ids import NodeId
 from meshswarm.model.disk_use import Item
 from meshswarm.model.host_data import data_paths, is_path, path_of
+from meshswarm.model.standby import Standby, VolumeSet
 from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.task import Task
 from meshswarm.model.volume import FILES_VOLUME, HeldVolumes
-from meshswarm.model.volume_set import Standby, VolumeSet
 from meshswarm.store.lookups.disks import Needs, claims, engine_name, tasks_with
-from meshswarm.store.lookups.volume_sets import set_among
+from meshswarm.store.lookups.standby import set_among
 from meshswarm.store.lookups.volumes import RESTORED, names_on, places_of, slot_of
 from meshswarm.store.view import View
 

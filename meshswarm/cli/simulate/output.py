@@ -14,7 +14,7 @@ from meshswarm.cli.terminal.tables import hanging, wrapped
 from meshswarm.forecast.forecast import Down, Forecast, Move, Question, ServiceForecast
 from meshswarm.forecast.outage_log import NO_TRAFFIC, TRAFFIC, TimelineEvent
 from meshswarm.forecast.pool_forecast import AssumedProvider
-from meshswarm.forecast.set_forecast import COPY_MS
+from meshswarm.forecast.standby import COPY_MS
 from meshswarm.formats.wording import count, span
 from meshswarm.reports.plain import plain
 from meshswarm.store.view import View

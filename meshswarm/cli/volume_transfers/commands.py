@@ -14,9 +14,9 @@ from meshswarm.cli.terminal.progress import act
 from meshswarm.cli.terminal.rows import instant
 from meshswarm.client import Client
 from meshswarm.control.volumes.transfer_locks import state_of
-from meshswarm.model.volume_set import TakeoverKind, VolumeSet
+from meshswarm.model.standby import TakeoverKind, VolumeSet
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
-from meshswarm.store.lookups.volume_sets import sorted_sets
+from meshswarm.store.lookups.standby import sorted_sets
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import Table, View
 

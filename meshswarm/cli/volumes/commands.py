@@ -14,7 +14,8 @@ from meshswarm.cli.terminal.options import Output, Stale, options_of
 from meshswarm.cli.terminal.progress import act
 from meshswarm.cli.volume_backups import commands as backups
 from meshswarm.cli.volume_transfers import commands as volume_move
-from meshswarm.cli.volumes import asides, standby
+from meshswarm.cli.volumes import standby
+from meshswarm.cli.volumes import standby_asides as asides
 from meshswarm.store.lookups.disks import TABLES
 from meshswarm.store.view import Table
 

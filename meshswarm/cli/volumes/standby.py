@@ -17,10 +17,10 @@ from meshswarm.cli.terminal.progress import act
 from meshswarm.cli.terminal.rows import effects, instant
 from meshswarm.cli.volume_transfers.commands import Volume
 from meshswarm.client import Client
-from meshswarm.model.volume_set import KeptSnapshot
+from meshswarm.model.standby import KeptSnapshot
 from meshswarm.store.handlers.standby.volume_sets import find_kept
-from meshswarm.store.lookups.volume_sets import sorted_sets
-from meshswarm.store.topics.volume_sets import KeepSnapshot
+from meshswarm.store.lookups.standby import sorted_sets
+from meshswarm.store.topics.standby import KeepSnapshot
 from meshswarm.store.view import Table, View
 
 TABLES = (Table.NODES, Table.HELD_VOLUMES, Table.VOLUME_SETS)

@@ -46,7 +46,7 @@ from meshswarm.store.topics.nodes import (
     RecordNodeEvent,
     ReportSymptoms,
 )
-from meshswarm.store.topics.volume_sets import SetReport
+from meshswarm.store.topics.standby import SetReport
 from meshswarm.store.topics.volume_transfers import ClaimTransfer, ReportTransfer
 from meshswarm.store.view import Key, Table, View
 from meshswarm.store.view_encoding import framed, view_slices

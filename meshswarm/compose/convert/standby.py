@@ -4,7 +4,7 @@ from meshswarm.compose.attributes.located_value import Cursor, Section
 from meshswarm.compose.attributes.notation import Rows, yes
 from meshswarm.compose.attributes.value_types import duration, flag, whole
 from meshswarm.compose.diagnostics import Unfit
-from meshswarm.model.volume_set import MAX_COPIES, StandbyPolicy
+from meshswarm.model.standby import MAX_COPIES, StandbyPolicy
 
 MIN_LOSS_S = 5.0
 """The smallest `max_loss`. A healthy copy lacks a few seconds, so less would never take over."""

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from attrs import evolve, frozen
 
-from meshswarm.control.explain import sets
+from meshswarm.control.explain import standby as sets
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.schedule import why_nowhere
 from meshswarm.control.services.slot_steps import slots_wanted
@@ -19,8 +19,8 @@ from meshswarm.model.alert import AlertKind
 from meshswarm.model.service import Service
 from meshswarm.model.task import Reason, Task
 from meshswarm.store.lookups import backups
-from meshswarm.store.lookups.set_prospects import prospect_of
-from meshswarm.store.lookups.volume_sets import set_among
+from meshswarm.store.lookups.standby import set_among
+from meshswarm.store.lookups.standby_prospects import prospect_of
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import kept_for
 from meshswarm.store.view import Table, View

@@ -6,19 +6,19 @@ from typing import Literal
 
 from attrs import frozen
 
-from meshswarm.control.explain.losses import lack_of
 from meshswarm.control.explain.outages import Outage
+from meshswarm.control.explain.standby_losses import lack_of
 from meshswarm.control.standby.takeovers import best_offer
 from meshswarm.control.volumes.homes import forget_command
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import listed
 from meshswarm.model.backup import Backup
 from meshswarm.model.job import RunPhase
-from meshswarm.model.volume_set import CopyState
+from meshswarm.model.standby import CopyState
 from meshswarm.store.handlers.restored import GONE
 from meshswarm.store.lookups import backups
-from meshswarm.store.lookups.set_prospects import prospect_of
-from meshswarm.store.lookups.volume_sets import set_among
+from meshswarm.store.lookups.standby import set_among
+from meshswarm.store.lookups.standby_prospects import prospect_of
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 

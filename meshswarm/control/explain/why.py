@@ -9,8 +9,8 @@ from attrs import frozen
 
 from meshswarm.control.explain.outages import outage_of
 from meshswarm.control.explain.rollout import tell_rollout, tell_run
-from meshswarm.control.explain.sets import findings_of, if_silent, is_deputised, tell_sets
 from meshswarm.control.explain.sick_nodes import tell_sick_nodes
+from meshswarm.control.explain.standby import findings_of, if_silent, is_deputised, tell_sets
 from meshswarm.control.explain.warnings import warnings_of
 from meshswarm.control.explain.ways_out import tell_outage
 from meshswarm.control.jobs.runs import is_complete
@@ -38,8 +38,8 @@ from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RestartCondition, Service, TaskSpec
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
+from meshswarm.store.lookups.standby import set_among, set_of
 from meshswarm.store.lookups.stopped import is_stopped
-from meshswarm.store.lookups.volume_sets import set_among, set_of
 from meshswarm.store.lookups.volumes import running_spec
 from meshswarm.store.view import View
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Node, NodeRole, NodeState
-from meshswarm.store.lookups.set_prospects import sets_keeping
+from meshswarm.store.lookups.standby_prospects import sets_keeping
 from meshswarm.store.lookups.volumes import names_on
 from meshswarm.store.view import View
 

@@ -5,8 +5,8 @@ from meshswarm.control.volumes.homes import forget_command, move_advice
 from meshswarm.control.volumes.host_volumes import held_by, is_lost
 from meshswarm.ids import NodeId
 from meshswarm.model.task import Task
-from meshswarm.store.lookups.set_prospects import prospect_of, sets_keeping
-from meshswarm.store.lookups.volume_sets import set_among
+from meshswarm.store.lookups.standby import set_among
+from meshswarm.store.lookups.standby_prospects import prospect_of, sets_keeping
 from meshswarm.store.lookups.volume_transfers import name_of, transfer_using
 from meshswarm.store.view import View
 

@@ -8,9 +8,9 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.schedule import home_of_task, why_nowhere
 from meshswarm.control.standby.takeovers import target_of
 from meshswarm.ids import NodeId
+from meshswarm.model.standby import VolumeSet
 from meshswarm.model.task import Task
-from meshswarm.model.volume_set import VolumeSet
-from meshswarm.store.lookups.volume_sets import is_switching, sorted_sets
+from meshswarm.store.lookups.standby import is_switching, sorted_sets
 from meshswarm.store.view import View
 
 

@@ -13,10 +13,10 @@ from meshswarm.control.standby.standbys import can_run
 from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.model.node import Availability, NodeState
 from meshswarm.model.service import RuntimeKind, Service
+from meshswarm.model.standby import VolumeSet
 from meshswarm.model.task import TaskState
-from meshswarm.model.volume_set import VolumeSet
-from meshswarm.store.lookups.volume_sets import members_of
-from meshswarm.store.topics.volume_sets import CloseWayBack
+from meshswarm.store.lookups.standby import members_of
+from meshswarm.store.topics.standby import CloseWayBack
 from meshswarm.store.versions import WITH_AILMENTS, managers_know
 from meshswarm.store.view import View
 

@@ -7,11 +7,11 @@ from meshswarm.control.standby.wanted import Wanted, Wishes, wishes_in
 from meshswarm.control.ties.groups import tasks_named
 from meshswarm.ids import NodeId, digest_id
 from meshswarm.model.node import NodeState
+from meshswarm.model.standby import Change, VolumeSet
 from meshswarm.model.task import DesiredState, Reason, Task
-from meshswarm.model.volume_set import Change, VolumeSet
 from meshswarm.store.commands import SetDesired
 from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
-from meshswarm.store.lookups.volume_sets import is_switching, sets_by_volume, sorted_sets
+from meshswarm.store.lookups.standby import is_switching, sets_by_volume, sorted_sets
 from meshswarm.store.lookups.volume_transfers import (
     is_being_restored,
     mounted_on,
@@ -19,7 +19,7 @@ from meshswarm.store.lookups.volume_transfers import (
     transfer_using,
 )
 from meshswarm.store.lookups.volumes import places_of, slot_of
-from meshswarm.store.topics.volume_sets import ShapeSet
+from meshswarm.store.topics.standby import ShapeSet
 from meshswarm.store.view import View
 
 

@@ -13,9 +13,9 @@ from meshswarm.control.standby.shapes import holders_of
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability, Node, NodeRole, NodeState
 from meshswarm.model.service import ServiceSpec
-from meshswarm.model.volume_set import CopyState, Standby, VolumeSet
-from meshswarm.store.lookups.volume_sets import members_of, sorted_sets
-from meshswarm.store.topics.volume_sets import SetStandbys
+from meshswarm.model.standby import CopyState, Standby, VolumeSet
+from meshswarm.store.lookups.standby import members_of, sorted_sets
+from meshswarm.store.topics.standby import SetStandbys
 from meshswarm.store.view import View
 
 ZONE_LABEL = "zone"

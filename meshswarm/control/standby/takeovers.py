@@ -21,7 +21,7 @@ from meshswarm.formats.wording import span
 from meshswarm.ids import NodeId
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import SICK
-from meshswarm.model.volume_set import (
+from meshswarm.model.standby import (
     LEASE_S,
     CopyState,
     Offer,
@@ -31,19 +31,14 @@ from meshswarm.model.volume_set import (
     VolumeSet,
     order_of,
 )
-from meshswarm.store.lookups.volume_sets import can_start_sets, members_of
+from meshswarm.store.lookups.standby import can_start_sets, members_of
 from meshswarm.store.lookups.volume_transfers import (
     is_being_restored,
     name_of,
     tasks_beside,
     tasks_using,
 )
-from meshswarm.store.topics.volume_sets import (
-    BeginTakeover,
-    CancelTakeover,
-    NoteStopped,
-    SwitchOwner,
-)
+from meshswarm.store.topics.standby import BeginTakeover, CancelTakeover, NoteStopped, SwitchOwner
 from meshswarm.store.versions import WITH_AILMENTS, is_earlier, managers_know
 from meshswarm.store.view import View
 

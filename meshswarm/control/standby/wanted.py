@@ -12,8 +12,8 @@ from meshswarm.control.ties.finding import Group, most_replicas
 from meshswarm.control.ties.groups import groups_in, specs_in
 from meshswarm.model.host_data import is_shared
 from meshswarm.model.service import RuntimeKind, ServiceSpec
+from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.volume import MountKind
-from meshswarm.model.volume_set import StandbyPolicy
 from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, NAME
 from meshswarm.store.lookups.volumes import name_for
 from meshswarm.store.view import View

@@ -27,8 +27,8 @@ from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.task import DesiredState, Task
 from meshswarm.store.lookups.restored import awaits_restore
-from meshswarm.store.lookups.set_prospects import prospect_of
-from meshswarm.store.lookups.volume_sets import set_among, sets_by_volume
+from meshswarm.store.lookups.standby import set_among, sets_by_volume
+from meshswarm.store.lookups.standby_prospects import prospect_of
 from meshswarm.store.lookups.volume_transfers import name_of, title_of, transfer_using
 from meshswarm.store.lookups.volumes import owner_of, places_of, slot_of
 from meshswarm.store.view import View

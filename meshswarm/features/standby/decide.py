@@ -3,8 +3,8 @@
 from collections.abc import Collection, Set
 
 from meshswarm.ids import NodeId
+from meshswarm.model.standby import KEPT_PREFIX, CopyState, TakeoverKind, VolumeSet, order_of
 from meshswarm.model.standby_messages import Listing
-from meshswarm.model.volume_set import KEPT_PREFIX, CopyState, TakeoverKind, VolumeSet, order_of
 
 BEHIND_MS = 30_000
 """A copy that is older than this, or than the set's `max_loss_s`, is behind."""

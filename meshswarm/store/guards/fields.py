@@ -13,9 +13,9 @@ from meshswarm.model.dependency import Dependency
 from meshswarm.model.rollout import UpdatePolicy
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import RevisionNote
+from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.volume import Mount
 from meshswarm.model.volume_backup import BackupSpec
-from meshswarm.model.volume_set import StandbyPolicy
 
 
 @frozen

@@ -7,7 +7,7 @@ from meshswarm.model.last_words import MAX_BYTES, MAX_LINES, LastWords
 from meshswarm.model.node import MAX_EVENTS, SICK, WELL, Node, NodeEvent, NodeRole, NodeState
 from meshswarm.store.handlers.volumes import forget_node_volumes
 from meshswarm.store.lookups.last_words import next_to_go
-from meshswarm.store.lookups.set_prospects import sets_keeping
+from meshswarm.store.lookups.standby_prospects import sets_keeping
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.last_words import KeepLastWords
 from meshswarm.store.topics.nodes import ForgetNode, RecordNodeEvent, SetAilments

@@ -37,10 +37,10 @@ from meshswarm.store.lookups.stack_revisions import (
     task_after,
     task_in,
 )
-from meshswarm.store.lookups.volume_sets import find_set
+from meshswarm.store.lookups.standby import find_set
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.stack_revisions import RevertStack, RollBackStack, SettleRevision
-from meshswarm.store.topics.volume_sets import RestoreSnapshot
+from meshswarm.store.topics.standby import RestoreSnapshot
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
 

@@ -15,8 +15,8 @@ from meshswarm.model.node import NodeState
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.store.handlers.volumes import bound_by
-from meshswarm.store.lookups.set_prospects import check_restore
-from meshswarm.store.lookups.volume_sets import sets_by_volume
+from meshswarm.store.lookups.standby import sets_by_volume
+from meshswarm.store.lookups.standby_prospects import check_restore
 from meshswarm.store.lookups.volume_transfers import (
     name_of,
     tasks_using,

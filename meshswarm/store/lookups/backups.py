@@ -26,11 +26,11 @@ from meshswarm.model.backup import (
 )
 from meshswarm.model.host_data import is_shared_data, is_within, path_of
 from meshswarm.model.service import ServiceSpec
+from meshswarm.model.standby import CopyState
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.model.volume_backup import BackupSpec
-from meshswarm.model.volume_set import CopyState
+from meshswarm.store.lookups.standby import sets_by_volume
 from meshswarm.store.lookups.volume_backups import is_lost
-from meshswarm.store.lookups.volume_sets import sets_by_volume
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import RESTORED, name_for, places_of
 from meshswarm.store.view import Table, View

@@ -6,9 +6,9 @@ from meshswarm.formats.placeholders import partly_filled
 from meshswarm.ids import NodeId
 from meshswarm.model.host_data import path_of
 from meshswarm.model.service import TaskSpec
+from meshswarm.model.standby import VolumeSet
 from meshswarm.model.task import Task, TaskState
 from meshswarm.model.volume import MountKind
-from meshswarm.model.volume_set import VolumeSet
 from meshswarm.model.volume_transfer import (
     BEGUN,
     TransferKind,
@@ -17,7 +17,7 @@ from meshswarm.model.volume_transfer import (
     aside_name,
     staged_name,
 )
-from meshswarm.store.lookups.volume_sets import specs_standing_by
+from meshswarm.store.lookups.standby import specs_standing_by
 from meshswarm.store.lookups.volumes import name_for, slot_of
 from meshswarm.store.view import View
 

@@ -7,10 +7,10 @@ from meshswarm.formats.placeholders import partly_filled
 from meshswarm.ids import NodeId
 from meshswarm.model.host_data import fenced, is_path, is_shared, path_of
 from meshswarm.model.service import Service, TaskSpec
+from meshswarm.model.standby import LEASE_S
 from meshswarm.model.task import Task
 from meshswarm.model.volume import HeldVolumes, LostNode
-from meshswarm.model.volume_set import LEASE_S
-from meshswarm.store.lookups.volume_sets import set_of
+from meshswarm.store.lookups.standby import set_of
 from meshswarm.store.view import View
 
 RESTORED = "restored"

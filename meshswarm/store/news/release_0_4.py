@@ -3,7 +3,7 @@
 from typing import get_args
 
 from meshswarm.model import backup, git
-from meshswarm.model import volume_set as sets
+from meshswarm.model import standby as sets
 from meshswarm.model.alert import LATER_KINDS, AlertKind, ReceiverKind
 from meshswarm.model.entry import AddressFacts, AddressMove, EntrySettings, HttpEntry
 from meshswarm.model.image import Image, ImageName, Manifest, ProjectPath
@@ -33,7 +33,7 @@ from meshswarm.store.topics.last_words import KeepLastWords
 from meshswarm.store.topics.nodes import AnnounceShutdown
 from meshswarm.store.topics.owners import RecordOwners
 from meshswarm.store.topics.stack_revisions import RevertStack, RollBackStack, SettleRevision
-from meshswarm.store.topics.volume_sets import VolumeSetCommand
+from meshswarm.store.topics.standby import VolumeSetCommand
 from meshswarm.store.topics.volumes import BindPaths
 from meshswarm.store.view import Table
 

@@ -1,13 +1,13 @@
 """List the additions of release 0.5, topic by topic."""
 
-from meshswarm.model import volume_set as sets
+from meshswarm.model import standby as sets
 from meshswarm.model.ailment import Ailment, AilmentKind, Symptoms
 from meshswarm.model.node import Node
 from meshswarm.model.stack_revision import StackRevision
 from meshswarm.store.commands import RollBackService
 from meshswarm.store.news.news import News
 from meshswarm.store.topics.nodes import ReportSymptoms, SetAilments
-from meshswarm.store.topics.volume_sets import (
+from meshswarm.store.topics.standby import (
     BeginTakeover,
     CloseWayBack,
     ReportFenced,

@@ -18,7 +18,7 @@ from meshswarm.store.topics.owners import RecordOwners
 from meshswarm.store.topics.pools import PoolCommand
 from meshswarm.store.topics.registries import RegistryCommand
 from meshswarm.store.topics.stack_revisions import StackRevisionCommand
-from meshswarm.store.topics.volume_sets import VolumeSetCommand
+from meshswarm.store.topics.standby import VolumeSetCommand
 from meshswarm.store.topics.volume_transfers import TransferCommand
 from meshswarm.store.topics.volumes import VolumeCommand
 

@@ -18,12 +18,12 @@ from meshswarm.model.disk_use import LIST_METHOD, REMOVE_METHOD
 from meshswarm.model.node import NodeRole
 from meshswarm.model.registry import PrefetchReport
 from meshswarm.model.service import RuntimeKind
+from meshswarm.model.standby import CopyState, PoolFacts, snapshot_name
 from meshswarm.model.task import DesiredState, TaskState, TaskStatus
-from meshswarm.model.volume_set import CopyState, PoolFacts, snapshot_name
 from meshswarm.store.apply import apply_command
 from meshswarm.store.commands import Batch, ReportTasks, TaskReport
-from meshswarm.store.lookups.volume_sets import set_of
-from meshswarm.store.topics.volume_sets import ReportDropped, ReportOwner, ReportStandby
+from meshswarm.store.lookups.standby import set_of
+from meshswarm.store.topics.standby import ReportDropped, ReportOwner, ReportStandby
 from meshswarm.store.view import Table, View
 from tests.support.fake_cluster import SINCE_MS, FakeClient, cluster_of
 

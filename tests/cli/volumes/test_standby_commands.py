@@ -10,9 +10,9 @@ from meshswarm.children.buttons import take_over
 from meshswarm.control.nodes.kept_tasks import why_node_stays
 from meshswarm.features.pools.decide import kept_nodes
 from meshswarm.mesh.requests import Chunk
+from meshswarm.model.standby import CopyState, PoolFacts, TakeoverKind
 from meshswarm.model.standby_messages import Aside
-from meshswarm.model.volume_set import CopyState, PoolFacts, TakeoverKind
-from meshswarm.store.topics.volume_sets import CancelTakeover
+from meshswarm.store.topics.standby import CancelTakeover
 from tests.cli.volumes.standby_cluster import DB
 
 CONFLICT = 6

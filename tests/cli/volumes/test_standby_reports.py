@@ -9,7 +9,7 @@ from meshswarm.api.dashboard.models.usage import Usage
 from meshswarm.api.metrics.facts import Facts
 from meshswarm.api.metrics.metric import exposition
 from meshswarm.api.metrics.table import OF_MANAGER
-from meshswarm.model.volume_set import PoolFacts
+from meshswarm.model.standby import PoolFacts
 from tests.api.test_metrics import parsed
 from tests.support.clusters_shown import LED
 

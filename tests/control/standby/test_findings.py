@@ -8,18 +8,18 @@ from attrs import evolve
 from meshswarm.actions.doctor.cluster_checks import check_standbys
 from meshswarm.actions.doctor.gather_cluster import ClusterFacts
 from meshswarm.cluster.clients.earlier_clients import earlier_alerts
-from meshswarm.control.explain import sets
+from meshswarm.control.explain import standby as sets
 from meshswarm.control.explain.why import why
 from meshswarm.control.standby.standbys import PATIENCE_MS
 from meshswarm.features.alerts.decide.firing import TABLES, alert_changes, firing
 from meshswarm.features.alerts.leader import documents
 from meshswarm.model.alert import AlertChange, AlertKind
 from meshswarm.model.node import NodeRole
+from meshswarm.model.standby import CopyState, PoolFacts
 from meshswarm.model.standby_messages import CopyStatus
-from meshswarm.model.volume_set import CopyState, PoolFacts
 from meshswarm.reports.event_history import changes, concerns, past
 from meshswarm.store.persistent_map import Map
-from meshswarm.store.topics.volume_sets import AcceptLoss, MoveSet
+from meshswarm.store.topics.standby import AcceptLoss, MoveSet
 from tests.api.test_metrics import has, scraped
 from tests.support.builders import only
 from tests.support.set_world import A, B, SetWorld, owner_report, pooled, standby_report, stateful

@@ -4,14 +4,14 @@ import pytest
 from attrs import evolve
 
 from meshswarm.actions.doctor.data_checks import check_services
-from meshswarm.control.explain.sets import findings, set_changes
+from meshswarm.control.explain.standby import findings, set_changes
 from meshswarm.control.explain.why import why
 from meshswarm.model.ailment import AilmentKind
+from meshswarm.model.standby import CopyState, PoolFacts
 from meshswarm.model.task import TaskState
-from meshswarm.model.volume_set import CopyState, PoolFacts
 from meshswarm.store.commands import RegisterNode
 from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown
-from meshswarm.store.topics.volume_sets import (
+from meshswarm.store.topics.standby import (
     MoveSet,
     ReportFenced,
     ReportLastWrite,

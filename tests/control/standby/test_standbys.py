@@ -2,7 +2,7 @@
 
 from meshswarm.control.standby.standbys import PATIENCE_MS
 from meshswarm.model.node import Availability, NodeRole
-from meshswarm.model.volume_set import StandbyPolicy
+from meshswarm.model.standby import StandbyPolicy
 from meshswarm.store.commands import UpdateNode
 from tests.support.set_world import A, B, C, SetWorld, pooled, stateful
 

@@ -5,10 +5,10 @@ import pytest
 from meshswarm.control.nodes.shutdown import awaited_tasks
 from meshswarm.control.standby.takeovers import OFFERS_MS, PAUSE_MS, STALL_MS, patience_ms
 from meshswarm.model.node import Availability
-from meshswarm.model.volume_set import LEASE_S, TakeoverKind
+from meshswarm.model.standby import LEASE_S, TakeoverKind
 from meshswarm.store.commands import Command, UpdateNode
 from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown
-from meshswarm.store.topics.volume_sets import (
+from meshswarm.store.topics.standby import (
     AcceptLoss,
     KeepSnapshot,
     MoveSet,

@@ -27,8 +27,8 @@ from meshswarm.features.standby.agent.btrfs.engine import PoolEngine
 from meshswarm.features.standby.agent.owner import Owner
 from meshswarm.features.standby.agent.pool import Contents
 from meshswarm.model.node import NodeRole
+from meshswarm.model.standby import Change, KeptSnapshot, PoolFacts, Standby, VolumeSet
 from meshswarm.model.volume import ARCHIVE_ROOT, Mount, MountKind
-from meshswarm.model.volume_set import Change, KeptSnapshot, PoolFacts, Standby, VolumeSet
 from tests.support.dev import eventually
 from tests.support.docker_engine import IMAGE
 from tests.support.images import tar_of

@@ -9,7 +9,7 @@ from pathlib import Path
 from meshswarm.features.standby.agent.datagrams import OverlayDatagrams
 from meshswarm.ids import NodeId
 from meshswarm.mesh.keys import KeyPair, generate
-from meshswarm.model.volume_set import SetPeer, VolumeSet
+from meshswarm.model.standby import SetPeer, VolumeSet
 from meshswarm.store.assignments import SetAssignment
 from tests.support.patience import PATIENCE_S
 

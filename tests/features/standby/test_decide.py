@@ -5,8 +5,7 @@ from attrs import evolve
 
 from meshswarm.features.standby import decide
 from meshswarm.ids import NodeId
-from meshswarm.model.standby_messages import Listing
-from meshswarm.model.volume_set import (
+from meshswarm.model.standby import (
     CopyState,
     KeptSnapshot,
     StandbyPolicy,
@@ -14,6 +13,7 @@ from meshswarm.model.volume_set import (
     TakeoverKind,
     VolumeSet,
 )
+from meshswarm.model.standby_messages import Listing
 
 ROW = VolumeSet(
     id="s", names=("data",), owner=NodeId("a"), epoch=2, started_epoch=2, revision=2, base="1-5-0"

@@ -8,7 +8,7 @@ from attrs import evolve
 
 from meshswarm.features.standby.agent.promises import BINDING_MS, LEASE_MS, Promises
 from meshswarm.ids import NodeId
-from meshswarm.model.volume_set import Standby, Takeover, TakeoverKind, VolumeSet
+from meshswarm.model.standby import Standby, Takeover, TakeoverKind, VolumeSet
 
 A, B, C = map(NodeId, "abc")
 ROW = VolumeSet(id="s", names=("data",), owner=A, standbys=(Standby(node_id=B), Standby(node_id=C)))

@@ -8,7 +8,7 @@ import pytest
 from meshswarm.errors import Unavailable
 from meshswarm.features.standby.agent.copies import Copies
 from meshswarm.features.standby.decide import BEHIND_MS
-from meshswarm.model.volume_set import Standby, VolumeSet
+from meshswarm.model.standby import Standby, VolumeSet
 
 
 async def test_a_first_copy_whose_owner_never_answers_gets_an_obstacle():

@@ -13,7 +13,7 @@ from meshswarm.features.standby.agent.keeper import SetKeeper
 from meshswarm.features.standby.agent.owner import Owner
 from meshswarm.features.standby.agent.promises import Promises, Question
 from meshswarm.ids import NodeId, TaskId
-from meshswarm.model.volume_set import Offer, VolumeSet, order_of
+from meshswarm.model.standby import Offer, VolumeSet, order_of
 from meshswarm.store.view import View
 from tools.sim.standby.hosts import SimFence
 from tools.sim.standby.storage import SimPool

@@ -18,8 +18,8 @@ from meshswarm.cli.contexts.connection import connect
 from meshswarm.contexts.new_cluster import NewNode, write_cluster
 from meshswarm.errors import Unavailable
 from meshswarm.model.node import NodeState
+from meshswarm.model.standby import LEASE_S, CopyState, Takeover, VolumeSet
 from meshswarm.model.standby_messages import CopyStatus
-from meshswarm.model.volume_set import LEASE_S, CopyState, Takeover, VolumeSet
 from meshswarm.store.handlers.standby.takeovers import UNHEARD_MS
 from meshswarm.store.view import View
 from tools.rig import postgres

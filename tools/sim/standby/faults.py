@@ -14,7 +14,7 @@ from meshswarm.errors import MeshswarmError
 from meshswarm.forecast.clock import Coro, EventLoop
 from meshswarm.ids import NodeId
 from meshswarm.model.ailment import AilmentKind
-from meshswarm.store.lookups.volume_sets import sorted_sets
+from meshswarm.store.lookups.standby import sorted_sets
 from tools.sim.network import Weather
 from tools.sim.standby.hosts import SetHost
 from tools.sim.standby.world import SetWorld

@@ -9,8 +9,8 @@ from collections.abc import Iterator, Mapping
 from meshswarm.forecast.trace import Trace
 from meshswarm.forecast.violation import Violation
 from meshswarm.ids import NodeId
-from meshswarm.model.volume_set import CopyState, Switch, TakeoverKind, VolumeSet
-from meshswarm.store.lookups.volume_sets import can_start_sets, sets_by_volume, sorted_sets
+from meshswarm.model.standby import CopyState, Switch, TakeoverKind, VolumeSet
+from meshswarm.store.lookups.standby import can_start_sets, sets_by_volume, sorted_sets
 from meshswarm.store.view import Key, Table, View
 from tools.sim.checkers.control import ControlChecker
 from tools.sim.standby.hosts import SetHost

@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from meshswarm.forecast.shape import Shape
 from meshswarm.forecast.trace import Listener
 from meshswarm.forecast.violation import Violation, describe
-from meshswarm.model.volume_set import PoolFacts
-from meshswarm.store.lookups.volume_sets import sets_by_volume
+from meshswarm.model.standby import PoolFacts
+from meshswarm.store.lookups.standby import sets_by_volume
 from tools.sim.checkers.control import slot_faults
 from tools.sim.run import SAFETY_MS, STEP_MS, Result, result_of
 from tools.sim.standby.faults import SetFaults

@@ -10,8 +10,8 @@ from attrs import Factory, define
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.features.standby.agent.pool import Contents
 from meshswarm.forecast.clock import EventLoop
+from meshswarm.model.standby import PoolFacts
 from meshswarm.model.standby_messages import Aside
-from meshswarm.model.volume_set import PoolFacts
 
 History = tuple[int, ...]
 """The writes to a volume, each as the true time at which it was made."""

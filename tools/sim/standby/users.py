@@ -8,11 +8,11 @@ from meshswarm.errors import Unavailable
 from meshswarm.forecast.clock import EventLoop
 from meshswarm.model.node import Availability, NodeState
 from meshswarm.model.service import ServiceSpec, TaskSpec
+from meshswarm.model.standby import StandbyPolicy, VolumeSet
 from meshswarm.model.volume import Mount, MountKind
-from meshswarm.model.volume_set import StandbyPolicy, VolumeSet
 from meshswarm.store.commands import Command, PutService, RestartService, UpdateNode
-from meshswarm.store.lookups.volume_sets import sorted_sets
-from meshswarm.store.topics import volume_sets as commands
+from meshswarm.store.lookups.standby import sorted_sets
+from meshswarm.store.topics import standby as commands
 from meshswarm.store.view import View
 from tools.sim.standby.world import SetWorld
 

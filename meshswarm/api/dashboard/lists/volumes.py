@@ -27,10 +27,10 @@ from meshswarm.api.dashboard.models.words import (
 from meshswarm.formats.wording import size
 from meshswarm.ids import NodeId
 from meshswarm.model.backup import Backup
-from meshswarm.model.volume_set import CopyState
+from meshswarm.model.standby import CopyState
 from meshswarm.store.lookups import backups
+from meshswarm.store.lookups.standby import set_among
 from meshswarm.store.lookups.volume_backups import is_lost
-from meshswarm.store.lookups.volume_sets import set_among
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 

@@ -34,7 +34,7 @@ from meshswarm.api.dashboard.models.words import (
     service_link,
 )
 from meshswarm.api.dashboard.state_buttons import idle_job_buttons, job_buttons
-from meshswarm.control.explain.losses import LOSS_ALERT_MS, loss_sentence, recent_losses
+from meshswarm.control.explain.standby_losses import LOSS_ALERT_MS, loss_sentence, recent_losses
 from meshswarm.control.explain.ways_out import ways_out
 from meshswarm.control.nodes.mass_outage import tell_mass_outage
 from meshswarm.model.alert import ON_HOLD
@@ -44,7 +44,7 @@ from meshswarm.model.task import Reason
 from meshswarm.reports import git
 from meshswarm.reports.event_history import Event
 from meshswarm.store.lookups import backups
-from meshswarm.store.lookups.volume_sets import sorted_sets
+from meshswarm.store.lookups.standby import sorted_sets
 from meshswarm.store.view import View
 
 MANY = 40

@@ -41,7 +41,7 @@ from meshswarm.api.dashboard.models.words import (
     next_run,
 )
 from meshswarm.api.dashboard.state_buttons import job_buttons
-from meshswarm.control.explain.sets import copies_in_lines
+from meshswarm.control.explain.standby import copies_in_lines
 from meshswarm.control.explain.ways_out import ways_out, without_ways
 from meshswarm.control.explain.why import summary_of
 from meshswarm.control.rollouts.turns import policy_of, with_order
@@ -57,7 +57,7 @@ from meshswarm.network.traffic_report import virtual_addresses
 from meshswarm.reports.event_history import Event
 from meshswarm.reports.wording import node_name
 from meshswarm.store.commands import RemoveService
-from meshswarm.store.lookups.volume_sets import sets_by_volume, sets_of
+from meshswarm.store.lookups.standby import sets_by_volume, sets_of
 from meshswarm.store.view import View
 
 MAX_REPLICAS = 50

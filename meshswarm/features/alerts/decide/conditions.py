@@ -10,8 +10,8 @@ from datetime import UTC, datetime
 from attrs import evolve
 
 from meshswarm.control.explain.outages import outages
-from meshswarm.control.explain.sets import findings
 from meshswarm.control.explain.sick_nodes import sick_sentence
+from meshswarm.control.explain.standby import findings
 from meshswarm.control.explain.ways_out import ways_out
 from meshswarm.control.explain.why import needs_nothing
 from meshswarm.control.nodes.mass_outage import is_held
@@ -30,8 +30,8 @@ from meshswarm.model.job import Run, RunPhase
 from meshswarm.model.node import SICK, Availability, Node, NodeRole, NodeState
 from meshswarm.model.rollout import Rollout, RolloutPhase, RolloutReason
 from meshswarm.model.service import Service
+from meshswarm.model.standby import CopyState
 from meshswarm.model.task import DesiredState, Task, TaskState
-from meshswarm.model.volume_set import CopyState
 from meshswarm.store.handlers.alerts import MAX_TEXT
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.jobs import has_failed, last_result

@@ -14,8 +14,8 @@ from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import TaskState
 from meshswarm.model.volume_backup import TIMEOUT_S
 from meshswarm.store.lookups.backups import Data, data_in, dump_of, newest_with
+from meshswarm.store.lookups.standby import is_switching, set_among
 from meshswarm.store.lookups.volume_backups import is_lost, task_for
-from meshswarm.store.lookups.volume_sets import is_switching, set_among
 from meshswarm.store.lookups.volume_transfers import tasks_using, title_of, transfer_using
 from meshswarm.store.view import View
 

@@ -17,8 +17,8 @@ from meshswarm.model.node import Node
 from meshswarm.store.lookups.backups import Data, data_in, newest_first, newest_with, part_for
 from meshswarm.store.lookups.images import irreplaceable
 from meshswarm.store.lookups.restored import awaits_restore, former_name, old_nodes
+from meshswarm.store.lookups.standby import sets_by_volume
 from meshswarm.store.lookups.volume_backups import is_lost
-from meshswarm.store.lookups.volume_sets import sets_by_volume
 from meshswarm.store.topics.volumes import ForgetVolumes
 from meshswarm.store.view import View
 

@@ -10,7 +10,7 @@ from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.node_pool import PoolNode, PoolPhase
 from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.store.lookups.pools import why_kept
-from meshswarm.store.lookups.volume_sets import sorted_sets
+from meshswarm.store.lookups.standby import sorted_sets
 from meshswarm.store.topics.pools import StepPool
 from meshswarm.store.view import View
 

@@ -15,6 +15,7 @@ from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.mesh.node_links import NodeLink
 from meshswarm.mesh.requests import Chunk, whole_of
+from meshswarm.model.standby import CopyState, TakeoverKind, VolumeSet, is_snapshot_name
 from meshswarm.model.standby_messages import (
     POLL,
     SEND,
@@ -24,8 +25,7 @@ from meshswarm.model.standby_messages import (
     Poll,
     SendOrder,
 )
-from meshswarm.model.volume_set import CopyState, TakeoverKind, VolumeSet, is_snapshot_name
-from meshswarm.store.topics.volume_sets import ReportStandby
+from meshswarm.store.topics.standby import ReportStandby
 
 log = logging.getLogger(__name__)
 

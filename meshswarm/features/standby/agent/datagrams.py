@@ -17,7 +17,7 @@ from meshswarm.formats.durable_file import replace_file
 from meshswarm.formats.encryption.pair_box import PairBox
 from meshswarm.ids import NodeId, node_id_of
 from meshswarm.mesh.keys import KeyPair, raw
-from meshswarm.model.volume_set import SetPeer
+from meshswarm.model.standby import SetPeer
 from meshswarm.store.assignments import SetAssignment
 
 log = logging.getLogger(__name__)

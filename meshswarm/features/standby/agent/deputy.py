@@ -28,7 +28,7 @@ from meshswarm.formats import codec
 from meshswarm.formats.linux_calls import memfd_create
 from meshswarm.ids import NodeId
 from meshswarm.mesh.keys import KeyPair
-from meshswarm.model.volume_set import VolumeSet
+from meshswarm.model.standby import VolumeSet
 
 log = logging.getLogger(__name__)
 

@@ -34,10 +34,10 @@ from meshswarm.mesh.node_links import serve_call, serve_stream
 from meshswarm.mesh.requests import Reply, Request
 from meshswarm.model.registry import NeededImage
 from meshswarm.model.service import RuntimeKind
+from meshswarm.model.standby import VolumeSet
 from meshswarm.model.standby_messages import POLL, SEND, STATUS, CopyStatus
-from meshswarm.model.volume_set import VolumeSet
 from meshswarm.store.assignments import SetAssignment
-from meshswarm.store.topics.volume_sets import (
+from meshswarm.store.topics.standby import (
     ReportDropped,
     ReportFenced,
     ReportLastWrite,

@@ -11,8 +11,7 @@ from meshswarm.features.standby.agent.pool import Contents, Pool
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.mesh.requests import Chunk, Reply, Request
-from meshswarm.model.standby_messages import Holding, Listing, Poll, SendOrder
-from meshswarm.model.volume_set import (
+from meshswarm.model.standby import (
     ASIDE_PREFIX,
     Change,
     TakeoverKind,
@@ -20,7 +19,8 @@ from meshswarm.model.volume_set import (
     order_of,
     snapshot_name,
 )
-from meshswarm.store.topics.volume_sets import ReportOwner
+from meshswarm.model.standby_messages import Holding, Listing, Poll, SendOrder
+from meshswarm.store.topics.standby import ReportOwner
 
 log = logging.getLogger(__name__)
 

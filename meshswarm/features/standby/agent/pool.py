@@ -6,8 +6,8 @@ from typing import Protocol
 
 from attrs import frozen
 
+from meshswarm.model.standby import PoolFacts
 from meshswarm.model.standby_messages import Aside
-from meshswarm.model.volume_set import PoolFacts
 
 
 @frozen(kw_only=True)

@@ -11,7 +11,7 @@ from attrs import evolve
 from meshswarm.errors import Conflict, NotFound
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeState
-from meshswarm.model.volume_set import (
+from meshswarm.model.standby import (
     ASIDE_PREFIX,
     LEASE_S,
     MAX_HISTORY,
@@ -34,10 +34,10 @@ from meshswarm.store.handlers.standby.volume_sets import (
     with_standbys,
 )
 from meshswarm.store.handlers.volume_transfers import rebind
-from meshswarm.store.lookups.volume_sets import copied_ms, find_set, way_back_of
+from meshswarm.store.lookups.standby import copied_ms, find_set, way_back_of
 from meshswarm.store.lookups.volume_transfers import is_being_restored, name_of, tasks_using
 from meshswarm.store.outcome import Effects
-from meshswarm.store.topics.volume_sets import (
+from meshswarm.store.topics.standby import (
     AcceptLoss,
     BeginTakeover,
     CancelTakeover,

@@ -10,7 +10,7 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.ids import NodeId
-from meshswarm.model.volume_set import (
+from meshswarm.model.standby import (
     KEPT_PREFIX,
     Change,
     CopyState,
@@ -20,10 +20,10 @@ from meshswarm.model.volume_set import (
     VolumeSet,
     is_snapshot_name,
 )
-from meshswarm.store.lookups.volume_sets import find_set, is_switching, sets_by_volume, sorted_sets
+from meshswarm.store.lookups.standby import find_set, is_switching, sets_by_volume, sorted_sets
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.outcome import Effects
-from meshswarm.store.topics.volume_sets import (
+from meshswarm.store.topics.standby import (
     DropSnapshot,
     KeepSnapshot,
     ReportDropped,

@@ -36,8 +36,8 @@ from meshswarm.features.standby.agent.btrfs.storage import MIB, Storage
 from meshswarm.features.standby.agent.pool import Contents
 from meshswarm.features.standby.decide import room_to_run
 from meshswarm.formats.wording import size
+from meshswarm.model.standby import ASIDE_PREFIX, PoolFacts
 from meshswarm.model.standby_messages import Aside
-from meshswarm.model.volume_set import ASIDE_PREFIX, PoolFacts
 
 log = logging.getLogger(__name__)
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from attrs import frozen
 
-from meshswarm.control.explain.losses import (
+from meshswarm.control.explain.standby_losses import (
     LOSS_ALERT_MS,
     LOSS_TOLD_MS,
     lack_of,
@@ -31,8 +31,7 @@ from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.alert import AlertKind
 from meshswarm.model.node import Availability, NodeRole
 from meshswarm.model.service import Service
-from meshswarm.model.standby_messages import CopyStatus, Statuses
-from meshswarm.model.volume_set import (
+from meshswarm.model.standby import (
     LEASE_S,
     CopyState,
     Standby,
@@ -41,9 +40,10 @@ from meshswarm.model.volume_set import (
     TakeoverKind,
     VolumeSet,
 )
+from meshswarm.model.standby_messages import CopyStatus, Statuses
 from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
-from meshswarm.store.lookups.set_prospects import prospect_of
-from meshswarm.store.lookups.volume_sets import can_start_sets, sets_by_volume, sorted_sets
+from meshswarm.store.lookups.standby import can_start_sets, sets_by_volume, sorted_sets
+from meshswarm.store.lookups.standby_prospects import prospect_of
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import owner_of, places_of
 from meshswarm.store.view import Table, View

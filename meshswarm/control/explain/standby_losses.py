@@ -5,9 +5,9 @@ from datetime import UTC, datetime
 
 from meshswarm.control.standby.leaving import is_failing, users_of, working_since_ms
 from meshswarm.formats.wording import count, listed, span
-from meshswarm.model.volume_set import LEASE_S, WAY_BACK, Offer, Switch, TakeoverKind, VolumeSet
-from meshswarm.store.lookups.set_prospects import Prospect
-from meshswarm.store.lookups.volume_sets import copied_ms, way_back_of
+from meshswarm.model.standby import LEASE_S, WAY_BACK, Offer, Switch, TakeoverKind, VolumeSet
+from meshswarm.store.lookups.standby import copied_ms, way_back_of
+from meshswarm.store.lookups.standby_prospects import Prospect
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 

@@ -9,9 +9,9 @@ from meshswarm.model.addresses import node_address
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import ServiceSpec, TaskSpec
+from meshswarm.model.standby import SetPeer, Switch, VolumeSet, order_of
 from meshswarm.model.task import Task
 from meshswarm.model.volume import MountKind
-from meshswarm.model.volume_set import SetPeer, Switch, VolumeSet, order_of
 from meshswarm.store.view import View
 
 _recent: tuple[object, Mapping[str, VolumeSet]] = (None, {})

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from attrs import Factory, frozen
 
 from meshswarm.ids import NodeId
-from meshswarm.model.volume_set import Change, CopyState, StandbyPolicy, TakeoverKind
+from meshswarm.model.standby import Change, CopyState, StandbyPolicy, TakeoverKind
 
 # --- users --------------------------------------------------------------------------------------
 

@@ -8,21 +8,21 @@ from collections.abc import Container, Iterator, Mapping, Sequence
 
 from attrs import evolve
 
-from meshswarm.control.explain.losses import switched
-from meshswarm.control.explain.sets import set_changes, under_way
+from meshswarm.control.explain.standby import set_changes, under_way
+from meshswarm.control.explain.standby_losses import switched
 from meshswarm.features.standby.agent.promises import BINDING_MS
 from meshswarm.forecast.ideal import IdealManagers
 from meshswarm.forecast.outage_log import Meter, OutageLog
 from meshswarm.formats.wording import seconds, span
 from meshswarm.ids import NodeId
+from meshswarm.model.standby import LEASE_S, CopyState, Standby, VolumeSet, snapshot_name
 from meshswarm.model.task import TaskState
-from meshswarm.model.volume_set import LEASE_S, CopyState, Standby, VolumeSet, snapshot_name
 from meshswarm.store.apply import Applied
 from meshswarm.store.assignments import SetAssignment
 from meshswarm.store.commands import Command
-from meshswarm.store.lookups.volume_sets import sets_of, sorted_sets
+from meshswarm.store.lookups.standby import sets_of, sorted_sets
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
-from meshswarm.store.topics.volume_sets import (
+from meshswarm.store.topics.standby import (
     ReportDropped,
     ReportFenced,
     ReportOwner,

@@ -8,8 +8,8 @@ from meshswarm.errors import Conflict
 from meshswarm.formats.wording import count, listed
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability, NodeState
-from meshswarm.model.volume_set import CopyState, VolumeSet
-from meshswarm.store.lookups.volume_sets import (
+from meshswarm.model.standby import CopyState, VolumeSet
+from meshswarm.store.lookups.standby import (
     can_start_sets,
     is_switching,
     sets_by_volume,
