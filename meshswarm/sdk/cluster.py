@@ -23,8 +23,7 @@ from meshswarm.actions.stacks.report import DeployReport
 from meshswarm.actions.stacks.revisions import secrets_in_words
 from meshswarm.actions.stacks.rollback import plan_rollback, roll_back
 from meshswarm.actions.task_selector import label, running_task
-from meshswarm.actions.waiting.log_clock import latest_of
-from meshswarm.actions.waiting.wait import WAIT_S, views
+from meshswarm.actions.waiting.wait import WAIT_S, latest_of, views
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, Invalid, MeshswarmError, WaitTimedOut
 from meshswarm.model.pipe import PipeKind, PipeRequest

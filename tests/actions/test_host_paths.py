@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from meshswarm.actions.checks.effect import volume_warnings
 from meshswarm.actions.checks.ties import check_ties, warn_of_apart
-from meshswarm.actions.checks.volume_warnings import volume_warnings
 from meshswarm.actions.host_paths import locate
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.mesh.requests import Reply

@@ -34,7 +34,7 @@ from meshswarm.features.git.program.keys import SCAN_S
 from meshswarm.features.images.agent.image_transfers import MAX_TRANSFERS as MAX_IMAGE_TRANSFERS
 from meshswarm.features.pools.decide.provider_answers import Verb
 from meshswarm.features.pools.decide.steps import DRAIN_MS, MAX_COMING
-from meshswarm.features.pools.leader import provider
+from meshswarm.features.pools.leader import keeper as provider
 from meshswarm.features.volume_backups.leader import MAX_AT_ONCE
 from meshswarm.formats import file_templates
 from meshswarm.model import addresses, alert, autoscale, last_words, node, registry, task_load

@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Iterable, Sequence
 
+from meshswarm.actions.checks.effect import volume_warnings
 from meshswarm.actions.checks.network_warnings import (
     far_apart,
     in_one_line,
@@ -11,7 +12,6 @@ from meshswarm.actions.checks.network_warnings import (
     resolver_warnings,
 )
 from meshswarm.actions.checks.ties import warn_of_apart
-from meshswarm.actions.checks.volume_warnings import volume_warnings
 from meshswarm.actions.events import Tell, warn, warning
 from meshswarm.control.explain.warnings import warnings_of
 from meshswarm.model.service import ServiceSpec

@@ -9,12 +9,11 @@ from contextlib import asynccontextmanager
 
 from attrs import evolve
 
-from meshswarm.actions.checks.effect import Effect, effect_of
+from meshswarm.actions.checks.effect import Effect, effect_of, shared_volumes
 from meshswarm.actions.checks.network_changes import needs_check, refuse_stuck
 from meshswarm.actions.checks.routes import check_routes, check_routes_of
 from meshswarm.actions.checks.standby import check_standby
 from meshswarm.actions.checks.ties import changes_ties, check_ties, names_in
-from meshswarm.actions.checks.volume_warnings import shared_volumes
 from meshswarm.actions.events import Tell, warn
 from meshswarm.client import Client
 from meshswarm.errors import Conflict

@@ -7,12 +7,17 @@ from attrs import evolve
 
 from meshswarm.actions.checks.network_warnings import port_warnings
 from meshswarm.actions.checks.overlay_status import ENCRYPTING, Overlay
-from meshswarm.actions.doctor.address_checks import means_itself
 from meshswarm.actions.doctor.data_checks import check_backups, check_outages, check_services
 from meshswarm.actions.doctor.engine_checks import is_too_old, too_old
 from meshswarm.actions.doctor.finding import Finding, error, ok, warning
 from meshswarm.actions.doctor.gather_cluster import ClockReading, ClusterFacts, HostReading
-from meshswarm.actions.doctor.host_checks import ROOM_BYTES, check_latency, clock_hint, of_error
+from meshswarm.actions.doctor.host_checks import (
+    ROOM_BYTES,
+    check_latency,
+    clock_hint,
+    means_itself,
+    of_error,
+)
 from meshswarm.actions.doctor.host_facts import HostTools
 from meshswarm.answers import LEADER, LOCKED, Answer, leader_of
 from meshswarm.calls.attempts import denied

@@ -9,6 +9,7 @@ from ipaddress import IPv4Address, IPv4Network
 
 from attrs import frozen
 
+from meshswarm.actions.hosts.build import PROGRAMS, PYTHONS
 from meshswarm.actions.hosts.layout import (
     CONFIG,
     CREATING,
@@ -20,7 +21,6 @@ from meshswarm.actions.hosts.layout import (
     RELEASES,
     UNIT,
 )
-from meshswarm.actions.hosts.packages import PROGRAMS, PYTHONS
 from meshswarm.agent.runtimes.docker.engine.address import is_snap
 from meshswarm.errors import Invalid
 

@@ -12,8 +12,7 @@ from functools import partial
 from attrs import evolve
 
 from meshswarm.actions.events import Tell, ignore, info, warn, warning
-from meshswarm.actions.images.chain import chain_of
-from meshswarm.actions.images.delivery import Delivery
+from meshswarm.actions.images.delivery import Delivery, chain_of
 from meshswarm.actions.images.scope import scope_of
 from meshswarm.actions.stacks.waiting_tasks import wake_users
 from meshswarm.agent.runtimes.bounded_threads import Calls

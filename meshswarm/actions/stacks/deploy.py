@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Iterator, Mapping
 
-from attrs import Factory, frozen
+from attrs import Factory, evolve, frozen
 
 from meshswarm.actions.builds.choice import chosen_builds
 from meshswarm.actions.checks.after import warn_of_names, warn_of_ports, warn_of_running
@@ -21,7 +21,7 @@ from meshswarm.actions.events import (
     note,
     warn,
 )
-from meshswarm.actions.registries.deploying import take_logins, tell_of_digests
+from meshswarm.actions.registries.deploying import resolved_stack, take_logins, tell_of_digests
 from meshswarm.actions.stacks import revisions
 from meshswarm.actions.stacks.changes import (
     completed,
@@ -34,7 +34,7 @@ from meshswarm.actions.stacks.contents import put_files
 from meshswarm.actions.stacks.deployed_files import check_project, note_project
 from meshswarm.actions.stacks.folder_sending import with_contents
 from meshswarm.actions.stacks.folder_volumes import new_volumes, nodes_running_on, whereabouts
-from meshswarm.actions.stacks.prefetch import prefetch_images
+from meshswarm.actions.stacks.prefetch import fetch_images, prefetch_images
 from meshswarm.actions.stacks.prepare import USUAL, Choices, in_part, prepare, state_for
 from meshswarm.actions.stacks.report import APPLIED_TABLES, DeployRecorder, DeployReport
 from meshswarm.actions.stacks.selection import builds_for, part_of, with_rest
@@ -44,8 +44,11 @@ from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
-from meshswarm.errors import MeshswarmError
+from meshswarm.errors import MeshswarmError, Unavailable
+from meshswarm.formats.wording import listed
 from meshswarm.model.image import ProjectPath
+from meshswarm.model.registry import images_needed
+from meshswarm.model.resolve import Resolve
 from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.model.stack_revision import StackRevision
 from meshswarm.store.commands import ScaleService
@@ -258,3 +261,33 @@ def _ending(view: View, stack: Submitted) -> Iterator[str]:
             yield f"{service.name} is idle at 0 replicas; autoscaling starts it when it is needed"
         elif service.replicas == 0 and service.name in stack.without_replicas:
             yield f"{service.name} keeps 0 replicas, as `service scale` has set them"
+
+
+async def build(client: Client, loaded: Loaded, choices: Choices, *, tell: Tell = ignore) -> None:
+    """Build the images, and store them in the cluster for the next deploy."""
+    if choices.project is not None:
+        await check_project(client, loaded.spec, choices.project)
+    await with_images(client, loaded, evolve(choices, rebuild=True), tell)
+    images = {one.image for one in builds_for(loaded, choices.only) if "@" not in one.image}
+    tell(Accepted(tuple((image, "built") for image in sorted(images))))
+
+
+async def pull(
+    client: Client, loaded: Loaded, only: Collection[str], timeout_s: float, *, tell: Tell = ignore
+) -> None:
+    """Let the nodes get the images that a deploy would run, except those that it would build.
+
+    :raises Unavailable: if no suitable node answers. See also `fetch_images`.
+    """
+    built = {name for one in loaded.builds for name in one.recipe.names}
+    specs = specs_of(part_of(loaded.spec, only))
+    names = [one.name for one in specs if images_needed(one.task) and one.task.image not in built]
+    if not names:
+        tell(note("nothing is pulled, since these services run no image of a registry"))
+        tell(Accepted(()))
+        return
+    stack = await resolved_stack(client, part_of(loaded.spec, names), Resolve.ALWAYS, tell)
+    ready = await fetch_images(client, stack.name, list(specs_of(stack)), timeout_s, tell)
+    tell(Accepted(tuple((name, "image ready") for name in sorted(ready))))
+    if missing := sorted(set(names) - ready):
+        raise Unavailable(f"no node got the image of {listed(missing)}", hint="meshswarm node ls")

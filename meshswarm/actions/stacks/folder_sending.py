@@ -15,7 +15,7 @@ from typing import cast
 from attrs import evolve
 
 from meshswarm.actions.events import Tell, info, note, warn, warning
-from meshswarm.actions.images.chain import keepers_for
+from meshswarm.actions.images.delivery import keepers_for
 from meshswarm.actions.images.scope import scope_of
 from meshswarm.actions.stacks.folder_archive import FolderArchive
 from meshswarm.actions.stacks.folder_volumes import (

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from meshswarm.agent.network import firewall, programs, resets
+from meshswarm.agent.network import programs, resets
 from meshswarm.agent.network.containers import Containers
 from meshswarm.agent.network.links import Links
 from meshswarm.agent.network.nftables import Nftables
@@ -27,6 +27,10 @@ log = logging.getLogger(__name__)
 
 _ENGINE_TABLE = "ip docker-bridges"
 """The table of an engine that runs with `--firewall-backend=nftables`."""
+
+_RULE = ("-m", "connmark", "--mark", f"{MARK:#x}/{MARK_MASK:#x}", "-j", "ACCEPT")
+_USERS = "DOCKER-USER"
+_LEGACY_TABLES = Path("/proc/thread-self/net/ip_tables_names")
 
 
 class Kernel:
@@ -71,7 +75,7 @@ class Kernel:
             self._forget_flows(udp, node_address(outlook.me.wire.pool, outlook.me.number))
         if not self._is_checked:
             with self._step("let published ports pass its firewall"):
-                self._check_engine(is_in_iptables=firewall.admit())
+                self._check_engine(is_in_iptables=admit())
             self._is_checked = True
 
     def reset_connections(self, outlook: Outlook) -> None:
@@ -88,7 +92,7 @@ class Kernel:
         with self._step("remove its network devices and rules"):
             self._links.remove()
             self._run(rules.REMOVAL)
-            firewall.withdraw()
+            withdraw()
 
     def close(self) -> None:
         """Close all descriptors."""
@@ -143,3 +147,47 @@ class Kernel:
             self.problems[what] = problem
         else:
             self.problems.pop(what, None)
+
+
+# A packet must be accepted by every table, so our own table cannot do that. Without these rules the
+# engine's policy drops all forwarded connections.
+def admit() -> bool:
+    """Add our rule where it is missing. In `DOCKER-USER` it comes after the operator's rules, so
+    that they guard published ports as before.
+
+    Return whether the engine has rules in iptables. Raises `OSError`.
+    """
+    has_engine = False
+    for program, lines in _listings():
+        has_engine |= "-N DOCKER" in lines
+        forward = _USERS if f"-A FORWARD -j {_USERS}" in lines else "FORWARD"
+        for chain in ("INPUT", forward):
+            rules = [line for line in lines if line.startswith(f"-A {chain} ")]
+            if _line(chain) not in rules:
+                end = f"-A {chain} -j RETURN"
+                before = [*rules, end].index(end) if chain == _USERS else 0
+                programs.run(program, "-w", "-I", chain, str(before + 1), *_RULE)
+        if forward == _USERS and _line("FORWARD") in lines:
+            programs.run(program, "-w", "-D", "FORWARD", *_RULE)
+    return has_engine
+
+
+def withdraw() -> None:
+    """Remove our rules. Raises `OSError`."""
+    for program, lines in _listings():
+        for chain in ("INPUT", "FORWARD", _USERS):
+            if _line(chain) in lines:
+                programs.run(program, "-w", "-D", chain, *_RULE)
+
+
+def _line(chain: str) -> str:
+    return " ".join(("-A", chain, *_RULE))
+
+
+def _listings() -> Iterator[tuple[str, list[str]]]:
+    """Yield each variant of iptables that may have rules on this host, with its rules."""
+    variants = ["iptables-nft" if programs.find("iptables-nft") else "iptables"]
+    if _LEGACY_TABLES.exists() and "filter" in _LEGACY_TABLES.read_text():
+        variants.append("iptables-legacy")
+    for program in filter(programs.find, variants):
+        yield program, programs.run(program, "-w", "-S").splitlines()

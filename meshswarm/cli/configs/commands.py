@@ -9,8 +9,8 @@ import typer
 from meshswarm.actions.hosts.layout import example_text
 from meshswarm.cli.configs import config_and_secret
 from meshswarm.cli.nodes.add_node import add_node
+from meshswarm.cli.terminal.key_value_options import split_pair
 from meshswarm.cli.terminal.messages import say
-from meshswarm.cli.terminal.pair_arguments import split_pair
 from meshswarm.contexts.new_cluster import nodes_on_hosts, write_cluster
 
 app = typer.Typer(

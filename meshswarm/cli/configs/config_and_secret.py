@@ -20,11 +20,11 @@ from meshswarm.actions.files import create_file, find_file, remove_files, too_la
 from meshswarm.answers import FileRow
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.complete import complete_file
+from meshswarm.cli.terminal.key_value_options import split_pair
 from meshswarm.cli.terminal.listing import Filters, Watch, show_listings
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Stale, Timeout, options_of
 from meshswarm.cli.terminal.output import Column, Listing, Row, show, show_document
-from meshswarm.cli.terminal.pair_arguments import split_pair
 from meshswarm.cli.terminal.progress import act
 from meshswarm.cli.terminal.rows import effects as listed
 from meshswarm.cli.terminal.rows import instant

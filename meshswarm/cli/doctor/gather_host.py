@@ -15,8 +15,8 @@ from pathlib import Path
 
 from attrs import evolve
 
-from meshswarm.actions.doctor.address_checks import is_loopback
 from meshswarm.actions.doctor.gather_engine import engine_facts
+from meshswarm.actions.doctor.host_checks import is_loopback
 from meshswarm.actions.doctor.host_facts import (
     CgroupFacts,
     DiskFacts,

@@ -19,7 +19,7 @@ from meshswarm.cli.logs.stream import (
 )
 from meshswarm.cli.project.choice import folder_of, stack_of
 from meshswarm.cli.terminal.complete import complete_log
-from meshswarm.cli.terminal.options import Output, options_of
+from meshswarm.cli.terminal.options import Output, Stale, options_of
 from meshswarm.client import Client
 from meshswarm.store.view import Table
 
@@ -43,12 +43,13 @@ def logs(
     timestamps: LogTimestamps = False,
     output: Output = None,
     grep: LogGrep = None,
+    stale: Stale = False,
 ) -> None:
     """Print the output of tasks on all nodes, in the order of time.
 
     Example: `meshswarm logs shop -f --tail 20`, `meshswarm logs -f web`
     """
-    options, folder = options_of(ctx, output), None if targets else folder_of()
+    options, folder = options_of(ctx, output, stale=stale), None if targets else folder_of()
 
     async def run(client: Client) -> None:
         view = await client.read(Table.STACKS, Table.SERVICES, Table.JOBS, Table.RUNS)

@@ -7,7 +7,7 @@ import typer
 from attrs import evolve
 
 from meshswarm.actions.events import warn
-from meshswarm.actions.stacks import images
+from meshswarm.actions.stacks import deploy as images
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.project import find_project, load
 from meshswarm.actions.stacks.selection import part_of, selected

@@ -28,10 +28,10 @@ from meshswarm.cli.tasks.ps import Every, show_tasks
 from meshswarm.cli.terminal import rows
 from meshswarm.cli.terminal.arguments import Service, Services
 from meshswarm.cli.terminal.complete import complete_service, complete_task
+from meshswarm.cli.terminal.key_value_options import split_count
 from meshswarm.cli.terminal.listing import Filters, Watch, list_command
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Stale, Timeout, options_of
 from meshswarm.cli.terminal.output import Listing, show_document
-from meshswarm.cli.terminal.pair_arguments import split_count
 from meshswarm.cli.terminal.progress import act
 from meshswarm.client import Client
 from meshswarm.model.task import Task

@@ -15,10 +15,10 @@ from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.simulate import output as simulate_output
 from meshswarm.cli.simulate.output import folded
 from meshswarm.cli.terminal.complete import complete_node
+from meshswarm.cli.terminal.key_value_options import split_count
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of
 from meshswarm.cli.terminal.output import WHOLE, show, show_document, terminal_width
-from meshswarm.cli.terminal.pair_arguments import split_count
 from meshswarm.client import Client
 from meshswarm.compose.attributes.parse_text import duration
 from meshswarm.compose.diagnostics import Unfit

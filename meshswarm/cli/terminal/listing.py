@@ -11,6 +11,7 @@ import typer
 from attrs import evolve, frozen
 
 from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.terminal.key_value_options import split_pair
 from meshswarm.cli.terminal.options import Format, Options, Output, Stale, When, options_of
 from meshswarm.cli.terminal.output import (
     Drawn,
@@ -23,7 +24,6 @@ from meshswarm.cli.terminal.output import (
     show_json_line,
     terminal_width,
 )
-from meshswarm.cli.terminal.pair_arguments import split_pair
 
 if TYPE_CHECKING:
     from meshswarm.client import Client

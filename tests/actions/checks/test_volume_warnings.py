@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.checks.volume_warnings import volume_warnings
+from meshswarm.actions.checks.effect import volume_warnings
 from meshswarm.cli.main import main
 from meshswarm.model.member import MemberRole
 from meshswarm.model.service import Comparison, Constraint, Mode, RuntimeKind, ServiceSpec

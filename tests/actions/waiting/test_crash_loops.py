@@ -10,7 +10,7 @@ from attrs import evolve
 
 from meshswarm.actions.events import Event, ignore
 from meshswarm.actions.stacks.waiting_tasks import try_again, waiting
-from meshswarm.actions.waiting import log_clock
+from meshswarm.actions.waiting import wait as log_clock
 from meshswarm.actions.waiting.slots import MOST_FAILURES, READY_MS, Goal, crash_loops, progress
 from meshswarm.answers import TaskLines
 from meshswarm.cli.main import main

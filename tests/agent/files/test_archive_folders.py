@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.agent.files import archive_folders
+from meshswarm.agent.files import file_store as archive_folders
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.compose.convert.project_files import Entry, EntryKind, archive_of
 from meshswarm.model.file import FileForm, FileKind, FileUse

@@ -5,7 +5,8 @@ from contextlib import closing
 
 import pytest
 
-from meshswarm.agent.network import firewall, programs
+from meshswarm.agent.network import kernel as firewall
+from meshswarm.agent.network import programs
 from meshswarm.agent.network.kernel import Kernel
 from meshswarm.agent.network.links import Links
 from meshswarm.model.network import Protocol

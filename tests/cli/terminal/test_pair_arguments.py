@@ -3,7 +3,7 @@
 import pytest
 import typer
 
-from meshswarm.cli.terminal.pair_arguments import split_count, split_pair
+from meshswarm.cli.terminal.key_value_options import split_count, split_pair
 
 
 @pytest.mark.parametrize(

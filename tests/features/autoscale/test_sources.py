@@ -15,9 +15,9 @@ from meshswarm.features.autoscale.agent import LoadServer
 from meshswarm.features.autoscale.decide.needs import History
 from meshswarm.features.autoscale.decide.rule import decide
 from meshswarm.features.autoscale.decide.supply import supply_of
-from meshswarm.features.autoscale.leader import amounts, fan_out
-from meshswarm.features.autoscale.leader.amounts import CommandSource, PrometheusSource
-from meshswarm.features.autoscale.leader.sources import UsageSource
+from meshswarm.features.autoscale.leader import fan_out
+from meshswarm.features.autoscale.leader import sources as amounts
+from meshswarm.features.autoscale.leader.sources import CommandSource, PrometheusSource, UsageSource
 from meshswarm.ids import TaskId
 from meshswarm.mesh.node_links import ON_AGENT
 from meshswarm.mesh.peers import Lane, PeerRole

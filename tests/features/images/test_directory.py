@@ -3,7 +3,7 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.images.chain import chain_of
+from meshswarm.actions.images.delivery import chain_of
 from meshswarm.errors import Denied, Invalid, Unavailable
 from meshswarm.features.images.leader import check_needs, duties_of, location_of
 from meshswarm.model.image import Image, ImageName

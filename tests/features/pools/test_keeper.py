@@ -8,7 +8,8 @@ import pytest
 
 from meshswarm.cluster.members.join_token import token_in
 from meshswarm.features.pools.decide.provider_answers import Verb
-from meshswarm.features.pools.leader import keeper, provider
+from meshswarm.features.pools.leader import keeper
+from meshswarm.features.pools.leader import keeper as provider
 from meshswarm.formats.pasted_line import JOIN_TOKEN, decode
 from meshswarm.mesh import keys
 from meshswarm.model.node_pool import NodePool, PoolPhase, PoolSpec

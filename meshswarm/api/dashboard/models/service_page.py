@@ -4,8 +4,8 @@ from collections.abc import Iterator, Sequence
 
 from attrs import evolve, frozen
 
+from meshswarm.actions.checks.effect import written_together
 from meshswarm.actions.checks.git import notes_by_hand
-from meshswarm.actions.checks.volume_warnings import written_together
 from meshswarm.api.dashboard.buttons import Button, scale_button, service_button
 from meshswarm.api.dashboard.models.hosts import about_quorum
 from meshswarm.api.dashboard.models.outage import about_ways, way_buttons

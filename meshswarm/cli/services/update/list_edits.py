@@ -9,8 +9,7 @@ import typer
 from attrs import evolve
 
 from meshswarm.cli.services.update.spec_edits import Edit, parsed
-from meshswarm.cli.terminal.key_value_options import fields
-from meshswarm.cli.terminal.pair_arguments import split_count
+from meshswarm.cli.terminal.key_value_options import fields, split_count
 from meshswarm.compose.attributes.parse_text import size
 from meshswarm.compose.convert import files, mounts, placements
 from meshswarm.compose.diagnostics import Unfit

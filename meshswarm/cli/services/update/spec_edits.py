@@ -9,7 +9,7 @@ import typer
 from attrs import evolve
 
 from meshswarm.actions.services.verbs import Edit as Edit
-from meshswarm.cli.terminal.pair_arguments import split_pair
+from meshswarm.cli.terminal.key_value_options import split_pair
 from meshswarm.compose.attributes import parse_text
 from meshswarm.compose.convert import ports
 from meshswarm.compose.diagnostics import Unfit

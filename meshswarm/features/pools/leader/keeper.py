@@ -5,18 +5,21 @@ have begun, and repeats it under the same node name. Without pools, this part sl
 """
 
 import asyncio
+import json
 import logging
-from collections.abc import Iterator
+import re
+import sys
+from collections.abc import Iterator, Mapping
 
 from attrs import define
 
 from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.cluster.members.join_token import JoinToken
+from meshswarm.cluster.outbound import command
 from meshswarm.errors import MeshswarmError
 from meshswarm.features.pools.decide.kept_nodes import check_step
 from meshswarm.features.pools.decide.provider_answers import ProviderAnswer, Verb, calls_due
 from meshswarm.features.pools.decide.steps import decide_pool
-from meshswarm.features.pools.leader import provider
 from meshswarm.model.node import NodeRole
 from meshswarm.model.node_pool import NodePool
 from meshswarm.store.topics.pools import PutPoolToken
@@ -37,6 +40,16 @@ MAX_CALLS = 20
 """How many calls of one pool's provider run at a time."""
 
 Call = asyncio.Task[ProviderAnswer | None]
+
+CONTRACT = 1
+"""The version of the requests and answers."""
+
+CALL_S: Mapping[Verb, float] = {Verb.ADD: 300.0, Verb.REMOVE: 300.0, Verb.LIST: 30.0}
+"""How long a call may take. Then its process group is killed."""
+
+MAX_ANSWER_BYTES = 256 << 10
+
+_HOST_NAME = re.compile(r"[!-~]{1,253}")
 
 
 @define
@@ -141,7 +154,7 @@ class PoolKeeper:
             if node and calls_due(pool, self._proposals.log_time_ms()).get(node) is not verb:
                 return None
             token = await self._token(name, node) if verb is Verb.ADD else ""
-            return await provider.call(pool, self._cluster_id, verb, node, token)
+            return await call(pool, self._cluster_id, verb, node, token)
         except MeshswarmError as error:  # the call stays due
             log.warning("cannot call the provider pool=%s: %s", name, error.message)
         except Exception as error:  # a manager is worth more than its pools
@@ -158,3 +171,60 @@ class PoolKeeper:
             PutPoolToken(name=name, node=node, token_id=token.id, digest=digest)
         )
         return token.line()
+
+
+def request_of(pool: NodePool, cluster_id: str, verb: Verb, node: str, token: str) -> bytes:
+    """Return the JSON that the provider reads."""
+    request: dict[str, object] = {"contract": CONTRACT, "cluster": cluster_id, "pool": pool.name}
+    if verb is not Verb.LIST:
+        request["node"] = node
+    if verb is Verb.ADD:
+        offer = pool.spec.offer
+        request |= {
+            "token": token,
+            "cpus": offer.resources.nano_cpus / 1e9,
+            "memory_bytes": offer.resources.memory_bytes,
+            "platform": f"{offer.os}/{offer.arch}",
+            "runtimes": [kind.value for kind in offer.runtimes],
+            "labels": dict(offer.labels),
+        }
+    return json.dumps(request).encode() + b"\n"
+
+
+async def call(
+    pool: NodePool, cluster_id: str, verb: Verb, node: str = "", token: str = ""
+) -> ProviderAnswer:
+    """Run the provider, and return its answer. Errors never contain the token."""
+    program, *arguments = pool.spec.provider
+    words = [sys.executable, "-m", program] if program == "meshswarm" else [program]
+    output = bytearray() if verb is Verb.LIST else None
+    try:
+        async with asyncio.timeout(CALL_S[verb]):
+            error = await command.run(
+                [*words, *arguments, verb.value],
+                request_of(pool, cluster_id, verb, node, token),
+                output=output,
+                max_output=MAX_ANSWER_BYTES,
+                hidden=[token],
+            )
+    except TimeoutError:
+        error = f"the command took longer than {CALL_S[verb]:g} s, and was killed"
+    listed = frozenset[str]() if output is None or error else _names_in(output)
+    if listed is None:
+        error = 'the command did not print JSON of the form {"nodes": ["NAME", ...]}'
+    return ProviderAnswer(
+        verb=verb, node=node, error=error, listed=listed or frozenset(), before=pool.state.nodes
+    )
+
+
+def _names_in(output: bytearray) -> frozenset[str] | None:
+    """Return the names in an answer to `list`; None if the answer has another form."""
+    try:
+        answer = json.loads(output)
+    except (ValueError, RecursionError):
+        return None
+    names = answer.get("nodes") if isinstance(answer, dict) else None
+    if not isinstance(names, list):
+        return None
+    are_names = all(isinstance(name, str) and _HOST_NAME.fullmatch(name) for name in names)
+    return frozenset(names) if are_names else None
