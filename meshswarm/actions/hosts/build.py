@@ -31,61 +31,6 @@ Installed = Callable[[str], tuple[str, list[str]] | None]
 """Returns the version and the requirements of a package on this machine, if it is installed."""
 
 
-@frozen
-class Program:
-    """A program, and the names of its package for apt and for dnf."""
-
-    name: str
-    apt: str
-    dnf: str
-    is_optional: bool = False
-    """Whether only hosts with apt, and Fedora, get it. RHEL and its relatives lack the package."""
-
-
-PROGRAMS = (
-    Program("nft", apt="nftables", dnf="nftables"),
-    Program("ip", apt="iproute2", dnf="iproute"),
-    Program("conntrack", apt="conntrack", dnf="conntrack-tools"),
-    Program("wg", apt="wireguard-tools", dnf="wireguard-tools"),
-    Program("btrfs", apt="btrfs-progs", dnf="btrfs-progs", is_optional=True),
-    Program("keepalived", apt="keepalived", dnf="keepalived"),
-    Program("restic", apt="restic", dnf="restic", is_optional=True),
-    Program("git", apt="git", dnf="git-core"),
-    Program("ssh", apt="openssh-client", dnf="openssh-clients"),
-    Program("tar", apt="tar", dnf="tar"),
-)
-
-PYTHONS = ("python3", "python3.14", "python3.13", "python3.12", "python3.11")
-"""The first of these that is new enough is used. A pre-release is the last choice."""
-
-WITH_OLD_RESTIC = ("debian 11", "ubuntu 20.04", "ubuntu 22.04")
-"""The package of these systems is too old for backups, so it is not installed."""
-
-SNAP = "Docker is the snap, which cannot start the entry, mount a standby, or see the host's paths"
-AFTER_SNAP = "save the data of its volumes, then `snap remove docker && apt-get install docker.io`"
-
-
-def python_package(installer: str, system: str, has_older: bool) -> str | None:
-    """Return the package with Python 3.11 or newer, or None if the system has none.
-
-    `system` is `ID VERSION_ID` of os-release(5), and `has_older` says that `python3` is too old.
-    """
-    if installer == "dnf":
-        version = system.partition(" ")[2]
-        is_old = has_older or version.partition(".")[0] in ("8", "9", "2023")
-        return "python3.12" if is_old else "python3"
-    if system == "ubuntu 22.04":  # its python3.11 is a release candidate
-        return None
-    return "python3" if installer and not has_older else None
-
-
-def docker_package(installer: str, system: str) -> str | None:
-    """Return the distribution's own package of Docker. RHEL and its rebuilds have none."""
-    if installer == "apt":
-        return "docker.io"
-    return {"fedora": "moby-engine", "amzn": "docker"}.get(system.partition(" ")[0])
-
-
 @frozen(kw_only=True)
 class Build:
     """The files of the package that runs now, and its requirements."""

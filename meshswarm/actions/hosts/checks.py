@@ -5,9 +5,9 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from packaging.version import InvalidVersion, Version
 
-from meshswarm.actions.hosts.build import AFTER_SNAP, SNAP, docker_package, python_package
 from meshswarm.actions.hosts.facts import Facts
 from meshswarm.actions.hosts.layout import DATA, PORT, UNIT
+from meshswarm.actions.hosts.packages import AFTER_SNAP, SNAP, docker_package, python_package
 from meshswarm.actions.hosts.steps import Goal, missing_packages, uses_docker
 from meshswarm.features.backup.restic import HOW_TO_INSTALL, OLDEST
 from meshswarm.network.host_routes import clash

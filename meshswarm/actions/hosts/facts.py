@@ -9,7 +9,6 @@ from ipaddress import IPv4Address, IPv4Network
 
 from attrs import frozen
 
-from meshswarm.actions.hosts.build import PROGRAMS, PYTHONS
 from meshswarm.actions.hosts.layout import (
     CONFIG,
     CREATING,
@@ -21,6 +20,7 @@ from meshswarm.actions.hosts.layout import (
     RELEASES,
     UNIT,
 )
+from meshswarm.actions.hosts.packages import PROGRAMS, PYTHONS
 from meshswarm.agent.runtimes.docker.engine.address import is_snap
 from meshswarm.errors import Invalid
 

@@ -6,7 +6,6 @@ from shlex import join, quote
 
 from attrs import field, frozen
 
-from meshswarm.actions.hosts.build import PROGRAMS, WITH_OLD_RESTIC, docker_package, python_package
 from meshswarm.actions.hosts.facts import Facts
 from meshswarm.actions.hosts.layout import (
     CREATING,
@@ -18,6 +17,12 @@ from meshswarm.actions.hosts.layout import (
     RELEASES,
     UNIT,
     unit_text,
+)
+from meshswarm.actions.hosts.packages import (
+    PROGRAMS,
+    WITH_OLD_RESTIC,
+    docker_package,
+    python_package,
 )
 from meshswarm.model.addresses import DEFAULT_POOL
 

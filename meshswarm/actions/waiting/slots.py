@@ -261,7 +261,7 @@ def _rollout_of(view: View, goal: Goal, service: Service) -> Iterator[SlotProgre
         return
     failed = f", {len(rollout.failed)} failed" if rollout.failed else ""
     is_new = phase.is_active and not rollout.well  # show the rollout's message only once
-    said = f": {rollout.message}" if rollout.message and is_new else ""
+    said = f": {rollout.cause}" if rollout.message and is_new else ""
     held = unmet(view, service, for_rollout=True) if standing.outdated else None
     yield SlotProgress(
         name=service.spec.name,

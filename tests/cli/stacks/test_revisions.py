@@ -2,6 +2,7 @@
 
 import io
 import json
+import re
 import subprocess
 
 import pytest
@@ -9,9 +10,11 @@ from attrs import evolve
 
 from meshswarm.cli.main import main
 from meshswarm.model.file import FileKind
-from meshswarm.store.commands import PutConfig, PutSecret, PutStack
+from meshswarm.model.network import Port
+from meshswarm.store.commands import PutConfig, PutSecret, PutService, PutStack
 from meshswarm.store.lookups.stack_revisions import revisions_of
 from meshswarm.store.view import View
+from tests.support.builders import service_spec
 from tests.support.fake_cluster import FakeClient, cluster_of, running, then
 
 PROCESS = "x-meshswarm: {runtime: process}"
@@ -356,3 +359,64 @@ def test_a_cluster_with_an_older_manager_deploys_without_revisions(shop):
     [put] = [one for one in shop.client.proposed if isinstance(one, PutStack)]
     assert put == PutStack(spec=put.spec)
     assert shop.outcomes == []
+
+
+@pytest.mark.parametrize("restarts", [0, 1, 14])
+def test_restarts_do_not_change_where_a_service_returns_to(shop, restarts):
+    shop.released("1", "2")
+    shop.rest()
+    for _ in range(restarts):
+        assert 0 == shop.run("restart", "shop_web"), shop.err
+
+    assert 0 == shop.run("rollback", "shop_web"), shop.err
+
+    assert ("1", "2") == (shop.version_of("web"), shop.version_of("worker"))
+    assert ["stack revision 1"] == re.findall(r"\w+ revision \d+", shop.out + shop.err)
+
+
+@pytest.mark.parametrize("again", [("shop_web",), ("-p", "shop")])
+def test_no_later_rollback_returns_to_a_rejected_release(shop, again):
+    shop.released("good", "bad")
+    assert 0 == shop.run("rollback", "shop_web"), shop.err
+    shop.rest()
+    shop.released("worse")
+
+    assert 0 == shop.run("rollback", *again), shop.err
+    assert 0 == shop.run("restart", "shop_web"), shop.err
+    assert "good" == shop.version_of("web")
+    shop.run("rollback", *again)
+    assert "good" == shop.version_of("web")
+
+
+def test_a_failure_brings_back_no_replaced_secret_of_a_job(shop):
+    def deploy(command, key):
+        (shop.folder / "key.txt").write_text(key)
+        (shop.folder / "compose.yml").write_text(f"""
+services: {{web: {{{PROCESS}, command: [{command}]}}}}
+jobs: {{report: {{{PROCESS}, command: [finish], secrets: [key], triggers: {{manual: true}}}}}}
+secrets: {{key: {{file: key.txt}}}}
+""")
+        return shop.run("deploy", str(shop.folder), "-p", "shop", GOES_BACK)
+
+    assert 0 == deploy("serve", "leaked")
+    shop.rest()
+    assert 0 == shop.run("secret", "update", "shop_key", "--literal", "new")
+    digest = shop.client.view.secrets["shop_key"].digest
+
+    assert 1 == deploy("crash", "new")
+
+    assert "would bring back the replaced shop_key" in shop.err
+    shop.rest()
+    assert digest == shop.client.view.secrets["shop_key"].digest
+
+
+def test_a_failure_takes_no_port_back_from_another_stack(shop):
+    shop.released("1", more=f"api: {{{PROCESS}, command: [serve], ports: ['8080:80']}}")
+    shop.rest()
+    assert 0 == shop.deploy("2", GOES_BACK, "-d", web="crash")
+    other = service_spec("other", ports=(Port(target=81, published=8080, is_ingress=True),))
+    shop.client.view = then(shop.client.view, PutService(spec=other))
+
+    shop.rest(60)
+
+    assert "cannot have port 8080" in revisions_of(shop.client.view, "shop")[-1].reason

@@ -295,3 +295,14 @@ def test_the_owner_of_a_network_does_not_lead_its_other_users_to_a_node():
     check_command(PutService(spec=spec_of("shop", "api", **local)), "ci", SHOP, view)
     with pytest.raises(Denied, match="of shop_web would move other stacks in network edge"):
         check_command(put("shop", **local | pinned), "ci", SHOP, view)
+    path = Mount(kind=MountKind.BIND, source="/srv/here", target="/data")
+    with pytest.raises(Denied, match="/srv/here of shop_web could move other stacks"):
+        check_command(put("shop", **local, mounts=(path,)), "ci", SHOP, view)
+
+
+def test_no_label_puts_an_object_into_another_stack():
+    labels = {"com.docker.stack.namespace": "bank"}
+    config = commands.PutConfig(name="shop_page", data=b"", labels=labels)
+    for command in (config, *ways_to_ask(evolve(spec_of("shop"), labels=labels))):
+        with pytest.raises(Denied, match="stack bank"):
+            check_command(command, "ci", SHOP, BANK)

@@ -201,7 +201,7 @@ def _says(
 def _about_rollout(state: ServiceState, rollout: Rollout, replicas: Sequence[Replica]) -> list[str]:
     """Return what the answer and its cause leave unsaid of a rollout that is under way."""
     troubled = (one.task for one in replicas if one.tone is Tone.WARN)
-    why = plainly(rollout.message)
+    why = plainly(rollout.cause)
     if why == state.detail or any(one and one.revision == rollout.revision for one in troubled):
         why = ""
     change = "rollback" if rollout.phase.goes_back else "update"

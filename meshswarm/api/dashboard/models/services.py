@@ -233,7 +233,7 @@ def _of_a_rollout(
             condition=Condition.FAILING,
             verdict="cannot start its new version",
             cause=f"Revision {rollout.revision} failed",
-            detail=plainly(rollout.message),
+            detail=plainly(rollout.cause),
             button=way_back(view, state.service) or resume,
         )
     cause = f"{'Back to revision' if rollout.phase.goes_back else 'Revision'} {rollout.revision}"

@@ -1,0 +1,170 @@
+"""Each job has one command, each change one guard, and each name one lookup."""
+
+import json
+import re
+
+import pytest
+from attrs import evolve
+
+from meshswarm.actions.checks import before
+from meshswarm.api.dashboard.verbs import VERBS
+from meshswarm.children.buttons import actions_for
+from meshswarm.cli.help_groups import OTHER_NAMES
+from meshswarm.cli.lazy import OUTLINE
+from meshswarm.errors import Conflict
+from meshswarm.model.access import Access, AccessRole
+from meshswarm.model.image import Blob, Manifest
+from meshswarm.model.member import Member, MemberRole
+from meshswarm.model.volume import HeldVolumes
+from meshswarm.store.topics.images import NameImage, PutImage
+from tests.cli.volumes.standby_cluster import DB, PLAIN, Cluster
+from tests.support.fake_cluster import managers
+
+COMMANDS = json.loads(OUTLINE.read_text())
+SPELLINGS = {
+    "--yes": {"yes", "-y", "--assume-yes", "--no-confirm"},
+    "--timeout": {"timeout", "--wait-timeout"},
+    "--dry-run": {"dry_run", "--plan", "--preview"},
+    "--detach": {"detach", "-d"},
+}
+
+
+@pytest.fixture
+def cluster(tmp_path, capsys, monkeypatch):
+    (tmp_path / "t").mkdir()
+    monkeypatch.chdir(tmp_path / "t")
+    return Cluster(tmp_path / "t", capsys)
+
+
+def options_of(command):
+    return {name for one in COMMANDS[command]["params"] for name in one["names"] if name[0] == "-"}
+
+
+def test_the_first_screen_has_at_most_25_commands_and_help_has_all(cluster):
+    def shown(line):
+        assert 0 == cluster.run(line)
+        return set(re.findall(r"^  ([a-z][a-z-]+(?: [a-z]+)?)  ", cluster.out, re.M))
+
+    assert {"up", "why"} <= shown("--help")
+    assert len(shown("--help")) <= 25
+    assert {*OTHER_NAMES, *(one for one in COMMANDS if " " not in one)} == shown("help --all")
+    assert not {"ps", "logs", "rollback"} & shown("service --help")
+
+
+@pytest.mark.parametrize(("other", "taught"), OTHER_NAMES.items())
+def test_the_taught_command_has_all_options_of_its_other_names(other, taught):
+    assert set() == options_of(other) - options_of(taught.split()[0])
+
+
+@pytest.mark.parametrize("spelling", SPELLINGS)
+def test_options_that_mean_the_same_are_spelled_the_same(spelling):
+    names = ((path, one["names"]) for path in COMMANDS for one in COMMANDS[path]["params"])
+    meant = [(path, some) for path, some in names if SPELLINGS[spelling].intersection(some)]
+    assert meant
+    assert [] == [path for path, some in meant if spelling not in some]
+
+
+def test_the_command_line_proposes_nothing():
+    files = OUTLINE.parent.rglob("*.py")
+    assert [] == [one.name for one in files if re.search(r"\.propose\w*\(", one.read_text())]
+
+
+def test_each_button_names_an_action():
+    assert VERBS.keys() == actions_for(None, {}, None).keys()
+
+
+@pytest.mark.parametrize("command", ["up -d", "up --dry-run", "deploy", "plan"])
+def test_a_dropped_mount_is_announced_once(cluster, command):
+    assert 0 == cluster.deploy(db=PLAIN)
+    assert 0 == cluster.deploy(command, db="image: 'db:1'")
+    assert 1 == cluster.err.count("warning: t_db no longer has the data in t_data at /data")
+
+
+def test_a_rollback_announces_the_data_that_it_leaves(cluster):
+    for body in ("image: 'db:1'", PLAIN):
+        assert 0 == cluster.deploy(db=body)
+        cluster.settle()
+    assert 0 == cluster.run("rollback")
+    assert "t_db no longer has the data in t_data" in cluster.err
+
+
+def test_a_dry_run_of_up_keeps_what_up_keeps(cluster):
+    assert 0 == cluster.deploy(db=PLAIN, web="image: web")
+    assert 0 == cluster.deploy("up --dry-run", db=PLAIN)
+    assert "nothing would change" in cluster.out
+
+
+def test_other_options_for_the_volume_of_another_service_are_refused(cluster):
+    assert 0 == cluster.deploy(db=PLAIN)
+    db = cluster.view.find_service("t_db").spec
+    mount = evolve(db.task.mounts[0], driver_options={"o": "size=1m"})
+    other = evolve(db, name="other", stack=None, task=evolve(db.task, mounts=(mount,)))
+    with pytest.raises(Conflict, match="t_data exists on n1"):
+        before.check_services(cluster.view, [other], print)
+
+
+def test_a_tied_task_that_runs_apart_is_warned_of_its_unnamed_volumes(cluster):
+    beside = "image: web, volumes: ['data:/data', /cache]"
+    assert 0 == cluster.deploy(db=PLAIN, web="image: web, volumes: [/cache]")
+    web = cluster.view.find_service("t_web")
+    held = HeldVolumes(service="t_web", slot="1", node_id="idn2", names=(), unnamed_of=web.id)
+    cluster.view = evolve(cluster.view, held_volumes=cluster.view.held_volumes.set(held.key, held))
+    assert 0 == cluster.deploy("plan", db=PLAIN, web=beside), cluster.err
+    assert "t_web.1 runs apart" in cluster.err
+
+
+def test_a_plan_refuses_what_a_limited_key_may_not_deploy(cluster):
+    access = Access(role=AccessRole.DEPLOY, stacks=("other",))
+    cluster.stand_in = Member(
+        id="ci", name="ci", role=MemberRole.CLIENT, public_key=b"", access=access
+    )
+    assert 4 == cluster.deploy("plan", db=PLAIN)
+    assert "ci may only change other" in cluster.err
+
+
+@pytest.mark.parametrize("rollback", ["rollback", "rollback web"])
+def test_a_plain_up_does_not_bring_a_rejected_build_back(cluster, rollback):
+    blobs = (Blob(digest=f"sha256:{digit * 64}", size=1) for digit in "12")
+    good, bad = (Manifest(config=one, layers=(), platform="linux/amd64") for one in blobs)
+    for image in (good, bad):
+        cluster.apply(PutImage(manifest=image, nodes=("idn1",)))
+        cluster.apply(NameImage(digest=image.digest, name="web", stack="t"))
+        assert 0 == cluster.deploy("up -d", web="image: web"), cluster.err
+        cluster.settle()
+
+    assert 0 == cluster.run(rollback), cluster.err
+    assert 0 == cluster.deploy("up -d", web="image: web, environment: {A: b}")
+
+    assert good.digest == cluster.view.find_service("t_web").spec.task.image_digest
+
+
+@pytest.mark.parametrize(
+    "line", ["volume move data --to n2", "volume snapshot create data", "why n1", "why t"]
+)
+def test_short_names_nodes_and_stacks_are_found(cluster, line):
+    assert 0 == cluster.deploy(db=DB)
+    cluster.settle()
+    assert 0 == cluster.run(line), cluster.err
+
+
+@pytest.mark.parametrize("command", ["why", "logs", "ps", "restart", "rollback"])
+def test_a_service_of_the_file_is_not_called_missing(cluster, command):
+    assert 0 == cluster.deploy("up -d db", db=PLAIN, web="image: web")
+    assert 5 == cluster.run(f"{command} web")
+    assert cluster.err.endswith("is not deployed hint: meshswarm up -d web")
+
+
+def test_status_tells_people_what_is_wrong_and_keeps_its_table_for_programs(cluster):
+    cluster.answers = list(managers("n1", "n2", "n3", leader="n2"))
+    assert 0 == cluster.deploy(db=PLAIN)
+    assert 0 == cluster.run("--color always status")
+    assert "all is well\n3 of 3 nodes ready, 1 service\n" == cluster.out
+
+    cluster.down = {"n1"}
+    cluster.settle()
+    assert 0 == cluster.run("cluster status")
+    table = cluster.out
+    assert 0 == cluster.run("status")
+
+    assert table == cluster.out
+    assert re.match("not all is well.*n1.*2 of 3 nodes", cluster.err)
