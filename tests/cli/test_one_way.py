@@ -104,12 +104,13 @@ def test_other_options_for_the_volume_of_another_service_are_refused(cluster):
 
 
 def test_a_tied_task_that_runs_apart_is_warned_of_its_unnamed_volumes(cluster):
-    beside = "image: web, volumes: ['data:/data', /cache]"
+    beside = "image: web, volumes: ['/srv/a:/data', /cache]"
+    db = "image: db, volumes: ['data:/data', '/srv/a:/a']"
     assert 0 == cluster.deploy(db=PLAIN, web="image: web, volumes: [/cache]")
     web = cluster.view.find_service("t_web")
     held = HeldVolumes(service="t_web", slot="1", node_id="idn2", names=(), unnamed_of=web.id)
     cluster.view = evolve(cluster.view, held_volumes=cluster.view.held_volumes.set(held.key, held))
-    assert 0 == cluster.deploy("plan", db=PLAIN, web=beside), cluster.err
+    assert 0 == cluster.deploy("plan", db=db, web=beside), cluster.err
     assert "t_web.1 runs apart" in cluster.err
 
 

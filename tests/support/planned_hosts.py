@@ -2,9 +2,9 @@
 
 from attrs import evolve
 
-from meshswarm.actions.hosts.build import PROGRAMS
 from meshswarm.actions.hosts.facts import Facts, HostNode
 from meshswarm.actions.hosts.layout import PROGRAM, RELEASES, example_text
+from meshswarm.actions.hosts.packages import PROGRAMS
 from meshswarm.actions.hosts.steps import Goal
 
 GOAL = Goal(build="0.4.0-new", unit=example_text("meshswarm.service"))

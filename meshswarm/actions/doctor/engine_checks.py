@@ -11,7 +11,7 @@ from meshswarm.actions.doctor.host_facts import (
     HostTools,
     NoAnswer,
 )
-from meshswarm.actions.hosts.build import AFTER_SNAP, SNAP
+from meshswarm.actions.hosts.packages import AFTER_SNAP, SNAP
 
 ROOTLESS = "unix:///run/user/"
 

@@ -17,8 +17,7 @@ from attrs import evolve
 
 from meshswarm.actions.builds.context import dockerfile_of, used_paths
 from meshswarm.actions.builds.order import in_order
-from meshswarm.actions.stacks import contents as project_files
-from meshswarm.actions.stacks import project
+from meshswarm.actions.stacks import project, project_files
 from meshswarm.actions.stacks.sops import load_opened
 from meshswarm.compose.convert.build_specs import Build
 from meshswarm.compose.convert.project_files import Entry, EntryKind

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from meshswarm.actions.events import Tell, ignore, warn
-from meshswarm.actions.stacks.contents import look
+from meshswarm.actions.stacks.project_files import look
 from meshswarm.actions.stacks.sops import load_opened
 from meshswarm.compose.load import Loaded
 from meshswarm.compose.project import Asked, Project, find

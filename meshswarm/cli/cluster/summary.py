@@ -65,7 +65,7 @@ def summary(view: View, answers: Sequence[Answer], at_ms: int) -> list[str]:
     ready = sum(node.state is NodeState.READY and not node.sickness for node in nodes)
     services = sum(not one.spec.mode.is_job for one in view.services.values())
     lines.append(f"{ready} of {count(len(view.nodes), 'node')} ready, {count(services, 'service')}")
-    return [*lines, "`meshswarm why NAME` explains a service or node"] if found else lines
+    return [*lines, "for more: meshswarm why NAME, or meshswarm doctor"] if found else lines
 
 
 def _troubles(view: View, answers: Sequence[Answer], at_ms: int) -> Iterator[str]:

@@ -94,7 +94,7 @@ def top(
     100% is one processor, and for a node all its processors. In a pipe the command measures once
     and exits.
 
-    Example: `meshswarm top --sort memory`, `meshswarm stats web`
+    Example: `meshswarm top --sort memory`, `meshswarm top web`
     """
     if interval < LEAST_INTERVAL_S:
         raise typer.BadParameter("it must be at least 0.5s", param_hint="--interval")

@@ -232,7 +232,7 @@ async def test_a_folder_that_cannot_be_read_is_refused_only_while_it_is_needed(
         await cluster.deploy()
         await cluster.start()
         monkeypatch.setattr(folder_archive, "_open", refuse)
-        monkeypatch.setattr("meshswarm.actions.stacks.contents._below", refuse)
+        monkeypatch.setattr("meshswarm.actions.stacks.project_files._below", refuse)
         assert "unchanged" == (await cluster.deploy())["shop_db"]
 
 

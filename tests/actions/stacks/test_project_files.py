@@ -4,8 +4,8 @@ import os
 
 import pytest
 
-from meshswarm.actions.stacks.contents import in_words, look
 from meshswarm.actions.stacks.project import find_project, read
+from meshswarm.actions.stacks.project_files import in_words, look
 from meshswarm.cli.main import main
 from meshswarm.compose.convert.project_files import Entry, EntryKind, Taken
 from meshswarm.compose.load import load_project

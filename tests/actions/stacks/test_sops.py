@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from meshswarm.actions.stacks import sops
-from meshswarm.actions.stacks.contents import look
 from meshswarm.actions.stacks.project import find_project, read
+from meshswarm.actions.stacks.project_files import look
 from meshswarm.cli.main import main
 from meshswarm.compose.load import Loaded
 from meshswarm.compose.pasted import load_pasted

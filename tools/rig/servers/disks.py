@@ -12,7 +12,7 @@ from pathlib import Path
 
 from attrs import frozen
 
-from meshswarm.actions.hosts.build import PROGRAMS
+from meshswarm.actions.hosts.packages import PROGRAMS
 from tools.rig import debian
 from tools.rig.debian import PINS, call
 

@@ -1,0 +1,66 @@
+"""Find the files of a project that a deploy sends to the cluster, and describe them."""
+
+import os
+import stat
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from pathlib import Path
+
+from meshswarm.compose.convert.project_files import Entry, EntryKind, Taken
+from meshswarm.formats.wording import count, size
+
+
+def look(path: str, limit: int) -> tuple[Entry, ...]:
+    """List the file or folder at a path, itself first, or nothing if it is missing.
+
+    If the path is a link it is followed. Links inside the folder are not.
+
+    :raises OSError: if a folder cannot be read.
+    """
+    top = Path(path)
+    try:
+        itself = _entry("", top, top.stat())
+    except (FileNotFoundError, NotADirectoryError):
+        return ()
+    below = _below(top, "") if itself.kind is EntryKind.FOLDER else iter(())
+    return (itself, *islice(below, limit - 1))
+
+
+def _below(folder: Path, start: str) -> Iterator[Entry]:
+    with os.scandir(folder) as found:
+        entries = sorted(found, key=os.DirEntry[str].__fspath__)
+    for one in entries:
+        path = f"{start}{one.name}"
+        entry = _entry(path, Path(one.path), one.stat(follow_symlinks=False))
+        yield entry
+        if entry.kind is EntryKind.FOLDER:
+            yield from _below(Path(one.path), f"{path}/")
+
+
+def _entry(path: str, place: Path, found: os.stat_result) -> Entry:
+    mode = found.st_mode
+    bits, owner = stat.S_IMODE(mode), (found.st_uid, found.st_gid)
+    if stat.S_ISREG(mode):
+        is_executable = bool(mode & stat.S_IXUSR)
+        return Entry(
+            path=path,
+            kind=EntryKind.FILE,
+            size=found.st_size,
+            is_executable=is_executable,
+            mode=bits,
+            owner=owner,
+        )
+    if stat.S_ISLNK(mode):
+        return Entry(path=path, kind=EntryKind.LINK, leads_to=str(place.readlink()))
+    kind = EntryKind.FOLDER if stat.S_ISDIR(mode) else EntryKind.OTHER
+    return Entry(path=path, kind=kind, mode=bits, owner=owner)
+
+
+def in_words(taken: Iterable[Taken]) -> str:
+    """Return the sent files in one line: `nginx.conf, html (12 files, 80.0 KiB)`."""
+    return ", ".join(
+        one.path
+        if one.files is None
+        else f"{one.path} ({count(one.files, 'file')}, {size(one.size)})"
+        for one in taken
+    )
