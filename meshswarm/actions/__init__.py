@@ -8,6 +8,6 @@ the result is returned, and a refusal is raised before the stack or service is p
 `stacks`, `builds`, `files` and `simulation` load `compose`, which a manager must not import.
 
 Reading order: `events`, `services.change` (the short way, for single services), `checks.before`,
-`stacks.prepare`, `stacks.deploy`, `waiting.wait`, `stacks.plan`. Deliberately absent: options and
-output (`cli`), and the decisions that follow an accepted change (`control`).
+`stacks.prepare`, `stacks.deploy`, `waiting.wait`, `stacks.dry_run`. Deliberately absent: options
+and output (`cli`), and the decisions that follow an accepted change (`control`).
 """

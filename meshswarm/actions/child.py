@@ -29,7 +29,7 @@ _OUT = sys.stdout
 
 
 class Caller(Protocol):
-    """The way in which a piece of work reaches the cluster, and its user."""
+    """Connects a child's work to the cluster, and passes its notices to the user."""
 
     def ask(self, work: Callable[["Client"], Awaitable[T]]) -> T:
         """Connect, and return the result of `work`. A child can do that only once."""

@@ -156,7 +156,7 @@ class Connection(H11Protocol):
         super().connection_lost(exc)
 
     def _unsupported_upgrade_warning(self) -> None:
-        """Log nothing: `docker.raw_stream` takes over the connections that the engine upgrades."""
+        """Log nothing: `docker.passing_on` takes over the connections that the engine upgrades."""
 
     def _parse_on(self) -> None:
         if not self.transport.is_closing() and self.transport.get_protocol() is self:

@@ -1,4 +1,4 @@
-"""Name the action of each button in `api.dashboard.verbs`. None waits: the page shows progress."""
+"""Map the buttons of `api.dashboard.verbs` to actions. The page shows their progress."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial

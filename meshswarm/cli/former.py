@@ -92,7 +92,7 @@ def set_availability(
     detach: bool,
     timeout_s: float,
 ) -> None:
-    """Run `actions.nodes.set_availability`."""
+    """Run `actions.nodes.availability.set_availability`."""
     action = partial(nodes.set_availability, names=names, availability=availability)
     wait_s = None if detach else timeout_s
     act(options, partial(action, drain_s=drain_s, wait_s=wait_s), "meshswarm node ls")

@@ -18,7 +18,7 @@ OTHER_NAMES = {
     **{f"{group} logs": "logs" for group in ("service", "stack")},
     **{f"{group} rollback": "rollback" for group in ("service", "stack")},
 }
-"""The commands that no list shows, since another command does their job."""
+"""The hidden commands, each with the command that the manual teaches in its place."""
 
 OTHER = "Other"
 

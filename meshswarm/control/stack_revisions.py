@@ -110,7 +110,7 @@ def _settle(state: PassState, revision: StackRevision) -> None:
 
 
 def _revert(state: PassState, failed: StackRevision, revert: RevertStack) -> MeshswarmError | None:
-    """Return to the revision's fallback, or return why a user could not do that either."""
+    """Roll the stack back to its fallback. Return the error if a check refuses that."""
     view = state.view
     if (refusal := apply_command(view, revert).outcome.error) is not None:
         return refusal

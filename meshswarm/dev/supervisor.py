@@ -2,7 +2,7 @@
 
 The supervisor restarts no node by itself. `dev start` asks for that with a file and SIGUSR1, and
 `dev stop` uses SIGTERM. The kernel kills the nodes when the supervisor ends, see
-`processes.die_with_parent`.
+`node.process_files.die_with_parent`.
 """
 
 import asyncio

@@ -8,7 +8,7 @@ from meshswarm.features.builds import access as builds
 from meshswarm.features.disks import access as disks
 from meshswarm.features.entry import access as entry
 from meshswarm.features.host_paths import access as host_paths
-from meshswarm.features.images import access as images
+from meshswarm.features.images import access
 from meshswarm.features.standby import access as standby
 from meshswarm.features.volume_backups import access as volume_backups
 from meshswarm.features.volume_transfers import access as volume_transfers
@@ -24,7 +24,7 @@ METHODS: dict[str, NodeMethod] = {
     **disks.METHODS,
     **entry.METHODS,
     **host_paths.METHODS,
-    **images.METHODS,
+    **access.METHODS,
     **standby.METHODS,
     **volume_backups.METHODS,
     **volume_transfers.METHODS,

@@ -1,6 +1,6 @@
 """Judge a change by its effect: which data it leaves or deletes, what stops, and what hosts need.
 
-A change by hand warns of data that is left. Nobody watches a push, so a commit is refused. Pure.
+Leaving data behind causes a warning. A git commit is refused instead, since nobody watches. Pure.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -35,7 +35,7 @@ class Effect:
     left: list[str]
     """A sentence for each service that would start without data that stays on a host."""
     deleted: list[str]
-    """The same for data that goes with its task."""
+    """Sentences about the unnamed volumes that would be deleted with their tasks."""
     removed: list[str]
     """The services and jobs that stop for good."""
     started: list[ServiceSpec]
@@ -69,7 +69,7 @@ def data_left(view: View, stack: StackSpec) -> list[str]:
 def unnamed_deleted(
     view: View, started: Sequence[ServiceSpec], removed: Sequence[str] = ()
 ) -> Iterator[str]:
-    """Yield a sentence for each slot whose unnamed volumes do not reach a next task."""
+    """Yield a sentence about the slots whose unnamed volumes the change may delete."""
     rows = [row for _, row in sorted(view.held_volumes.items()) if row.unnamed_of in view.services]
     if slots := [row.key for row in rows if row.service in removed]:
         yield f"this deletes the unnamed volumes of {listed(slots, most=5)}"
@@ -94,7 +94,7 @@ def _gets_tasks(spec: ServiceSpec, old: ServiceSpec | None) -> bool:
 
 
 def _dropped(view: View, old: ServiceSpec, new: ServiceSpec) -> Iterator[str]:
-    """Yield a sentence for each place with data in whose stead the service mounts nothing."""
+    """Yield a sentence for each mount with data that the new spec drops without a replacement."""
     kept = {one.target for one in new.task.mounts if one.kind is not MountKind.TMPFS}
     for mount in (one for one in old.task.mounts if one.target not in kept):
         alone = evolve(old, task=evolve(old.task, mounts=(mount,)))

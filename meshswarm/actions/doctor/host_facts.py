@@ -1,4 +1,4 @@
-"""Define the facts about this host that `meshswarm doctor` judges."""
+"""Define the facts about this host that `doctor` judges, and ask for them with time limits."""
 
 import threading
 import time

@@ -2,6 +2,8 @@
 
 A repository is input from outside, and a manager reads it. So the stack gets neither files nor
 variables of that manager. Builds and large mounts read the disk later, so they are checked here.
+A checkout's place differs between commits and managers, so the loader sees it at the path `TOP`.
+Links are followed step by step, because the system would follow them out of the checkout.
 """
 
 import os
@@ -46,8 +48,6 @@ _NOT_FETCHED = {
 """A checkout has a link in place of each such file. The keys are the targets of those links."""
 
 
-# A checkout's place differs between commits and managers, so the loader sees it at the path `TOP`.
-# Links are followed here step by step, because the system would follow them out of the checkout.
 class Refused(OSError):
     """A path leaves the repository, or needs content that the repository does not hold."""
 

@@ -1,4 +1,4 @@
-"""Sort the lines of many tasks by time, in a bounded amount of memory."""
+"""Sort the lines of many tasks by time in bounded memory, and explain gaps in the logs."""
 
 import asyncio
 import heapq

@@ -1,1 +1,1 @@
-"""Change the nodes of a cluster: their members, roles, tasks, pools and locks."""
+"""Change the nodes of a cluster: their membership, roles, availability and locks."""

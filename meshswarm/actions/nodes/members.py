@@ -95,7 +95,7 @@ async def remove_nodes(
 
 
 def removal_of(view: View, node_id: NodeId, *, force: bool) -> Command:
-    """Return the command that removes a node. Managers of an earlier release have no members."""
+    """Return the command that removes a node. Earlier releases keep no table of members."""
     if node_id not in view.members:
         return ForgetNode(node_id=node_id)
     return RemoveMember(member_id=node_id, force=force, is_lost=is_one_of_the_lost(view, node_id))
@@ -183,7 +183,7 @@ async def _until_voting(client: Client, nodes: Sequence[NodeId]) -> None:
 
 
 def node_named(view: View, text: str) -> NodeId:
-    """Return the id of the node with this name or id, registered or not. Clients are no nodes.
+    """Return the id of the node with this name or id, registered or not. Clients do not count.
 
     :raises NotFound: if there is none.
     """
@@ -202,13 +202,13 @@ def has_role(view: View, node_id: NodeId, role: NodeRole) -> bool:
 
 
 def is_gone(view: View, node_id: NodeId) -> bool:
-    """Return whether the node is no member any more."""
+    """Return whether the node is no longer a member."""
     member = view.members.get(node_id)
     return member.is_removed if member is not None else node_id not in view.nodes
 
 
 def tell_kept(reasons: Sequence[str], detach: bool, tell: Tell) -> None:
-    """Warn of tasks whose data keeps a node, or raise an error in place of a wait without end."""
+    """Report the data that blocks a node's removal: warn with `detach`, and otherwise raise."""
     if reasons and not detach:
         raise MeshswarmError(
             "the removal has begun, but it waits for you to move data",

@@ -67,7 +67,7 @@ def in_project(text: str, known: Collection[str]) -> str:
 
 
 def volume_name(view: View, text: str) -> str:
-    """Return `in_project` among the volumes that tasks have used, or that have a standby."""
+    """Return the full name of a volume that tasks have used, or that has a standby."""
     held = {name for row in view.held_volumes.values() for name in places_of(row)}
     return in_project(text, held.union(*(row.volumes for row in view.volume_sets.values())))
 

@@ -12,7 +12,7 @@ from meshswarm.actions.standby.copies import asides, copy_statuses
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, views, wait
 from meshswarm.client import Client
-from meshswarm.control.explain import standby_losses as losses
+from meshswarm.control.explain import standby_losses
 from meshswarm.control.explain.standby import is_deputised
 from meshswarm.control.explain.standby_losses import lack_of, return_in_words, writes_in_words
 from meshswarm.control.standby.standbys import is_open
@@ -83,7 +83,7 @@ def switched(row: VolumeSet) -> Step:
     def step(view: View, now: VolumeSet) -> str:
         if now.epoch > row.epoch:
             if now.last_switch and now.last_switch.kind is TakeoverKind.LOST and not row.is_lost:
-                said = losses.switched(view, now, now.last_switch)
+                said = standby_losses.switched(view, now, now.last_switch)
                 raise MeshswarmError(f"the last writes could not be sent: {said}")
             if row.moves_to not in (None, now.owner) and not row.is_lost:
                 where = name_of(view, now.owner)
@@ -121,7 +121,7 @@ async def await_arrival(client: Client, row: VolumeSet, wait_s: float, tell: Tel
     now = view.volume_sets.get(row.id)
     if now is not None and now.last_switch is not None and now.epoch > row.epoch:
         await _await_services(client, view, now, wait_s, tell)
-        tell(info(losses.switched(view, now, now.last_switch)))
+        tell(info(standby_losses.switched(view, now, now.last_switch)))
 
 
 async def _await_services(

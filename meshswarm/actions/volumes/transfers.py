@@ -1,4 +1,4 @@
-"""Move a volume with its tasks, keep them stopped for a backup, or put a restored one in place."""
+"""Move a volume with its tasks, stop its tasks for a backup, or put restored data in place."""
 
 import asyncio
 import secrets

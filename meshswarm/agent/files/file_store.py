@@ -7,7 +7,7 @@
 
 *Invariant:* HOME is in memory (tmpfs) and belongs to the agent alone. The files of a task are
 removed once it has ended. A file is replaced in one step, so readers see either the old or the new
-one.
+one. A folder comes as a tar archive, and is also replaced in one step.
 """
 
 import io
@@ -250,7 +250,6 @@ def _path(kind: FileKind, target: str) -> str:
     return posixpath.normpath(posixpath.join(FOLDERS[kind], target))
 
 
-# Each folder comes as a tar archive, and replaces the old folder in one step.
 def joined(
     uses: Iterable[FileUse], contents: Iterable[bytes]
 ) -> Iterator[tuple[int, FileUse, bytes]]:

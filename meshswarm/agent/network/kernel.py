@@ -149,8 +149,8 @@ class Kernel:
             self.problems.pop(what, None)
 
 
-# A packet must be accepted by every table, so our own table cannot do that. Without these rules the
-# engine's policy drops all forwarded connections.
+# A packet must be accepted by every table, so a rule in our own table is not enough. Without these
+# rules the engine's policy drops all forwarded connections.
 def admit() -> bool:
     """Add our rule where it is missing. In `DOCKER-USER` it comes after the operator's rules, so
     that they guard published ports as before.

@@ -1,4 +1,4 @@
-"""List what buttons can do, and the commands that do the same. `children.buttons` does it."""
+"""List the buttons with their equivalent commands. `children.buttons` has their actions."""
 
 import re
 from collections.abc import Mapping

@@ -69,7 +69,7 @@ def summary(view: View, answers: Sequence[Answer], at_ms: int) -> list[str]:
 
 
 def _troubles(view: View, answers: Sequence[Answer], at_ms: int) -> Iterator[str]:
-    """Yield the alerts, and the troubles that are too young to be one."""
+    """Yield the alerts, and the troubles that have not lasted long enough to raise an alert."""
     alerts = firing(view, max(at_ms, view.clock_ms))
     yield from (one.message for one in alerts if not one.cause)
     told = {one.subject for one in alerts if not one.cause}

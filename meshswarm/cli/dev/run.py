@@ -29,8 +29,7 @@ from meshswarm.cli.terminal.messages import say, say_notice
 from meshswarm.cli.terminal.options import Options
 from meshswarm.cli.terminal.progress import printing
 from meshswarm.compose.load import Loaded
-from meshswarm.dev import hosts as engine
-from meshswarm.dev import layout
+from meshswarm.dev import hosts, layout
 from meshswarm.dev.cluster import START_S, wait_until_up
 from meshswarm.dev.dashboard import entrances
 from meshswarm.dev.layout import Layout
@@ -57,7 +56,7 @@ class Wanted:
 
     def layout(self, root: Path) -> Layout:
         """Return the cluster's files in `root`, which are created if necessary."""
-        return layout.make(root, nodes=self.nodes, with_docker=engine.answers())
+        return layout.make(root, nodes=self.nodes, with_docker=hosts.answers())
 
 
 def in_foreground(options: Options, wanted: Wanted) -> int:

@@ -132,8 +132,8 @@ def rollback(
 ) -> None:
     """Return a project or service to its last good release.
 
-    That is the last release that differs from the present one, and that has worked. A restart is no
-    release. `stack history` lists the revisions.
+    That is the last release that differs from the present one, and that has worked. A restart does
+    not count. `stack history` lists the revisions.
 
     Example: `meshswarm rollback`, `meshswarm rollback web`
     """

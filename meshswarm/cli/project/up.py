@@ -7,7 +7,7 @@ import typer
 from attrs import evolve
 
 from meshswarm.actions.events import warn
-from meshswarm.actions.stacks import deploy as images
+from meshswarm.actions.stacks import deploy as deploying
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.project import find_project, load
 from meshswarm.actions.stacks.selection import part_of, selected
@@ -146,7 +146,7 @@ def build(
         loaded = evolve(loaded, builds=tuple(builds))
     choices = Choices(project=project, only=only, build_on=build_on)
     with printing(options) as tell:
-        ask(options, lambda client: images.build(client, loaded, choices, tell=tell))
+        ask(options, lambda client: deploying.build(client, loaded, choices, tell=tell))
 
 
 def pull(
@@ -168,7 +168,7 @@ def pull(
     options, project = options_of(ctx, output), find_project(None, files, name, profiles, env_files)
     loaded, only = _load(options, project, services or ())
     with printing(options) as tell:
-        ask(options, lambda client: images.pull(client, loaded, only, timeout, tell=tell))
+        ask(options, lambda client: deploying.pull(client, loaded, only, timeout, tell=tell))
 
 
 def _load(

@@ -104,7 +104,7 @@ def why(
 
 
 def _stack_meant(view: View, name: str | None) -> str | None:
-    """Return the stack, if it is meant and not its services."""
+    """Return the stack to explain as a whole; None if the user means services or a node."""
     if name is None:
         name = folder_of().stack
         is_other = name in view.stacks

@@ -14,7 +14,7 @@ from meshswarm.actions.waiting.wait import TABLES
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.stacks.ending import say_addresses
 from meshswarm.cli.stacks.project import Message, WithData, Yes, confirm
-from meshswarm.cli.terminal import messages as question
+from meshswarm.cli.terminal import messages
 from meshswarm.cli.terminal.arguments import Stack
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import say
@@ -199,7 +199,7 @@ def rollback(
     planning = partial(plan_rollback, stack=stack, to=to, message=message, with_data=with_data)
     plan = ask(options, partial(planning, tell=options.on_notice))
     if plan.loss:
-        question.confirm(plan.loss, "Roll back?", yes=yes)
+        messages.confirm(plan.loss, "Roll back?", yes=yes)
     if plan.secrets and not yes and sys.stdin.isatty():
         confirm(secrets_in_words(plan.secrets))
         yes = True

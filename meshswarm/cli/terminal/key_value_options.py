@@ -1,6 +1,6 @@
 """Parse options with several keys, as Docker writes them: `type=volume,target=/data,readonly`.
 
-Pure. Invalid texts raise `Unfit` with a sentence.
+Pure. Invalid texts raise `Unfit`; `split_pair` and `split_count` raise `typer.BadParameter`.
 """
 
 import csv

@@ -1,4 +1,4 @@
-"""Print messages to the person at the terminal, on stderr, so that stdout has only data."""
+"""Print messages and ask questions on stderr, so that stdout has only data."""
 
 import io
 import sys

@@ -14,8 +14,7 @@ from meshswarm.cli.terminal.options import Output, Stale, options_of
 from meshswarm.cli.terminal.progress import act
 from meshswarm.cli.volume_backups import commands as backups
 from meshswarm.cli.volume_transfers import commands as volume_move
-from meshswarm.cli.volumes import standby
-from meshswarm.cli.volumes import standby_asides as asides
+from meshswarm.cli.volumes import standby, standby_asides
 from meshswarm.store.lookups.disks import TABLES
 from meshswarm.store.view import Table
 
@@ -95,7 +94,7 @@ app.command("move")(volume_move.move)
 app.command("moves")(volume_move.moves)
 app.command("takeover")(standby.takeover)
 app.add_typer(standby.snapshot_app, name="snapshot")
-app.add_typer(asides.app, name="aside")
+app.add_typer(standby_asides.app, name="aside")
 app.command("backup")(backups.backup)
 app.command("restore")(backups.restore)
 app.add_typer(backups.kept_app, name="backups")

@@ -41,7 +41,7 @@ def naming_of(view: View, name: str, stack: str | None) -> ImageName | None:
 
 
 def names_going_back(view: View, specs: Iterable[ServiceSpec]) -> list[NameImage | RemoveImage]:
-    """Return the commands that take names from the images that a rollback to these specs leaves.
+    """Return the commands that move image names back to the images of these restored specs.
 
     Otherwise the next deploy would run the rejected build again. A name stays if it means a newer
     build by now.

@@ -82,7 +82,7 @@ def revision_before(view: View, stack: str) -> StackRevision:
 
 
 def _not_rejected(view: View, stack: str, service: str = "") -> list[StackRevision]:
-    """Return the revisions that no rollback has passed over: none at all, or none of `service`."""
+    """Return the revisions that no rollback has undone. `service` limits this to its rollbacks."""
     rows = revisions_of(view, stack)
     backs = [row for row in rows if row.restores and (not service or row.only in ("", service))]
     return [row for row in rows if not any(x.restores < row.number < x.number for x in backs)]
@@ -118,7 +118,7 @@ def task_before(view: View, service: Service) -> TaskSpec | None:
 
 
 def task_after(view: View, command: RollBackService) -> TaskSpec | None:
-    """Return the tasks to which the command returns; None if the cluster does not keep them."""
+    """Return the task spec that the rollback restores; None if the cluster no longer has it."""
     if (service := view.services.get(command.service_id)) is None:
         return None
     if command.revision is None and command.stack_revision:

@@ -1,4 +1,4 @@
-"""List the sources of measures that a manager has."""
+"""Measure the load of services from their tasks' usage, a command or Prometheus."""
 
 import asyncio
 import math

@@ -2,5 +2,5 @@
 
 `document` makes Traefik's files and is pure. `publisher` puts them in force in one Traefik, and
 `feed` does so for each entry task of the node. `holds` lets requests wait in Traefik for a service
-at zero, and `counters` reads its metrics. No request of a user passes through the agent.
+at zero, and `feed` reads Traefik's metrics. No request of a user passes through the agent.
 """

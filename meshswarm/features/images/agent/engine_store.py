@@ -227,7 +227,7 @@ def _common(one: Sequence[str], other: Sequence[str]) -> int:
     return sum(itertools.takewhile(bool, (a == b for a, b in zip(one, other, strict=False))))
 
 
-# Classic image stores read `manifest.json`; the containerd store needs `index.json` for such gaps.
+# Classic image stores read `manifest.json`; containerd needs `index.json` if layers are left out.
 def partial_archive(
     manifest: Manifest, name: str, present: int, path_of: Callable[[str], Path]
 ) -> Iterator[bytes]:
