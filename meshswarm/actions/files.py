@@ -118,7 +118,7 @@ async def find_file(client: Client, kind: FileKind, name: str) -> Config | Secre
     row = await row_of(client, kind, name)
     if row is None:
         known = [one.name for one in await client.files(kind)]
-        if (full := in_project(name, known)) != name:
+        if (full := in_project(await client.read(Table.STACKS), name, known)) != name:
             return await find_file(client, kind, full)
         hint = meant(name, known, f"meshswarm {kind.value} ls")
         raise NotFound(f"there is no {kind.value} {name!r}", hint=hint)
@@ -157,6 +157,7 @@ async def update_file(
 async def remove_files(client: Client, kind: FileKind, names: Sequence[str]) -> Effects:
     """Remove configs or secrets that no service uses."""
     known = [one.name for one in await client.files(kind)]
+    view = await client.read(Table.STACKS)
     remove = RemoveConfig if kind is FileKind.CONFIG else RemoveSecret
-    outcomes = [await client.propose(remove(name=in_project(name, known))) for name in names]
+    outcomes = [await client.propose(remove(name=in_project(view, name, known))) for name in names]
     return tuple(effect for outcome in outcomes for effect in outcome.effects)

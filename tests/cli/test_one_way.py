@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 
 import pytest
 from attrs import evolve
@@ -46,6 +47,7 @@ def test_the_first_screen_has_at_most_25_commands_and_help_has_all(cluster):
         return set(re.findall(r"^  ([a-z][a-z-]+(?: [a-z]+)?)  ", cluster.out, re.M))
 
     assert {"up", "why"} <= shown("--help")
+    assert "Every day:" == next(line for line in cluster.out.splitlines() if line.endswith(":"))
     assert len(shown("--help")) <= 25
     assert {*OTHER_NAMES, *(one for one in COMMANDS if " " not in one)} == shown("help --all")
     assert not {"ps", "logs", "rollback"} & shown("service --help")
@@ -104,8 +106,8 @@ def test_other_options_for_the_volume_of_another_service_are_refused(cluster):
 
 
 def test_a_tied_task_that_runs_apart_is_warned_of_its_unnamed_volumes(cluster):
-    beside = "image: web, volumes: ['/srv/a:/data', /cache]"
-    db = "image: db, volumes: ['data:/data', '/srv/a:/a']"
+    beside = "image: web, volumes: [/cache], network_mode: host, depends_on: [db]"
+    db = f"{PLAIN}, network_mode: host"
     assert 0 == cluster.deploy(db=PLAIN, web="image: web, volumes: [/cache]")
     web = cluster.view.find_service("t_web")
     held = HeldVolumes(service="t_web", slot="1", node_id="idn2", names=(), unnamed_of=web.id)
@@ -169,3 +171,18 @@ def test_status_tells_people_what_is_wrong_and_keeps_its_table_for_programs(clus
 
     assert table == cluster.out
     assert re.match("not all is well.*n1.*2 of 3 nodes", cluster.err)
+
+
+def test_a_restart_does_not_hide_a_version_made_by_hand(cluster):
+    assert 0 == cluster.deploy(web="image: web")
+    assert 0 == cluster.run("service update web --env-add BY=hand")
+    assert 0 == cluster.deploy(web="image: bad")
+    assert [0, 0] == [cluster.run("restart web"), cluster.run("rollback web")]
+    assert {"BY": "hand"} == cluster.view.find_service("t_web").spec.task.environment
+
+
+def test_a_copy_of_the_folder_does_not_reach_the_volumes(cluster, tmp_path, monkeypatch):
+    assert 0 == cluster.deploy(db=PLAIN)
+    monkeypatch.chdir(shutil.copytree(cluster.folder, tmp_path / "copy" / "t"))
+    assert 6 == cluster.run("volume forget data --node n1 --force")
+    assert "another folder" in cluster.err

@@ -48,7 +48,7 @@ def planned(
 def data_meant(view: View, text: str) -> str:
     """Return the full name of the service or volume that `text` means in this folder."""
     stacks = {one.spec.stack or "" for one in view.services.values()}
-    return in_project(text, {*stacks, *view.service_ids, *restores.saved_names(view)})
+    return in_project(view, text, {*stacks, *view.service_ids, *restores.saved_names(view)})
 
 
 def _refuse_shrunk(view: View, row: Restore, group: Sequence[backups.Data]) -> None:

@@ -49,12 +49,9 @@ def effect_of(view: View, specs: Sequence[ServiceSpec], stack: str | None = None
     removed = sorted(old.keys() - names)
     started = [one for one in specs if not _is_off(one) and _gets_tasks(one, old.get(one.name))]
     left = [text for spec in specs for text in data_left_behind(view, spec)]
-    left = left or list(_exchanged(view, list(old.values()), specs))
-    left += (
-        text for spec in specs if spec.name in old for text in _dropped(view, old[spec.name], spec)
-    )
+    left += (x for spec in specs if spec.name in old for x in _dropped(view, old[spec.name], spec))
     return Effect(
-        left=left,
+        left=left or list(_exchanged(view, list(old.values()), specs)),
         deleted=list(unnamed_deleted(view, started, removed)),
         removed=removed,
         started=started,

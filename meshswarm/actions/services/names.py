@@ -56,20 +56,23 @@ def find_job(view: View, text: str) -> Job:
     return view.find_job(full_name(view, text))
 
 
-def in_project(text: str, known: Collection[str]) -> str:
+def in_project(view: View, text: str, known: Collection[str]) -> str:
     """Return the full name of a volume, config or secret of this folder's project.
 
     An exact name wins, and text that matches nothing is returned as it is.
     """
     is_short = text not in known and any(name.endswith(f"_{text}") for name in known)
     here = find_folder() if is_short else None
-    return name if here and (name := f"{here.stack}_{text}") in known else text
+    if here is None or f"{here.stack}_{text}" not in known:
+        return text
+    here.is_source(view)  # refuses the copy of a folder, if the view has the stacks
+    return f"{here.stack}_{text}"
 
 
 def volume_name(view: View, text: str) -> str:
     """Return the full name of a volume that tasks have used, or that has a standby."""
     held = {name for row in view.held_volumes.values() for name in places_of(row)}
-    return in_project(text, held.union(*(row.volumes for row in view.volume_sets.values())))
+    return in_project(view, text, held.union(*(row.volumes for row in view.volume_sets.values())))
 
 
 def _refuse_undeployed(
@@ -79,7 +82,7 @@ def _refuse_undeployed(
     if any(key.startswith(names[0]) for table in (view.services, view.tasks) for key in table):
         return
     try:
-        if (here := folder()) is None or here.path is None:
+        if (here := folder()) is None or here.path is None or here.stack in view.git_stacks:
             return
         from meshswarm.actions.stacks.project import find_project, load  # slow to import
 

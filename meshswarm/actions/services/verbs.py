@@ -26,15 +26,15 @@ from meshswarm.actions.events import (
 from meshswarm.actions.files import with_templates
 from meshswarm.actions.registries.deploying import ImageUpdate
 from meshswarm.actions.services.change import Make, change
-from meshswarm.actions.stacks.prefetch import fetch_images
+from meshswarm.actions.stacks.prefetch import fetch_for_rollback
 from meshswarm.actions.stacks.revisions import HISTORY, secrets_in_words
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, Invalid
 from meshswarm.model.file import FileKind
-from meshswarm.model.registry import images_needed
 from meshswarm.model.service import ServiceSpec
+from meshswarm.model.stack_revision import stack_revision_key
 from meshswarm.store.commands import (
     Command,
     PauseRollout,
@@ -161,11 +161,11 @@ async def rollback(
 
     async def fetch(client: Client, view: View, commands: list[Command]) -> list[Command]:
         command, spec = _going_back(name, to, view), view.find_service(name).spec
-        if command.stack_revision:
-            record(info(f"{spec.name} returns to stack revision {command.stack_revision}"))
-        if (task := task_after(view, command)) and images_needed(task) and spec.replicas:
-            specs = [evolve(spec, task=task)]
-            await fetch_images(client, spec.stack or "", specs, wait_s or WAIT_S, record)
+        if task := task_after(view, command):
+            key = stack_revision_key(spec.stack or "", command.stack_revision)
+            if task == task_in(view.stack_revisions.get(key), spec.name):
+                record(info(f"{spec.name} returns to stack revision {command.stack_revision}"))
+            await fetch_for_rollback(client, [evolve(spec, task=task)], wait_s, record)
         return commands
 
     make = partial(_going_back, name, to)
@@ -191,11 +191,21 @@ def _going_back(name: str, to: int | None, view: View) -> RollBackService:
         return command  # the cluster refuses it
     task = task_before(view, service) if to is None else kept[to].task
     last = view.rollouts.get(service.id)
-    if to is None and last and last.is_under_way and not last.phase.goes_back:
-        to = last.stable_revision if kept[last.stable_revision].task == task else None
+    if (
+        to is None
+        and last
+        and not last.phase.goes_back
+        and last.stable_revision != service.revision
+    ):
+        # If there is nothing else to undo, undo the restart.
+        is_alone = last.is_under_way or all(one.task == service.spec.task for one in kept.values())
+        if kept[last.stable_revision].task == task or (task is None and is_alone):
+            to = last.stable_revision
     to = to or max((number for number, one in kept.items() if one.task == task), default=None)
     rows = revisions_of(view, service.spec.stack or "")
     fitting = [row for row in rows if task is not None and task_in(row, name) == task]
+    if to and task and not fitting:  # that version was made by hand; all later deploys are rejected
+        fitting = [row for row in rows if row.created_at_ms <= kept[to].created_at_ms]
     if fitting and fitting[-1] is not rows[-1] and managers_know(view, WITH_ONE_COUNTER):
         return evolve(command, revision=to, stack_revision=fitting[-1].number)
     if to is None:

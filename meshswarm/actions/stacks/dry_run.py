@@ -82,7 +82,7 @@ async def dry_run(
     except (Conflict, Invalid) as error:
         return Planned(refused=error)
     commands = (*files, *bindings, PutStack(spec=stack))
-    await check_rights(client, *bindings, PutStack(spec=stack), is_plan=True)
+    await check_rights(client, *commands, is_plan=True)
     effects: Effects = ()
     for command in commands:
         applied = apply_command(evolve(after, index=Index(after.index + 1)), command)

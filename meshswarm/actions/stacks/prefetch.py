@@ -108,6 +108,17 @@ async def prefetch_images(
         await fetch_images(client, stack.name, specs, timeout_s, tell)
 
 
+async def fetch_for_rollback(
+    client: Client, specs: Sequence[ServiceSpec], wait_s: float | None, tell: Tell
+) -> None:
+    """Get the images of these services. A rollback is urgent, so a slow pull does not end it."""
+    try:
+        if specs := [one for one in specs if images_needed(one.task) and not one.mode.is_job]:
+            await fetch_images(client, specs[0].stack or "", specs, wait_s or LEAST_S, tell)
+    except WaitTimedOut as error:
+        tell(warning(f"{error.message}; the rollback begins anyway"))
+
+
 async def fetch_images(
     client: Client, stack: str, specs: Sequence[ServiceSpec], timeout_s: float, tell: Tell
 ) -> set[str]:
@@ -136,7 +147,7 @@ async def fetch_images(
         raise MeshswarmError(
             f"no node can get {images} for {names}; {UNCHANGED}",
             details=list(dict.fromkeys(cause for one in refused for cause in one.causes())),
-            hint="correct the name in the file, or send the image: "
+            hint="check the name, or send the image: "
             f"`meshswarm image push {refused[0].needed.image}`",
         )
     for search in searches:
@@ -144,6 +155,8 @@ async def fetch_images(
         for cause in search.causes() if is_needed else ():
             tell(warning(f"{listed(search.services, most=3)} may not start {cause}"))
     lacking = {name for one in searches if not one.is_found for name in one.services}
+    if asking.was_denied:
+        await refuse_missing_images(client, view, [one for one in specs if one.name in lacking])
     return {name for one in searches for name in one.services} - lacking
 
 
@@ -247,6 +260,7 @@ class _Asking:
     def __init__(self, client: Client, view: View, stack: str, tell: Tell) -> None:
         self._client, self._view, self._stack, self._tell = client, view, stack, tell
         self._turns = asyncio.Semaphore(MAX_TOGETHER)
+        self.was_denied = False
 
     async def search_all(self, searches: Sequence[Search]) -> None:
         """Fill in the results of all searches."""
@@ -284,6 +298,7 @@ class _Asking:
         try:
             last = await self._last_report(asked, node)
         except Denied:
+            self.was_denied = True
             return  # the node may not have the login yet, or the cluster will refuse the stack
         except (MeshswarmError, TimeoutError) as error:
             why = error.message if isinstance(error, MeshswarmError) else "it is silent"

@@ -7,6 +7,7 @@ from meshswarm.client import Client
 from meshswarm.errors import Unavailable
 from meshswarm.model.disk_use import Item, ItemKind
 from meshswarm.model.node import Node
+from meshswarm.model.volume_transfer import ASIDE
 from meshswarm.store.lookups.disks import TABLES
 from meshswarm.store.lookups.owners import VOLUME, Owners
 from meshswarm.store.lookups.volumes import places_of
@@ -58,7 +59,8 @@ async def remove_with_volumes(
         if stack in view.stacks:
             await verbs.remove_stacks(client, [stack], wait_s=wait_s, tell=gather)
         for node, item in doomed:
-            await remove(client, await client.read(*TABLES), node, item, tell=tell)
+            is_aside = bool(ASIDE.fullmatch(item.id))  # the user has agreed to its removal too
+            await remove(client, await client.read(*TABLES), node, item, force=is_aside, tell=tell)
             done.append((item.id, f"deleted on {node.name}"))
     finally:
         tell(Accepted(tuple(done)))

@@ -17,7 +17,7 @@ from meshswarm.actions.events import (
     warning,
 )
 from meshswarm.actions.services.change import take_names_back
-from meshswarm.actions.stacks.prefetch import prefetch_images
+from meshswarm.actions.stacks.prefetch import changed_specs, fetch_for_rollback
 from meshswarm.actions.stacks.revisions import (
     HISTORY,
     goal_of,
@@ -154,7 +154,7 @@ async def roll_back(
     if plan.secrets:
         record(warning(secrets_in_words(plan.secrets)))
     view = await client.read(*before.TABLES)
-    await prefetch_images(client, view, plan.spec, wait_s or WAIT_S, record)
+    await fetch_for_rollback(client, changed_specs(view, plan.spec), wait_s, record)
     record(Proposing())
     effects = (await client.propose(plan.command)).effects
     record(Accepted(effects))

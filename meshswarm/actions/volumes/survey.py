@@ -132,7 +132,7 @@ async def forget(
     client: Client, volumes: Sequence[str], nodes: Sequence[str], *, force: bool = False, tell: Tell
 ) -> None:
     """Let tasks start without the data that these nodes have in these volumes."""
-    view = await client.read(Table.HELD_VOLUMES, Table.NODES, Table.VOLUME_SETS)
+    view = await client.read(Table.HELD_VOLUMES, Table.NODES, Table.VOLUME_SETS, Table.STACKS)
     volumes = [volume_name(view, one) for one in volumes]
     done: Effects = ()
     for node_id in [_node_id(view, name) for name in nodes]:

@@ -45,7 +45,7 @@ async def move_volume(
     tell: Tell,
 ) -> None:
     """Move the volume to the node `to`. `force` gives the unnamed volumes of its tasks up."""
-    view = await client.read(*TABLES)
+    view = await client.read(*{*TABLES, Table.STACKS})
     in_set = sets_by_volume(view).get(volume := volume_name(view, volume))
     if in_set is not None and (source is None or view.find_node(source).id == in_set.owner):
         await takeovers.move(

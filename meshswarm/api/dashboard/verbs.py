@@ -34,7 +34,7 @@ class Verb:
     @property
     def need(self) -> Need:
         """The role that the command needs. The cluster checks it again, and the stack too."""
-        return Need(self.role, f"`{self.command.partition(' {')[0]}`")
+        return Need(self.role, f"`{self.command.partition(' {')[0].removesuffix(' -p')}`")
 
     def arguments(self, fields: Mapping[str, str]) -> list[str]:
         """Return the arguments of `meshswarm`. Raises `Invalid` if a field does not fit."""
@@ -55,7 +55,7 @@ _ADMIN = AccessRole.ADMIN
 VERBS: Mapping[str, Verb] = {
     "service-scale": Verb("service scale {service}={replicas}", "{service} scales to {replicas}."),
     "service-restart": Verb("service restart {service}", "{service} restarts."),
-    "service-rollback": Verb("service rollback {service} --to {to}", "{service} is rolled back."),
+    "service-rollback": Verb("rollback {service} --to {to}", "{service} is rolled back."),
     "service-pause": Verb(
         "service pause {service}", "The rollout of {service} is paused.", waits=False
     ),
@@ -65,9 +65,9 @@ VERBS: Mapping[str, Verb] = {
         "{service} is removed.",
         question="Remove {service}? Its tasks stop, and its volumes stay.",
     ),
-    "stack-rollback": Verb("stack rollback {stack} --to {to}", "{stack} returns to revision {to}."),
+    "stack-rollback": Verb("rollback -p {stack} --to {to}", "{stack} returns to revision {to}."),
     "stack-rollback-secrets": Verb(
-        "stack rollback {stack} --to {to} --yes", "{stack} returns to revision {to}."
+        "rollback -p {stack} --to {to} --yes", "{stack} returns to revision {to}."
     ),
     "stack-rm": Verb(
         "stack rm {stack}",

@@ -21,6 +21,7 @@ from meshswarm.cli.terminal.timestamps import instant_of
 from meshswarm.client import Client
 from meshswarm.formats.wording import listed, span
 from meshswarm.pacing import wall_clock
+from meshswarm.store.view import Table
 
 STATUS = "meshswarm backup status"
 
@@ -150,7 +151,7 @@ def _restore_data(
     timeout: float,
 ) -> None:
     now_ms = wall_clock.now_ms()
-    view = ask(options, lambda client: client.read(*restoring.TABLES))
+    view = ask(options, lambda client: client.read(*{*restoring.TABLES, Table.STACKS}))
     rows = restoring.planned(view, name, until_ms=until_ms, node=node)
     for line in (line for row in rows for line in restoring.described(view, row)):
         say(line)

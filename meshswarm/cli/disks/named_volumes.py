@@ -18,7 +18,7 @@ from meshswarm.model.disk_use import Item, ItemKind
 from meshswarm.store.lookups.disks import TABLES, Needs
 from meshswarm.store.lookups.names import meant
 from meshswarm.store.lookups.volumes import refuse_path
-from meshswarm.store.view import View
+from meshswarm.store.view import Table, View
 
 ASK_AGAIN_S = 10.0
 """How long `--watch` reuses the nodes' answers while no slot's volumes change."""
@@ -61,11 +61,11 @@ async def inspected(
     client: Client, names: Sequence[str], nodes: Sequence[str] | None, sizes_within_s: float
 ) -> list[Row]:
     """Return a document for each of these volumes on each node that has it."""
-    view = await client.read(*TABLES)
+    view = await client.read(*TABLES, Table.STACKS)
     answers = await survey(client, chosen_nodes(view, nodes), _KINDS, sizes_within_s)
     answers.warn(say_notice)
     copies = Copies(view, answers.items)
-    names = [in_project(one, set(copies.names())) for one in names]
+    names = [in_project(view, one, set(copies.names())) for one in names]
     return [copies.document(one) for name in names for one in _find(view, copies, name, nodes)]
 
 
@@ -78,11 +78,11 @@ async def remove_named(
     force: bool,
 ) -> None:
     """Remove these volumes, and add each to `done`. All names are checked before the first goes."""
-    view = await client.read(*TABLES)
+    view = await client.read(*TABLES, Table.STACKS)
     answers = await survey(client, chosen_nodes(view, nodes), _KINDS, 0)
     answers.warn(say_notice)
     copies, needs, planned = Copies(view, answers.items), Needs(view), []
-    for name in dict.fromkeys(in_project(one, set(copies.names())) for one in names):
+    for name in dict.fromkeys(in_project(view, one, set(copies.names())) for one in names):
         refuse_path(name)
         found = _find(view, copies, name, nodes)
         places = [str(node_name(view, copy.node_id)) for copy in found]

@@ -78,5 +78,5 @@ def resolved(options: Options, *names: str) -> list[str]:
 
 def volume_meant(options: Options, text: str) -> str:
     """Ask the cluster for the full name of this volume."""
-    view = ask(options, lambda client: client.read(Table.HELD_VOLUMES, Table.VOLUME_SETS))
-    return volume_name(view, text)
+    tables = (Table.HELD_VOLUMES, Table.VOLUME_SETS, Table.STACKS)
+    return volume_name(ask(options, lambda client: client.read(*tables)), text)

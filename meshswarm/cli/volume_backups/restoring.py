@@ -11,6 +11,7 @@ from typing import BinaryIO
 import typer
 from attrs import evolve
 
+from meshswarm.actions.services.names import volume_name
 from meshswarm.actions.volumes.transfers import begin_restore, follow, target_of
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.cli.terminal.messages import say, say_notice
@@ -61,7 +62,7 @@ async def restore_from(
 ) -> None:
     """Restore a file or a kept backup, and wait until its data is in place."""
     view = await client.read(*TABLES)
-    target, _ = target_of(view, volume, node)
+    target, _ = target_of(view, volume := volume_name(view, volume), node)
     if isinstance(source, str):
         pieces = streamed(client, (await keepers(client, [source]))[source], backups.READ, source)
     else:

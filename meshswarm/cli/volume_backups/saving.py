@@ -26,6 +26,7 @@ from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import Table
 
 TABLES = (
+    Table.STACKS,
     Table.NODES,
     Table.SERVICES,
     Table.REVISIONS,

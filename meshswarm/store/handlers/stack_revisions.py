@@ -177,8 +177,8 @@ def roll_back_service(transaction: Transaction, command: RollBackService) -> Eff
         return rollouts.roll_back_service(transaction, command)
     spec = view.services[command.service_id].spec
     target = find_revision(view, spec.stack or "", command.stack_revision)
-    if task is None or task != task_in(target, spec.name):
-        raise Conflict(f"{spec.name} had other tasks in stack revision {target.number}")
+    if task is None:
+        raise Conflict(f"that version of {spec.name} is no longer kept")
     if command.revision is not None:
         effects = rollouts.roll_back_service(transaction, command)
     else:
@@ -186,7 +186,8 @@ def roll_back_service(transaction: Transaction, command: RollBackService) -> Eff
         service = transaction.view.services[command.service_id]
         rollouts.turn_into_rollback(transaction, service, "a user has asked for it")
     latest = latest_revision(view, target.spec.name) or target
-    note = evolve(latest.note, message=f"only {spec.name}", rollback_on_failure=False)
+    by_hand = "" if task == task_in(target, spec.name) else ", with later changes by hand"
+    note = evolve(latest.note, message=f"only {spec.name}{by_hand}", rollback_on_failure=False)
     made = _revision(transaction, _present_stack(transaction.view, target.spec.name), note)
     _record(transaction, evolve(made, restores=target.number, only=spec.name, origin=latest.origin))
     return effects

@@ -101,12 +101,7 @@ def task_before(view: View, service: Service) -> TaskSpec | None:
     stable = kept.get(last.stable_revision) if last and not last.phase.goes_back else None
     if stable is not None and stable.task != present:
         return stable.task
-    rows = _not_rejected(view, stack, name)
-    if rows and task_in(rows[-1], name) == present:
-        others = (row for row in rows if task_in(row, name) not in (None, present))
-        if (good := last_succeeded(others)) is not None:
-            return task_in(good, name)
-    # The service was changed by hand, or has no stack. Its ended tasks tell what has worked.
+    # Only the ended tasks tell which version that was made by hand has worked.
     first = min(number for number, one in kept.items() if one.task == present)
     ran = (
         (task.created_at_ms, task.revision)
@@ -114,7 +109,15 @@ def task_before(view: View, service: Service) -> TaskSpec | None:
         if task.revision < first and task.status.state is TaskState.SHUTDOWN
         if task.status.started_at_ms is not None
     )
-    return kept[newest[1]].task if stable and (newest := max(ran, default=None)) else None
+    last_run = kept[newest[1]].task if stable and (newest := max(ran, default=None)) else None
+    if last_run and all(task_in(row, name) != last_run for row in revisions_of(view, stack)):
+        return last_run
+    rows = _not_rejected(view, stack, name)
+    if rows and task_in(rows[-1], name) == present:
+        others = (row for row in rows if task_in(row, name) not in (None, present))
+        if (good := last_succeeded(others)) is not None:
+            return task_in(good, name)
+    return last_run
 
 
 def task_after(view: View, command: RollBackService) -> TaskSpec | None:

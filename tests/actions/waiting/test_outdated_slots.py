@@ -24,12 +24,12 @@ def first_line(view: View) -> str:
 def test_the_running_task_is_named_and_not_a_later_one_that_was_rejected() -> None:
     view = revised(with_task(shop(), WEB, 1, "n2", TaskState.RUNNING))
     view = revised(with_task(view, WEB, 1, "n1", TaskState.REJECTED))
-    assert first_line(view) == f"{WEB}.1 runs service revision 1 on n2: revision 3 comes later"
+    assert first_line(view) == f"{WEB}.1 runs the replaced version on n2: its turn comes later"
 
 
 def test_a_rejected_task_is_not_said_to_have_run() -> None:
     view = revised(with_task(shop(), WEB, 1, "n1", TaskState.REJECTED))
     assert (
         first_line(view)
-        == f"{WEB}.1 could not start service revision 1 on n1: revision 2 comes later"
+        == f"{WEB}.1 could not start the replaced version on n1: its turn comes later"
     )

@@ -64,8 +64,9 @@ def last_pieces(answer: httpx2.Response) -> str:
 
 @pytest.mark.parametrize("verb", VERBS.values(), ids=VERBS)
 def test_each_verb_is_a_command_and_detaches_if_it_can(verb):
-    group, name, *arguments = verb.arguments(FIELDS)
-    command = get_command(app).commands[group].commands[name]
+    command, arguments = get_command(app), verb.arguments(FIELDS)
+    while hasattr(command, "commands"):
+        command = command.commands[name := arguments.pop(0)]
     assert verb.waits == any("--detach" in one.opts for one in command.params)
     command.make_context(name, arguments)  # raises if they do not fit
 

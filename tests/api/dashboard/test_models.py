@@ -124,7 +124,7 @@ def test_a_failed_rollout_offers_the_way_back_and_a_paused_one_goes_on():
     command = "meshswarm service resume web"
     assert ("changing", "Revision 2", "paused with 0 of 2 done", command) == row(home)
     answer = str(service_page(scene(home), "web").says[0])
-    assert "The update of web to revision 2 is paused. All 2 replicas serve." == answer
+    assert "The update of web is paused. All 2 replicas serve." == answer
 
 
 def test_jobs_without_a_run_are_listed_with_the_buttons_that_they_allow():

@@ -57,7 +57,7 @@ def test_a_failed_pull_is_told_once_and_the_rollback_shows_its_changes():
     page = service_page(scene(home), "web")
     assert [str(one) for one in page.says[1:]] == [
         "Image not found: the registry has no image web:2",
-        "The update to revision 2 is paused.",
+        "The update is paused.",
     ]
     assert ["", ""] == [row.detail for row in page.rows]
     assert page.buttons[0].asks.endswith("What changes: image web:2 → web:1.")

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
+from meshswarm.actions.nodes import members
 from meshswarm.cli.main import main
-from meshswarm.cli.nodes import members
 from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeState
 from meshswarm.store.commands import SetNodeState
@@ -65,10 +65,10 @@ def test_a_complete_change_is_shown_as_complete(
         assert main(["node", *command, *options], two_managers_and_a_worker().connect) == 0
         return capsys.readouterr().out.strip()
 
-    for wait in ("_refuse_unreached", "_until_voting"):
+    for wait in ("refuse_unreached", "_until_voting"):
         monkeypatch.setattr(members, wait, at_once)
     for condition in ("has_role", "is_gone"):
-        monkeypatch.setattr(members, condition, lambda *_: True)
+        monkeypatch.setattr(members, condition, lambda *_, **__: True)
     assert printed().endswith(complete)
     assert printed("--no-wait").endswith(begun)
     assert [{"name": command[-1], "effect": begun}] == json.loads(printed("-o", "json"))

@@ -209,7 +209,7 @@ def test_an_update_that_fails_and_is_rolled_back_ends_with_9_and_says_why(
     arguments = ["service", "update", WEB, "--command", "crash", "--failure-action", "rollback"]
     assert main(arguments, client.connect) == 9
     assert capsys.readouterr().err.splitlines()[-2:] == [
-        f"error: {WEB} was rolled back to service revision 1: revision 2 was given up: "
+        f"error: {WEB} was rolled back: the new version was given up: "
         f"1 of 2 slots failed, more than the 0 allowed: {WEB}.1: it ended with exit code 3",
         f" hint: meshswarm logs {WEB}.1",
     ]
@@ -224,7 +224,7 @@ def test_an_update_that_fails_and_is_paused_ends_with_1_and_can_be_taken_back(
     assert f"error: the rollout of {WEB} is paused: 1 of 2 slots failed" in said
     assert main(["why", WEB], client.connect) == 0
     reported = capsys.readouterr().out
-    assert "the rollout of revision 2 is paused; 0 of 2 slots are healthy, 1 failed" in reported
+    assert "the rollout is paused; 0 of 2 slots are healthy, 1 failed" in reported
     assert main(["service", "rollback", WEB], client.connect) == 0
     assert client.proposed[-1] == RollBackService(
         is_stable=True, service_id=web(client).id, revision=1
@@ -260,7 +260,7 @@ def test_a_deploy_that_is_rolled_back_ends_with_9(
     assert main(["deploy", str(file), "--name", "blog"], client.connect) == 0
     file.write_text(text.replace("VERSION", "crash"))
     assert main(["deploy", str(file), "--name", "blog"], client.connect) == 9
-    assert "blog_web was rolled back to service revision 1" in capsys.readouterr().err
+    assert "blog_web was rolled back" in capsys.readouterr().err
 
 
 def test_by_step_each_wait_ends_with_its_step(client: FakeClient) -> None:
@@ -287,7 +287,7 @@ def test_a_deploy_by_step_ends_well_with_its_step_and_says_how_to_go_on(
     said = capsys.readouterr().err
     assert "runs as the file says" not in said
     assert said.endswith(
-        "blog_web is paused after its step: 1 of 2 tasks have service revision 2; "
+        "blog_web is paused after its step: 1 of 2 tasks have the new version; "
         "`meshswarm service resume blog_web` continues\n"
     )
 
@@ -353,9 +353,10 @@ def test_a_wait_for_a_slot_that_cannot_have_its_turn_says_so_at_once() -> None:
     view = then(view, PutService(spec=evolve(view.find_service(WEB).spec, task=task)))
     goal = Goal(whole=frozenset({WEB}), specs={WEB: task})
     assert [str(slot) for slot in progress(view, goal)] == [
-        f"{WEB}.1 runs service revision 1 on n1: revision 2 comes later",
-        f"{WEB}.2 runs service revision 1 on n2: revision 2 comes later",
-        f"{WEB} held up: revision 2 cannot start: no suitable node: 2 of 2 have 1 task of {WEB}, "
+        f"{WEB}.1 runs the replaced version on n1: its turn comes later",
+        f"{WEB}.2 runs the replaced version on n2: its turn comes later",
+        f"{WEB} held up: the new version cannot start: "
+        "no suitable node: 2 of 2 have 1 task of {WEB}, "
         "its limit on a node; start-first needs room for one extra task; "
         f"`meshswarm service update {WEB} --order stop-first` needs none",
     ]

@@ -12,6 +12,7 @@ from meshswarm.actions.volumes.survey import Survey
 from meshswarm.cli.main import main
 from meshswarm.model.disk_use import Item, ItemKind
 from meshswarm.model.task import TaskState
+from meshswarm.model.volume_transfer import aside_name
 from meshswarm.store.lookups.stopped import LABEL, started
 from tests.support.fake_cluster import FakeClient, cluster_of, running, service, with_task
 
@@ -121,18 +122,20 @@ def test_down_deletes_only_the_volumes_that_the_stack_has_to_itself(shop, monkey
         db = "{image: db, volumes: ['data:/a', 'shared:/b', 'given:/c']}"
         Path("compose.yaml").write_text(f"services: {{db: {db}}}\nvolumes: {volumes}")
         assert shop(f"deploy -d -p {stack}") == 0
-    names, removed = ["shop_data", "shop_shared", "shop_given", "shop_x_data"], []
+    aside = aside_name("shop_data", "0123456789ab")
+    names, removed = ["shop_data", aside, "shop_shared", "shop_given", "shop_x_data"], []
 
     async def survey(*_):
         return Survey({"idn1": [Item(kind=ItemKind.VOLUME, id=one, is_own=True) for one in names]})
 
-    async def remove(client, view, node, item):
+    async def remove(client, view, node, item, force, tell):
+        assert force == (item.id == aside)
         removed.append(item.id)
 
-    monkeypatch.setattr("meshswarm.cli.project.down.survey", survey)
-    monkeypatch.setattr("meshswarm.cli.project.down.remove", remove)
+    monkeypatch.setattr("meshswarm.actions.stacks.removal.survey", survey)
+    monkeypatch.setattr("meshswarm.actions.stacks.removal.remove", remove)
     assert (shop("down -v"), removed, list(shop.specs())) == (3, [], ["db"])
-    assert (shop("down -v -y"), removed) == (0, ["shop_data"])
+    assert (shop("down -v -y"), removed) == (0, ["shop_data", aside])
 
 
 def test_options_after_compose_choose_the_project(shop, capsys):

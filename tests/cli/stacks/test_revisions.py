@@ -420,3 +420,16 @@ def test_a_failure_takes_no_port_back_from_another_stack(shop):
     shop.rest(60)
 
     assert "cannot have port 8080" in revisions_of(shop.client.view, "shop")[-1].reason
+
+
+def test_a_return_to_a_version_made_by_hand_rejects_the_release_too(shop):
+    shop.released("1")
+    assert 0 == shop.run("service", "update", "shop_web", "--env-add", "VERSION=hand"), shop.err
+    shop.released("bad")
+    assert 0 == shop.run("rollback", "shop_web"), shop.err
+    shop.rest()
+    shop.released("worse")
+
+    assert 0 == shop.run("rollback", "-p", "shop"), shop.err
+
+    assert "hand" == shop.version_of("web")

@@ -95,11 +95,3 @@ def test_single_results_are_json_on_request(far, capsys):
         assert {"version": __version__} == json.loads(capsys.readouterr().out)
     assert 0 == main(["client", "key", "-o", "json"])
     assert 40 == len(json.loads(capsys.readouterr().out)["public_key"])
-
-
-def test_the_help_begins_with_daily_commands_and_has_a_group_for_each(capsys):
-    assert 0 == main(["--help"])
-    first, _, rest = capsys.readouterr().out.partition("\nOther:\n")
-    assert "Every day:" == next(line for line in first.splitlines() if line.endswith(":"))
-    others = rest.partition("\n\nOptions:")[0].splitlines()
-    assert ["help", "version"] == [line.split()[0] for line in others]

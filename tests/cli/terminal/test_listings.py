@@ -355,7 +355,7 @@ def test_a_whole_service_has_no_names_of_broken_slots(
     ("arguments", "said"),
     [
         (["why", "shop_wbe"], " hint: did you mean shop_web? meshswarm service ls\n"),
-        (["why", "shop"], " hint: shop is a stack: meshswarm ps shop\n"),
+        (["restart", "shop"], " hint: shop is a stack: meshswarm ps shop\n"),
         (["why", "zebra"], " hint: meshswarm service ls\n"),
         (["service", "logs", "shop"], " hint: shop is a stack: meshswarm ps shop\n"),
         (["exec", "shop_wbe.1", "ls"], " hint: did you mean shop_web? meshswarm service ls\n"),

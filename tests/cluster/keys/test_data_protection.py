@@ -191,7 +191,7 @@ async def test_a_manager_that_was_away_gets_the_unlock_key_from_the_others(
         await register(cluster)
         first, second, away = cluster.members
         await away.stop()
-        monkeypatch.setattr("meshswarm.cli.cluster.lock.FOLLOW_S", 3.0)
+        monkeypatch.setattr("meshswarm.actions.nodes.lock.FOLLOW_S", 3.0)
         assert 0 == await cluster.command("cluster", "lock")
         reported = capsys.readouterr()
         assert "n3 did not answer, and may not be locked yet" in reported.err

@@ -132,9 +132,9 @@ def test_a_rollout_under_way_or_held_up_is_told() -> None:
     tasks = [task(web, 1, N1, revision=1), task(web, 2, N1, revision=1)]
     report = why(view([N1], [web], tasks), web, NOW_MS)
     assert report.slots == ()
-    assert report.summary[1].startswith("2 of 2 slots still have another revision")
+    assert report.summary[1].startswith("2 of 2 slots still have another version")
     assert report.summary[2] == (
-        "revision 2 cannot start: no suitable node: 1 of 1 lacks node.labels.disk==ssd"
+        "the new version cannot start: no suitable node: 1 of 1 lacks node.labels.disk==ssd"
     )
 
 
@@ -187,7 +187,8 @@ def test_a_rollout_without_room_beside_the_old_tasks_says_what_needs_none() -> N
     tasks = [task(web, 1, N1, revision=1), task(web, 2, N2, revision=1)]
     summary = why(updating(view([N1, N2], [web], tasks), web), web, NOW_MS).summary
     assert summary[-2] == (
-        "revision 2 cannot start: no suitable node: 2 of 2 have 1 task of web, its limit on a node;"
+        "the new version cannot start: "
+        "no suitable node: 2 of 2 have 1 task of web, its limit on a node;"
         " start-first needs room for one extra task; "
         "`meshswarm service update web --order stop-first` needs none"
     )
@@ -201,7 +202,7 @@ def test_a_rollout_whose_port_is_taken_names_who_has_it() -> None:
     tasks = [task(web, 1, N1, revision=1), task(gate, 1, N1)]
     summary = why(updating(view([N1], [web, gate], tasks), web), web, NOW_MS).summary
     assert summary[-2] == (
-        "revision 2 cannot start: no suitable node: 1 of 1 has port 8080/tcp taken; "
+        "the new version cannot start: no suitable node: 1 of 1 has port 8080/tcp taken; "
         "gate publishes the same port"
     )
 

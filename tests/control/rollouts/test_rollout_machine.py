@@ -37,7 +37,7 @@ def test_an_update_that_works_is_completed_when_it_was_watched_for_long_enough()
     assert shop.is_at(RolloutPhase.UPDATING)
     shop.ends()
     assert (shop.rollout.phase, shop.rollout.reason) == (RolloutPhase.COMPLETED, RolloutReason.DONE)
-    assert shop.rollout.message == "3 of 3 slots have revision 2"
+    assert shop.rollout.message == "3 of 3 slots have the wanted version"
     assert shop.now_ms - ran_at_ms == 60_000
 
 
@@ -104,7 +104,7 @@ def test_the_failure_action_decides_what_follows_a_failure() -> None:
                 in said
             )
         else:
-            assert said == "0 of 3 slots have revision 2, and 3 failed on the way"
+            assert said == "0 of 3 slots have the wanted version, and 3 failed on the way"
 
 
 def test_a_rollout_that_goes_on_is_over_though_what_fails_is_tried_again_beside_old_tasks() -> None:
@@ -120,7 +120,7 @@ def test_a_rollout_that_goes_on_is_over_though_what_fails_is_tried_again_beside_
     shop.report(second, TaskState.FAILED, message="no such file")
     shop.control()
     assert shop.is_at(RolloutPhase.COMPLETED)
-    assert shop.rollout.message == "0 of 2 slots have revision 2, and 2 failed on the way"
+    assert shop.rollout.message == "0 of 2 slots have the wanted version, and 2 failed on the way"
 
 
 @pytest.mark.parametrize(
@@ -146,7 +146,7 @@ def test_beside_what_never_gets_healthy_old_tasks_stay_and_the_rollout_comes_to_
     shop.until(ends)
     assert {1, 2, 3, 4, 5} == tried
     assert shop.is_at(RolloutPhase.COMPLETED)
-    assert shop.rollout.message == "0 of 5 slots have revision 2, and 5 failed on the way"
+    assert shop.rollout.message == "0 of 5 slots have the wanted version, and 5 failed on the way"
 
 
 def test_a_slot_that_was_passed_over_gets_the_new_version_once_that_works() -> None:
@@ -224,7 +224,7 @@ def test_a_task_that_never_gets_healthy_is_given_up_at_its_deadline() -> None:
     shop.report(new, TaskState.RUNNING, health=Health.STARTING, message="its check has not passed")
     shop.until(lambda: shop.rollout.phase.goes_back)
     assert shop.rollout.message == (
-        "revision 2 was given up: 1 of 2 slots failed, more than the 0 allowed: "
+        "the new version was given up: 1 of 2 slots failed, more than the 0 allowed: "
         "web.1: it is running and not healthy after 120 s: its check has not passed"
     )
     assert shop.now_ms - new.created_at_ms == 130_000, "its predecessor had 10 s to stop"
@@ -245,7 +245,7 @@ def test_a_rollout_that_does_not_get_on_ends_at_its_deadline() -> None:
         assert shop.now_ms - began_ms == 600_000
         assert shop.rollout.reason is RolloutReason.NO_PROGRESS
         assert (
-            "no further slot became healthy for 600 s: revision 2 finds no node"
+            "no further slot became healthy for 600 s: the new version finds no node"
             in shop.rollout.message
         )
         assert shop.running() == [1, 1]
@@ -281,7 +281,9 @@ def test_step_by_step_each_step_waits_for_its_user() -> None:
     for done in (2, 4):
         shop.ends()
         assert shop.rollout.reason is RolloutReason.STEP_DONE
-        assert shop.rollout.message == f"its step is done: {done} of 5 slots have revision 2"
+        assert (
+            shop.rollout.message == f"its step is done: {done} of 5 slots have the wanted version"
+        )
         assert sorted(shop.running()) == [1] * (5 - done) + [2] * done
         shop.do(ResumeRollout(service_id=shop.web.id, step=True))
     shop.ends()
