@@ -110,7 +110,7 @@ def test_a_tied_task_that_runs_apart_is_warned_of_its_unnamed_volumes(cluster):
     db = f"{PLAIN}, network_mode: host"
     assert 0 == cluster.deploy(db=PLAIN, web="image: web, volumes: [/cache]")
     web = cluster.view.find_service("t_web")
-    held = HeldVolumes(service="t_web", slot="1", node_id="idn2", names=(), unnamed_of=web.id)
+    held = HeldVolumes(service="t_web", slot="1", node_id="idn3", names=(), unnamed_of=web.id)
     cluster.view = evolve(cluster.view, held_volumes=cluster.view.held_volumes.set(held.key, held))
     assert 0 == cluster.deploy("plan", db=db, web=beside), cluster.err
     assert "t_web.1 runs apart" in cluster.err

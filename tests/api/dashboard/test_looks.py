@@ -35,7 +35,7 @@ STATES = (
         LED,
         {
             "overview": ("/ui/", "minutes. The other 13 services run."),
-            "service": ("/ui/services/shop_web", "is on its way to revision 8. All 4 replicas"),
+            "service": ("/ui/services/shop_web", "is on its way to another version. All 4"),
             "service-down": ("/ui/services/media_thumbs", "media_thumbs has been down for"),
             "hosts": ("/ui/hosts", "ago. 4 of 5 nodes are up."),
             "host": ("/ui/hosts/cellar", "cellar is well, and leads. It has 9 tasks."),

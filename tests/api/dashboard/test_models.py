@@ -119,10 +119,10 @@ def test_a_failed_rollout_offers_the_way_back_and_a_paused_one_goes_on():
     paused = {"phase": RolloutPhase.PAUSED, "message": "1 task failed"}
     home.roll(web, "web:2", 60, reason=RolloutReason.TASKS_FAILED, **paused)
     command = "meshswarm rollback web --to 1"
-    assert ("failing", "Revision 2 failed", "1 task failed", command) == row(home)
+    assert ("failing", "Update failed", "1 task failed", command) == row(home)
     home.roll(web, "web:2", 60, reason=RolloutReason.BY_HAND, **paused)
     command = "meshswarm service resume web"
-    assert ("changing", "Revision 2", "paused with 0 of 2 done", command) == row(home)
+    assert ("changing", "Update", "paused with 0 of 2 done", command) == row(home)
     answer = str(service_page(scene(home), "web").says[0])
     assert "The update of web is paused. All 2 replicas serve." == answer
 

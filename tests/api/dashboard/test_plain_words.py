@@ -61,7 +61,7 @@ def test_a_failed_pull_is_told_once_and_the_rollback_shows_its_changes():
     ]
     assert ["", ""] == [row.detail for row in page.rows]
     assert page.buttons[0].asks.endswith("What changes: image web:2 → web:1.")
-    assert page.buttons[1].asks.startswith("Go on with revision 2? That revision has failed")
+    assert page.buttons[1].asks.startswith("Go on with the rollout? The new version has failed")
 
 
 def test_several_writers_stay_named_on_the_page():

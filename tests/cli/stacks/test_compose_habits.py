@@ -122,7 +122,7 @@ def test_down_deletes_only_the_volumes_that_the_stack_has_to_itself(shop, monkey
         db = "{image: db, volumes: ['data:/a', 'shared:/b', 'given:/c']}"
         Path("compose.yaml").write_text(f"services: {{db: {db}}}\nvolumes: {volumes}")
         assert shop(f"deploy -d -p {stack}") == 0
-    aside = aside_name("shop_data", "0123456789ab")
+    aside = aside_name("shop_data", "abc-1")
     names, removed = ["shop_data", aside, "shop_shared", "shop_given", "shop_x_data"], []
 
     async def survey(*_):

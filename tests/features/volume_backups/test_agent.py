@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from meshswarm.errors import Conflict, Invalid, MeshswarmError
-from meshswarm.features.volume_backups.agent.kept import KeptBackups
+from meshswarm.features.volume_backups.agent.server import KeptBackups
 from meshswarm.features.volume_backups.file import CHECKSUM, END, NOTE, Note, Packer, Unpacker
 from meshswarm.model.volume_backup import backup_name
 

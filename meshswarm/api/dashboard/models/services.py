@@ -232,11 +232,11 @@ def _of_a_rollout(
             state,
             condition=Condition.FAILING,
             verdict="cannot start its new version",
-            cause=f"Revision {rollout.revision} failed",
+            cause="Update failed",
             detail=plainly(rollout.cause),
             button=way_back(view, state.service) or resume,
         )
-    cause = f"{'Back to revision' if rollout.phase.goes_back else 'Revision'} {rollout.revision}"
+    cause = "Rollback" if rollout.phase.goes_back else "Update"
     done = f"{rollout.well:,} of {state.desired:,}"
     state = evolve(state, condition=Condition.CHANGING, cause=cause)
     if rollout.phase.is_paused:
@@ -276,7 +276,11 @@ def way_back(view: View, service: Service) -> Button | None:
         return None
     task = task_before(view, service)
     kept = (one for one in view.revisions[service.id].values() if one.task == task)
-    if (earlier := max(kept, key=lambda one: one.number, default=None)) is None:
+    stable = (
+        view.revisions[service.id].get(rollout.stable_revision) if rollout.is_under_way else None
+    )
+    earlier = max(kept, key=lambda one: one.number, default=stable)
+    if earlier is None or earlier.number == service.revision:
         return None
     tag, present = _tag(earlier.task), _tag(service.spec.task)
     target = tag if tag and tag != present and len(tag) <= 16 else "the last version"
