@@ -82,7 +82,7 @@ COMMANDS = {
     "image": "meshswarm.cli.images.commands:app",
     "network": "meshswarm.cli.networks.commands:app",
     "volume": "meshswarm.cli.volumes.commands:app",
-    "backup": "meshswarm.cli.backup.backup:app",
+    "backup": "meshswarm.cli.backup.backup_commands:app",
     "entry": "meshswarm.cli.entry.commands:app",
     "alert": "meshswarm.cli.alerts.commands:app",
     "git": "meshswarm.cli.git.commands:app",

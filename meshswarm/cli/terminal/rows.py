@@ -9,7 +9,7 @@ name, role, state, availability, runtimes and leader. The keys of `cluster statu
 from collections.abc import Sequence
 
 from meshswarm.actions.checks.overlay_status import Overlay
-from meshswarm.cli.tasks.task_list import task_row
+from meshswarm.cli.tasks.task_list import task_row as task_row
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.control.scheduling.filters import addresses_of
 from meshswarm.control.services.replica_counts import replicas_of
