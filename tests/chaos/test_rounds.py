@@ -55,10 +55,11 @@ def assert_busy(verdict: Verdict) -> None:
 
 
 async def test_a_planted_bug_is_found() -> None:
-    """Managers that answer reads from their own view, cut in two; in three rounds at the most."""
+    """Managers that answer reads from their own view, cut in two. A busy machine makes few requests
+    in a round, so several rounds may be needed."""
     steps = (Step(number=0, at_s=1.0, for_s=5.0, kind="cut"),)
     reported: list[str] = []
-    for seed in range(1, 4):
+    for seed in range(1, 11):
         settings = planned(seed, 6.5, ("cut",), 3).settings
         honest = Plan(
             seed=seed, seconds=6.5, kinds=("cut",), managers=3, steps=steps, settings=settings

@@ -254,7 +254,8 @@ def test_a_lost_host_gets_no_traffic_and_connections_to_it_are_reset(shop):
     shop.rig.unplug("c")
     try:
         eventually(lambda: 2 == [one.host for one in shop.hosts.running("shop_web")].count("b"))
-        assert {"error": "ConnectionResetError"} == shop.ask("a", APP, hold)
+        ended = ("ConnectionResetError", "ConnectionAbortedError")  # by a packet, or by the kernel
+        assert shop.ask("a", APP, hold)["error"] in ended
         requests = [shop.request("a", WEB), shop.request("a", APP, "call web 80")] * 20
         assert {"b"} == {request()["node"] for request in requests}
     finally:

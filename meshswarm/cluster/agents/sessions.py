@@ -13,6 +13,7 @@ whom it has heard.
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 
 from meshswarm.cluster.agents.heartbeat_vouching import HeartbeatVouching
 from meshswarm.cluster.agents.last_heard import HeardReport, LastHeard
@@ -183,7 +184,8 @@ class AgentSessions:
 
     def _tell_askers(self) -> None:
         askers, self._askers = self._askers, {}
-        self._tell(askers.values())
+        with suppress(Unavailable):  # this timer may outlive the node's endpoint
+            self._tell(askers.values())
 
     def _probe(self, suspects: Iterable[NodeId]) -> None:
         """Request a heartbeat now from the nodes that have their session with this manager."""
