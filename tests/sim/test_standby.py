@@ -21,15 +21,15 @@ TWO = "two copies of .* can answer"
 Mistake = Callable[[pytest.MonkeyPatch], None]
 
 BITES: dict[Mistake, tuple[int, str]] = {
-    standbys.switches_without_waiting: (16, TWO),
-    standbys.offers_while_bound: (17, TWO),
-    standbys.goes_on_promising: (3, TWO),
+    standbys.switches_without_waiting: (47, TWO),
+    standbys.offers_while_bound: (21, TWO),
+    standbys.goes_on_promising: (21, TWO),
     standbys.has_no_fence: (12, TWO),
-    standbys.moves_before_the_last_snapshot: (3, "a planned move of .* loses writes"),
-    standbys.prefers_the_older_copy: (16, "an older copy of .* wins"),
-    standbys.understates_the_loss: (54, "loses .* but .* are stated"),
-    standbys.renews_while_seized: (1, TWO),
-    standbys.drops_the_deputy: (1, "although the faults are harmless"),
+    standbys.moves_before_the_last_snapshot: (21, "a planned move of .* loses writes"),
+    standbys.prefers_the_older_copy: (22, "an older copy of .* wins"),
+    standbys.understates_the_loss: (6, "loses .* but .* are stated"),
+    standbys.renews_while_seized: (3, TWO),
+    standbys.drops_the_deputy: (38, "although the faults are harmless"),
     standbys.begins_empty: (3, "with other data: 0 writes"),
     standbys.keeps_nothing_aside: (3, "has not kept the writes"),
     standbys.keeps_all_snapshots: (1, "snapshots pile up"),
