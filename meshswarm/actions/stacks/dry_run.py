@@ -23,6 +23,7 @@ from meshswarm.forecast.forecast import Forecast, Question, forecast_with_view
 from meshswarm.formats.wording import count
 from meshswarm.ids import Index
 from meshswarm.model.image import familiar
+from meshswarm.model.resolve import Resolve
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import specs_of
 from meshswarm.pacing.wall_clock import now_ms
@@ -91,7 +92,7 @@ async def dry_run(
         after, effects = applied.view, applied.outcome.effects
     built = {familiar(name) for build in loaded.builds for name in build.recipe.names}
     pulled = [x for x in changed_specs(view, stack) if familiar(x.task.image or "") not in built]
-    await refuse_missing_images(client, view, pulled)
+    await refuse_missing_images(client, view, [] if choices.resolve is Resolve.NEVER else pulled)
     rebuilt = {one.name for one in specs_of(stack) if familiar(one.task.image or "") in images}
     rebuilt -= {name for name, effect in effects if effect == "created"}
     effects = tuple((name, "updated" if name in rebuilt else effect) for name, effect in effects)

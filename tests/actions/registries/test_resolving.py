@@ -268,3 +268,17 @@ def test_a_registry_that_limits_requests_is_asked_once(cluster, capsys, monkeypa
     assert "docker.io limits requests" in printed
     assert "meshswarm registry login docker.io" in printed
     assert "meshswarm registry login docker.io" in pull_failure("app:1", said).message
+
+
+def test_a_plan_foresees_an_image_that_the_registry_lacks(cluster, capsys):
+    for name in "ab":
+        cluster.view = with_engine(cluster.view, name, "0.4.0")
+    cluster.deploy()
+    Path("compose.yml").write_text("name: t\nservices: {web: {image: 'app:typo'}}")
+    cluster.answer = DOWN
+    assert 0 == cluster.run("plan")
+
+    cluster.answer = RegistryAnswer(Verdict.UNKNOWN_IMAGE, "manifest unknown")
+
+    assert [1, 0] == [cluster.run("plan"), cluster.run("plan --resolve-image never")]
+    assert "no node can get the image app:typo" in capsys.readouterr().err

@@ -8,9 +8,11 @@ import pytest
 from attrs import evolve
 
 from meshswarm.actions.events import ignore
+from meshswarm.actions.services import verbs
 from meshswarm.actions.stacks import prefetch
 from meshswarm.actions.stacks.deploy import deploy
 from meshswarm.actions.stacks.prepare import Choices
+from meshswarm.actions.stacks.rollback import plan_rollback, roll_back
 from meshswarm.actions.stacks.waiting_tasks import wake_users
 from meshswarm.errors import Denied, MeshswarmError, Unavailable, WaitTimedOut
 from meshswarm.features.images.leader import check_needs
@@ -208,3 +210,16 @@ async def test_a_push_resumes_a_rollout_that_was_paused_for_lack_of_its_image():
     cluster.view = evolve(view, rollouts=view.rollouts.set(rollout.service_id, paused))
     await wake_users(cluster, "app:1", MANIFEST.digest, AsyncMock(), ignore)
     assert cluster.view.rollouts[rollout.service_id].phase is RolloutPhase.UPDATING
+
+
+async def test_a_rollback_to_an_image_that_is_gone_stops_nothing():
+    cluster = await Cluster().run_on_b()
+    await cluster.deploy(web=NEW)
+    cluster.answers, cluster.proposed = dict.fromkeys("abc", "no such tag"), []
+
+    with pytest.raises(MeshswarmError, match="no node can get"):
+        await roll_back(cluster, await plan_rollback(cluster, "t", 1), wait_s=None)
+    with pytest.raises(MeshswarmError, match="no node can get"):
+        await verbs.rollback(cluster, "t_web", wait_s=None)
+
+    assert [] == cluster.proposed
