@@ -7,7 +7,7 @@ from attrs import evolve
 
 from meshswarm.actions.checks.git import check_by_hand
 from meshswarm.actions.events import Accepted, Effects, Tell
-from meshswarm.actions.services.names import in_project
+from meshswarm.actions.services.names import in_project, refuse_undeployed
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import wait
 from meshswarm.client import Client
@@ -118,8 +118,10 @@ async def find_file(client: Client, kind: FileKind, name: str) -> Config | Secre
     row = await row_of(client, kind, name)
     if row is None:
         known = [one.name for one in await client.files(kind)]
-        if (full := in_project(await client.read(Table.STACKS), name, known)) != name:
+        view = await client.read(Table.STACKS)
+        if (full := in_project(view, name, known)) != name:
             return await find_file(client, kind, full)
+        refuse_undeployed(view, [name], kind=kind.value)
         hint = meant(name, known, f"meshswarm {kind.value} ls")
         raise NotFound(f"there is no {kind.value} {name!r}", hint=hint)
     return row

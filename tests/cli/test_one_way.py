@@ -186,3 +186,10 @@ def test_a_copy_of_the_folder_does_not_reach_the_volumes(cluster, tmp_path, monk
     monkeypatch.chdir(shutil.copytree(cluster.folder, tmp_path / "copy" / "t"))
     assert 6 == cluster.run("volume forget data --node n1 --force")
     assert "another folder" in cluster.err
+
+
+@pytest.mark.parametrize("line", ["why t", "volume inspect data"])
+def test_the_stack_and_the_volumes_of_the_file_are_not_called_missing(cluster, line):
+    assert 0 == cluster.deploy("plan", db=PLAIN)
+    assert 5 == cluster.run(line)
+    assert cluster.err.endswith("is not deployed hint: meshswarm up -d")

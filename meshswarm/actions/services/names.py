@@ -31,7 +31,7 @@ def full_name(view: View, text: str, folder: Callable[[], Folder | None] = find_
     stacks = sorted({stack for name in names for stack in _stacks_with(view, name)})
     by_id = _stacks_by_id(view, text.rpartition(".")[2])
     if not stacks and not by_id:
-        _refuse_undeployed(view, names, folder)
+        refuse_undeployed(view, names, folder)
         return text
     candidates = [f"{stack}_{text}" for stack in stacks]
     if (here := folder()) is None:
@@ -42,7 +42,7 @@ def full_name(view: View, text: str, folder: Callable[[], Folder | None] = find_
             )
         return candidates[0] if stacks else text
     if here.stack not in stacks and (stacks or by_id != {here.stack}):
-        _refuse_undeployed(view, names, folder)
+        refuse_undeployed(view, names, folder)
         raise NotFound(
             f"this project's stack {here.stack} has no service {text!r}",
             hint=f"other stacks need the full name: {', '.join(candidates) or 'STACK_SERVICE'}",
@@ -75,10 +75,13 @@ def volume_name(view: View, text: str) -> str:
     return in_project(view, text, held.union(*(row.volumes for row in view.volume_sets.values())))
 
 
-def _refuse_undeployed(
-    view: View, names: Sequence[str], folder: Callable[[], Folder | None]
+def refuse_undeployed(
+    view: View,
+    names: Sequence[str],
+    folder: Callable[[], Folder | None] = find_folder,
+    kind: str = "service",
 ) -> None:
-    """Raise `NotFound` if the project's file has a service of one of these names."""
+    """Raise `NotFound` if the project's file has a service, volume, config or secret so named."""
     if any(key.startswith(names[0]) for table in (view.services, view.tasks) for key in table):
         return
     try:
@@ -89,11 +92,17 @@ def _refuse_undeployed(
         loaded = load(find_project())
     except MeshswarmError:  # the caller reports the unknown name, and `up` the file's faults
         return
-    known = {*loaded.left_out, *(one.name for one in loaded.spec.services)}
+    known = {(one.kind.value, one.name) for one in loaded.files}
+    known |= {("volume", x.source or "") for one in loaded.spec.services for x in one.task.mounts}
+    known |= {
+        ("service", x) for x in (*loaded.left_out, *(one.name for one in loaded.spec.services))
+    }
     for short in (name.removeprefix(f"{here.stack}_") for name in names):
-        if f"{here.stack}_{short}" in known:
+        is_stack = short == here.stack and not (short in view.stacks or view.services_of(short))
+        if is_stack or (kind, f"{here.stack}_{short}") in known:
+            only = f" {short}" if kind == "service" and not is_stack else ""
             message = f"{short} is in this project's file, but is not deployed"
-            raise NotFound(message, hint=f"meshswarm up -d {short}")
+            raise NotFound(message, hint=f"meshswarm up -d{only}")
 
 
 def _stacks_with(view: View, name: str) -> Iterator[str]:

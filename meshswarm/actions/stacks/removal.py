@@ -1,10 +1,14 @@
 """Remove a stack, and on request its volumes."""
 
+import asyncio
+from contextlib import suppress
+from functools import partial
+
 from meshswarm.actions.events import Accepted, Event, Tell, info
 from meshswarm.actions.services import verbs
 from meshswarm.actions.volumes.survey import remove, survey
 from meshswarm.client import Client
-from meshswarm.errors import Unavailable
+from meshswarm.errors import Conflict, Unavailable
 from meshswarm.model.disk_use import Item, ItemKind
 from meshswarm.model.node import Node
 from meshswarm.model.volume_transfer import ASIDE
@@ -12,6 +16,9 @@ from meshswarm.store.lookups.disks import TABLES
 from meshswarm.store.lookups.owners import VOLUME, Owners
 from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.view import View
+
+PAUSES_S = (0.2, 0.5, 1, 2, 4, 8, 16)
+"""A node removes the containers of a stack only after it has reported their end."""
 
 Volumes = list[tuple[Node, Item]]
 
@@ -59,8 +66,17 @@ async def remove_with_volumes(
         if stack in view.stacks:
             await verbs.remove_stacks(client, [stack], wait_s=wait_s, tell=gather)
         for node, item in doomed:
-            is_aside = bool(ASIDE.fullmatch(item.id))  # the user has agreed to its removal too
-            await remove(client, await client.read(*TABLES), node, item, force=is_aside, tell=tell)
+            await _delete(client, node, item, tell)
             done.append((item.id, f"deleted on {node.name}"))
     finally:
         tell(Accepted(tuple(done)))
+
+
+async def _delete(client: Client, node: Node, item: Item, tell: Tell) -> None:
+    is_aside = bool(ASIDE.fullmatch(item.id))  # the user has agreed to its removal too
+    attempt = partial(remove, client, node=node, item=item, force=is_aside, tell=tell)
+    for pause_s in PAUSES_S:
+        with suppress(Conflict):  # the last attempt reports it
+            return await attempt(await client.read(*TABLES))
+        await asyncio.sleep(pause_s)
+    return await attempt(await client.read(*TABLES))

@@ -113,7 +113,7 @@ async def plan_rollback(
     async with rights_first(client, command):
         data = snapshots_for(view, spec, target.number) if with_data else []
         before.check_stack(view, spec, tell)
-    said = f" ({target.note.message})" if target.note.message else ""
+    said = f" ({target.note.message})" if target.note.message and not target.restores else ""
     tell(info(f"rolling {stack} back from stack revision {latest} to {target.number}{said}"))
     check_by_hand(view, [command], tell)
     is_good = left is not None and left.outcome is RevisionOutcome.SUCCEEDED

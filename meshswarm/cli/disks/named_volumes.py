@@ -3,7 +3,7 @@
 import time
 from collections.abc import Sequence
 
-from meshswarm.actions.services.names import in_project
+from meshswarm.actions.services.names import in_project, refuse_undeployed
 from meshswarm.actions.standby.copies import copy_statuses
 from meshswarm.actions.volumes.survey import Survey, chosen_nodes, remove, survey
 from meshswarm.cli.disks.prune_plan import REMOVED, Finding
@@ -110,6 +110,8 @@ def _find(view: View, copies: Copies, name: str, nodes: Sequence[str] | None) ->
     ids = {node.id for node in chosen_nodes(view, nodes)}
     if found := [copy for copy in copies.named(name) if not nodes or copy.node_id in ids]:
         return found
+    if not nodes:
+        refuse_undeployed(view, [name], kind="volume")
     where = f" on {listed(nodes)}" if nodes else ""
     hint = meant(name, [one for one in copies.names() if one != name], "meshswarm volume ls")
     if (held := view.held_volumes.get(name)) and held.names:

@@ -133,7 +133,7 @@ def rollback(
     """Return a project or service to its last good release.
 
     That is the last release that differs from the present one, and that has worked. A restart does
-    not count. `stack history` lists the revisions.
+    not count. `stack history STACK` lists the revisions.
 
     Example: `meshswarm rollback`, `meshswarm rollback web`
     """
@@ -145,6 +145,8 @@ def rollback(
         raise typer.BadParameter("--message and --with-data need the whole stack")
     else:
         (name,) = services_in(view, [service], project)
+        if to is not None:
+            say(f"note: with a service, --to takes a number of `meshswarm service inspect {name}`")
         update_command.rollback(ctx, name, to, detach, timeout, output, yes)
 
 

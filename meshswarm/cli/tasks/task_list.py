@@ -163,7 +163,7 @@ def _columns(scope: Scope, now_ms: int) -> tuple[Column, ...]:
         Column("NODE", "node", is_kept=True),
         Column("STATE", _state, is_kept=True),
         Column("IMAGE", "image"),
-        Column("REVISION", "revision"),
+        Column("REVISION", "revision", is_wide=True),
         Column("SINCE", lambda row: age(_number(row["since_ms"]), now_ms)),
         Column("ID", "id", is_wide=not is_all),
         Column("DESIRED", "desired", is_wide=not is_all),

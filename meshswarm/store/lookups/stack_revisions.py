@@ -75,7 +75,7 @@ def revision_before(view: View, stack: str) -> StackRevision:
     found = last_succeeded(earlier)
     if found is None:
         raise Conflict(
-            f"stack {stack} has no earlier revision that succeeded",
+            f"stack {stack} has no earlier revision that succeeded, differs, and was not undone",
             hint=f"name one with --to; `meshswarm stack history {stack}` lists them",
         )
     return found

@@ -10,6 +10,7 @@ from attrs import evolve
 
 from meshswarm.actions.volumes.survey import Survey
 from meshswarm.cli.main import main
+from meshswarm.errors import Conflict
 from meshswarm.model.disk_use import Item, ItemKind
 from meshswarm.model.task import TaskState
 from meshswarm.model.volume_transfer import aside_name
@@ -122,6 +123,7 @@ def test_down_deletes_only_the_volumes_that_the_stack_has_to_itself(shop, monkey
         db = "{image: db, volumes: ['data:/a', 'shared:/b', 'given:/c']}"
         Path("compose.yaml").write_text(f"services: {{db: {db}}}\nvolumes: {volumes}")
         assert shop(f"deploy -d -p {stack}") == 0
+    refusals = [Conflict("its container is not removed yet")]
     aside = aside_name("shop_data", "abc-1")
     names, removed = ["shop_data", aside, "shop_shared", "shop_given", "shop_x_data"], []
 
@@ -130,6 +132,8 @@ def test_down_deletes_only_the_volumes_that_the_stack_has_to_itself(shop, monkey
 
     async def remove(client, view, node, item, force, tell):
         assert force == (item.id == aside)
+        if refusals:
+            raise refusals.pop()
         removed.append(item.id)
 
     monkeypatch.setattr("meshswarm.actions.stacks.removal.survey", survey)
