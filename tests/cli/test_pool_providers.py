@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from meshswarm.cli.main import main
-from meshswarm.cli.pools.requests import request_in
+from meshswarm.cli.pools.providers import request_in
 from meshswarm.errors import Invalid
 from tests.support.builders import view
 from tests.support.fake_cluster import FakeClient

@@ -6,8 +6,7 @@ import shlex
 import pytest
 from attrs import evolve
 
-from meshswarm.cli.pools.providers import DevHosts
-from meshswarm.cli.pools.requests import Request
+from meshswarm.cli.pools.providers import DevHosts, Request
 from meshswarm.settings import load_settings
 from tests.support.dev import dev_cluster, eventually, is_alive, process_service
 

@@ -1,17 +1,31 @@
 """`meshswarm prune`, and `volume inspect`, `rm` and `prune`."""
 
+import time
+from collections.abc import Sequence
 from typing import Annotated
 
 import typer
 
+from meshswarm.actions.services.names import in_project, refuse_undeployed
+from meshswarm.actions.standby.copies import copy_statuses
+from meshswarm.actions.volumes.survey import Survey, chosen_nodes, remove, survey
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.disks import pruning
-from meshswarm.cli.disks.named_volumes import inspected, remove_named
-from meshswarm.cli.disks.prune_plan import Finding, listing
+from meshswarm.cli.disks.prune_plan import REMOVED, Finding, listing
+from meshswarm.cli.disks.volume_copies import Copies, Copy
 from meshswarm.cli.terminal.complete import complete_node
+from meshswarm.cli.terminal.messages import say, say_notice
 from meshswarm.cli.terminal.options import Format, Output, options_of
-from meshswarm.cli.terminal.output import show, show_document
-from meshswarm.model.disk_use import ItemKind
+from meshswarm.cli.terminal.output import Listing, Row, show, show_document
+from meshswarm.cli.terminal.rows import node_name
+from meshswarm.client import Client
+from meshswarm.errors import Invalid, NotFound, Unavailable
+from meshswarm.formats.wording import listed
+from meshswarm.model.disk_use import Item, ItemKind
+from meshswarm.store.lookups.disks import TABLES, Needs
+from meshswarm.store.lookups.names import meant
+from meshswarm.store.lookups.volumes import refuse_path
+from meshswarm.store.view import Table, View
 
 SIZES_S = 3
 """How long lists wait for an engine to measure sizes, unless the user says otherwise."""
@@ -41,6 +55,104 @@ Volumes = Annotated[
     list[str],
     typer.Argument(help="The names of the volumes, as in `volume ls`.", metavar="VOLUME..."),
 ]
+
+ASK_AGAIN_S = 10.0
+"""How long `--watch` reuses the nodes' answers while no slot's volumes change."""
+
+_KINDS = (ItemKind.VOLUME,)
+
+
+class Lister:
+    """Makes the listings of `volume ls`."""
+
+    def __init__(self, sizes_within_s: float) -> None:
+        self._sizes_within_s = sizes_within_s
+        self._answers = Survey()
+        self._held: object = None
+        self._asked_s = 0.0
+
+    async def __call__(self, client: Client, view: View) -> Listing:
+        """Return the listing of the view, with the sizes that the nodes tell in time."""
+        if view.held_volumes != self._held or time.monotonic() > self._asked_s + ASK_AGAIN_S:
+            answers = await survey(client, view.sorted_nodes(), _KINDS, self._sizes_within_s)
+            if answers.silent != self._answers.silent:
+                answers.warn(say_notice)
+            if self._held is None and self._sizes_within_s:
+                _say_unmeasured(view, answers)
+            self._answers, self._held, self._asked_s = answers, view.held_volumes, time.monotonic()
+        return Copies(view, self._answers.items, await copy_statuses(client, view)).listing()
+
+
+def _say_unmeasured(view: View, answers: Survey) -> None:
+    late = sorted(
+        view.nodes[node_id].name
+        for node_id, items in answers.items.items()
+        if any(item.is_local and item.size_bytes is None for item in items)
+    )
+    if late:
+        say(f"sizes on {listed(late)} are not known yet: ask again, or raise --size-timeout")
+
+
+async def inspected(
+    client: Client, names: Sequence[str], nodes: Sequence[str] | None, sizes_within_s: float
+) -> list[Row]:
+    """Return a document for each of these volumes on each node that has it."""
+    view = await client.read(*TABLES, Table.STACKS)
+    answers = await survey(client, chosen_nodes(view, nodes), _KINDS, sizes_within_s)
+    answers.warn(say_notice)
+    copies = Copies(view, answers.items)
+    names = [in_project(view, one, set(copies.names())) for one in names]
+    return [copies.document(one) for name in names for one in _find(view, copies, name, nodes)]
+
+
+async def remove_named(
+    client: Client,
+    names: Sequence[str],
+    nodes: Sequence[str] | None,
+    done: list[Finding],
+    *,
+    force: bool,
+) -> None:
+    """Remove these volumes, and add each to `done`. All names are checked before the first goes."""
+    view = await client.read(*TABLES, Table.STACKS)
+    answers = await survey(client, chosen_nodes(view, nodes), _KINDS, 0)
+    answers.warn(say_notice)
+    copies, needs, planned = Copies(view, answers.items), Needs(view), []
+    for name in dict.fromkeys(in_project(view, one, set(copies.names())) for one in names):
+        refuse_path(name)
+        found = _find(view, copies, name, nodes)
+        places = [str(node_name(view, copy.node_id)) for copy in found]
+        if len(found) > 1 and not nodes:
+            raise Invalid(
+                f"{listed(places)} each have a volume {name}, with data of its own",
+                hint=f"choose with --node; `meshswarm volume inspect {name}` shows them",
+            )
+        for copy, place in zip(found, places, strict=True):
+            if copy.node_id not in answers.items:
+                raise Unavailable(
+                    f"the volume {name} is on {place}, which does not answer",
+                    hint=f"if the node is lost: meshswarm volume forget {name} --node {place}",
+                )
+            item = copy.item or Item(kind=ItemKind.VOLUME, id=name)
+            needs.check(copy.node_id, item, force=force)
+            planned.append((view.nodes[copy.node_id], item))
+    for node, item in planned:
+        await remove(client, view, node, item, force=force, tell=say_notice)
+        done.append(Finding(node=node, item=item, size_bytes=item.size_bytes, effect=REMOVED))
+
+
+def _find(view: View, copies: Copies, name: str, nodes: Sequence[str] | None) -> list[Copy]:
+    """Return the volumes of this name on these nodes, or on all; raise `NotFound` for none."""
+    ids = {node.id for node in chosen_nodes(view, nodes)}
+    if found := [copy for copy in copies.named(name) if not nodes or copy.node_id in ids]:
+        return found
+    if not nodes:
+        refuse_undeployed(view, [name], kind="volume")
+    where = f" on {listed(nodes)}" if nodes else ""
+    hint = meant(name, [one for one in copies.names() if one != name], "meshswarm volume ls")
+    if (held := view.held_volumes.get(name)) and held.names:
+        hint = f"{name} is a slot, which has {listed(held.names)}"
+    raise NotFound(f"the cluster has no volume {name!r}{where}", hint=hint)
 
 
 def prune(

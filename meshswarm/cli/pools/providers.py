@@ -3,29 +3,30 @@
 import fcntl
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from enum import Enum
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Protocol
 
 import typer
+from attrs import field, frozen
 
 from meshswarm.cli.dev import control
 from meshswarm.cli.nodes.joining import PATIENCE_S, write_member
 from meshswarm.cli.nodes.new_node import Place
 from meshswarm.cli.nodes.node_home import require_linux
-from meshswarm.cli.pools.requests import MAX_REQUEST_BYTES, Hosts, Request, request_in
 from meshswarm.cli.terminal.arguments import DataDir
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cluster.members.join_token import token_in
 from meshswarm.dev import layout as layouts
 from meshswarm.dev.hosts import Remains
 from meshswarm.dev.layout import Layout, NodeFiles
-from meshswarm.errors import Conflict, MeshswarmError
+from meshswarm.errors import Conflict, Invalid, MeshswarmError
 from meshswarm.formats.pasted_line import JOIN_TOKEN, decode
 from meshswarm.node import process_files as processes
 from meshswarm.node.joining import ask_to_join, own_keys
@@ -45,6 +46,62 @@ fi
 exec meshswarm node start --config $config
 """
 """The container's command. `printf` is part of the shell, so the token is in no arguments."""
+
+MAX_REQUEST_BYTES = 1 << 20
+
+_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
+"""Names become parts of paths, labels and arguments."""
+
+
+@frozen(kw_only=True)
+class Request:
+    """The parts of a request that meshswarm's own providers use."""
+
+    cluster: str
+    pool: str
+    node: str
+    token: str = field(repr=False)
+    runtimes: tuple[str, ...]
+
+
+class Hosts(Protocol):
+    """A provider. Each call may be repeated, and touches only the hosts of the request's pool."""
+
+    def add(self, request: Request) -> None:
+        """Start a host that joins under the request's name, unless it exists."""
+
+    def remove(self, request: Request) -> None:
+        """Delete the host, if it exists."""
+
+    def names(self, request: Request) -> Collection[str]:
+        """Return the names of the pool's hosts."""
+
+
+def request_in(data: bytes, verb: str) -> Request:
+    """Return the request for this verb. Raises `Invalid`."""
+    try:
+        fields = json.loads(data)
+    except (ValueError, RecursionError):
+        fields = None
+    if not isinstance(fields, dict):
+        raise Invalid(
+            "a provider needs a JSON request on stdin; see `meshswarm help node-autoscale`"
+        )
+    for key in ("cluster", "pool") if verb == "list" else ("cluster", "pool", "node"):
+        if not isinstance(fields.get(key), str) or not _NAME.fullmatch(fields[key]):
+            raise Invalid(f"the request's `{key}` is missing, or is not a valid name")
+    token, runtimes = fields.get("token", ""), fields.get("runtimes", [])
+    if verb == "add" and not (token and isinstance(token, str) and token.isprintable()):
+        raise Invalid("the request has no `token`")
+    if not isinstance(runtimes, list) or any(one not in ("docker", "process") for one in runtimes):
+        raise Invalid("the request's `runtimes` must be a list of `docker` and `process`")
+    return Request(
+        cluster=fields["cluster"],
+        pool=fields["pool"],
+        node=fields.get("node", ""),
+        token=token,
+        runtimes=tuple(runtimes),
+    )
 
 
 class DevHosts:

@@ -7,7 +7,7 @@ import typer
 
 from meshswarm.actions.volumes import survey
 from meshswarm.cli.disks import commands as disks
-from meshswarm.cli.disks.named_volumes import Lister
+from meshswarm.cli.disks.commands import Lister
 from meshswarm.cli.terminal.complete import complete_node
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.options import Output, Stale, options_of

@@ -11,7 +11,7 @@ from meshswarm.model.network import Port
 from meshswarm.model.stack import StackSpec
 from meshswarm.store.command_access import check_command
 from meshswarm.store.commands import PutService
-from meshswarm.store.guards.fields import FIELDS, Reach
+from meshswarm.store.guards.specs import FIELDS, Reach
 from meshswarm.store.view import View
 from tests.support.builders import service_spec
 
@@ -24,7 +24,7 @@ def classes_in(kind):
 
 @pytest.mark.parametrize("kind", sorted(classes_in(StackSpec), key=str), ids=lambda x: x.__name__)
 def test_each_field_of_a_spec_is_classified(kind):
-    """Add a new field to `store.guards.fields`, and its check unless it concerns no one else."""
+    """Add a new field to `store.guards.specs`, and its check unless it concerns no one else."""
     reach = FIELDS.get(kind, Reach())
     assert {field.name for field in attrs.fields(kind)} == reach.names
     assert set(reach.own.split()).isdisjoint(f"{reach.stacks} {reach.host}".split())
