@@ -270,7 +270,6 @@ def test_the_database_stays_and_loses_nothing(site, name):
         assert 1 == len({one.server for one in writer.confirmed})
 
 
-@pytest.mark.long
 def test_the_database_serves_on_while_all_nodes_are_stopped(site):
     home, servers = owner(site), list(site.servers.values())
     with Writer([home.address], answer_s=2).writing() as writer:
@@ -286,7 +285,6 @@ def test_the_database_serves_on_while_all_nodes_are_stopped(site):
     assert 1 == len({one.server for one in writer.confirmed})
 
 
-@pytest.mark.long
 def test_a_move_to_an_engine_that_has_just_stopped_leaves_the_database_where_it_is(site):
     home = owner(site)
     (name,) = (one["node"] for row in listed(site, "volume", "ls") for one in row["standbys"] or ())
