@@ -18,7 +18,7 @@ def foreseen(world, **asked):
 def test_a_standby_takes_over_with_its_present_lag():
     world = SetWorld.with_db()
     db, found, end = foreseen(world, killed=(A.id,), lags={(world.row.id, B.id): 7_000})
-    assert db.standby[0].startswith("b has taken data over from a, with a loss of at most 18 s")
+    assert db.standby[0].startswith("b has taken data over from a, with a loss of at most 20 s")
     assert "the service is back after about 1" in db.standby[0]
     assert (1, "b") == (db.serving, db.moved[0].to_node)
     assert 12_500 < db.longest_outage_ms < 17_000
@@ -40,7 +40,7 @@ def test_a_takeover_under_way_does_not_count_the_silence_as_a_loss():
     world.wait(8_000)
     db, _, _ = foreseen(world, lags={(world.row.id, B.id): 10_000})
     assert 1 == db.serving
-    assert "a loss of at most 13 s" in db.standby[0]
+    assert "a loss of at most 15 s" in db.standby[0]
 
 
 def test_a_first_copy_saves_nothing():
@@ -67,7 +67,7 @@ def test_the_loss_of_the_majority_is_told(dead, words):
 def test_an_owner_that_also_leads_is_replaced_after_the_election():
     managers = Managers(voters=frozenset((A.id, B.id, C.id)), leader=A.id)
     db, _, _ = foreseen(SetWorld.with_db(), killed=(A.id,), managers=managers)
-    assert "a loss of at most 13 s" in db.standby[0]
+    assert "a loss of at most 15 s" in db.standby[0]
     assert 14_500 < db.longest_outage_ms < 20_000
 
 

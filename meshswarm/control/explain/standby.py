@@ -56,7 +56,7 @@ TABLES = (
 CATCH_UP_MS = 60_000
 """How long a copy may be behind without an alert. A restart of its owner's node takes less."""
 
-LEAST_LOSS_S = LEASE_S + 5
+LEAST_LOSS_S = LEASE_S + 10
 """The loss that a takeover after a power cut must allow for: the lease, and a copy's usual lag."""
 
 

@@ -31,6 +31,7 @@ from meshswarm.model.standby import (
     VolumeSet,
     order_of,
 )
+from meshswarm.store.handlers.standby.takeovers import UNHEARD_MS
 from meshswarm.store.lookups.standby import can_start_sets, members_of
 from meshswarm.store.lookups.volume_transfers import (
     is_being_restored,
@@ -102,12 +103,16 @@ def drive_takeovers(
 
 def patience_ms(view: View, row: VolumeSet, policy: LivenessPolicy) -> int:
     """Return how long the owner must be silent before a standby takes over."""
-    lease_ms, owner = round(1_000 * LEASE_S), view.nodes.get(row.owner)
+    owner = view.nodes.get(row.owner)
+    asked_ms = (round(1_000 * (one.task.lost_after_s or 0)) for one in members_of(view, row))
+    return max(_fenced_ms(policy, owner.restart_ms if owner else 0), policy.down_ms, *asked_ms)
+
+
+def _fenced_ms(policy: LivenessPolicy, restart_ms: int = 0) -> int:
     # No process has to end in time, since the kernel cuts the tasks off.
     margin_ms = max(0, policy.fence_ms - FENCE_SLACK_MS) + KERNEL_SLACK_MS
-    fenced_ms = lease_ms + (owner.restart_ms if owner else 0)
-    asked_ms = (round(1_000 * (one.task.lost_after_s or 0)) for one in members_of(view, row))
-    return max(fenced_ms + fenced_ms // CLOCKS_APART + margin_ms, policy.down_ms, *asked_ms)
+    lease_ms = round(1_000 * LEASE_S) + restart_ms
+    return lease_ms + lease_ms // CLOCKS_APART + margin_ms
 
 
 def _replace_owner(
@@ -119,7 +124,7 @@ def _replace_owner(
             id=row.id,
             kind=TakeoverKind.LOST,
             last_seen_ms=state.now_ms - silent_ms,
-            unheard_ms=_unheard_ms(state.view, row),
+            unheard_ms=_unheard_ms(state.view, row, policy),
         )
         state.do(begin)
         return
@@ -133,12 +138,12 @@ def _replace_owner(
         _switch_to_best(state, row, takeover)
 
 
-def _unheard_ms(view: View, row: VolumeSet) -> int:
+def _unheard_ms(view: View, row: VolumeSet, policy: LivenessPolicy) -> int:
     """Return how long the tasks of a silent owner may have served on. Nobody can tell a power cut
     from a pulled cable. The store itself counts the time of an announced restart."""
     has_announced = row.owner in view.nodes and view.nodes[row.owner].restart_ms > 0
     may_run = not has_announced and tasks_using(view, row.owner, row.volumes)
-    return round(1_000 * LEASE_S) if may_run else 0
+    return _fenced_ms(policy) - UNHEARD_MS if may_run else 0
 
 
 def _switch_to_best(state: PassState, row: VolumeSet, takeover: Takeover) -> None:

@@ -16,7 +16,7 @@ from tests.support.clusters_shown import LED
 
 def test_simulate_says_what_the_present_lag_would_lose(guarded):
     assert 0 == guarded.run("simulate --kill n1 --for 20s"), guarded.err
-    loss = "t_db: n2 has taken t_data over from n1, with a loss of at most 13 s of writes"
+    loss = "t_db: n2 has taken t_data over from n1, with a loss of at most 15 s of writes"
     assert f"{loss}; the service is back after about" in " ".join(guarded.out.split())
 
 

@@ -92,7 +92,7 @@ def test_why_says_what_a_takeover_waits_for_and_not_the_times_of_stop_after():
 
 def test_everybody_tells_the_seconds_that_a_takeover_lost_and_then_falls_silent():
     world = lost()
-    before, loss = world.view, "b has taken data over from a, with a loss of at most 13 s of writes"
+    before, loss = world.view, "b has taken data over from a, with a loss of at most 15 s of writes"
     world.offer(B, age_ms=2_000)
     assert f"{loss}; once a works again, it corrects that figure" in said(world)
     assert loss in events(before, world)["taken over"]
@@ -100,14 +100,14 @@ def test_everybody_tells_the_seconds_that_a_takeover_lost_and_then_falls_silent(
     assert concerns(event, world.view.find_service("db"))
     assert loss in alerts(world)["writes_lost"]
     assert ["warning", "ok"] == [level for level, _, _ in doctor(world)]
-    has(scraped(world.view), {"takeover_last_lost_seconds data": 13, "takeover_running data": 0})
+    has(scraped(world.view), {"takeover_last_lost_seconds data": 14.6, "takeover_running data": 0})
     world.now_ms += sets.LOSS_ALERT_MS
     assert ({}, 1, True) == (alerts(world), len(doctor(world)), loss in said(world))
     world.now_ms += sets.LOSS_TOLD_MS
     assert loss not in said(world)
 
 
-@pytest.mark.parametrize(("age_ms", "words"), [(94_000, "at most 105 s"), (None, "unknown amount")])
+@pytest.mark.parametrize(("age_ms", "words"), [(94_000, "at most 107 s"), (None, "unknown amount")])
 def test_an_old_copy_waits_for_a_person_who_is_not_told_to_give_data_up(age_ms, words):
     world = lost()
     before = world.view

@@ -161,7 +161,7 @@ def come_back(world):
 def test_the_loss_is_corrected_on_the_return_and_outlasts_a_move():
     world = after_a_power_cut()
     said = "db works again: b has taken data over from a, with a loss of at most {} of writes"
-    assert summary(world)[0].startswith(said.format("13 s"))
+    assert summary(world)[0].startswith(said.format("15 s"))
 
     come_back(world)
     world.do(MoveSet(id=world.row.id, node_id=C.id))

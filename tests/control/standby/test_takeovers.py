@@ -44,7 +44,7 @@ def test_a_lost_owner_is_replaced_only_after_its_lease() -> None:
     assert A.id == world.row.owner
     world.wait(1)
     assert (B.id, 2, "1-7-0") == (world.row.owner, world.row.epoch, world.row.base)
-    assert ({"db.1": "b"}, "c", 13_000) == (world.running(), world.standbys(), _lost_ms(world))
+    assert ({"db.1": "b"}, "c", 14_600) == (world.running(), world.standbys(), _lost_ms(world))
 
 
 def test_without_an_offer_the_task_stays_with_its_node() -> None:
@@ -59,7 +59,7 @@ def test_a_loss_that_is_too_great_or_unknown_waits_for_a_user(age_ms: int | None
     world.wait(600_000)
     assert A.id == world.row.owner
     world.do(AcceptLoss(id=world.row.id, takeover=1))
-    assert ({"db.1": "b"}, age_ms and 71_000) == (world.running(), _lost_ms(world))
+    assert ({"db.1": "b"}, age_ms and 72_600) == (world.running(), _lost_ms(world))
 
 
 @pytest.mark.parametrize("is_accepted", [False, True])
