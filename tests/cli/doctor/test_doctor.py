@@ -24,7 +24,7 @@ from meshswarm.actions.doctor.host_facts import (
 )
 from meshswarm.answers import NodeStats
 from meshswarm.cli.doctor import gather_host as gathering
-from meshswarm.cli.doctor.command import file_system_of
+from meshswarm.cli.doctor.disk_probe import file_system_of
 from meshswarm.cli.doctor.gather_host import disk_facts, gather_host, port_user, running_pid
 from meshswarm.cli.main import main
 from meshswarm.errors import Denied, NotFound
