@@ -65,7 +65,8 @@ def test_a_survivor_that_missed_every_push_starts_the_stack_and_rolls_it_back():
         assert version_on_c(hosts) == "two page"
         shop.run("service", "rollback", "shop_web")
         assert version_on_c(hosts) == "one page"
-        assert sorted(listed(shop, "state")) == ["current", "earlier", "files", "missing"]
+        # The name means the first image for this stack now, and the second for all others.
+        assert sorted(listed(shop, "state")) == ["current", "current", "files", "missing"]
 
         # Only the lost hosts have this image. The task's delay is longer than the test's patience.
         waiting = {"replicas": 0, "restart_policy": {"delay": "10m"}}
