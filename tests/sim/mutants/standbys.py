@@ -76,7 +76,7 @@ def prefers_the_older_copy(patch: pytest.MonkeyPatch) -> None:
 
 def understates_the_loss(patch: pytest.MonkeyPatch) -> None:
     """The loss is counted only until the owner's last sign of life, although its lease ran on."""
-    patch.setattr(takeovers, "_unheard_ms", lambda view, row: 0)
+    patch.setattr(takeovers, "_unheard_ms", lambda *_: 0)
 
 
 def renews_while_seized(patch: pytest.MonkeyPatch) -> None:
