@@ -54,7 +54,7 @@ from meshswarm.store.assignments import AssignmentChange
 RETRY_FIRST_MS = 500
 RETRY_MAX_MS = 10_000
 """The longest pause before a step is repeated that failed because its runtime did not answer. The
-pauses begin with `RETRY_FIRST_MS` and double."""
+pauses begin with `RETRY_FIRST_MS` and double. A longer one means that the clock was set back."""
 
 PATIENCE_MS = 30_000
 """How long a task waits for a runtime that does not answer. Then it is given up, so that another
@@ -215,7 +215,7 @@ def _next_step(record: TaskRecord, records: Records, now_ms: int) -> Step:
         return _while_silent(record, now_ms)
     if not record.looked and (record.status.state >= TaskState.STARTING or not record.is_wanted):
         return Wait()  # the runtime does not answer yet, so the task may be running
-    if record.trouble is not None and now_ms < record.trouble.retry_at_ms:
+    if record.trouble is not None and 0 < record.trouble.retry_at_ms - now_ms <= RETRY_MAX_MS:
         return Wait(until_ms=record.trouble.retry_at_ms)
     if record.is_wanted:
         return start_steps.onward(record, records, now_ms)
@@ -238,7 +238,7 @@ def _fence(record: TaskRecord, now_ms: int, *, is_cut: bool) -> Step:
     held = record.held
     if not record.looked:
         return Wait()
-    if record.trouble is not None and now_ms < record.trouble.retry_at_ms:
+    if record.trouble is not None and 0 < record.trouble.retry_at_ms - now_ms <= RETRY_MAX_MS:
         return Wait(until_ms=record.trouble.retry_at_ms)
     is_new = record.confirmed and record.status.state < TaskState.PREPARING and not is_cut
     if is_new and 0 <= now_ms - record.told_at_ms < FIRST_LEASE_MS:

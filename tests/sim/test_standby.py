@@ -55,3 +55,8 @@ def test_every_mistake_has_its_bite() -> None:
 @pytest.mark.slow
 def test_a_node_that_restarts_just_as_it_is_replaced_keeps_its_task_fenced() -> None:
     assert None is run(193, safety_ms=TROUBLE_MS).violation
+
+
+@pytest.mark.slow
+def test_a_failed_stop_is_repeated_although_the_clock_was_set_back() -> None:
+    assert None is run(624, safety_ms=TROUBLE_MS).violation
