@@ -177,7 +177,7 @@ def test_a_new_stack_is_rolled_out_as_its_policy_says() -> None:
     found = asked(before, commands=(PutStack(spec=stack),))
     rolled = [one.message for one in found.timeline if one.kind == "rollout"]
     assert ["is updating", "is completed"] == [
-        text.split("2 ")[1][:12].rstrip(":") for text in rolled
+        text.split("rollout ")[1][:12].rstrip(":") for text in rolled
     ]
     assert 0 == reported(found, "shop_web").longest_short_ms
     assert (0, 3) == (
