@@ -55,8 +55,8 @@ def assert_busy(verdict: Verdict) -> None:
 
 
 async def test_a_planted_bug_is_found() -> None:
-    """Managers that answer reads from their own view, cut in two. A busy machine makes few requests
-    in a round, so several rounds may be needed."""
+    """Managers that answer reads from their own view, cut in two. The clients draw
+    their requests at random, so a round may lack the one that convinces a judge."""
     steps = (Step(number=0, at_s=1.0, for_s=5.0, kind="cut"),)
     reported: list[str] = []
     for seed in range(1, 11):

@@ -50,7 +50,7 @@ def during(begun: Begun | None) -> Iterator[None]:
 @asynccontextmanager
 async def checked_load(arena: Arena, *, roaming: int = 3) -> AsyncIterator[None]:
     """Clients read and write as long as the block lasts; then their history is judged."""
-    load = arena.begin_load(processes=1, roaming=roaming)
+    load = await arena.begin_load(processes=1, roaming=roaming)
     try:
         await arena.until(lambda: arena.new_operations()[0] > 0, "clients are at work")
         yield

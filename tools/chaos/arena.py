@@ -1,7 +1,7 @@
 """A cluster in a rig under watch: looked after, its leader known, clients to be set on it.
 
 async with opened(3) as arena:
-    load = arena.begin_load()
+    load = await arena.begin_load()
     ...
     await arena.end_load(load)
     verdict = findings(operations_in(arena.rig.scratch))
@@ -35,7 +35,7 @@ PATIENCE_S = 30.0
 
 LOOK_S = 0.1
 STATUS_EVERY_S = 0.5
-LOAD_ENDS_S = 15.0
+LOAD_BEGINS_S, LOAD_ENDS_S = 120.0, 60.0
 
 MANAGED = (sys.executable, "-m", "meshswarm")
 
@@ -207,18 +207,25 @@ class Arena:
 
     # --- load -------------------------------------------------------------------------------------
 
-    def begin_load(
+    async def begin_load(
         self, *, processes: int = 2, roaming: int = 3
     ) -> "list[subprocess.Popen[bytes]]":
-        """Set processes full of clients on the cluster; they write down what they are told."""
-        begun = []
+        """Start processes full of clients, and wait until each has written down an answer."""
+        begun, histories = [], []
         for number in range(processes):
             program = [sys.executable, "-m", "tools.chaos.clients", "--prefix", f"p{number}"]
             out = self.rig.scratch / f"history-{number}.jsonl"
+            out.touch()
+            histories.append((out, out.stat().st_size))
             files = ["--context", str(self.cluster.context), "--out", str(out)]
             with (self.rig.scratch / f"clients-{number}.log").open("ab") as log:
                 command = [*program, *files, "--roaming", str(roaming)]
                 begun.append(self.rig.spawn(CLIENTS, command, log))
+        await self.until(
+            lambda: all(out.stat().st_size > size for out, size in histories),
+            "clients are at work",
+            LOAD_BEGINS_S,
+        )
         return begun
 
     async def end_load(self, load: "list[subprocess.Popen[bytes]]") -> None:

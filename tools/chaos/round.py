@@ -176,8 +176,8 @@ class _Round:
     async def play(self) -> None:
         """All of it."""
         arena = self._arena
+        load = await arena.begin_load()
         self._began = time.monotonic()
-        load = arena.begin_load()
         async with asyncio.TaskGroup() as group:
             progress = group.create_task(self._tell_progress(), name="progress")
             weights = group.create_task(self._rewrite_weights(), name="weights")
