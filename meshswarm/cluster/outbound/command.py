@@ -2,13 +2,13 @@
 
 import asyncio
 import os
-import signal
 import subprocess
 from collections.abc import Mapping, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
+from typing import Any
 
+from meshswarm.cluster.outbound.runner import Tail, kill, running
 from meshswarm.errors import MeshswarmError
-from meshswarm.formats.linux_calls import memfd_create
 
 PASSED_ON = ("PATH", "HOME", "LANG", "TZ", "http_proxy", "https_proxy", "no_proxy")
 """The variables that the command gets from the node."""
@@ -16,8 +16,6 @@ PASSED_ON = ("PATH", "HOME", "LANG", "TZ", "http_proxy", "https_proxy", "no_prox
 KEPT_BYTES = 64 << 10
 """How much of the end of the command's standard error is kept."""
 
-LOOK_S = 0.02
-"""How often a running command is checked. A child of it may keep its pipe open after its end."""
 
 KILL_S = 1.0
 """How long a killed command may take to end."""
@@ -77,49 +75,18 @@ async def _run(
 
     Too much output, or cancelling, ends the program's whole group; `grace_s` lets it clean up.
     """
-    # asyncio's own start would leave the program's children behind if cancelled.
-    process = _start(
-        words, body, subprocess.DEVNULL if output is None else subprocess.PIPE, variables
-    )
-    assert process.stderr is not None
-    errors = b""
-    with process.stderr as pipe, process.stdout or nullcontext() as printed:
-        for one in filter(None, (pipe, printed)):
-            os.set_blocking(one.fileno(), False)
-        try:
-            while process.returncode is None and len(output or b"") <= max_output:
-                await asyncio.sleep(LOOK_S)
-                process.poll()
-                with suppress(BlockingIOError):
-                    errors = (errors + os.read(pipe.fileno(), KEPT_BYTES))[-KEPT_BYTES:]
-                if printed is not None and output is not None:
-                    with suppress(BlockingIOError):
-                        output += os.read(printed.fileno(), max_output + 1)
-        finally:
-            for number, wait_s in ((signal.SIGTERM, grace_s), (signal.SIGKILL, KILL_S)):
-                if wait_s and process.returncode is None:
-                    with suppress(ProcessLookupError, PermissionError):
-                        os.killpg(process.pid, number)
-                    with suppress(subprocess.TimeoutExpired):  # it hangs, perhaps in the kernel
-                        await asyncio.to_thread(process.wait, wait_s)
-    return -signal.SIGKILL if process.returncode is None else process.returncode, errors
-
-
-def _start(
-    words: Sequence[str], body: bytes, stdout: int, variables: Mapping[str, str] | None
-) -> "subprocess.Popen[bytes]":
-    with open(memfd_create("input"), "w+b") as message:
-        message.write(body)
-        message.seek(0)
-        return subprocess.Popen(
-            words,
-            stdin=message,
-            stdout=stdout,
-            stderr=subprocess.PIPE,
-            cwd=None if variables is None else "/",
-            env=variables,
-            start_new_session=True,
-        )
+    errors, printed = Tail(KEPT_BYTES), Tail(max_output + 1)
+    with nullcontext(subprocess.DEVNULL) if output is None else printed.pipe() as stdout:
+        options: dict[str, Any] = {
+            "stdout": stdout,
+            "env": variables,
+            "cwd": None if variables is None else "/",
+        }
+        async with running(words, body, errors, grace_s=grace_s, kill_s=KILL_S, **options) as one:
+            printed.on_more = lambda: kill(one) if len(printed.data) > max_output else None
+    if output is not None:
+        output += printed.data
+    return one.returncode or 0, errors.data
 
 
 def _failure(code: int, errors: bytes, arguments: Sequence[str]) -> str:

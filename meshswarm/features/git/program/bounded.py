@@ -4,16 +4,14 @@ import asyncio
 import os
 import re
 import shutil
-import signal
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
-from subprocess import PIPE, Popen
 from typing import IO, TypeVar
 
+from meshswarm.cluster.outbound.runner import Tail, kill, running
 from meshswarm.errors import Invalid, Unavailable
-from meshswarm.formats.memory_files import in_memory
 
 STALL_S = 60.0
 """How long a download may report no progress."""
@@ -100,75 +98,44 @@ async def run(
 
     `read` runs in a thread. Raises `Failed`, `TimeoutError`, `OSError` and the errors of `read`.
     """
-    loop = asyncio.get_running_loop()
-    end_s = loop.time() + limit_s
-    errors, heard = b"", 0
-    process = _start(words, variables, limit_s, given)
-    assert process.stderr is not None
-    pipe = process.stderr.fileno()
-    timer = asyncio.timeout(min(STALL_S, limit_s) if has_progress else limit_s)
-
-    def listen() -> None:
-        nonlocal errors, heard
-        piece = os.read(pipe, 1 << 16)
-        errors, heard = (errors + piece)[-KEPT_BYTES:], heard + len(piece)
-        if not piece or heard > MAX_OUTPUT_BYTES:
-            loop.remove_reader(pipe)
-        elif has_progress and not timer.expired():
-            timer.reschedule(min(end_s, loop.time() + STALL_S))
-
-    with process:
-        try:
-            os.set_blocking(pipe, False)
-            loop.add_reader(pipe, listen)
-            async with timer:
-                output = await in_thread(partial(_follow, process, read), partial(_kill, process))
-        except TimeoutError:
-            if has_progress and timer.when() != end_s:
-                raise TimeoutError(f"it made no progress for {STALL_S:g} s") from None
-            raise TimeoutError(f"it took more than {limit_s:g} s") from None
-        finally:
-            loop.remove_reader(pipe)
-            _kill(process)
-        errors = (errors + (process.stderr.read() or b""))[-KEPT_BYTES:]
-    if len(errors) == KEPT_BYTES:  # the first line is incomplete
-        errors = b"\n".join(errors.splitlines()[1:])
+    require(words[0], "setpriv")
+    passed_on = {name: text for name, text in os.environ.items() if _PASSED_ON.fullmatch(name)}
+    variables = {**passed_on, "HOME": os.devnull, "LC_ALL": "C", **variables}
+    # `timeout` ends the whole group if this process is killed.
+    guard = f"setpriv --pdeathsig TERM timeout -k 2 {limit_s + 10:.0f} nice"
+    limits = f"prlimit --core=0 --fsize={MAX_DOWNLOAD_BYTES} --data={MAX_MEMORY_BYTES}"
+    command, errors = [*guard.split(), *limits.split(), *words], Tail(KEPT_BYTES)
+    ours, theirs = os.pipe()
+    with os.fdopen(ours, "rb") as printed, os.fdopen(theirs, "wb") as stdout:
+        async with (
+            _time_limit(limit_s, errors if has_progress else None),
+            running(command, given, errors, stdout=stdout, env=variables, cwd="/") as process,
+        ):
+            stdout.close()
+            output = await in_thread(partial(read, printed), partial(kill, process))
+    kill(process)  # its children
+    said = errors.data
+    if len(said) == KEPT_BYTES:  # the first line is incomplete
+        said = b"\n".join(said.splitlines()[1:])
     if code := process.returncode:
-        raise Failed(errors.decode(errors="replace") or f"{words[0]} ended with code {code}")
+        raise Failed(said.decode(errors="replace") or f"{words[0]} ended with code {code}")
     return output
 
 
-def _start(
-    words: Sequence[str], variables: Mapping[str, str], limit_s: float, given: bytes
-) -> "Popen[bytes]":
-    """Start the program below `timeout`, which ends the whole group if this process is killed."""
-    require(words[0], "setpriv")
-    passed_on = {name: text for name, text in os.environ.items() if _PASSED_ON.fullmatch(name)}
-    guard = f"setpriv --pdeathsig TERM timeout -k 2 {limit_s + 10:.0f} nice"
-    limits = f"prlimit --core=0 --fsize={MAX_DOWNLOAD_BYTES} --data={MAX_MEMORY_BYTES}"
-    with in_memory(given) as file, file.open("rb") as stdin:
-        return Popen(
-            [*guard.split(), *limits.split(), *words],
-            stdin=stdin,
-            stdout=PIPE,
-            stderr=PIPE,
-            cwd="/",
-            env={**passed_on, "HOME": os.devnull, "LC_ALL": "C", **variables},
-            start_new_session=True,
-        )
-
-
-def _follow(process: "Popen[bytes]", read: Callable[[IO[bytes]], bytes]) -> bytes:
-    assert process.stdout is not None
+@asynccontextmanager
+async def _time_limit(limit_s: float, progress: Tail | None) -> AsyncIterator[None]:
+    clock = asyncio.get_running_loop().time
     try:
-        return read(process.stdout)
-    except BaseException:
-        _kill(process)
-        raise
-    finally:  # the process is not reaped here, so that no other group can get its number
-        os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
-
-
-def _kill(process: "Popen[bytes]") -> None:
-    with suppress(ProcessLookupError):
-        os.killpg(process.pid, signal.SIGKILL)
+        async with (
+            asyncio.timeout(limit_s),
+            asyncio.timeout(STALL_S if progress else None) as stall,
+        ):
+            if progress is not None:
+                progress.on_more = lambda: (
+                    None if stall.expired() else stall.reschedule(clock() + STALL_S)
+                )
+            yield
+    except TimeoutError:
+        if stall.expired():
+            raise TimeoutError(f"it made no progress for {STALL_S:g} s") from None
+        raise TimeoutError(f"it took more than {limit_s:g} s") from None

@@ -10,20 +10,19 @@ import shutil
 import struct
 import uuid
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
 
 from attrs import frozen
 
 from meshswarm.agent.network.programs import find
-from meshswarm.formats.linux_calls import memfd_create, syncfs
+from meshswarm.cluster.outbound import runner
+from meshswarm.formats.linux_calls import syncfs
 
 PIECE_BYTES = 256 << 10
 QUOTED_BYTES = 400
 
-_MFD_ALLOW_SEALING, _F_ADD_SEALS, _F_SEAL_GROW = 2, 1033, 4
-"""Some builds of Python lack these constants."""
 
 _FIRST_INODE = 256
 _GET_SUBVOL_INFO, _SUBVOL_INFO = 0x81F8943C, struct.Struct("=280xQQ16s16s24xQ144x")
@@ -41,38 +40,14 @@ async def running(
     The program ends with a block that fails, and with this process. So it cannot disturb the next
     attempt.
     """
-    with os.fdopen(memfd_create("errors", _MFD_ALLOW_SEALING), "r+b", 0) as errors:
-        errors.truncate(PIECE_BYTES)  # unlike a pipe, it needs no reader; it drops what is too much
-        fcntl.fcntl(errors, _F_ADD_SEALS, _F_SEAL_GROW)
-        process = await asyncio.create_subprocess_exec(
-            *("setpriv", "--pdeathsig", "KILL", find(program) or program, *map(str, arguments)),
-            stdin=stdin,
-            stdout=PIPE,
-            stderr=errors,
-            limit=PIECE_BYTES,
-            env={"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C"},
-        )
-        try:
-            yield process
-            await _rest_of(process)
-        except BaseException:
-            with suppress(ProcessLookupError):
-                process.kill()
-            await _rest_of(process)
-            raise
-        if process.returncode != 0:
-            said = os.pread(errors.fileno(), PIECE_BYTES, 0).rstrip(b"\0")
-            raise ChildProcessError(_words(said.split(b"ERROR:", 1)[-1]) or f"`{program}` failed")
-
-
-async def _rest_of(process: asyncio.subprocess.Process) -> str:
-    """Return the beginning of the program's unread output, once it has ended."""
-    assert process.stdout is not None
-    said = b""
-    while more := await process.stdout.read(PIECE_BYTES):
-        said = (said + more)[:QUOTED_BYTES]
-    await process.wait()
-    return _words(said)
+    words = ["setpriv", "--pdeathsig", "KILL", find(program) or program, *map(str, arguments)]
+    errors = runner.Tail(PIECE_BYTES)
+    env = {"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C"}
+    async with runner.running(words, stdin, errors, stdout=PIPE, env=env, limit=PIECE_BYTES) as one:
+        yield one
+    if one.returncode != 0:
+        said = _words(errors.data.split(b"ERROR:", 1)[-1])
+        raise ChildProcessError(said or f"`{program}` failed")
 
 
 def _words(said: bytes) -> str:
@@ -82,7 +57,7 @@ def _words(said: bytes) -> str:
 async def run(program: str, *arguments: object) -> str:
     """Run a program, and return the beginning of its output."""
     async with running(program, *arguments) as process:
-        return await _rest_of(process)
+        return _words((await process.communicate())[0])
 
 
 async def output_of(program: str, *arguments: object) -> AsyncGenerator[bytes, None]:
