@@ -30,7 +30,6 @@ from meshswarm.store.apply import apply_command
 from meshswarm.store.guards.clashes import refuse_clashes
 from meshswarm.store.guards.volume_changes import refuse_changed_volumes
 from meshswarm.store.handlers.files import is_as_asked
-from meshswarm.store.lookups.images import names_going_back
 from meshswarm.store.lookups.stack_revisions import (
     find_revision,
     last_succeeded,
@@ -99,7 +98,7 @@ def _settle(state: PassState, revision: StackRevision) -> None:
     if verdict.outcome is RevisionOutcome.FAILED and revision.fallback:
         if _is_migrating(state.view, revision):
             return
-        revert = RevertStack(name=name, version=version, reason=reason)
+        revert = RevertStack(name=name, version=version, reason=reason, with_names=True)
         refusal = _revert(state, revision, revert)
         if refusal is None:
             # New tasks name the versions of their services, which only the commit gives them.
@@ -120,8 +119,7 @@ def _revert(state: PassState, failed: StackRevision, revert: RevertStack) -> Mes
         refuse_changed_volumes(view, stack.services, stack.jobs)
     except Conflict as error:
         return error
-    for command in (revert, *names_going_back(view, specs_of(stack))):
-        state.do(command)
+    state.do(revert)
     return None
 
 

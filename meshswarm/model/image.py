@@ -97,6 +97,12 @@ class ImageName:
     """False once the name means another image."""
     sources: str = ""
     """The digest of the sources from which a deploy built the image; empty if it is not known."""
+    rejected_by: tuple[str, ...] = ()
+    """The stacks that have rolled back from this push to an image of a registry."""
+
+    def counts_for(self, stack: str | None) -> bool:
+        """Return whether the name means this image in the deploys of a stack."""
+        return self.is_current and self.stack in ("", stack) and stack not in self.rejected_by
 
 
 @frozen(kw_only=True)

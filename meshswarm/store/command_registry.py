@@ -106,7 +106,9 @@ REGISTRY: Mapping[type, Row] = {
     # Users
     commands.PutStack: Row(stack_revisions.put_stack, say.put_stack, needs=DEPLOY),
     revision_commands.RollBackStack: Row(
-        stack_revisions.roll_back_stack, "roll back stack {name} to revision {to}", needs=DEPLOY
+        images.with_names(stack_revisions.roll_back_stack),
+        "roll back stack {name} to revision {to}",
+        needs=DEPLOY,
     ),
     commands.RemoveStack: Row(users.remove_stack, "remove stack {name}", needs=DEPLOY),
     commands.PutService: Row(users.put_service, say.put_service, needs=DEPLOY),
@@ -133,7 +135,7 @@ REGISTRY: Mapping[type, Row] = {
     ),
     commands.ResumeRollout: Row(rollouts.resume_rollout, say.resume_rollout, needs=DEPLOY),
     commands.RollBackService: Row(
-        stack_revisions.roll_back_service, say.roll_back_service, needs=DEPLOY
+        images.with_names(stack_revisions.roll_back_service), say.roll_back_service, needs=DEPLOY
     ),
     commands.RestartService: Row(
         rollouts.restart_service, "restart service {service_id}", needs=DEPLOY
@@ -207,7 +209,7 @@ REGISTRY: Mapping[type, Row] = {
     entry_commands.ConfigureEntry: Row(entry.configure_entry, "configure the HTTP entry"),
     entry_commands.RenewCertificate: Row(entry.renew_certificate, "renew certificate {name}"),
     docker_commands.PostService: Row(
-        docker_objects.post_service,
+        images.with_names(docker_objects.post_service),
         lambda c, _: f"{'roll back' if c.back_to else 'post'} service {c.spec.name}",
         needs=DEPLOY,
     ),
@@ -352,13 +354,16 @@ REGISTRY: Mapping[type, Row] = {
     ),
     commands.ForgetTask: Row(placements.forget_task, "forget task {task_id}", forget_tasks),
     commands.SetRollout: Row(rollouts.set_rollout, say.set_rollout),
-    commands.RevertService: Row(rollouts.revert_service, "roll back service {service_id}{message}"),
+    commands.RevertService: Row(
+        images.with_names(rollouts.revert_service), "roll back service {service_id}{message}"
+    ),
     revision_commands.SettleRevision: Row(
         stack_revisions.settle_revision,
         lambda c, _: f"the revision of stack {c.name} ends: {c.outcome.value}",
     ),
     revision_commands.RevertStack: Row(
-        stack_revisions.revert_stack, lambda c, _: f"roll back stack {c.name}: {c.reason}"
+        images.with_names(stack_revisions.revert_stack),
+        lambda c, _: f"roll back stack {c.name}: {c.reason}",
     ),
     job_commands.SetRun: Row(runs.set_run, say.set_run),
     job_commands.PlanFire: Row(jobs.plan_fire, "job {job_id} fires at {next_fire_ms}"),

@@ -117,6 +117,8 @@ class RollBackService:
     stack_revision: int = 0
     """The stack revision that had these tasks. With it, the stack gets a revision too, and the
     service need not have kept a `revision` of its own."""
+    with_names: bool = False
+    """Whether the names of built images go back too (`handlers.images.with_names`)."""
 
 
 @frozen(kw_only=True)
@@ -371,6 +373,7 @@ class RevertService:
     edition: int
     reason: RolloutReason
     message: str
+    with_names: bool = False
 
 
 Simple = (

@@ -17,7 +17,9 @@ from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.image import Blob, Manifest
 from meshswarm.model.member import Member, MemberRole
 from meshswarm.model.volume import HeldVolumes
+from meshswarm.store.lookups.images import image_named, users_of
 from meshswarm.store.topics.images import NameImage, PutImage
+from meshswarm.store.topics.stack_revisions import RollBackStack
 from tests.cli.volumes.standby_cluster import DB, PLAIN, Cluster
 from tests.support.fake_cluster import managers
 
@@ -139,6 +141,28 @@ def test_a_plain_up_does_not_bring_a_rejected_build_back(cluster, rollback):
     assert 0 == cluster.deploy("up -d", web="image: web, environment: {A: b}")
 
     assert good.digest == cluster.view.find_service("t_web").spec.task.image_digest
+
+
+@pytest.mark.parametrize("scopes", [[""], ["t"], ["", "t"]])
+def test_one_log_entry_takes_a_stack_from_a_pushed_image_back_to_the_registry(cluster, scopes):
+    config = Blob(digest=f"sha256:{'2' * 64}", size=1)
+    bad = Manifest(config=config, layers=(), platform="linux/amd64")
+    assert 0 == cluster.deploy("up -d", web="image: web"), cluster.err
+    cluster.settle()
+    cluster.apply(PutImage(manifest=bad, nodes=("idn1",)))
+    (digest,) = cluster.view.images
+    for scope in scopes:
+        cluster.apply(NameImage(digest=digest, name="web", stack=scope))
+    assert 0 == cluster.deploy("up -d", web="image: web"), cluster.err
+    assert ["t_web"] == users_of(cluster.view, digest)
+
+    cluster.apply(RollBackStack(name="t", to=1, with_names=True))
+    assert 0 == cluster.deploy("up -d", web="image: web, environment: {A: b}"), cluster.err
+
+    assert [] == users_of(cluster.view, digest)
+    assert ("" in scopes) == bool(image_named(cluster.view, "web", "another"))
+    cluster.apply(NameImage(digest=digest, name="web", stack=scopes[0]))
+    assert image_named(cluster.view, "web", "t"), "a new push counts again"
 
 
 @pytest.mark.parametrize(

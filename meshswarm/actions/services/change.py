@@ -31,7 +31,6 @@ from meshswarm.store.commands import (
     RollBackService,
     ScaleService,
 )
-from meshswarm.store.lookups.images import names_going_back
 from meshswarm.store.lookups.stack_revisions import task_after
 from meshswarm.store.topics.docker_objects import PostService
 from meshswarm.store.view import Table, View
@@ -110,7 +109,6 @@ async def _submit(
     await before_update(client, view, updates, tell)
     tell(Proposing())
     outcomes = [await client.propose(command) for command in commands]
-    await take_names_back(client, view, _new_specs(view, list(filter(_goes_back, commands))))
     tell(Accepted(tuple(effect for outcome in outcomes for effect in outcome.effects)))
     specs = _new_specs(view, commands)
     present = {row.spec.name: row.spec for one in specs if (row := view.service_named(one.name))}
@@ -118,20 +116,6 @@ async def _submit(
         if spec.autoscale and present.get(spec.name, spec).replicas != spec.replicas:
             tell(info(after_scaling(spec, now_ms())))
     return commands, warn_of_ports(view, specs, list(present.values()), tell=tell)
-
-
-def _goes_back(command: Command) -> bool:
-    is_posted_back = isinstance(command, PostService) and bool(command.back_to)
-    return is_posted_back or isinstance(command, RollBackService)
-
-
-async def take_names_back(client: Client, before: View, specs: Sequence[ServiceSpec]) -> None:
-    """After a rollback to these specs, let the names of their images mean those images again."""
-    if specs:
-        with change_accepted():
-            view = evolve(before, images=(await client.read(Table.IMAGES)).images)
-            for command in names_going_back(view, specs):
-                await client.propose(command)
 
 
 def _new_specs(view: View, commands: Sequence[Command]) -> list[ServiceSpec]:

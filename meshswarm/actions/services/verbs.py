@@ -187,6 +187,7 @@ def _going_back(name: str, to: int | None, view: View) -> RollBackService:
     service, is_known = view.find_service(name), managers_know(view, WITH_RECOVERY)
     name, kept = service.spec.name, view.revisions[service.id]
     command = RollBackService(service_id=service.id, revision=to, is_stable=is_known)
+    command = evolve(command, with_names=managers_know(view, WITH_ONE_COUNTER))
     if service.spec.mode.is_job or (to is not None and to not in kept):
         return command  # the cluster refuses it
     task = task_before(view, service) if to is None else kept[to].task

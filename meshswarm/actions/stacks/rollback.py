@@ -16,7 +16,6 @@ from meshswarm.actions.events import (
     note,
     warning,
 )
-from meshswarm.actions.services.change import take_names_back
 from meshswarm.actions.stacks.prefetch import changed_specs, fetch_for_rollback
 from meshswarm.actions.stacks.revisions import (
     HISTORY,
@@ -32,7 +31,7 @@ from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, Denied, NotFound
 from meshswarm.formats.wording import listed
-from meshswarm.model.stack import StackSpec, specs_of
+from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import RevisionOutcome, StackRevision
 from meshswarm.model.standby import VolumeSet
 from meshswarm.store.handlers.files import is_as_asked
@@ -44,6 +43,7 @@ from meshswarm.store.lookups.stack_revisions import (
     secrets_brought_back,
 )
 from meshswarm.store.topics.stack_revisions import RollBackStack
+from meshswarm.store.versions import WITH_ONE_COUNTER, managers_know
 from meshswarm.store.view import Table, View
 
 SECRETS_HINT = (
@@ -109,6 +109,7 @@ async def plan_rollback(
     target = revision_before(view, stack) if to is None else find_revision(view, stack, to)
     latest = view.stacks[stack].revision
     command = RollBackStack(name=stack, to=target.number, builds_on=latest, message=message)
+    command = evolve(command, with_names=managers_know(view, WITH_ONE_COUNTER))
     spec = restored_spec(view, target, with_data=with_data)
     async with rights_first(client, command):
         data = snapshots_for(view, spec, target.number) if with_data else []
@@ -158,7 +159,6 @@ async def roll_back(
     record(Proposing())
     effects = (await client.propose(plan.command)).effects
     record(Accepted(effects))
-    await take_names_back(client, view, specs_of(plan.spec))
     if all(effect == "unchanged" for _, effect in effects):
         record(note(f"the services are already as in stack revision {number}"))
     if wait_s is None:

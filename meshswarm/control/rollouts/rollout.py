@@ -35,7 +35,6 @@ from meshswarm.model.rollout import (
 from meshswarm.model.service import RestartCondition, Service
 from meshswarm.model.task import STOPPED_OUTSIDE, DesiredState, Health, Reason, Task, TaskState
 from meshswarm.store.commands import RevertService, SetDesired, SetRollout
-from meshswarm.store.lookups.images import names_going_back
 from meshswarm.store.view import View
 
 MAX_QUOTED = 200
@@ -242,17 +241,14 @@ def _give_up(
         and not runs_to_its_end(state.view, state.view.services[rollout.service_id])
     )
     if goes_back:
-        message, view = f"the new version was given up: {message}", state.view
-        stable = view.revisions[rollout.service_id][rollout.stable_revision]
-        spec = evolve(view.services[rollout.service_id].spec, task=stable.task)
-        for command in names_going_back(view, [spec]):
-            state.do(command)
+        message = f"the new version was given up: {message}"
         state.revert(
             RevertService(
                 service_id=rollout.service_id,
                 edition=rollout.edition,
                 reason=reason,
                 message=message,
+                with_names=True,
             )
         )
         return

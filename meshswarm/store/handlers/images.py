@@ -2,6 +2,8 @@
 
 import re
 from collections import Counter
+from collections.abc import Callable
+from typing import Any
 
 from attrs import evolve
 
@@ -15,8 +17,15 @@ from meshswarm.model.image import (
     repository_of,
     short,
 )
+from meshswarm.model.service import ServiceSpec
 from meshswarm.model.volume import MountKind
-from meshswarm.store.lookups.images import mounts_of, pinned_digests, users_of
+from meshswarm.store.lookups.images import (
+    image_named,
+    mounts_of,
+    pinned_digests,
+    present_specs,
+    users_of,
+)
 from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.images import NameImage, PutImage, RemoveImage
@@ -39,6 +48,7 @@ GRACE_MS = 6 * 3_600_000
 """How long an image without a name is kept, so that its push or deploy can end."""
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:/-]{0,383}")
+Handler = Callable[[Transaction, Any], Effects]
 
 
 def check_name(name: str) -> None:
@@ -114,6 +124,41 @@ def name_image(transaction: Transaction, command: NameImage) -> Effects:
     )
     transaction.put_row(Table.IMAGES, row.digest, evolve(row, names=tuple(names)))
     return ((name, "created" if before is None else "unchanged" if before is row else "updated"),)
+
+
+def with_names(roll_back: Handler) -> Handler:
+    """Let a rollback also move the names of images back, if its command has `with_names` set.
+
+    Otherwise the stack's next deploy would run the rejected build again.
+    """
+
+    def handler(transaction: Transaction, command: Any) -> Effects:
+        before, effects = transaction.view, roll_back(transaction, command)
+        if command.with_names and before.images:
+            left = {one.name: one.task.image_digest for one in present_specs(before)}
+            for spec in sorted(present_specs(transaction.view), key=lambda one: one.name):
+                if left.get(spec.name) != spec.task.image_digest:
+                    _take_name_back(transaction, spec, left.get(spec.name))
+        return effects
+
+    return handler
+
+
+def _take_name_back(transaction: Transaction, spec: ServiceSpec, rejected: str | None) -> None:
+    name, stack = familiar(spec.task.image or ""), spec.stack
+    row = image_named(transaction.view, name, stack)
+    if not stack or "@" in name or row is None or row.digest != rejected:
+        return  # a name stays if it means a newer build by now
+    if (back := transaction.view.images.get(spec.task.image_digest)) is not None:
+        had = next((one for one in reversed(back.names) if one.name == name), ImageName(name=name))
+        command = NameImage(digest=back.digest, name=name, stack=stack, sources=had.sources)
+        name_image(transaction, evolve(command, source_id=had.source_id))
+    while back is None and (row := image_named(transaction.view, name, stack)):
+        names = tuple(
+            evolve(one, rejected_by=(*one.rejected_by, stack)) if one.name == name else one
+            for one in _without(row, name, stack).names
+        )
+        transaction.put_row(Table.IMAGES, row.digest, evolve(row, names=names))
 
 
 def remove_image(transaction: Transaction, command: RemoveImage) -> Effects:

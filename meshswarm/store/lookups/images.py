@@ -1,14 +1,11 @@
 """Look up the cluster's images: by name, by their users, and the nodes that can have them."""
 
-from collections.abc import Iterable, Iterator
-
-from attrs import evolve
+from collections.abc import Iterator
 
 from meshswarm.model.image import Image, ImageName, familiar
 from meshswarm.model.node import Node, NodeRole, NodeState
 from meshswarm.model.service import RuntimeKind, ServiceSpec, TaskSpec
 from meshswarm.model.volume import Mount
-from meshswarm.store.topics.images import NameImage, RemoveImage
 from meshswarm.store.view import View
 
 KEEPERS = 2
@@ -27,7 +24,7 @@ def image_named(view: View, name: str, stack: str | None) -> Image | None:
         (one.pushed_at, image.digest)
         for image in view.images.values()
         for one in image.names
-        if one.is_current and one.name == wanted and one.stack in ("", stack)
+        if one.name == wanted and one.counts_for(stack)
     ]
     return view.images[max(pushes)[1]] if pushes else None
 
@@ -35,38 +32,14 @@ def image_named(view: View, name: str, stack: str | None) -> Image | None:
 def naming_of(view: View, name: str, stack: str | None) -> ImageName | None:
     """Return the push through which a name means its image for this stack."""
     image, wanted = image_named(view, name, stack), familiar(name)
-    names = (one for one in (image.names if image else ()) if one.is_current)
-    fitting = (one for one in names if one.name == wanted and one.stack in ("", stack))
+    names = image.names if image else ()
+    fitting = (one for one in names if one.name == wanted and one.counts_for(stack))
     return max(fitting, key=lambda one: one.pushed_at, default=None)
-
-
-def names_going_back(view: View, specs: Iterable[ServiceSpec]) -> list[NameImage | RemoveImage]:
-    """Return the commands that move image names back to the images of these restored specs.
-
-    Otherwise the next deploy would run the rejected build again. A name stays if it means a newer
-    build by now.
-    """
-    present, found = dict(_present_specs(view)), dict[str, NameImage | RemoveImage]()
-    for spec in specs:
-        name, left = familiar(spec.task.image or ""), present.get(spec.name)
-        named = image_named(view, name, spec.stack) if "@" not in name else None
-        if not (spec.stack and named and left and left.image_digest == named.digest):
-            continue
-        back, naming = view.images.get(spec.task.image_digest), naming_of(view, name, spec.stack)
-        if back is None and naming is not None and naming.stack:
-            found[name] = RemoveImage(name=name, stack=spec.stack, force=True)
-        elif back is not None and back is not named:
-            had = next(
-                (one for one in reversed(back.names) if one.name == name), ImageName(name=name)
-            )
-            command = NameImage(digest=back.digest, name=name, stack=spec.stack)
-            found[name] = evolve(command, source_id=had.source_id, sources=had.sources)
-    return list(found.values())
 
 
 def users_of(view: View, digest: str) -> list[str]:
     """Return the names of the services and jobs whose present spec has this digest."""
-    return sorted(name for name, task in _present_specs(view) if digest in task.digests)
+    return sorted(one.name for one in present_specs(view) if digest in one.task.digests)
 
 
 def pinned_digests(view: View) -> set[str]:
@@ -98,18 +71,19 @@ def mounts_of(view: View, digest: str) -> list[Mount]:
 
 def _needed_specs(view: View) -> tuple[TaskSpec, ...]:
     kept = (one.task for numbered in view.revisions.values() for one in numbered.values())
-    present = (task for _, task in _present_specs(view))
+    present = (one.task for one in present_specs(view))
     of_stacks = (task for row in view.stack_revisions.values() for task in row.tasks)
     return (*kept, *of_stacks, *present)
 
 
-def _present_specs(view: View) -> Iterator[tuple[str, TaskSpec]]:
+def present_specs(view: View) -> Iterator[ServiceSpec]:
+    """Yield the specs of all services and jobs, without those of single runs."""
     for service in view.services.values():
         run = view.runs.get(service.id)
         if run is None or run.job_id is None:
-            yield service.spec.name, service.spec.task
+            yield service.spec
     for job in view.jobs.values():
-        yield job.spec.name, job.spec.service.task
+        yield job.spec.service
 
 
 def engine_nodes(view: View) -> list[Node]:

@@ -2,11 +2,14 @@
 
 from meshswarm.model import standby as sets
 from meshswarm.model.ailment import Ailment, AilmentKind, Symptoms
+from meshswarm.model.image import ImageName
 from meshswarm.model.node import Node
 from meshswarm.model.stack_revision import StackRevision
-from meshswarm.store.commands import RollBackService
+from meshswarm.store.commands import RevertService, RollBackService
 from meshswarm.store.news.news import News
+from meshswarm.store.topics.docker_objects import PostService
 from meshswarm.store.topics.nodes import ReportSymptoms, SetAilments
+from meshswarm.store.topics.stack_revisions import RevertStack, RollBackStack
 from meshswarm.store.topics.standby import (
     BeginTakeover,
     CloseWayBack,
@@ -36,3 +39,7 @@ NEWS |= News(
 NEWS |= News(
     attributes={RollBackService: frozenset({"stack_revision"}), StackRevision: frozenset({"only"})}
 )
+
+_ROLLBACKS = (RollBackService, RollBackStack, RevertService, RevertStack, PostService)
+NEWS |= News(attributes=dict.fromkeys(_ROLLBACKS, frozenset({"with_names"})))
+NEWS |= News(attributes={ImageName: frozenset({"rejected_by"})})

@@ -20,6 +20,7 @@ class PostService:
     """Whether the tasks are replaced even if their spec stays."""
     back_to: int = 0
     """The revision that has the tasks of `spec`, if this is a rollback."""
+    with_names: bool = False
 
 
 @frozen(kw_only=True)

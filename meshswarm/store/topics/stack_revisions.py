@@ -21,6 +21,7 @@ class RollBackStack:
     message: str = ""
     snapshots: Mapping[str, str] = Factory(dict)
     """The kept snapshot to which each of these volume sets returns, in the same log entry."""
+    with_names: bool = False
 
 
 @frozen(kw_only=True)
@@ -41,6 +42,7 @@ class RevertStack:
     name: str
     version: Version
     reason: str
+    with_names: bool = False
 
 
 StackRevisionCommand = RollBackStack | SettleRevision | RevertStack
