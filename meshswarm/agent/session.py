@@ -116,6 +116,8 @@ class Session:
         self._random = rng or random.Random()
         self.before_registering: Callable[[], Awaitable[None]] | None = None
         """Is awaited once the lease is shortened for a registration; may raise `Unavailable`."""
+        self.is_vital: Callable[[], bool] = lambda: False
+        """Returns whether the managers have no majority without this node."""
         endpoint.on_notify("session.beat_ack", self._on_ack)
         endpoint.on_notify("session.probe", self._on_probe)
 
@@ -123,12 +125,6 @@ class Session:
     def manager(self) -> Peer | None:
         """Return the manager that serves this node; None between sessions."""
         return self._serving.peer if self._serving else None
-
-    @property
-    def is_vital(self) -> bool:
-        """Return whether the managers have no majority without this node."""
-        ids = [one.id for one in self._managers]
-        return self._roster is not None and len(ids) <= 2 and self._identity.node_id in ids
 
     @property
     def link(self) -> Link:

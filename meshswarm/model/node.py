@@ -28,6 +28,9 @@ SHUTTING_DOWN = "shutting down"
 SICK, WELL = "sick", "well"
 """The events of a node that has got an ailment, and of one that has none any more."""
 
+LEFT_OUT, REJOINED = "left out", "rejoined"
+"""The events of one of two managers: a recovery went on without it, and it has learned of that."""
+
 MAX_DOWNS = 16
 """How many of the times when a node went down are kept."""
 
@@ -163,6 +166,12 @@ class Node:
     def is_wired(self) -> bool:
         """Return whether the node takes part in networks across hosts."""
         return self.number > 0 and self.description.wire.is_usable
+
+    @property
+    def is_left_out(self) -> bool:
+        """Return whether the node may still believe that no takeover is possible without it."""
+        marks = [one.event for one in self.events if one.event in (LEFT_OUT, REJOINED)]
+        return marks[-1:] == [LEFT_OUT]
 
     @property
     def is_sick(self) -> bool:

@@ -350,6 +350,7 @@ def _manager_parts(
     serve_features(manager, endpoint, settings)
     serve_shutdowns(manager, endpoint)
     manager.fenced_services = agent.fenced_services
+    agent.session.is_vital = lambda: manager.driver.core.status().is_vital
     return {
         "manager": manager.run,
         "root access": partial(keep_root_access, manager, keys, settings.node.data_dir),

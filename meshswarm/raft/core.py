@@ -424,6 +424,7 @@ class RaftCore:
             transferee=state.reign.transferee if state.reign else None,
             is_fit=state.is_fit,
             elections=state.elections,
+            is_changing=log.unapplied_conf_change is not None,
         )
 
     # Helpers

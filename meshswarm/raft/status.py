@@ -1,4 +1,4 @@
-"""Describe one node for users and metrics. No decision depends on this."""
+"""Describe one node for users, metrics and leases. Raft itself decides nothing by this."""
 
 from attrs import frozen
 
@@ -51,3 +51,11 @@ class RaftStatus:
     """Whether this node would lead if elected."""
     elections: int
     """The number of terms in which this node was a candidate since it started."""
+    is_changing: bool = False
+    """Whether the log has a membership change that is not applied yet."""
+
+    @property
+    def is_vital(self) -> bool:
+        """Return whether nothing can be committed without this node."""
+        is_certain = not (self.is_changing or self.recovering)
+        return is_certain and self.id in self.conf.voters and len(self.conf.voters) <= 2

@@ -79,6 +79,8 @@ class Process:
         self.endpoint = SimEndpoint(me, host.incarnation, loop, shared.network, shared.destinations)
         self.manager = self._new_manager(me) if me.role is PeerRole.MANAGER else None
         self.agent = None if shared.shape.is_bare else self._agent(me, shared.managers)
+        if (manager := self.manager) and self.agent:
+            self.agent.session.is_vital = lambda: manager.driver.core.status().is_vital
         loop.spawn(self._run(failed))
 
     async def _run(self, failed: Callable[[Exception], None]) -> None:

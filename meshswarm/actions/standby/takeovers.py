@@ -33,7 +33,7 @@ from meshswarm.store.lookups.standby import (
     sets_by_volume,
     way_back_of,
 )
-from meshswarm.store.lookups.standby_prospects import prospect_of
+from meshswarm.store.lookups.standby_prospects import doubt_of_fence, prospect_of
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import refuse_slot
 from meshswarm.store.topics.standby import AcceptLoss, MoveSet, ReturnSet, SeizeSet
@@ -221,11 +221,12 @@ async def plan_takeover(client: Client, volume: str) -> PlannedTakeover:
             hint=f"to move it without loss: meshswarm volume move {volume} --to NODE",
         )
     node_id, lost = await _best_copy(client, view, row)
+    doubt = doubt_of_fence(view, row)
     return PlannedTakeover(
         row=row,
         command=command,
         loss=f"the copy of {row.title} on {name_of(view, node_id)} may lack {lost}; "
-        f"if {owner} returns, it keeps them aside",
+        f"if {owner} returns, it keeps them aside{doubt and f'; {doubt} first'}",
     )
 
 

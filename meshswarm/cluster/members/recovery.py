@@ -8,7 +8,7 @@ that the lost managers may have acknowledged together with this one is dropped.
 
 import asyncio
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
 from attrs import frozen
@@ -18,6 +18,7 @@ from meshswarm.cluster.manager_node import Identity, Restored
 from meshswarm.cluster.members.membership import Membership
 from meshswarm.errors import Denied, NotFound
 from meshswarm.ids import Index, NodeId, Term
+from meshswarm.model.node import LEFT_OUT
 from meshswarm.raft import confchange
 from meshswarm.raft.types import (
     ConfChange,
@@ -30,8 +31,11 @@ from meshswarm.raft.types import (
 from meshswarm.store.apply import advance, apply
 from meshswarm.store.commands import Command, encode_command
 from meshswarm.store.log_entry import LogEntry
+from meshswarm.store.lookups.standby import sorted_sets
 from meshswarm.store.topics.members import SetMemberAddress
 from meshswarm.store.topics.nodes import RecordNodeEvent
+from meshswarm.store.topics.standby import CancelTakeover
+from meshswarm.store.versions import WITH_AILMENTS, is_earlier
 from meshswarm.store.view import View
 
 TERM_STEP = 1_000_000
@@ -128,6 +132,7 @@ def _entries(survivor: Survivor, identity: Identity, address: str, now_us: int) 
     yield Entry(index, term, confchange.encode(change), EntryKind.CONF_CHANGE)
     what = f"it goes on without {', '.join(survivor.others) or 'anybody'}"
     commands: list[Command] = [RecordNodeEvent(node_id=own, event=RECOVERED, message=what)]
+    commands += leaving_out(view, [one for one in conf.voters if one != own])
     member = view.members.get(own)
     if member is not None and address and member.address != address:
         commands.append(SetMemberAddress(node_id=own, address=address))
@@ -140,3 +145,16 @@ def _entries(survivor: Survivor, identity: Identity, address: str, now_us: int) 
             command=encode_command(command),
         )
         yield Entry(index, term, entry.encoded())
+
+
+def leaving_out(view: View, lost: Sequence[NodeId]) -> Iterator[Command]:
+    """Yield the commands that make takeovers from the other one of two managers wait for a person.
+
+    Such a manager renews its leases itself. If it is only cut off, its tasks still serve.
+    """
+    owned = [row for row in sorted_sets(view) if [row.owner] == list(lost)]
+    if owned and lost[0] in view.nodes and not is_earlier(view.nodes[lost[0]], WITH_AILMENTS):
+        yield RecordNodeEvent(node_id=lost[0], event=LEFT_OUT, message="its tasks may still serve")
+        for row in owned:
+            if row.takeover is not None:
+                yield CancelTakeover(id=row.id, takeover=row.takeover.number)

@@ -43,7 +43,7 @@ from meshswarm.model.standby import (
 from meshswarm.model.standby_messages import CopyStatus, Statuses
 from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
 from meshswarm.store.lookups.standby import can_start_sets, sets_by_volume, sorted_sets
-from meshswarm.store.lookups.standby_prospects import prospect_of
+from meshswarm.store.lookups.standby_prospects import doubt_of_fence, prospect_of
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import owner_of, places_of
 from meshswarm.store.view import Table, View
@@ -200,7 +200,8 @@ def under_way(view: View, row: VolumeSet, takeover: Takeover) -> SetFinding:
         return SetFinding(volume, text, command, AlertKind.STANDBY_BEHIND, takeover.began_ms)
     said, best = f"{row.title} is on {owner}, which is down", best_offer(view, row)
     waits = AlertKind.TAKEOVER_WAITS
-    if best and not takeover.is_accepted and not is_bearable(row, best[1]):
+    doubt = doubt_of_fence(view, row)
+    if best and not (takeover.is_accepted or doubt) and not is_bearable(row, best[1]):
         text = (
             f"{said}; the copy on {name_of(view, best[0])} may lack {lack_of(row, best[1])}, "
             f"and `max_loss` is {seconds(row.policy.max_loss_s)}; bring {owner} back, or accept "
@@ -208,7 +209,7 @@ def under_way(view: View, row: VolumeSet, takeover: Takeover) -> SetFinding:
         )
         command = f"meshswarm volume takeover {volume}"
         return SetFinding(volume, text, command, waits, takeover.began_ms)
-    if not (takers := _takers(view, row)):
+    if not (takers := _takers(view, row)) or doubt:
         way = prospect_of(view, row)
         return SetFinding(volume, f"{said}, and {way.text}", way.command, waits, takeover.began_ms)
     silence = span(round(patience_ms(view, row, LivenessPolicy()), -3))

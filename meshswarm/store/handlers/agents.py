@@ -6,7 +6,7 @@ from meshswarm.errors import Conflict, Denied, Invalid, NotFound
 from meshswarm.ids import TaskId, Version
 from meshswarm.model.ailment import Ailment, Symptoms
 from meshswarm.model.disk_use import DISK_LOW, DISK_OK
-from meshswarm.model.node import MAX_EVENTS, SHUTTING_DOWN, Node, NodeEvent, NodeState
+from meshswarm.model.node import MAX_EVENTS, REJOINED, SHUTTING_DOWN, Node, NodeEvent, NodeState
 from meshswarm.model.task import Reason, Task, TaskState, TaskStatus
 from meshswarm.store.commands import RegisterNode, ReportTasks
 from meshswarm.store.lookups.restored import inherited_labels
@@ -70,6 +70,9 @@ def register_node(transaction: Transaction, command: RegisterNode) -> Effects:
         is_shutting_down=present.is_shutting_down and command.incarnation == present.incarnation,
         symptoms=present.symptoms if command.incarnation == present.incarnation else Symptoms(),
     )
+    if present.is_left_out and command.incarnation > present.incarnation:
+        event = NodeEvent(at_ms=view.clock_ms, event=REJOINED, message="it knows of the recovery")
+        updated = evolve(updated, events=(*updated.events, event)[-MAX_EVENTS:])
     if updated == view.nodes.get(command.node_id):
         return ((command.name, "unchanged"),)
     transaction.put_node(updated)

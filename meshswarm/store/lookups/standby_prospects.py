@@ -43,6 +43,8 @@ def prospect_of(view: View, row: VolumeSet) -> Prospect:
         if not any(can_start_sets(view, one) for one in whole):
             text = f"it waits for the copy on {_names(view, whole)}, which is sick; see"
             return Prospect(text, "meshswarm doctor")
+        if doubt := doubt_of_fence(view, row):
+            return Prospect(f"{doubt}; then", f"meshswarm volume takeover {volume}")
         if offers and all(ms is None or ms > 1_000 * row.policy.max_loss_s for ms in offers):
             text = "the copy may lack more writes than `max_loss` allows; to accept that"
             return Prospect(text, f"meshswarm volume takeover {volume}")
@@ -61,6 +63,14 @@ def prospect_of(view: View, row: VolumeSet) -> Prospect:
     is_close = any(one.state is CopyState.WHOLE and one.node_id in active for one in row.standbys)
     when = "" if is_close else " once its copy is whole"
     return Prospect(f"the standby on {_names(view, active)} takes over{when}")
+
+
+def doubt_of_fence(view: View, row: VolumeSet) -> str:
+    """Return what a person must do before a takeover, if the tasks may not be fenced; else ""."""
+    owner = view.nodes.get(row.owner)
+    if owner is None or not owner.is_left_out or (row.takeover and row.takeover.is_accepted):
+        return ""
+    return f"{owner.name} may still serve, since it missed `cluster recover`: switch that host off"
 
 
 def sets_keeping(view: View, node_id: NodeId) -> Iterator[Prospect]:

@@ -13,6 +13,7 @@ from meshswarm.errors import Corrupt, NotFound
 from meshswarm.formats.encryption.key_file import wrapping_key
 from meshswarm.ids import ClusterId
 from meshswarm.mesh.keys import raw
+from meshswarm.raft.types import ConfState
 from meshswarm.store.view import View
 from tests.support.managers import FAST, Manager, Managers, idle_service, managers, until
 
@@ -67,6 +68,16 @@ async def test_a_survivor_goes_on_and_the_others_return_with_empty_disks(tmp_pat
 def voters(manager: Manager) -> tuple[str, ...]:
     assert manager.manager_node is not None
     return manager.manager_node.driver.core.status().conf.voters
+
+
+async def test_only_a_settled_voter_among_at_most_two_is_vital(tmp_path):
+    async with managers(tmp_path) as cluster:
+        three = (await cluster.leads()).manager_node.driver.core.status()
+    other = next(one for one in three.conf.voters if one != three.id)
+    two = evolve(three, conf=ConfState((three.id, other)), recovering=False)
+    learner = evolve(two, conf=ConfState((other,), (three.id,)))
+    doubtful = evolve(two, is_changing=True), evolve(two, recovering=True)
+    assert [two] == [one for one in (two, three, learner, *doubtful) if one.is_vital]
 
 
 async def test_the_old_majority_gives_way_with_all_that_it_had(tmp_path: Path) -> None:

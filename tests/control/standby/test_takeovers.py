@@ -2,11 +2,13 @@
 
 import pytest
 
+from meshswarm.cluster.members.recovery import leaving_out
 from meshswarm.control.nodes.shutdown import awaited_tasks
 from meshswarm.control.standby.takeovers import OFFERS_MS, PAUSE_MS, STALL_MS, patience_ms
 from meshswarm.model.node import Availability
 from meshswarm.model.standby import LEASE_S, TakeoverKind
-from meshswarm.store.commands import Command, UpdateNode
+from meshswarm.store.commands import Command, RegisterNode, UpdateNode
+from meshswarm.store.lookups.standby_prospects import prospect_of
 from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown
 from meshswarm.store.topics.standby import (
     AcceptLoss,
@@ -50,6 +52,35 @@ def test_a_lost_owner_is_replaced_only_after_its_lease() -> None:
 def test_without_an_offer_the_task_stays_with_its_node() -> None:
     world = _lose_owner(SetWorld.with_db(), 3_600_000)
     assert (A.id, True, 1) == (world.row.owner, world.row.is_lost, len(world.view.tasks))
+
+
+def _leave_out(world):
+    for command in leaving_out(world.view, [A.id]):
+        world.do(command)
+
+
+@pytest.mark.parametrize("has_begun", [False, True])
+def test_a_manager_that_missed_a_recovery_is_replaced_only_by_a_person(has_begun):
+    world = SetWorld.with_db()
+    if has_begun:
+        _lose_owner(world, 5_000).offer(B)
+    _leave_out(world)
+    _lose_owner(world).offer(B)
+    world.wait(600_000)
+    assert A.id == world.row.owner
+    assert "switch that host off" in prospect_of(world.view, world.row).text
+    world.do(AcceptLoss(id=world.row.id, takeover=world.row.takeovers))
+    assert (B.id, None) == (world.row.owner, _lost_ms(world))
+
+
+def test_a_manager_that_has_rejoined_is_replaced_as_usual():
+    world = SetWorld.with_db()
+    _leave_out(world)
+    node = world.view.nodes[A.id]
+    same = {key: getattr(node, key) for key in ("name", "role", "address", "description")}
+    world.do(RegisterNode(node_id=A.id, incarnation=node.incarnation + 1, **same))
+    _lose_owner(world).offer(B)
+    assert B.id == world.row.owner
 
 
 @pytest.mark.parametrize("age_ms", [60_000, None])

@@ -96,7 +96,7 @@ class SetKeeper:
         self._promises = Promises(me, incarnation, lambda: self._saved, host.boot_ms, datagrams)
         self._promises.renewed_ms |= self._renewed_earlier()
         self._promises.is_supervised = is_supervised
-        self._promises.is_vital = lambda: agent.session.is_vital
+        self._promises.is_vital = lambda: bool(self._latest) and agent.session.is_vital()
         self._pool = pool
         self._owner = Owner(me, pool, lambda: self._saved, host.wall_ms)
         self._copies = Copies(me, pool, agent.reach, self._promises, host.boot_ms)

@@ -243,10 +243,10 @@ def _offer(view: View, row: VolumeSet, command: ReportStandby) -> Offer | None:
     age_ms, last = command.age_ms, row.last_switch
     if age_ms is None and snapshot == row.base and last is not None and last.epoch:
         age_ms = view.clock_ms - last.at_ms  # the owner has begun with this very snapshot
-    if age_ms is None:
+    owner = view.nodes.get(row.owner)
+    if age_ms is None or (owner is not None and owner.is_left_out):
         return Offer(snapshot=snapshot)
     lived_until_ms = max(takeover.last_seen_ms, view.clock_ms - command.silent_ms) + UNHEARD_MS
-    owner = view.nodes.get(row.owner)
     if owner is not None and owner.restart_ms and not owner.is_shutting_down:
         # Its node has ended on purpose, and has left the tasks running with a longer lease.
         lived_until_ms += owner.restart_ms + round(1_000 * LEASE_S)
