@@ -1,6 +1,7 @@
 """The watchdog and the kernel's fence, on real containers that no agent looks after."""
 
 import asyncio
+import os
 import signal
 import socket
 import subprocess
@@ -53,7 +54,8 @@ class Box:
 
     def connect(self) -> socket.socket:
         """Return a connection that ends in the container, from a namespace of its engine."""
-        return socket.create_connection((self.said("NetworkSettings.IPAddress"), 7), 1)
+        form = "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}"
+        return socket.create_connection((docker("inspect", "-f", form, self.id), 7), 1)
 
     def answers(self) -> bool:
         try:
@@ -183,6 +185,49 @@ def test_a_container_is_fenced_although_its_agent_dies_before_the_start(host: Fe
     eventually(in_time.answers)
     assert "meshswarm_fence" in in_time.inside("nft", "list", "tables")
     assert (False, True) == (host.fence.has_cut(T1), host.fence.has_cut(T2))
+
+
+@pytest.fixture
+def starting(host):
+    """A container with a known address, which the fence expects to start."""
+    network, address = f"fence-{os.getpid()}", "10.213.77.9"
+    docker("network", "create", "--subnet", "10.213.77.0/24", network)
+    box = host.create("--network", network, "--ip", address)
+    task = evolve(box.leased(LONG_MS), is_starting=True, addresses=(address,))
+    host.hold(task)
+    yield box, task
+    docker("rm", "-f", box.id)
+    docker("network", "rm", network)
+    asyncio.run(HostFence(host.directory.path.parent, "").hold((), (T1,)))
+    assert not has_start_fence(), "the next agent removes what a dead watchdog has left"
+
+
+def has_start_fence():
+    return f"meshswarm_fence_{T1}" in subprocess.check_output(["nft", "list", "tables"], text=True)
+
+
+@pytest.mark.parametrize("left_ms", [LONG_MS, 1_000])
+def test_the_deadline_holds_although_agent_and_watchdog_die_before_the_start(
+    host, starting, left_ms
+):
+    box, task = starting
+    host.hold(evolve(task, until_ms=boot_ms() + left_ms))
+    host.signal(signal.SIGKILL)
+    docker("start", box.id)
+    eventually(lambda: ":7 " in box.inside("ss", "-ltn"))
+    eventually(lambda: box.answers() == (left_ms == LONG_MS))
+    assert "meshswarm_fence" not in box.inside("nft", "list", "tables")
+    if left_ms != LONG_MS:
+        host.hold(task)
+        assert host.fence.has_cut(T1), "a later renewal does not count"
+
+
+def test_the_fence_inside_takes_the_place_of_that_on_the_host(starting):
+    box, _ = starting
+    assert has_start_fence()
+    docker("start", box.id)
+    eventually(lambda: not has_start_fence())
+    assert "meshswarm_fence" in box.inside("nft", "list", "tables")
 
 
 def test_a_released_task_loses_its_fence_even_if_the_watchdog_has_died(

@@ -18,6 +18,7 @@ from attrs import asdict
 
 from meshswarm.agent.fence.interface import Leased
 from meshswarm.agent.fence.kernel import KernelFence
+from meshswarm.agent.fence.start_fence import StartFence
 from meshswarm.agent.fence.watchdog import Order
 from meshswarm.agent.network import programs
 from meshswarm.agent.network.netserver.directory import Directory
@@ -81,8 +82,9 @@ class HostFence:
         named = {key: self._given[key] for key in released if key in self._given} | orders
         values = {key: asdict(order, recurse=False) for key, order in named.items()}
         request = json.dumps({"tasks": values, "released": list(released)}).encode() + b"\n"
+        has_rules = any(StartFence(self._markers / key).may_exist for key in released)
         try:
-            answer = await self._ask(request, is_needed=bool(named))
+            answer = await self._ask(request, is_needed=bool(named) or has_rules)
         except (OSError, subprocess.SubprocessError) as error:
             self._cut |= {key for key, one in self._given.items() if one.until_ms <= boot_ms()}
             message = f"the watchdog does not work: {str(error) or 'it does not answer'}"
@@ -113,6 +115,7 @@ class HostFence:
             is_starting=task.is_starting and not process,
             can_be_cut=task.can_be_cut and not process,
             must_be_cut=task.must_be_cut,
+            addresses=task.addresses,
         )
 
     async def _ask(self, request: bytes, *, is_needed: bool) -> dict[str, Any]:

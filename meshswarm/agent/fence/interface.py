@@ -30,6 +30,8 @@ class Leased:
     """Whether `Fence.obstacle` has nothing to say about the task."""
     must_be_cut: bool = False
     """Whether the task is replaced before its grace period ends, as those of volume sets are."""
+    addresses: tuple[str, ...] = ()
+    """The task's addresses in networks across hosts."""
 
 
 class Fence(Protocol):

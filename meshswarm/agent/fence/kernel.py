@@ -6,7 +6,8 @@ a second set, and the gate is turned to that set only after the clock has shown 
 """
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from ipaddress import IPv4Address
 
 KERNEL_SLACK_MS = 500
 """How much later than its deadline the kernel may cut off a task; the leader allows for as much."""
@@ -18,9 +19,17 @@ RESERVE_MS = 4_000
 class KernelFence:
     """One task's table. `run` carries out nftables commands as one transaction, or raises
     `OSError`. Tasks that share a namespace have a table each, and each table can stop all traffic.
+    With `addresses`, the table is in the host's namespace, and stops only their traffic.
     """
 
-    def __init__(self, name: str, run: Callable[[str], str], boot_ms: Callable[[], int]) -> None:
+    def __init__(
+        self,
+        name: str,
+        run: Callable[[str], str],
+        boot_ms: Callable[[], int],
+        addresses: Sequence[str] = (),
+    ) -> None:
+        self._addresses = ", ".join(str(IPv4Address(one)) for one in addresses)
         self._table, self._run, self._boot_ms = f"inet meshswarm_fence_{name}", run, boot_ms
         self._is_built, self._until_ms = False, 0
         self._spare = "a"
@@ -70,6 +79,14 @@ class KernelFence:
     def _chains(self) -> str:
         table = self._table
         lines = [f"add chain {table} gate"]
+        if self._addresses:
+            lines += [
+                f"add chain {table} host {{ type filter hook prerouting priority 0; }}",
+                f"flush chain {table} host",
+                f"add rule {table} host ip saddr {{ {self._addresses} }} jump gate",
+                f"add rule {table} host ip saddr {{ {self._addresses} }} drop",
+            ]
+            return "\n".join(lines)
         for hook, device in (("prerouting", "iif"), ("postrouting", "oif")):
             lines += [
                 f"add chain {table} {hook} {{ type filter hook {hook} priority 0; policy drop; }}",

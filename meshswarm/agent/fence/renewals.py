@@ -59,6 +59,7 @@ def leased_of(record: TaskRecord, renewed_ms: int) -> Leased | None:
         grace_s=grace_s,
         stop_signal="" if record.stopping else (spec and spec.stop_signal) or signal,
         is_starting=is_starting,
+        addresses=tuple(sorted(assignment.task.addresses.values())) if assignment else (),
         must_be_cut=bool(assignment and assignment.volume_set),
     )
 

@@ -12,14 +12,16 @@ import select
 import signal
 import socket
 import sys
+from collections.abc import Sequence
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Any
 
-from attrs import define, fields_dict, frozen
+from attrs import Factory, define, fields_dict, frozen
 
 from meshswarm.agent.fence import processes
 from meshswarm.agent.fence.kernel import KernelFence
+from meshswarm.agent.fence.start_fence import StartFence
 from meshswarm.agent.network.nftables import Nftables
 from meshswarm.agent.runtimes import procfs
 from meshswarm.agent.runtimes.procfs import Mark, boot_ms
@@ -53,6 +55,7 @@ class Order:
     is_starting: bool = False
     can_be_cut: bool = False
     must_be_cut: bool = False
+    addresses: Sequence[str] = ()
 
 
 @define(kw_only=True)
@@ -69,6 +72,7 @@ class Watched:
     """How many looks in a row have found no process, after one was seen."""
     nftables: Nftables | None = None
     fence: KernelFence | None = None
+    start_fence: StartFence = Factory(lambda self: StartFence(self.marker), takes_self=True)
     obstacle: str = ""
     is_cut: bool = False
     is_signalled: bool = False
@@ -131,15 +135,20 @@ class Watched:
 
     def renew(self) -> None:
         """Bring the kernel's deadline in line with the task's."""
-        if self.fence is None:
+        order = self.order
+        if self.fence is None and not (order.is_starting and order.can_be_cut and order.addresses):
             return
         for _ in range(3):  # the second attempt also rebuilds rules that the task has deleted
             try:
+                if self.fence is None:
+                    self.start_fence.follow(order.addresses, self.until_ms)
+                    return
                 self.fence.follow(self.until_ms)
             except OSError as error:
                 self.obstacle = str(error)
             else:
                 self.obstacle = ""
+                self.start_fence.remove()
                 return
 
     def _cut(self) -> None:
@@ -171,6 +180,7 @@ class Watched:
 
     def close(self) -> None:
         """Remove the task's rules, since others may share its namespace."""
+        self.start_fence.remove()
         try:
             if self.fence is not None:
                 self.fence.remove()
@@ -219,7 +229,8 @@ class Watchdog:
                 self.tasks[key].take(order)
                 continue
             marker = self._markers / key
-            until_ms = min(order.until_ms, boot_ms()) if marker.exists() else order.until_ms
+            is_over = marker.exists() or StartFence(marker).has_lapsed()
+            until_ms = min(order.until_ms, boot_ms()) if is_over else order.until_ms
             self.tasks[key] = Watched(order=order, marker=marker, until_ms=until_ms)
         self.step()
         for key in request["released"]:
@@ -237,6 +248,7 @@ class Watchdog:
         if task is None or not (task.is_cut and task.first and task.first.is_alive):
             if task is not None:
                 self.tasks.pop(key).close()
+            StartFence(self._markers / key).remove()
             with suppress(OSError):  # most tasks have no marker
                 (self._markers / key).unlink()
 

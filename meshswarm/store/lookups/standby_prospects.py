@@ -32,23 +32,8 @@ class Prospect:
 
 def prospect_of(view: View, row: VolumeSet) -> Prospect:
     """Return how the set gets another owner, if its present one is down or has to be emptied."""
-    whole, volume = _whole_copies(view, row), min(row.volumes)
     if _is_down(view, row.owner):
-        offers = [one.offer.lacks_ms for one in row.standbys if one.offer is not None]
-        if not whole:
-            return Prospect("no standby has a whole copy; to give the data up", _forget(view, row))
-        if all(_is_down(view, one) for one in whole):
-            text = f"it waits for the copy on {_names(view, whole)}, which is down too"
-            return Prospect(f"{text}; to give the data up", f"{_forget(view, row)} --force")
-        if not any(can_start_sets(view, one) for one in whole):
-            text = f"it waits for the copy on {_names(view, whole)}, which is sick; see"
-            return Prospect(text, "meshswarm doctor")
-        if doubt := doubt_of_fence(view, row):
-            return Prospect(f"{doubt}; then", f"meshswarm volume takeover {volume}")
-        if offers and all(ms is None or ms > 1_000 * row.policy.max_loss_s for ms in offers):
-            text = "the copy may lack more writes than `max_loss` allows; to accept that"
-            return Prospect(text, f"meshswarm volume takeover {volume}")
-        return Prospect(f"the standby on {_names(view, whole)} takes over")
+        return _without_owner(view, row)
     nodes = [view.nodes[one.node_id] for one in row.standbys if not _is_down(view, one.node_id)]
     active = [node.id for node in nodes if node.availability is Availability.ACTIVE]
     if not nodes:
@@ -58,11 +43,30 @@ def prospect_of(view: View, row: VolumeSet) -> Prospect:
     if all(view.nodes[one].is_sick_for_sets for one in active):
         return Prospect(f"its standby on {_names(view, active)} is sick; see", "meshswarm doctor")
     if row.failure:
-        again = f"meshswarm volume move {volume} --to {name_of(view, active[0])}"
+        again = f"meshswarm volume move {min(row.volumes)} --to {name_of(view, active[0])}"
         return Prospect(f"the last move failed ({row.failure}); to try again", again)
     is_close = any(one.state is CopyState.WHOLE and one.node_id in active for one in row.standbys)
     when = "" if is_close else " once its copy is whole"
     return Prospect(f"the standby on {_names(view, active)} takes over{when}")
+
+
+def _without_owner(view: View, row: VolumeSet) -> Prospect:
+    whole, volume = _whole_copies(view, row), min(row.volumes)
+    offers = [one.offer.lacks_ms for one in row.standbys if one.offer is not None]
+    if not whole:
+        return Prospect("no standby has a whole copy; to give the data up", _forget(view, row))
+    if all(_is_down(view, one) for one in whole):
+        text = f"it waits for the copy on {_names(view, whole)}, which is down too"
+        return Prospect(f"{text}; to give the data up", f"{_forget(view, row)} --force")
+    if not any(can_start_sets(view, one) for one in whole):
+        text = f"it waits for the copy on {_names(view, whole)}, which is sick; see"
+        return Prospect(text, "meshswarm doctor")
+    if doubt := doubt_of_fence(view, row):
+        return Prospect(f"{doubt}; then", f"meshswarm volume takeover {volume}")
+    if offers and all(ms is None or ms > 1_000 * row.policy.max_loss_s for ms in offers):
+        text = "the copy may lack more writes than `max_loss` allows; to accept that"
+        return Prospect(text, f"meshswarm volume takeover {volume}")
+    return Prospect(f"the standby on {_names(view, whole)} takes over")
 
 
 def doubt_of_fence(view: View, row: VolumeSet) -> str:
