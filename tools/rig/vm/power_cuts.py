@@ -18,7 +18,7 @@ from meshswarm.cli.contexts.connection import connect
 from meshswarm.contexts.new_cluster import NewNode, write_cluster
 from meshswarm.errors import Unavailable
 from meshswarm.model.node import NodeState
-from meshswarm.model.standby import LEASE_S, CopyState, Takeover, VolumeSet
+from meshswarm.model.standby import CopyState, Takeover, VolumeSet
 from meshswarm.model.standby_messages import CopyStatus
 from meshswarm.store.handlers.standby.takeovers import UNHEARD_MS
 from meshswarm.store.view import View
@@ -129,7 +129,7 @@ def cut_primary() -> None:
     # The stated loss ends a moment after the primary's last sign of life.
     ago_ms = time.time_ns() // 1_000_000 - takeover.last_seen_ms - UNHEARD_MS
     lived_s = time.monotonic() - ago_ms / 1_000
-    lost_s = switch.lost_ms / 1_000 - LEASE_S  # a host without power has not served on
+    lost_s = (switch.lost_ms - takeover.unheard_ms) / 1_000  # a host without power did not serve on
     _check_rows(second, before, writer, until_s=min(cut_s, lived_s) - lost_s)
 
 
