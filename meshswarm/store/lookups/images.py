@@ -2,6 +2,8 @@
 
 from collections.abc import Iterator
 
+from attrs import evolve
+
 from meshswarm.model.image import Image, ImageName, familiar
 from meshswarm.model.node import Node, NodeRole, NodeState
 from meshswarm.model.service import RuntimeKind, ServiceSpec, TaskSpec
@@ -83,7 +85,7 @@ def present_specs(view: View) -> Iterator[ServiceSpec]:
         if run is None or run.job_id is None:
             yield service.spec
     for job in view.jobs.values():
-        yield job.spec.service
+        yield evolve(job.spec.service, name=job.spec.name)
 
 
 def engine_nodes(view: View) -> list[Node]:
