@@ -19,6 +19,7 @@ from meshswarm.actions.events import Tell
 from meshswarm.actions.files import create_file, find_file, remove_files, too_large, update_file
 from meshswarm.answers import FileRow
 from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.terminal.arguments import LabelAdd, LabelRm
 from meshswarm.cli.terminal.complete import complete_file
 from meshswarm.cli.terminal.key_value_options import split_pair
 from meshswarm.cli.terminal.listing import Filters, Watch, show_listings
@@ -154,14 +155,8 @@ def update(
     name: Known,
     file: File = None,
     literal: Literal = None,
-    label_add: Annotated[
-        list[str] | None,
-        typer.Option(metavar="NAME=VALUE", help="Set a label. Repeat the option for more."),
-    ] = None,
-    label_rm: Annotated[
-        list[str] | None,
-        typer.Option(metavar="NAME", help="Remove a label. Repeat the option for more."),
-    ] = None,
+    label_add: LabelAdd = None,
+    label_rm: LabelRm = None,
     detach: Detach = False,
     timeout: Timeout = WAIT_S,
     output: Output = None,

@@ -19,7 +19,7 @@ from meshswarm.cli.pools import providers
 from meshswarm.cli.pools.commands import autoscale
 from meshswarm.cli.tasks.ps import Every, show_tasks
 from meshswarm.cli.terminal import rows
-from meshswarm.cli.terminal.arguments import Node, Nodes, ThisNode
+from meshswarm.cli.terminal.arguments import LabelAdd, LabelRm, Node, Nodes, ThisNode
 from meshswarm.cli.terminal.listing import Filters, Watch, list_command
 from meshswarm.cli.terminal.options import (
     Format,
@@ -112,14 +112,8 @@ def ps(
 def update(
     ctx: typer.Context,
     node: Node,
-    label_add: Annotated[
-        list[str] | None,
-        typer.Option(metavar="NAME=VALUE", help="Set a label. Repeat the option for more."),
-    ] = None,
-    label_rm: Annotated[
-        list[str] | None,
-        typer.Option(metavar="NAME", help="Remove a label. Repeat the option for more."),
-    ] = None,
+    label_add: LabelAdd = None,
+    label_rm: LabelRm = None,
     output: Output = None,
 ) -> None:
     """Change the labels of a node.

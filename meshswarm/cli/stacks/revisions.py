@@ -177,7 +177,7 @@ def rollback(
             metavar="REVISION",
             min=1,
             help="The stack revision to return to. `stack history` lists them.",
-            show_default="the last one that succeeded before the present one",
+            show_default="the last that differs and has worked",
         ),
     ] = None,
     message: Message = "",

@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Mapping
-from typing import Any
 
 from meshswarm.agent.runtimes.docker.swarm_reading import attachments
 from meshswarm.api.docker.specs.names import STACK_LABEL
@@ -14,6 +13,7 @@ from meshswarm.cli.swarm_import.service import (
     own_labels,
     renamed,
 )
+from meshswarm.compose.resolved.canonical import with_doubled_dollars
 
 LOOSE = "swarm"
 """The stack of the services that have none in Swarm."""
@@ -47,7 +47,7 @@ class StackFile:
     @property
     def document(self) -> Json:
         """The file, in which no `$` begins a variable."""
-        escaped: Json = _escaped(filled({"name": self.name, **self._parts}))
+        escaped: Json = with_doubled_dollars(filled({"name": self.name, **self._parts}))
         return escaped
 
     def add(self, service: Json) -> str:
@@ -115,14 +115,3 @@ class StackFile:
         while not key or key in self._parts[part]:
             key += "_"
         return key
-
-
-def _escaped(value: object) -> Any:
-    match value:
-        case str():
-            return value.replace("$", "$$")
-        case list():
-            return [_escaped(one) for one in value]
-        case dict():
-            return {key: _escaped(one) for key, one in value.items()}
-    return value

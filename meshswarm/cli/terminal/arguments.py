@@ -118,3 +118,11 @@ DataDir = Annotated[
         show_default="that of the cluster on this host",
     ),
 ]
+LabelAdd = Annotated[
+    list[str] | None,
+    typer.Option(metavar="NAME=VALUE", help="Set a label. Repeat the option for more."),
+]
+LabelRm = Annotated[
+    list[str] | None,
+    typer.Option(metavar="NAME", help="Remove a label. Repeat the option for more."),
+]

@@ -41,7 +41,7 @@ def config_of(root: yaml_source.Mapping, session: Session, read: Read) -> dict[s
     A dollar sign in a value is doubled, so that the result can be read as a Compose file again.
     """
     found = _Resolver(session, read).project(root)
-    return {"name": session.name, **_escaped(found)}
+    return {"name": session.name, **with_doubled_dollars(found)}
 
 
 def for_json(config: dict[str, Plain]) -> dict[str, Plain]:
@@ -67,15 +67,15 @@ def _with_capitals(service: dict[str, Plain]) -> dict[str, Plain]:
     return found
 
 
-def _escaped(value: Plain) -> Plain:
+def with_doubled_dollars(value: object) -> Any:
     """Return the value with its dollar signs doubled. Keys stay: Compose does not expand them."""
     match value:
         case str():
             return value.replace("$", "$$")
         case list():
-            return [_escaped(one) for one in value]
+            return [with_doubled_dollars(one) for one in value]
         case dict():
-            return {key: _escaped(one) for key, one in value.items()}
+            return {key: with_doubled_dollars(one) for key, one in value.items()}
         case _:
             return value
 

@@ -7,7 +7,7 @@ from attrs import frozen
 from meshswarm.errors import Conflict
 from meshswarm.formats.wording import count, listed
 from meshswarm.ids import NodeId
-from meshswarm.model.node import Availability, NodeState
+from meshswarm.model.node import Availability
 from meshswarm.model.standby import CopyState, VolumeSet
 from meshswarm.store.lookups.standby import (
     can_start_sets,
@@ -15,6 +15,7 @@ from meshswarm.store.lookups.standby import (
     sets_by_volume,
     sorted_sets,
 )
+from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 
@@ -32,9 +33,9 @@ class Prospect:
 
 def prospect_of(view: View, row: VolumeSet) -> Prospect:
     """Return how the set gets another owner, if its present one is down or has to be emptied."""
-    if _is_down(view, row.owner):
+    if is_lost(view, row.owner):
         return _without_owner(view, row)
-    nodes = [view.nodes[one.node_id] for one in row.standbys if not _is_down(view, one.node_id)]
+    nodes = [view.nodes[one.node_id] for one in row.standbys if not is_lost(view, one.node_id)]
     active = [node.id for node in nodes if node.availability is Availability.ACTIVE]
     if not nodes:
         return Prospect("no node that is up keeps a copy; see", "meshswarm help standby")
@@ -55,7 +56,7 @@ def _without_owner(view: View, row: VolumeSet) -> Prospect:
     offers = [one.offer.lacks_ms for one in row.standbys if one.offer is not None]
     if not whole:
         return Prospect("no standby has a whole copy; to give the data up", _forget(view, row))
-    if all(_is_down(view, one) for one in whole):
+    if all(is_lost(view, one) for one in whole):
         text = f"it waits for the copy on {_names(view, whole)}, which is down too"
         return Prospect(f"{text}; to give the data up", f"{_forget(view, row)} --force")
     if not any(can_start_sets(view, one) for one in whole):
@@ -84,9 +85,9 @@ def sets_keeping(view: View, node_id: NodeId) -> Iterator[Prospect]:
         if row.owner == node_id:
             way = prospect_of(view, row)
             yield Prospect(f"{name} has {row.title}, and {way.text}", way.command)
-        elif _is_down(view, row.owner) and _whole_copies(view, row) == [node_id]:
+        elif is_lost(view, row.owner) and _whole_copies(view, row) == [node_id]:
             text = f"{name} has the last copy of {row.title}, since {name_of(view, row.owner)} is"
-            if _is_down(view, node_id):
+            if is_lost(view, node_id):
                 yield Prospect(f"{text} down; to give it up", f"{_forget(view, row)} --force")
             else:
                 way = prospect_of(view, row)
@@ -98,7 +99,7 @@ def check_restore(view: View, volume: str, node_id: NodeId) -> None:
     row = sets_by_volume(view).get(volume)
     if row is not None and (row.owner != node_id or is_switching(row)):
         said = f"{volume} has a standby, so it is restored only on its node, between takeovers"
-        if not _is_down(view, row.owner):
+        if not is_lost(view, row.owner):
             raise Conflict(said, hint="meshswarm volume ls")
         way = prospect_of(view, row)
         details = [f"{name_of(view, row.owner)} is down, and {way.text}"]
@@ -120,10 +121,6 @@ def _whole_copies(view: View, row: VolumeSet) -> list[NodeId]:
 def _forget(view: View, row: VolumeSet) -> str:
     volumes = " ".join(sorted(row.volumes))
     return f"meshswarm volume forget {volumes} --node {name_of(view, row.owner)}"
-
-
-def _is_down(view: View, node_id: NodeId) -> bool:
-    return node_id not in view.nodes or view.nodes[node_id].state is NodeState.DOWN
 
 
 def _names(view: View, node_ids: list[NodeId], last: str = " or ") -> str:

@@ -12,11 +12,12 @@ def differences_of(wanted: Mapping[str, str], present: Mapping[str, str] | None)
     """Return a description of each label that is not as requested."""
     found = present or {}
     return [
-        f"{name} is {_quoted(found.get(name))}, not {_quoted(wanted.get(name))}"
+        f"{name} is {quoted_or_unset(found.get(name))}, not {quoted_or_unset(wanted.get(name))}"
         for name in sorted({*wanted, *found})
         if not name.startswith(TOOLS_OWN) and wanted.get(name) != found.get(name)
     ]
 
 
-def _quoted(text: str | None) -> str:
+def quoted_or_unset(text: str | None) -> str:
+    """Return the value of a setting for a message."""
     return "unset" if text is None else f"`{text}`"

@@ -25,6 +25,7 @@ from meshswarm.agent.runtimes.docker.containers import spec as container_spec
 from meshswarm.agent.runtimes.docker.engine import descriptions
 from meshswarm.agent.runtimes.docker.engine.calls import Engine, Json
 from meshswarm.agent.runtimes.docker.engine.errors import no_source
+from meshswarm.agent.runtimes.docker.labels import quoted_or_unset
 from meshswarm.agent.runtimes.docker.volumes.known_folders import KnownFolders
 from meshswarm.agent.runtimes.interface import Board, DataGone, Place, RuntimeFailure
 from meshswarm.agent.task_record import Held
@@ -312,13 +313,9 @@ def differences_of(mount: Mount, found: Json) -> list[str]:
     wanted = mount.driver_options
     for key in sorted({*present, *wanted}):
         if present.get(key) != wanted.get(key):
-            was, now = (_quoted(options.get(key)) for options in (present, wanted))
+            was, now = (quoted_or_unset(options.get(key)) for options in (present, wanted))
             differences.append(f"{key} is {was}, not {now}")
     return differences
-
-
-def _quoted(value: object) -> str:
-    return "unset" if value is None else f"`{value}`"
 
 
 def _is_beside(held: Held, task: Task) -> bool:
