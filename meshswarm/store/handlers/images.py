@@ -133,12 +133,13 @@ def with_names(roll_back: Handler) -> Handler:
     """
 
     def handler(transaction: Transaction, command: Any) -> Effects:
-        before, effects = transaction.view, roll_back(transaction, command)
-        if command.with_names and before.images:
-            left = {one.name: one.task.image_digest for one in present_specs(before)}
-            for spec in sorted(present_specs(transaction.view), key=lambda one: one.name):
-                if left.get(spec.name) != spec.task.image_digest:
-                    _take_name_back(transaction, spec, left.get(spec.name))
+        if not (command.with_names and transaction.view.images):
+            return roll_back(transaction, command)
+        left = {one.name: one.task.image_digest for one in present_specs(transaction.view)}
+        effects = roll_back(transaction, command)
+        for spec in sorted(present_specs(transaction.view), key=lambda one: one.name):
+            if left.get(spec.name) != spec.task.image_digest:
+                _take_name_back(transaction, spec, left.get(spec.name))
         return effects
 
     return handler

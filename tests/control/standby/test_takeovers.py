@@ -77,7 +77,7 @@ def test_a_manager_that_has_rejoined_is_replaced_as_usual():
     world = SetWorld.with_db()
     _leave_out(world)
     node = world.view.nodes[A.id]
-    same = {key: getattr(node, key) for key in ("name", "role", "address", "description")}
+    same = {key: getattr(node, key) for key in ("name", "role", "address", "labels", "description")}
     world.do(RegisterNode(node_id=A.id, incarnation=node.incarnation + 1, **same))
     _lose_owner(world).offer(B)
     assert B.id == world.row.owner
