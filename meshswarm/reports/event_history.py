@@ -282,7 +282,7 @@ def service_past(view: View, service: Service) -> Iterator[Event]:
     yield _service(service, "created", service.created_at_ms)
     for number, revision in sorted(view.revisions.get(service.id, {}).items()):
         if number > 1:
-            yield _service(service, "changed", revision.created_at_ms, f"revision {number}")
+            yield _service(service, "changed", revision.created_at_ms, _version(service, number))
     yield from _steps(view, service, 0)
     rollout = view.rollouts.get(service.id)
     if rollout is not None:
@@ -309,9 +309,13 @@ def _service_changes(before: View, after: View, service: Service) -> Iterator[Ev
         words = f"from {known.spec.replicas} to {service.spec.replicas}"
         yield _service(service, "scaled", now_ms, words)
     if known.revision != service.revision:
-        yield _service(service, "changed", now_ms, f"revision {service.revision}")
+        yield _service(service, "changed", now_ms, _version(service, service.revision))
     elif known.spec.replicas == service.spec.replicas and known.spec != service.spec:
         yield _service(service, "changed", now_ms, "nothing that its tasks are made of")
+
+
+def _version(service: Service | None, number: int) -> str:
+    return "" if service and service.spec.stack else f"revision {number}"
 
 
 def _rollout(view: View, rollout: Rollout) -> Event:
@@ -323,7 +327,7 @@ def _rollout(view: View, rollout: Rollout) -> Event:
         name=name,
         event=rollout.phase.value.replace("_", " "),
         reason=rollout.reason.value,
-        message=rollout.message or f"revision {rollout.revision}",
+        message=rollout.cause or _version(service, rollout.revision),
         id=rollout.service_id,
         service=name,
         stack=service.spec.stack if service else None,

@@ -8,6 +8,9 @@ import pytest
 from attrs import evolve
 
 from meshswarm.actions.checks import before
+from meshswarm.api.dashboard.lists.page import Reading
+from meshswarm.api.dashboard.lists.stacks import revision_sections
+from meshswarm.api.dashboard.models.services import way_back
 from meshswarm.api.dashboard.verbs import VERBS
 from meshswarm.children.buttons import actions_for
 from meshswarm.cli.help_groups import OTHER_NAMES
@@ -18,6 +21,7 @@ from meshswarm.model.image import Blob, Manifest
 from meshswarm.model.member import Member, MemberRole
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.store.lookups.images import image_named, users_of
+from meshswarm.store.lookups.stack_revisions import revision_in_words
 from meshswarm.store.topics.images import NameImage, PutImage
 from meshswarm.store.topics.stack_revisions import RollBackStack
 from tests.cli.volumes.standby_cluster import DB, PLAIN, Cluster
@@ -90,6 +94,23 @@ def test_a_rollback_announces_the_data_that_it_leaves(cluster):
         cluster.settle()
     assert 0 == cluster.run("rollback")
     assert "t_db no longer has the data in t_data" in cluster.err
+
+
+def test_the_buttons_of_a_rollback_announce_that_data_before_they_act(cluster):
+    for body in ("image: 'db:1'", PLAIN):
+        assert 0 == cluster.deploy(db=body)
+        cluster.settle()
+    view = cluster.view
+    listed = next(revision_sections(Reading(view=view, survey=None, access=Access(), name="t")))
+    for button in (listed.rows[-1].button, way_back(view, view.find_service("t_db"))):
+        assert "t_db no longer has the data in t_data" in button.asks
+
+
+def test_a_restart_does_not_change_the_revision_that_people_see(cluster):
+    assert 0 == cluster.deploy(db=PLAIN)
+    assert 0 == cluster.run("service restart t_db --detach")
+    db = cluster.view.find_service("t_db")
+    assert (2, "1") == (db.revision, revision_in_words(cluster.view, db, db.revision))
 
 
 def test_a_dry_run_of_up_keeps_what_up_keeps(cluster):

@@ -8,7 +8,7 @@ from tools.references.source import keys_of
 
 _PLACE = {
     "node": "Node that has the data",
-    "node_state": "State of that node, or `removed`",
+    "node_state": "State of that node, or `sick` or `removed`",
     "since": "Since when the slot is bound to that node; null if it has left it",
     "size_bytes": "Size of the data; null if it is not known",
 }

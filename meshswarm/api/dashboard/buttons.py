@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from attrs import Factory, evolve, field, frozen
 from attrs.validators import in_
 
+from meshswarm.actions.checks.effect import Effect
 from meshswarm.api.dashboard.verbs import VERBS
 from meshswarm.model.access import Access
 
@@ -79,6 +80,12 @@ def rollback_button(label: str, name: str, stack: str | None, revision: int) -> 
         fields={"service": name, "to": str(revision)},
         stack=stack,
     )
+
+
+def about_data(effect: Effect) -> str:
+    """Return the sentences about data in the question of a rollback."""
+    harms = (f"Warning: {one}." for one in (*effect.left, *effect.deleted))
+    return " ".join((*harms, "The data in volumes does not go back."))
 
 
 def scale_button(

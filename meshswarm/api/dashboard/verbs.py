@@ -55,7 +55,7 @@ _ADMIN = AccessRole.ADMIN
 VERBS: Mapping[str, Verb] = {
     "service-scale": Verb("service scale {service}={replicas}", "{service} scales to {replicas}."),
     "service-restart": Verb("service restart {service}", "{service} restarts."),
-    "service-rollback": Verb("rollback {service} --to {to}", "{service} is rolled back."),
+    "service-rollback": Verb("rollback {service} --to {to}", "{service} rolls back."),
     "service-pause": Verb(
         "service pause {service}", "The rollout of {service} is paused.", waits=False
     ),
@@ -88,7 +88,7 @@ VERBS: Mapping[str, Verb] = {
     ),
     "node-drain": Verb(
         "node drain {node}",
-        "Tasks move off {node}.",
+        "The drain of {node} has begun.",
         _ADMIN,
         question="Move all tasks off {node}? A service with one replica may be down meanwhile.",
     ),

@@ -13,6 +13,7 @@ from meshswarm.control.ties.groups import specs_in
 from meshswarm.ids import NodeId
 from meshswarm.model.disk_use import Item
 from meshswarm.model.host_data import data_paths, is_path, path_of
+from meshswarm.model.node import SICK
 from meshswarm.model.standby import Standby, VolumeSet
 from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.task import Task
@@ -200,7 +201,7 @@ class Copies:
 
     def _state_of(self, node_id: NodeId) -> str:
         node = self._view.nodes.get(node_id)
-        return "removed" if node is None else node.state.value
+        return "removed" if node is None else SICK if node.sickness else node.state.value
 
     def _sorted(self, copies: Iterable[Copy]) -> list[Copy]:
         return sorted(copies, key=lambda one: (one.name, node_name(self._view, one.node_id)))

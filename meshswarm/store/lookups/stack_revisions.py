@@ -94,6 +94,13 @@ def task_in(revision: StackRevision | None, service: str) -> TaskSpec | None:
     return next((one.task for one in specs if one.name == service), None)
 
 
+def revision_in_words(view: View, service: Service, number: int) -> str:
+    """Return the last stack revision with this version of the service, if it has a stack."""
+    rows, kept = revisions_of(view, service.spec.stack or ""), view.revisions[service.id]
+    same = [row.number for row in rows if task_in(row, service.spec.name) == kept[number].task]
+    return str(max(same, default="by hand" if rows else number))
+
+
 def task_before(view: View, service: Service) -> TaskSpec | None:
     """Return the service's last version that differs from the present one, and has worked."""
     name, present, kept = service.spec.name, service.spec.task, view.revisions[service.id]

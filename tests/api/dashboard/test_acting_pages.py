@@ -175,7 +175,7 @@ async def test_the_buttons_of_a_service_run_their_commands(dev, chromium):
         await press(page, "Restart", "b_app restarts.", asks=True)
         await press(page, "Pause", "The rollout of b_app is paused.")
         await press(page, "Resume", "The rollout of b_app goes on.")
-        await press(page, "Roll back", "b_app is rolled back.", asks=True)
+        await press(page, "Roll back", "b_app rolls back.", asks=True)
         await press(page, "Scale", "b_app scales to 1.", number="1")
         assert [1] == [row["desired"] for row in rows_named(dev, "b_app")]
         await press(page, "Scale", re.compile("at most"), number="999999999")
@@ -218,7 +218,7 @@ async def test_the_buttons_of_jobs_and_hosts_run_their_commands(dev, chromium):
         await press(page, "Run again", "j_tidy runs.")
         await page.goto("/ui/hosts/n3")
         await press(page, "Pause", "n3 takes no new tasks.")
-        await press(page, "Drain", "Tasks move off n3.", asks=True)
+        await press(page, "Drain", "The drain of n3 has begun.", asks=True)
         await press(page, "Activate", "n3 takes tasks again.")
 
 

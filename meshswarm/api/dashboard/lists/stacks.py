@@ -5,10 +5,11 @@ from urllib.parse import urlencode
 
 import yaml
 
+from meshswarm.actions.checks.effect import effect_of
 from meshswarm.actions.stacks.addresses import addresses_of
 from meshswarm.actions.stacks.revision_changes import differences
 from meshswarm.actions.stacks.spec_changes import is_confidential
-from meshswarm.api.dashboard.buttons import Button
+from meshswarm.api.dashboard.buttons import Button, about_data
 from meshswarm.api.dashboard.lists.git import commit_row, git_sections
 from meshswarm.api.dashboard.lists.page import ListPage, Reading, Row, Section, ago, worst_first
 from meshswarm.api.dashboard.lists.routes import address_links
@@ -29,6 +30,7 @@ from meshswarm.api.dashboard.models.words import (
 from meshswarm.formats.plain_text import plain_line
 from meshswarm.model.access import AccessRole
 from meshswarm.model.git import SHORT_COMMIT
+from meshswarm.model.stack import specs_of
 from meshswarm.model.stack_revision import RevisionOutcome, StackRevision
 from meshswarm.reports.git import stack_state
 from meshswarm.reports.plain import without_defaults
@@ -36,7 +38,11 @@ from meshswarm.store.guards.variables import HIDDEN
 from meshswarm.store.handlers.jobs import jobs_of
 from meshswarm.store.handlers.services import is_of_job
 from meshswarm.store.lookups.backups import data_in
-from meshswarm.store.lookups.stack_revisions import revisions_of, secrets_brought_back
+from meshswarm.store.lookups.stack_revisions import (
+    restored_spec,
+    revisions_of,
+    secrets_brought_back,
+)
 from meshswarm.store.view import View
 
 _TONES = {RevisionOutcome.DEPLOYING: Tone.MOVE, RevisionOutcome.FAILED: Tone.WARN}
@@ -183,17 +189,15 @@ def _row(view: View, revision: StackRevision, *, is_latest: bool) -> Row:
 def _rollback(view: View, revision: StackRevision) -> Button:
     """Return the button that rolls back. It brings secrets back only if its question says so."""
     spec, number = revision.spec, revision.number
-    present = {one.spec.name for one in view.services_of(spec.name) if not is_of_job(view, one)}
-    present |= {job.spec.name for job in jobs_of(view, spec.name)}
-    gone = sorted(present - {one.name for one in spec.services} - {one.name for one in spec.jobs})
+    effect = effect_of(view, specs_of(restored_spec(view, revision)), spec.name)
     said = [f"Roll {spec.name} back to revision {number}?"]
     if revision.outcome is not RevisionOutcome.SUCCEEDED:
         said.append("That revision did not succeed.")
-    if gone:
-        said.append(f"This removes {', '.join(gone)}.")
+    if effect.removed:
+        said.append(f"This removes {', '.join(effect.removed)}.")
     if secrets := secrets_brought_back(view, revision):
         said.append(f"These secrets get their old values back: {', '.join(secrets)}.")
-    said.append("Services that differ get new tasks. The data in volumes does not go back.")
+    said.append(f"Services that differ get new tasks. {about_data(effect)}")
     return Button(
         verb="stack-rollback-secrets" if secrets else "stack-rollback",
         label=f"Roll back to {number}",

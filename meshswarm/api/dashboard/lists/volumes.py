@@ -79,7 +79,8 @@ def volume_section(view: View, data: Sequence[backups.Data]) -> Section:
 def _node(view: View, node_id: NodeId) -> Cell:
     if node_id not in view.nodes:
         return "a removed node"
-    return host_link(name_of(view, node_id)), " (down)" * is_lost(view, node_id)
+    state = " (sick)" if view.nodes[node_id].sickness else " (down)" * is_lost(view, node_id)
+    return host_link(name_of(view, node_id)), state
 
 
 def _copies(view: View, data: backups.Data) -> tuple[Tone, str]:

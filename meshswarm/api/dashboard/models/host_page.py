@@ -29,13 +29,16 @@ from meshswarm.api.dashboard.models.words import (
     Tone,
     as_sentence,
     counted,
+    in_words,
     listed,
     service_link,
 )
+from meshswarm.control.nodes.kept_tasks import is_kept, why_node_stays
 from meshswarm.control.volumes.host_volumes import held_by
 from meshswarm.formats.wording import size
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.reports.event_history import Event
+from meshswarm.store.view import View
 
 MAX_TASKS = 100
 """The tasks that are listed, those in trouble first."""
@@ -78,7 +81,7 @@ def host_page(scene: Scene, name: str) -> HostPage | None:
     return HostPage(
         host=host,
         says=about_quorum(scene.quorum) or [*_says(scene, host)],
-        buttons=[*_buttons(node)],
+        buttons=[*_buttons(view, node)],
         curves=curves_of(series, *((stats.cpus, stats.memory_bytes) if stats else (0, 0))),
         rows=[_row(scene, tile) for tile in shown[:MAX_TASKS]],
         hosts=host_list(hosts_of(scene)),
@@ -105,7 +108,9 @@ def _says(scene: Scene, host: Host) -> Iterator[Sentence]:
     facts = node.description
     silence = SILENCE.sub(rf"it was marked as {host.word} after \1 without an answer", node.message)
     notes = (silence, node.sickness, facts.low_disk, facts.low_volume_pool, *facts.wire.problems)
-    yield from (Sentence(Tone.OK, (), as_sentence(note, view.node_ids)) for note in notes if note)
+    stays = why_node_stays(view, node.id) if node.availability is Availability.DRAIN else ()
+    for note in filter(None, (*notes, *stays)):
+        yield Sentence(Tone.OK, (), as_sentence(note, view.node_ids))
     live = (tile.task for tile in host.tiles if tile.task.is_live)
     if held := list(dict.fromkeys(task.service_name for task in live if held_by(view, task))):
         its = "its volumes are" if len(held) == 1 else "their volumes are"
@@ -113,13 +118,17 @@ def _says(scene: Scene, host: Host) -> Iterator[Sentence]:
         yield Sentence(Tone.OK, (*names, f" cannot run elsewhere: {its} only here."))
 
 
-def _buttons(node: Node) -> Iterator[Button]:
+def _buttons(view: View, node: Node) -> Iterator[Button]:
     if node.availability is not Availability.ACTIVE:
         yield evolve(node_button("activate", "Activate: take tasks", node.name), is_advised=True)
     elif node.state is not NodeState.DOWN:
         yield node_button("pause", "Pause: nothing new", node.name)
     if node.availability is not Availability.DRAIN:
-        yield node_button("drain", "Drain: move all away", node.name)
+        drain = node_button("drain", "Drain: move all away", node.name)
+        kept = in_words(
+            sorted({x.service_name for x in view.tasks_on(node.id) if is_kept(view, x)})
+        )
+        yield evolve(drain, question=kept and f"{drain.asks} Data keeps {kept} on this node.")
 
 
 def _row(scene: Scene, tile: Tile) -> TaskRow:

@@ -57,6 +57,7 @@ from meshswarm.network.traffic_report import virtual_addresses
 from meshswarm.reports.event_history import Event
 from meshswarm.reports.wording import node_name
 from meshswarm.store.commands import RemoveService
+from meshswarm.store.lookups.stack_revisions import revision_in_words
 from meshswarm.store.lookups.standby import sets_by_volume, sets_of
 from meshswarm.store.view import View
 
@@ -226,7 +227,14 @@ def _predicate(view: View, state: ServiceState, replicas: Sequence[Replica]) -> 
         return (f" is {state.detail}.",)
     if rollout is not None and rollout.is_under_way:
         way = "back to" if rollout.phase.goes_back else "to"
-        return (f" is on its way {way} another version.",)
+        old = view.revisions[state.service.id].get(rollout.stable_revision)
+        is_same = (
+            way == "to"
+            and old
+            and old.number != rollout.revision
+            and old.task == state.service.spec.task
+        )
+        return (" is restarting." if is_same else f" is on its way {way} another version.",)
     if state.condition is Condition.CHANGING:
         return (" is changing." if state.serving else " is starting.",)
     if not replicas:
@@ -330,7 +338,8 @@ def _policy(policy: UpdatePolicy) -> str:
 
 def _row(scene: Scene, service: Service, replica: Replica, *, is_explained: bool) -> ReplicaRow:
     view, task, slot = scene.survey.view, replica.task, replica.slot
-    revisions = [str(one.revision) for one in (*slot.stopping, *slot.surplus, task) if one]
+    tasks = (one for one in (*slot.stopping, *slot.surplus, task) if one)
+    revisions = [revision_in_words(view, service, one.revision) for one in tasks]
     use = scene.usage.tasks.get(task.id) if task else None
     if replica.tone is not Tone.OK:
         detail = explanation(view, service, replica, scene.survey.at_ms) if is_explained else ""
@@ -360,7 +369,7 @@ def _facts(view: View, service: Service, copies: Statuses) -> Iterator[Fact]:
     """Yield what the service is. The environment is left out, since it often holds passwords."""
     spec, task = service.spec, service.spec.task
     yield Fact("Image" if task.image else "Command", [image_of(task)], is_code=True)
-    yield Fact("Revision", [str(service.revision)])
+    yield Fact("Revision", [revision_in_words(view, service, service.revision)])
     yield Fact("Mode", [spec.mode.value] if spec.mode is not Mode.REPLICATED else [])
     if setting := spec.autoscale:
         targets = [f"{one.metric.value} {one.metric.shown(one.value)}" for one in setting.targets]

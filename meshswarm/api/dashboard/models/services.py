@@ -7,7 +7,14 @@ from enum import StrEnum
 
 from attrs import evolve, fields_dict, frozen
 
-from meshswarm.api.dashboard.buttons import Button, rollback_button, scale_button, service_button
+from meshswarm.actions.checks.effect import effect_of
+from meshswarm.api.dashboard.buttons import (
+    Button,
+    about_data,
+    rollback_button,
+    scale_button,
+    service_button,
+)
 from meshswarm.api.dashboard.models.replicas import Replica, explanation, plainly, replica_of
 from meshswarm.api.dashboard.models.words import Tone, counted
 from meshswarm.api.dashboard.state_buttons import forget_button, job_buttons
@@ -288,7 +295,8 @@ def way_back(view: View, service: Service) -> Button | None:
     button = rollback_button(f"Roll back to {target}", name, stack, earlier.number)
     differs = f"What changes: {', '.join(_changes(service.spec.task, earlier.task)) or 'nothing'}."
     harm = "This replaces its tasks."
-    harm += " The data in volumes does not go back." if volumes_of(service.spec.task) else ""
+    if volumes_of(service.spec.task) or service.spec.task.mounts != earlier.task.mounts:
+        harm += f" {about_data(effect_of(view, [evolve(service.spec, task=earlier.task)]))}"
     return evolve(button, question=f"Roll {name} back to {target}? {harm} {differs}")
 
 
