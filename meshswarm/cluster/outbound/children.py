@@ -8,15 +8,16 @@ import asyncio
 import json
 import logging
 import os
-import signal
 import socket
 import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import AsyncExitStack, nullcontext
+from subprocess import PIPE
 from typing import Any
 
 from attrs import frozen
 
+from meshswarm.cluster.outbound.runner import running
 from meshswarm.errors import MeshswarmError, Unavailable, from_wire
 from meshswarm.formats import codec
 from meshswarm.mesh.endpoint import Endpoint
@@ -80,42 +81,23 @@ async def run_work(
     ours, theirs = socket.socketpair()
     limits = {"seconds": work.seconds, "bytes": MAX_MEMORY_BYTES}
     frame = {"work": work.name, "socket": theirs.fileno(), **(acting.order if acting else {})}
+    kept = {name: os.environ[name] for name in _KEPT_VARIABLES if name in os.environ}
+    kept |= {"PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path)), "HOME": os.devnull}
+    options: dict[str, Any] = {"env": kept, "cwd": "/", "pass_fds": (theirs.fileno(),)}
+    given = json.dumps({**order, **limits, **frame}).encode()
+    start = running(program, given, None, stdout=PIPE, limit=MAX_OUTPUT_BYTES, **options)
     with ours, theirs:
-        child = await _started(program, theirs)
-        theirs.close()
-        assert child.stdin is not None, "its input is a pipe"
-        assert child.stdout is not None, "its output is a pipe"
-        try:
-            child.stdin.write(json.dumps({**order, **limits, **frame}).encode())
-            child.stdin.close()
+        async with AsyncExitStack() as stack:
+            try:
+                child = await stack.enter_async_context(start)
+            except OSError as error:
+                raise Unavailable(
+                    f"the manager cannot start a process: {error.strerror}"
+                ) from error
+            theirs.close()
             link = acting.endpoint.link_over(ours, acting.client) if acting else nullcontext()
             async with asyncio.timeout(work.seconds), link:
                 await _read(child, work, take)
-        finally:
-            if child.returncode is None or not child.stdout.at_eof():
-                with suppress(ProcessLookupError):  # `child.kill` would reap it before asyncio does
-                    os.killpg(child.pid, signal.SIGKILL)
-            await child.stdout.read()  # the pipe closes only once it is empty
-            await child.wait()
-
-
-async def _started(program: Sequence[str], theirs: socket.socket) -> asyncio.subprocess.Process:
-    kept = {name: os.environ[name] for name in _KEPT_VARIABLES if name in os.environ}
-    path = os.pathsep.join(map(os.path.abspath, sys.path))
-    try:
-        return await asyncio.create_subprocess_exec(
-            *program,
-            stdin=asyncio.subprocess.PIPE,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.STDOUT,
-            pass_fds=(theirs.fileno(),),
-            env=kept | {"PYTHONPATH": path, "HOME": os.devnull},
-            cwd="/",
-            start_new_session=True,
-            limit=MAX_OUTPUT_BYTES,
-        )
-    except OSError as error:
-        raise Unavailable(f"the manager cannot start a process: {error.strerror}") from error
 
 
 async def _read(child: asyncio.subprocess.Process, work: Work, take: Take) -> None:

@@ -3,7 +3,7 @@
 import asyncio
 import os
 import signal
-from asyncio.subprocess import Process
+from asyncio.subprocess import STDOUT, Process
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from typing import Any
@@ -53,7 +53,7 @@ class Tail:
 async def running(
     words: Sequence[str],
     given: bytes | int,
-    errors: Tail,
+    errors: Tail | None,
     *,
     grace_s: float = 0,
     kill_s: float | None = None,
@@ -67,9 +67,9 @@ async def running(
     with ExitStack() as files:
         if isinstance(given, bytes):
             given = files.enter_context(files.enter_context(in_memory(given)).open("rb")).fileno()
-        options |= {"stdin": given, "stderr": files.enter_context(errors.pipe())}
+        options["stderr"] = files.enter_context(errors.pipe()) if errors else STDOUT
         start = asyncio.ensure_future(  # noqa: TID251 - a task group would cancel it
-            asyncio.create_subprocess_exec(*words, start_new_session=True, **options)
+            asyncio.create_subprocess_exec(*words, stdin=given, start_new_session=True, **options)
         )
         try:
             yield await asyncio.shield(start)  # a cancelled start would leave children behind
@@ -91,7 +91,7 @@ def kill(process: Process, number: int = signal.SIGKILL) -> None:
 
 
 async def _stop(process: Process, number: int, wait_s: float | None) -> None:
-    if process.returncode is None:
+    if process.returncode is None or (process.stdout and not process.stdout.at_eof()):
         kill(process, number)
     with suppress(TimeoutError):
         async with asyncio.timeout(wait_s):
