@@ -10,12 +10,11 @@ from attrs import evolve, frozen
 
 from meshswarm.compose import stack_name
 from meshswarm.compose.attributes import value_types
-from meshswarm.compose.attributes.located_value import Cursor, Session
+from meshswarm.compose.attributes.located_value import Cursor, Section, Session
 from meshswarm.compose.attributes.table import TABLE
 from meshswarm.compose.convert import profiles, volumes_from
 from meshswarm.compose.convert import stack as convert
 from meshswarm.compose.convert.build_specs import Build, builds_of
-from meshswarm.compose.convert.cron_services import with_cron_jobs
 from meshswarm.compose.convert.files import Content
 from meshswarm.compose.convert.project_files import (
     FilePacker,
@@ -34,6 +33,9 @@ from meshswarm.compose.source import older_forms, yaml_source
 from meshswarm.compose.source.assembly import Assembler, Read
 from meshswarm.compose.source.interpolate import Decrypt, Variables, is_clean
 from meshswarm.compose.source.yaml_source import MAIN, Origin
+from meshswarm.errors import Invalid
+from meshswarm.model.cron_labels import checked_cron_job, is_cron_job
+from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
 
 __all__ = ["Loaded", "check", "load", "load_project", "normalised", "resolved"]
@@ -214,3 +216,34 @@ def _made(cursor: Cursor, name: str, read: Read, look: Look | None) -> Loaded | 
         directory=cursor.session.directory,
         rollback_on_failure=own is not None and own.get("rollback_on_failure", False),
     )
+
+
+def with_cron_jobs(stack: StackSpec, root: Section) -> StackSpec:
+    """Return the stack with a job in place of each such service."""
+    scheduled = {spec.name for spec in stack.services if is_cron_job(spec)}
+    services, jobs = [], list(stack.jobs)
+    for written in stack.services:
+        section = root.get("services")[written.name.removeprefix(f"{stack.name}_")]
+        spec = _without_waits(written, scheduled, section)
+        if spec.name not in scheduled:
+            services.append(spec)
+            continue
+        holder: Section = section.get("deploy") or section
+        try:
+            jobs.append(checked_cron_job(spec))
+        except Invalid as error:
+            holder.at("labels").cannot_run(error.message)
+    return evolve(stack, services=tuple(services), jobs=tuple(jobs))
+
+
+def _without_waits(spec: ServiceSpec, scheduled: set[str], section: Section) -> ServiceSpec:
+    """Return the service without its dependencies on scheduled ones, which Swarm ignores too."""
+    owners = (spec.task.network_service, spec.task.pid_service, spec.task.ipc_service)
+    for other in sorted(scheduled.intersection(one.service for one in spec.depends_on)):
+        which = f"{other}, which its labels run on a schedule"
+        if other in owners:
+            section.cursor.cannot_run(f"cannot share a namespace with {which}")
+        else:
+            section.cursor.warn(f"does not wait for {which}")
+    waits = tuple(one for one in spec.depends_on if one.service not in scheduled)
+    return evolve(spec, depends_on=waits)

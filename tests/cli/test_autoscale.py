@@ -5,8 +5,8 @@ import json
 import pytest
 from attrs import evolve
 
-from meshswarm.cli.autoscale.load_file import assumptions, load_changes
 from meshswarm.cli.main import main
+from meshswarm.cli.simulate.commands import assumptions, load_changes
 from meshswarm.features.autoscale.decide.needs import History
 from meshswarm.features.autoscale.decide.rule import decide
 from meshswarm.features.autoscale.decide.status import Status

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.compose.attributes.reference import markdown
+from meshswarm.cli.stacks.compose import markdown
 from meshswarm.compose.attributes.table import TABLE
 from tools.references.pages import GENERATED, renewed
 from tools.references.source import fields_of, keys_of

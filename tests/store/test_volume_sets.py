@@ -3,7 +3,7 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.control.nodes.forgotten_nodes import forgettable
+from meshswarm.control.nodes.states import forgettable
 from meshswarm.errors import Conflict
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId

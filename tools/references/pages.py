@@ -6,7 +6,7 @@ The part of a page above the reference is written by hand.
 from collections.abc import Callable
 from pathlib import Path
 
-from meshswarm.compose.attributes import reference as compose
+from meshswarm.cli.stacks import compose
 from tools.references import commands, json_keys, limits, metrics, settings, tables
 
 DOCS = Path(__file__).parents[2] / "meshswarm" / "docs"

@@ -3,6 +3,7 @@
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import groupby
 from typing import Annotated, Any
 
 import typer
@@ -14,10 +15,19 @@ from meshswarm.cli.stacks.project import EnvFiles, File, Files, Name, Profiles
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Output, options_of
 from meshswarm.cli.terminal.output import Column, Listing, show, show_document
-from meshswarm.compose.attributes.reference import rows_for
+from meshswarm.compose.attributes.attribute import Attribute, Support
+from meshswarm.compose.attributes.table import TABLE
 from meshswarm.compose.diagnostics import Report
 from meshswarm.compose.load import check, resolved
 from meshswarm.compose.resolved.canonical import config_of, for_json
+from meshswarm.errors import NotFound
+
+_WORDS = {
+    Support.APPLIED: "yes",
+    Support.IGNORED: "no effect",
+    Support.LATER: "not yet",
+    Support.REFUSED: "no",
+}
 
 
 class _WithRootCommands(TyperGroup):
@@ -129,3 +139,50 @@ def support(
     )
     listing = Listing(columns=columns, rows=rows_for(key or ""), name_key="attribute")
     show(options_of(ctx, output), listing)
+
+
+def rows_for(key: str) -> list[dict[str, object]]:
+    """Return a row for each attribute whose path contains `key`, or for all if `key` is "".
+
+    :raises NotFound: if there is no such attribute.
+    """
+    found = [row for path, row in TABLE.items() if _is_meant(path, key)]
+    if not found:
+        raise NotFound(f"Compose has no attribute `{key}`", hint="meshswarm compose support")
+    return [_row(attribute) for attribute in found]
+
+
+def _is_meant(path: str, key: str) -> bool:
+    """Return whether `path` is the attribute `key`, or an attribute below `key`."""
+    return f".{key}." in f".{path}." or not key
+
+
+def _row(attribute: Attribute) -> dict[str, object]:
+    return {
+        "attribute": attribute.path,
+        "support": _WORDS[attribute.support],
+        "meaning": attribute.summary or attribute.hint,
+    }
+
+
+def markdown() -> str:
+    """Return the attributes as a table for each part of a file, for the manual.
+
+    Neighbouring attributes with the same support and meaning share a row.
+    """
+    parts: dict[str, list[str]] = {}
+    for (top, support, meaning), paths in groupby(TABLE, _part_and_cells):
+        names = ", ".join(f"`{path.removeprefix(f'{top}.*.')}`" for path in paths)
+        parts.setdefault(top, []).append(f"| {names} | {support} | {meaning} |")
+    head = "| Attribute | Works | Meaning |\n| --- | --- | --- |"
+    tables = (
+        f"### {f'Under `{top}`' if top else 'The file'}\n\n{head}\n" + "\n".join(lines)
+        for top, lines in parts.items()
+    )
+    return "\n\n".join(tables) + "\n"
+
+
+def _part_and_cells(path: str) -> tuple[str, str, str]:
+    top, _, below = path.partition(".*.")
+    row = _row(TABLE[path])
+    return top if below else "", str(row["support"]), str(row["meaning"]).replace("|", "\\|")

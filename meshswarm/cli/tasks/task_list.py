@@ -12,6 +12,7 @@ from attrs import field, frozen
 from meshswarm.cli.terminal.listing import Filter
 from meshswarm.cli.terminal.options import Format
 from meshswarm.cli.terminal.output import Column, Listing, Row
+from meshswarm.cli.terminal.rows import as_int
 from meshswarm.control.services.slots import Slot, slots_of
 from meshswarm.formats.wording import age
 from meshswarm.ids import TaskId
@@ -164,7 +165,7 @@ def _columns(scope: Scope, now_ms: int) -> tuple[Column, ...]:
         Column("STATE", _state, is_kept=True),
         Column("IMAGE", "image"),
         Column("REVISION", "revision", is_wide=True),
-        Column("SINCE", lambda row: age(_number(row["since_ms"]), now_ms)),
+        Column("SINCE", lambda row: age(as_int(row["since_ms"]), now_ms)),
         Column("ID", "id", is_wide=not is_all),
         Column("DESIRED", "desired", is_wide=not is_all),
         Column("HEALTH", "health", is_wide=True),
@@ -204,19 +205,14 @@ def _ended(row: Row, now_ms: int) -> str:
                 reason = Reason.NODE_DOWN.value
             is_exit = code is not None and reason in ("", Reason.EXITED.value, "completed")
             how = f"exit code {code}" if is_exit else str(reason or state).replace("_", " ")
-            return f"{_count(row, ended)} ended, last: {how} ({age(_number(at_ms), now_ms)} ago)"
+            return f"{_count(row, ended)} ended, last: {how} ({age(as_int(at_ms), now_ms)} ago)"
         case _:
             return ""
 
 
 def _count(row: Row, kept: object) -> int:
     """Return how many tasks ended. Only the last of many quick failures are kept."""
-    return max(_number(kept), _number(row["attempt"]))
-
-
-def _number(value: object) -> int:
-    assert isinstance(value, int), f"a number, not {value!r}"
-    return value
+    return max(as_int(kept), as_int(row["attempt"]))
 
 
 def task_row(view: View, task: Task, *, is_replaced: bool = False) -> Row:

@@ -68,10 +68,10 @@ def running_text(row: Row) -> str:
 
 def _counts(row: Row) -> str:
     """Return `running/desired` with the completed slots, or `completed` if there are no others."""
-    counts, completed = f"{row['running']}/{row['desired']}", _int(row["completed_slots"])
+    counts, completed = f"{row['running']}/{row['desired']}", as_int(row["completed_slots"])
     if not completed:
         return counts
-    is_all = not row["running"] and completed >= _int(row["desired"])
+    is_all = not row["running"] and completed >= as_int(row["desired"])
     return "completed" if is_all else f"{counts} ({completed} completed)"
 
 
@@ -284,9 +284,9 @@ def _stack_row(view: View, name: str) -> Row:
     return {
         "name": name,
         "services": len(view.services_of(name)),
-        "running": sum(_int(row["running"]) + _int(row["completed"] or 0) for row in rows),
-        "desired": sum(_int(row["desired"]) for row in rows),
-        "completed_slots": sum(_int(row["completed_slots"]) for row in rows),
+        "running": sum(as_int(row["running"]) + as_int(row["completed"] or 0) for row in rows),
+        "desired": sum(as_int(row["desired"]) for row in rows),
+        "completed_slots": sum(as_int(row["completed_slots"]) for row in rows),
         "created_at": instant(view.stacks[name].created_at_ms),
         "updated_at": instant(view.stacks[name].updated_at_ms),
     }
@@ -303,6 +303,7 @@ def effects(done: Sequence[tuple[str, str]]) -> Listing:
 # --- plain values ---------------------------------------------------------------------------------
 
 
-def _int(value: object) -> int:
+def as_int(value: object) -> int:
+    """Return a cell that must be a number."""
     assert isinstance(value, int), f"a number, not {value!r}"
     return value

@@ -14,9 +14,9 @@ from meshswarm.cluster.consensus.driver import Driver
 from meshswarm.cluster.consensus.proposals import Proposals
 from meshswarm.cluster.members.membership import Membership
 from meshswarm.control.nodes.events import forgets
-from meshswarm.control.nodes.forgotten_nodes import forgettable
 from meshswarm.control.nodes.liveness import LivenessPolicy
 from meshswarm.control.nodes.lost_tasks import borne_ms
+from meshswarm.control.nodes.states import forgettable
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.ids import NodeId
 from meshswarm.model.member import Member, MemberRole

@@ -6,6 +6,8 @@ suspect for as long as it announced. A node of an earlier release cannot announc
 likely being upgraded. `lost_tasks` decides about the tasks of dead nodes.
 """
 
+from collections.abc import Iterator
+
 from attrs import frozen
 
 from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
@@ -13,9 +15,12 @@ from meshswarm.control.nodes.mass_outage import Silence, Storm, is_held, latest_
 from meshswarm.control.pass_state import PassState
 from meshswarm.ids import NodeId
 from meshswarm.model.ailment import AilmentKind
-from meshswarm.model.node import Node, NodeState
+from meshswarm.model.node import Node, NodeRole, NodeState
 from meshswarm.store.commands import SetNodeState
+from meshswarm.store.lookups.standby_prospects import sets_keeping
+from meshswarm.store.lookups.volumes import names_on
 from meshswarm.store.versions import WITH_RESTARTS, is_earlier
+from meshswarm.store.view import View
 
 
 @frozen(kw_only=True)
@@ -200,3 +205,29 @@ def _wake(state: PassState, node: Node, silence: Silence, policy: LivenessPolicy
         if silence.ms < limit_ms:
             state.wake(state.now_ms + limit_ms - silence.ms)
             return
+
+
+def forgettable(view: View, after_ms: int, now_ms: int) -> Iterator[Node]:
+    """Yield the workers that have been down for `after_ms` of log time, by name. 0 means never.
+
+    Nodes stay if a task or a volume set needs them, or if they have volumes of a present service or
+    job. Nodes of pools stay too: a pool would delete the host of a forgotten node.
+    """
+    if not after_ms:
+        return
+    for node in view.sorted_nodes():
+        is_dead = node.state is NodeState.DOWN and node.role is NodeRole.WORKER
+        if is_dead and now_ms - node.since_ms >= after_ms and not _is_needed(view, node.id):
+            yield node
+
+
+def _is_needed(view: View, node_id: NodeId) -> bool:
+    if any(task.is_live for task in view.tasks_on(node_id)) or any(sets_keeping(view, node_id)):
+        return True
+    if any(one.node_id == node_id for pool in view.node_pools.values() for one in pool.state.nodes):
+        return True
+    return any(
+        held.service in view.service_ids or held.service in view.job_ids
+        for held in view.held_volumes.values()
+        if names_on(held, node_id)
+    )

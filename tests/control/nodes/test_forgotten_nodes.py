@@ -2,7 +2,7 @@
 
 from attrs import evolve
 
-from meshswarm.control.nodes.forgotten_nodes import forgettable
+from meshswarm.control.nodes.states import forgettable
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.model.volume import HeldVolumes
 from tests.support.builders import NOW_MS, node, service, task, view

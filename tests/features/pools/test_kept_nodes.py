@@ -3,7 +3,7 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.control.nodes.forgotten_nodes import forgettable
+from meshswarm.control.nodes.states import forgettable
 from meshswarm.errors import Conflict, Invalid
 from meshswarm.features.pools.decide.down_hosts import TOGETHER_MS
 from meshswarm.features.pools.decide.steps import DRAIN_MS, decide_pool

@@ -65,7 +65,6 @@ _RECURSIVE: Mapping[str, dict[str, bool]] = {
 }
 """The engine's options for mounts below the source of a bind mount."""
 
-_EXITED = re.compile(r"Exited \((\d+)\)")
 
 _SEEN = (FileForm.WHOLE, FileForm.FOLDER)
 
