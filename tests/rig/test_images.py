@@ -208,17 +208,22 @@ def test_a_layer_that_decayed_on_both_keepers_comes_from_an_engine(user):
     eventually(lambda: DAMAGED in [one.event for one in view(user.hosts).find_node("c").events])
 
 
-def test_a_full_disk_fails_only_its_node(user):
-    folder = user.file("b", b"").parent
-    data = layer(MB)
-    folder.mkdir(parents=True, exist_ok=True)
-    small = user.hosts.rig.disk("b", MB // 2)
-    user.file("b", data).with_suffix(".part").symlink_to(small / "part")
-    said = user.push("big:1", [data], code=6)
+@pytest.mark.parametrize("host", ["a", "b"], ids=["upload", "fetch"])
+def test_a_disk_that_fills_fails_only_its_node_until_there_is_space(user, host):
+    data, name = layer(6 * MB), f"big:{host}"
+    file, small = user.file(host, data), user.hosts.rig.disk(host, 8 * MB)
+    (small / "other").write_bytes(bytes(3 * MB))
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.with_suffix(".part").symlink_to(small / "part")
+    said = user.push(name, [data], code=6)
     assert "No space left" in said
-    assert "meshswarm prune --node b" in said
-    assert user.having("big:1") == "ac"
-    assert (small / "part").stat().st_size == 0
+    assert f"meshswarm prune --node {host}" in said
+    assert user.having(name) == "abc".replace(host, "")
+    eventually(lambda: (small / "part").stat().st_size == 0)
+    assert not file.exists()
+    (small / "other").unlink()
+    user.run(f"image push {name}")
+    assert user.having(name) == "abc"
 
 
 def test_the_next_client_goes_on_where_a_killed_one_ended(user):
