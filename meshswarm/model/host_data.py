@@ -168,6 +168,15 @@ def is_shared_data(service: ServiceSpec, mount: Mount) -> bool:
     )
 
 
+def writes_through_host(task: TaskSpec) -> bool:
+    """Return whether the task can write to a network volume, or to a path that may be shared."""
+    return any(
+        not is_of_host(path) if (path := path_of(one)) else _is_on_network(one)
+        for one in task.mounts
+        if not one.read_only
+    )
+
+
 def _may_run_twice(service: ServiceSpec, task: TaskSpec) -> bool:
     """Return whether the service's own settings let two of its tasks write at a time."""
     most = service.autoscale.max if service.autoscale else service.replicas

@@ -16,6 +16,7 @@ from meshswarm.agent.fence.interface import Fence, Leased
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.task_record import HeldState, Records, TaskRecord
 from meshswarm.ids import TaskId
+from meshswarm.model.host_data import writes_through_host
 from meshswarm.model.task import Reason, TaskState
 
 log = logging.getLogger(__name__)
@@ -50,6 +51,8 @@ def leased_of(record: TaskRecord, renewed_ms: int) -> Leased | None:
         is_starting, grace_s = False, spec.stop_grace_period_s
     else:
         return None
+    if assignment and assignment.volume_set and writes_through_host(assignment.spec):
+        grace_s = 0  # the fence cannot cut the host's mounts, and the successor does not wait
     return Leased(
         task_id=record.task_id,
         until_ms=renewed_ms + round(1_000 * after_s),

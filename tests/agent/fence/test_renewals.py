@@ -14,16 +14,18 @@ from meshswarm.agent.task_record import Exit, HeldState, Report, Stop, TaskRecor
 from meshswarm.ids import TaskId
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import DesiredState, Reason, TaskState, TaskStatus
+from meshswarm.model.volume import Mount, MountKind
 from tests.agent.assignments import assignment, full, spec
 from tests.agent.toy import Toy
 
 T1 = TaskId("t1")
 LEASED = spec(stop_after_s=10.0, stop_grace_period_s=5.0)
+NFS = Mount(kind=MountKind.VOLUME, source="v", target="/v", driver_options={"type": "nfs"})
 
 
-def running(volume_set: str = "") -> TaskRecord:
+def running(volume_set: str = "", runs: TaskSpec = LEASED) -> TaskRecord:
     toy = Toy()
-    toy.tell(full(evolve(assignment(runs=LEASED), volume_set=volume_set)))
+    toy.tell(full(evolve(assignment(runs=runs), volume_set=volume_set)))
     toy.settle()
     return toy.records[T1]
 
@@ -90,6 +92,25 @@ def test_the_deadline_is_one_lease_after_the_last_renewal() -> None:
     assert (False, False) == (task.is_starting, task.must_be_cut)
     assert leased_of(without_lease(running()), 2_000) is None
     assert leased_of(exited(running()), 2_000) is None
+
+
+@pytest.mark.parametrize(
+    ("volume_set", "mount", "grace_s"),
+    [
+        ("s", NFS, 0),
+        ("s", Mount(kind=MountKind.BIND, source="/mnt/nfs", target="/v"), 0),
+        ("s", Mount(kind=MountKind.BIND, source="/etc/localtime", target="/v"), 5),
+        ("s", evolve(NFS, read_only=True), 5),
+        ("s", evolve(NFS, driver_options={}), 5),
+        ("", NFS, 5),
+    ],
+)
+def test_a_task_of_a_set_that_writes_to_shared_storage_is_killed_at_its_deadline(
+    volume_set: str, mount: Mount, grace_s: float
+) -> None:
+    task = leased_of(running(volume_set, evolve(LEASED, mounts=(mount,))), 0)
+    assert task is not None
+    assert grace_s == task.grace_s
 
 
 def test_a_container_is_named_from_the_moment_when_its_start_may_be_under_way() -> None:
