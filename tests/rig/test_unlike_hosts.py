@@ -12,12 +12,15 @@ import sys
 
 import pytest
 
+from meshswarm.agent.fence.processes import Finder
+from meshswarm.agent.network.resets import peers_of
 from meshswarm.model.addresses import mac_of
 from meshswarm.network.devices import tunnel_of
 from tests.rig.test_services import are_ready
 from tests.support.dev import eventually
 from tests.support.firewalls import close_with_nftables, close_with_ufw
 from tests.support.shop_hosts import PATIENT, Shop
+from tools.rig.answerer import ask_over
 from tools.rig.engine import SUITE_VARIABLE
 from tools.rig.fleet import CLIENTS, fleet
 from tools.rig.traffic import service
@@ -131,3 +134,30 @@ def test_a_port_stays_with_the_program_that_has_it_until_that_ends(shop):
         assert client.getsockname() == accepted.getpeername()
     shop.other_program.close()
     eventually(lambda: shop.answers("a", TAKEN) and not shop.node("a").description.wire.problems)
+
+
+def test_idle_connections_through_wireguard_are_reset_when_their_task_is_lost(shop):
+    # A task is given up only if another node can take it.
+    shop.run("node", "pause", "a")
+    shop.run("service", "update", "shop_web", "--constraint-rm", "node.hostname == b")
+    shop.run("node", "activate", "a")
+    shop.await_answers(WEB)
+    (app,) = shop.hosts.running("shop_app")
+    pid, web = Finder().find([app.id], 0)[app.id][0].pid, shop.virtual("web", "safe")
+    assert "b" == shop.ask("a", APP, "hold web 80")["node"]
+    assert web in peers_of(pid)
+    with shop.rig.entered("a"):
+        on_host = shop.connected("a", WEB)
+    with on_host, shop.connected("a", WEB) as outside:
+        assert ["b", "b"] == [ask_over(one)["node"] for one in (on_host, outside)]
+        shop.rig.unplug("b")
+        try:
+            eventually(lambda: web not in peers_of(pid))
+            for one in (on_host, outside):
+                with pytest.raises(ConnectionError):
+                    one.recv(1)
+        finally:
+            shop.rig.plug("b")
+    eventually(lambda: are_ready(shop.hosts))
+    shop.run("service", "rollback", "shop_web")
+    shop.await_answers(WEB)
