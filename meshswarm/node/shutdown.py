@@ -6,7 +6,7 @@ import logging
 from meshswarm.agent.agent import Agent
 from meshswarm.agent.init_system import host_shuts_down, is_stopped_for_good
 from meshswarm.cluster.manager_node import ManagerNode
-from meshswarm.control.nodes.drain import awaited_tasks
+from meshswarm.control.nodes.kept_tasks import awaited_tasks
 from meshswarm.errors import MeshswarmError
 from meshswarm.formats import codec
 from meshswarm.mesh.endpoint import Endpoint

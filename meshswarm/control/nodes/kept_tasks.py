@@ -1,11 +1,15 @@
-"""Find the tasks that cannot leave a node until a user moves their data, and say how to do that."""
+"""Find the tasks that keep a node: those whose data a user must move, and those of a shutdown."""
 
-from meshswarm.control.nodes.drain import goes_by_ms
+from meshswarm.control.nodes.drain import goes_by_ms, is_evacuated
+from meshswarm.control.pass_state import PassState
+from meshswarm.control.scheduling.schedule import home_of_task, why_nowhere
+from meshswarm.control.standby.takeovers import target_of
 from meshswarm.control.volumes.homes import forget_command, move_advice
 from meshswarm.control.volumes.host_volumes import held_by, is_lost
 from meshswarm.ids import NodeId
+from meshswarm.model.standby import VolumeSet
 from meshswarm.model.task import Task
-from meshswarm.store.lookups.standby import set_among
+from meshswarm.store.lookups.standby import is_switching, set_among, sorted_sets
 from meshswarm.store.lookups.standby_prospects import prospect_of, sets_keeping
 from meshswarm.store.lookups.volume_transfers import name_of, transfer_using
 from meshswarm.store.view import View
@@ -52,3 +56,36 @@ def why_node_stays(view: View, node_id: NodeId) -> list[str]:
         f"volumes there; {way_off(view, task)}"
         for task in sorted(kept, key=lambda one: (one.service_name, one.slot))[:MOST_NAMED]
     ]
+
+
+# `misplaced_tasks` marks the tasks that can leave such a node, and `drain` moves them.
+def awaited_tasks(view: View, node_id: NodeId) -> list[str]:
+    """Return the names of the node's tasks that are stopping, or that another host can take over.
+
+    The volumes that a standby can take over follow. Successors on hosts that shut down too do not
+    count, so such hosts never wait for each other.
+    """
+    state = PassState(view, view.clock_ms)
+    running = (task for task in view.tasks_on(node_id) if not task.status.state.is_terminal)
+    return sorted(
+        f"{task.service_name}.{task.slot}"
+        for task in running
+        if not task.is_live or (is_evacuated(view, task) and _has_a_way_out(state, task))
+    ) + [row.title for row in sorted_sets(view) if _moves(view, row, node_id)]
+
+
+def _moves(view: View, row: VolumeSet, node_id: NodeId) -> bool:
+    """Return whether the set is leaving the node or is about to, or is on its way to the node."""
+    if row.takeover is not None:
+        return node_id in (row.owner, row.takeover.target)
+    return row.owner == node_id and (is_switching(row) or target_of(view, row) is not None)
+
+
+def _has_a_way_out(state: PassState, task: Task) -> bool:
+    view = state.view
+    for other in state.slots_of(task.service_id).rows_of((task.slot,)):
+        if other.is_live and other.node_id is not None and other.id != task.id:
+            return not view.nodes[other.node_id].is_shutting_down
+    home = home_of_task(state, task)
+    tied = home if home and home.company else None
+    return not why_nowhere(state, view.spec_of(task).task, task.service_name, home=tied)

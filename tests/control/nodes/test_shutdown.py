@@ -4,8 +4,9 @@ import pytest
 from attrs import evolve
 
 from meshswarm.control.explain.why import while_silent
-from meshswarm.control.nodes.drain import awaited_tasks, tell_leaving
+from meshswarm.control.nodes.drain import tell_leaving
 from meshswarm.control.nodes.events import node_events
+from meshswarm.control.nodes.kept_tasks import awaited_tasks
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.model.network import Port
 from meshswarm.model.node import Availability, Node, NodeState

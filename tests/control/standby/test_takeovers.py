@@ -3,7 +3,7 @@
 import pytest
 
 from meshswarm.cluster.members.recovery import leaving_out
-from meshswarm.control.nodes.drain import awaited_tasks
+from meshswarm.control.nodes.kept_tasks import awaited_tasks
 from meshswarm.control.standby.takeovers import OFFERS_MS, PAUSE_MS, STALL_MS, patience_ms
 from meshswarm.model.node import Availability
 from meshswarm.model.standby import LEASE_S, TakeoverKind

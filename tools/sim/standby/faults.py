@@ -9,7 +9,7 @@ from functools import partial
 
 from attrs import evolve
 
-from meshswarm.control.nodes.drain import awaited_tasks
+from meshswarm.control.nodes.kept_tasks import awaited_tasks
 from meshswarm.errors import MeshswarmError
 from meshswarm.forecast.clock import Coro, EventLoop
 from meshswarm.ids import NodeId
