@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
+from meshswarm.agent.fence import watchdog
 from meshswarm.agent.fence.host_fence import HostFence
 from meshswarm.agent.fence.interface import Leased
 from meshswarm.agent.fence.kernel import KERNEL_SLACK_MS
@@ -159,6 +160,21 @@ def test_the_watchdog_signals_and_kills_a_task_and_then_ends(host: Fenced, box: 
     assert ("asked", "137") == (docker("logs", box.id), box.said("State.ExitCode"))
     assert HostFence(host.directory.path.parent, "").has_cut(T1), "the next agent learns it too"
     eventually(lambda: host.directory.running_release() is None)
+
+
+def test_a_task_without_grace_stands_still_before_the_slow_resets(host, tmp_path, monkeypatch):
+    box, states = host.start(), []
+
+    def reset(first):
+        eventually(lambda: "(stopped)" in Path(f"/proc/{first.pid}/status").read_text())
+        states.append("stopped")
+
+    monkeypatch.setattr(watchdog.processes, "reset_connections", reset)
+    order = {"until_ms": 0, "lease_ms": 0, "grace_ms": 0, "stop_signal": 0, "can_be_cut": True}
+    request = {"tasks": {T1: order | {"container": box.id}}, "released": []}
+    watchdog.Watchdog(tmp_path).answer(request)
+    assert ["stopped"] == states
+    eventually(has_ended(box))
 
 
 def test_renewals_and_a_new_watchdog_lose_no_packet(host: Fenced, box: Box) -> None:

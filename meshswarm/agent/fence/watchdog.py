@@ -95,6 +95,13 @@ class Watched:
             self.look_at_ms = now_ms + (ENDING_MS if self.order.is_starting else RUNNING_MS)
         return now_ms >= self.look_at_ms
 
+    def halt_if_urgent(self, marks: list[Mark], now_ms: int) -> None:
+        """Halt a task that has no grace period at its deadline. Its sockets stay for the resets."""
+        if now_ms >= self.until_ms and not self.order.grace_ms:
+            for mark in marks:
+                with suppress(OSError):  # `_end` reports it
+                    procfs.send(mark, signal.SIGSTOP)
+
     def look(self, marks: list[Mark], now_ms: int) -> bool:
         """Fence the task's processes, or end them. Return whether to go on watching it."""
         order, was_seen = self.order, self.first is not None
@@ -203,6 +210,8 @@ class Watchdog:
         due = {key: task for key, task in self.tasks.items() if task.needs_look(now_ms)}
         containers = {task.order.container for task in due.values()} - {""}
         found = self._finder.find(containers, now_ms) if containers else {}
+        for task in due.values():  # first, since the resets of each task take time
+            task.halt_if_urgent(found.get(task.order.container, []), now_ms)
         for key, task in due.items():
             marks = [Mark(*task.order.process)] if task.order.process else []
             marks = found.get(task.order.container) or [one for one in marks if one.is_alive]

@@ -12,7 +12,6 @@ from attrs import field, frozen
 from meshswarm.cli.terminal.listing import Filter
 from meshswarm.cli.terminal.options import Format
 from meshswarm.cli.terminal.output import Column, Listing, Row
-from meshswarm.cli.terminal.rows import as_int
 from meshswarm.control.services.slots import Slot, slots_of
 from meshswarm.formats.wording import age
 from meshswarm.ids import TaskId
@@ -262,3 +261,9 @@ def _of_its_node(view: View, task: Task) -> str:
     if node is None or not is_silent or not task.is_live:
         return ""
     return f"its node is {state_in_words(node)}"
+
+
+def as_int(value: object) -> int:
+    """Return a cell that must be a number."""
+    assert isinstance(value, int), f"a number, not {value!r}"
+    return value

@@ -9,6 +9,7 @@ name, role, state, availability, runtimes and leader. The keys of `cluster statu
 from collections.abc import Sequence
 
 from meshswarm.actions.checks.overlay_status import Overlay
+from meshswarm.cli.tasks.task_list import as_int
 from meshswarm.cli.tasks.task_list import task_row as task_row
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.control.scheduling.filters import addresses_of
@@ -301,9 +302,3 @@ def effects(done: Sequence[tuple[str, str]]) -> Listing:
 
 
 # --- plain values ---------------------------------------------------------------------------------
-
-
-def as_int(value: object) -> int:
-    """Return a cell that must be a number."""
-    assert isinstance(value, int), f"a number, not {value!r}"
-    return value

@@ -109,7 +109,7 @@ def patience_ms(view: View, row: VolumeSet, policy: LivenessPolicy) -> int:
 
 
 def _fenced_ms(policy: LivenessPolicy, restart_ms: int = 0) -> int:
-    # No process has to end in time, since the kernel cuts the tasks off.
+    # No grace period counts: the kernel cuts the tasks off, and those on shared storage get none.
     margin_ms = max(0, policy.fence_ms - FENCE_SLACK_MS) + KERNEL_SLACK_MS
     lease_ms = round(1_000 * LEASE_S) + restart_ms
     return lease_ms + lease_ms // CLOCKS_APART + margin_ms
