@@ -110,11 +110,15 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Say where leaks came from, and escape bytes that are no text: workers send UTF-8."""
+def pytest_runtest_makereport(
+    item: pytest.Item,
+) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Add leaks and the logs of hosts, and escape bytes that are no text: workers send UTF-8."""
     report = yield
     if report.failed and (origins := leaks.origins(report.longreprtext)):
         report.sections.append(("Leaks", "\n".join(origins)))
+    if report.failed:
+        report.sections += _logs_of_hosts(item)
     if report.when == "teardown":
         leaks.note_end_of(report.nodeid)
     report.sections = [(name, _sendable(text)) for name, text in report.sections]
@@ -125,6 +129,14 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
 
 def _sendable(text: str) -> str:
     return text.encode("utf-8", "backslashreplace").decode()
+
+
+def _logs_of_hosts(item: pytest.Item) -> list[tuple[str, str]]:
+    """Return the end of each node's log, since the hosts go with their fixture."""
+    given = (getattr(one, "hosts", one) for one in getattr(item, "funcargs", {}).values())
+    folders = {one.folder for one in given if type(one).__name__ == "Fleet"}
+    logs = sorted(log for folder in folders for log in folder.glob("*.log") if "." not in log.stem)
+    return [(log.name, log.read_text(errors="replace")[-6_000:]) for log in logs]
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
