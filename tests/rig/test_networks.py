@@ -65,12 +65,18 @@ def stack():
 def shop(stack):
     """The stack at rest, with a task of `web` on `b` and one on `c`."""
     eventually(lambda: are_ready(stack.hosts))
+    eventually(lambda: not any(is_troubled(stack.node(name)) for name in "abc"))
+    eventually(lambda: len(stack.hosts.running("shop_web")) <= 2)  # no task is on its way
     if {"b", "c"} != {one.host for one in stack.hosts.running("shop_web")}:
         stack.run("service", "scale", "shop_web=1")
         stack.run("service", "scale", "shop_web=2")
     stack.await_answers(WEB, APP, PLAIN)
     eventually(lambda: sorted(stack.addresses("web")) == stack.ask("a", APP, "resolve tasks.web"))
     return stack
+
+
+def is_troubled(node):
+    return node.ailments or "no answer" in str(node.description.wire.problems)
 
 
 @contextmanager

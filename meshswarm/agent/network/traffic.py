@@ -80,6 +80,8 @@ class Traffic:
         self._unseen: set[TaskId] = set()
         """Containers from before the agent's start, on which the engine has not reported yet."""
         self._silent: frozenset[NodeId] = frozenset()
+        self._is_doubted = False
+        """Whether the next pass compares everything with the kernel before its time."""
         self._echoes = Echoes()
         self.suspects_loss = asyncio.Event()
         """Set on a sign that a host is lost. Then one unanswered ping makes a node silent."""
@@ -278,7 +280,8 @@ class Traffic:
             if (is_on_trial := clock() < self._trial_ends_s) != self._host.is_on_trial:
                 self._host.is_on_trial = is_on_trial
                 self._is_due.set()
-            is_doubted = clock() >= repaired_s + REPAIR_S
+            is_doubted = self._is_doubted or clock() >= repaired_s + REPAIR_S
+            self._is_doubted = False
             is_due = self._is_due.is_set() or is_doubted or self._outlook is None
             self._is_due.clear()
             self._begun += 1
@@ -335,7 +338,10 @@ class Traffic:
                     silent = await thread.run(echoes.silent, self._outlook, weight)
                 except OSError as error:  # the pass reports a missing device
                     log.debug("cannot ping the other nodes: %s", error)
+                    self._is_doubted = True
             if silent != self._silent:
+                # The fault may be here. Repair it before the others take this node for sick.
+                self._is_doubted |= bool(silent - self._silent)
                 self._silent = silent
                 self._is_due.set()
 
