@@ -132,6 +132,9 @@ def test_the_address_survives_a_restart_a_drain_a_kill_and_power_cuts(hosts: Fle
         step(hosts, dev, settled(hosts, dev))
     settled(hosts, dev)
 
+    # Without a majority nothing is replaced, so the last host needs a replica of its own.
+    dev.run("rebalance")
+    eventually(lambda: list(NAMES) == sorted(one.host for one in hosts.running("t_web")))
     for left in (2, 1):  # the second cut leaves no majority
         (holder,) = holders(hosts)
         began_s = time.monotonic()

@@ -17,9 +17,10 @@ sed s/^IPV6=yes/IPV6=no/ /etc/default/ufw > /run/default; mount --bind /run/defa
 ufw logging off
 {}
 ufw --force enable
+ip6tables -w -P INPUT ACCEPT; ip6tables -w -P OUTPUT ACCEPT
 """
-"""The hosts share their files, so each gets a copy of ufw's. Their network has no IPv6, and
-ufw's rules for it need modules that small kernels lack."""
+"""The hosts share their files, so each gets a copy of ufw's. Its rules for IPv6 need modules
+that small kernels lack. Without them ufw blocks all IPv6, so that is opened again."""
 
 _LIKE_UFW = """
 iptables -w -A INPUT -i lo -j ACCEPT
