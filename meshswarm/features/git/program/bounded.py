@@ -124,16 +124,11 @@ async def run(
 
 @asynccontextmanager
 async def _time_limit(limit_s: float, progress: Tail | None) -> AsyncIterator[None]:
-    clock = asyncio.get_running_loop().time
+    clock, stall = asyncio.get_running_loop().time, asyncio.timeout(STALL_S if progress else None)
+    if progress is not None:
+        progress.on_more = lambda: None if stall.expired() else stall.reschedule(clock() + STALL_S)
     try:
-        async with (
-            asyncio.timeout(limit_s),
-            asyncio.timeout(STALL_S if progress else None) as stall,
-        ):
-            if progress is not None:
-                progress.on_more = lambda: (
-                    None if stall.expired() else stall.reschedule(clock() + STALL_S)
-                )
+        async with asyncio.timeout(limit_s), stall:
             yield
     except TimeoutError:
         if stall.expired():
