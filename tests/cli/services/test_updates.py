@@ -227,7 +227,7 @@ def test_an_update_that_fails_and_is_paused_ends_with_1_and_can_be_taken_back(
     assert "the rollout is paused; 0 of 2 slots are healthy, 1 failed" in reported
     assert main(["service", "rollback", WEB], client.connect) == 0
     assert client.proposed[-1] == RollBackService(
-        is_stable=True, service_id=web(client).id, revision=1
+        is_stable=True, service_id=web(client).id, revision=1, with_names=True
     )
     assert client.view.rollouts[web(client).id].phase is RolloutPhase.ROLLED_BACK
 
