@@ -124,15 +124,16 @@ MOVING = {
     ),
 }
 
-LIVE_RESTORE = """sed -i '{}' /etc/docker/daemon.json; systemctl reload docker; sleep 1"""
+LIVE_RESTORE = """sed -i '{}' /etc/docker/daemon.json; systemctl reload docker; sleep 35"""
+"""A node reads the engine's settings every 30 s. A reload ignores a key that was only removed."""
 
 STAYING = {
     "node frozen": Row(f"{SIGNAL} STOP meshswarm; sleep 25", "true"),
     "engine restarted": Row("systemctl restart docker; sleep 15", "true"),
     "live-restore": Row(
         LIVE_RESTORE.format('s/^{/{"live-restore":true,/')
-        + "; sleep 35; systemctl stop docker docker.socket; sleep 35",
-        f"{START_ENGINE}; " + LIVE_RESTORE.format('s/"live-restore":true,//'),
+        + "; systemctl stop docker docker.socket; sleep 35",
+        f"{START_ENGINE}; " + LIVE_RESTORE.format('s/"live-restore":true/"live-restore":false/'),
     ),
     "restart fails": Row(
         "echo typo >> /etc/meshswarm/node.toml; ! systemctl restart meshswarm; sleep 80",
