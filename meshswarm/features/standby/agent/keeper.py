@@ -327,7 +327,7 @@ class SetKeeper:
             for image in self._images:
                 try:
                     await self._fetch(image)
-                except RuntimeFailure as failure:
+                except (RuntimeFailure, MeshswarmError) as failure:
                     has_all = False
                     log.warning("a standby lacks the image %s: %s", image.image, failure.message)
             with suppress(TimeoutError):
