@@ -16,7 +16,7 @@ from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.errors import Conflict
 from meshswarm.formats.wording import count, listed
 from meshswarm.ids import NodeId
-from meshswarm.model.host_data import data_paths
+from meshswarm.model.host_data import data_paths, fenced, is_shared_data
 from meshswarm.model.network import NetworkMode
 from meshswarm.model.node import Node
 from meshswarm.model.service import RuntimeKind, ServiceSpec
@@ -234,6 +234,17 @@ def tell_of_protection(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> 
     for text in (text for row in rows for text in weaknesses(view, row)):
         tell(warning(text))
     covered = {name for row in rows for name in row.services}
+    for spec in specs:
+        is_replaced = spec.name in covered or fenced(spec, spec.task).stop_after_s is not None
+        shared = [one.target for one in spec.task.mounts if is_shared_data(spec, one)]
+        if shared and is_replaced and has_several_hosts(view):
+            tell(
+                warning(
+                    f"{spec.name} writes to shared storage at {listed(shared)}: a host that was "
+                    "cut off can deliver old writes after another host has taken over; power it "
+                    "off before you reconnect it (`meshswarm help volumes`)"
+                )
+            )
     lasting = (one for one in specs if not (one.mode.is_global or one.mode.is_job or one.standby))
     alone = [one.name for one in lasting if one.name not in covered and _keeps_data(one)]
     if alone and has_several_hosts(view):

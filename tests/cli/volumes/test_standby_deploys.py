@@ -1,5 +1,7 @@
 """Test the refusals and notes of a deploy about standbys, and the snapshots of releases."""
 
+import re
+
 import pytest
 from attrs import evolve
 
@@ -87,6 +89,18 @@ def test_data_must_be_on_one_node_that_has_a_pool(cluster):
     cluster.view = evolve(cluster.view, held_volumes=cluster.view.held_volumes.set(old.key, old))
     assert CONFLICT == cluster.deploy(db=DB)
     assert "t_data on n1 and t_data on n3" in cluster.err
+
+
+def test_a_deploy_warns_of_late_writes_to_shared_storage(cluster):
+    volumes = "data: {}, nfs: {driver_opts: {type: nfs, o: addr=nas, device: ':/x'}}"
+    services = {
+        "db": DB.replace("'data:/data'", "'data:/data', 'nfs:/wal'"),
+        "writer": "image: web, restart: always, volumes: ['nfs:/files']",
+        "reader": "image: web, restart: always, volumes: ['nfs:/files:ro']",
+    }
+    assert 0 == cluster.deploy(volumes=volumes, **services), cluster.err
+    warned = re.findall(r"(\w+) writes to shared storage at (\S+):", cluster.err)
+    assert [("t_db", "/wal"), ("t_writer", "/files")] == warned
 
 
 def test_two_sets_do_not_merge(cluster):
