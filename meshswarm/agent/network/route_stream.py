@@ -16,6 +16,9 @@ log = logging.getLogger(__name__)
 AGAIN_S = 1.0
 """The pause before a stream that broke is opened again."""
 
+CONFIRM_ROUNDS = 4
+"""How often a stopping task asks for the confirmation. A busy host's proxy needs more than one."""
+
 
 class RouteStream:
     """Calls `on_change` after each change of `routes`. Without a manager, the routes stay."""
@@ -59,19 +62,24 @@ class RouteStream:
         if is_new and link is not None and link.notify(Lane.DATA, APPLIED, int(routes.index)):
             self._reported = routes
 
-    async def confirm(self, index: int) -> None:
-        """Wait until all live nodes have the routes of this log index, or the manager gives up."""
+    async def confirm(self, index: int, rounds: int = CONFIRM_ROUNDS) -> None:
+        """Wait until all live nodes have the routes of this log index, for `CONFIRM_S` a round."""
         async with self._asking:
-            link = self._link
-            if index <= self._confirmed or link is None or self.routes is None:
+            if index <= self._confirmed or self._link is None or self.routes is None:
                 return
             # One question serves all tasks that leave together.
             index = max(index, self.routes.index)
-            try:
-                reply = await link.call(Lane.DATA, CONFIRM, [index, True], timeout_s=CONFIRM_S + 1)
-            except MeshswarmError as error:
-                log.warning("stopping tasks without a confirmation of routes: %s", error.message)
+            for _ in range(rounds):
+                if await self._is_confirmed(self._link, index):
+                    break
             else:
-                if reply.body is not True:
-                    log.warning("stopping tasks although some nodes may still send them traffic")
+                log.warning("stopping tasks although some nodes may still send them traffic")
             self._confirmed = index
+
+    async def _is_confirmed(self, link: Link, index: int) -> bool:
+        try:
+            reply = await link.call(Lane.DATA, CONFIRM, [index, True], timeout_s=CONFIRM_S + 1)
+        except MeshswarmError as error:
+            log.info("%s confirms no routes: %s", link.peer.name, error.message)
+            return False
+        return reply.body is True

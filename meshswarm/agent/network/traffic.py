@@ -210,7 +210,7 @@ class Traffic:
         await self._until(lambda: self._outlook is not None and self._outlook.me.is_away)
         if (outlook := self._outlook) is None or not outlook.own:
             return
-        await self.stream.confirm(outlook.routes.index)
+        await self.stream.confirm(outlook.routes.index, rounds=1)  # systemd does not wait long
         async with asyncio.TaskGroup() as group:
             for task in outlook.own:
                 if task not in chosen(outlook.endpoints[task.service_id]):
