@@ -97,7 +97,12 @@ class StepRunner:
         renewals = self._renewals() if record.stop_after_s is not None else None
         if renewals is not None:
             await renewals.before_start(record)
-        await runtime.start(record.task_id)
+        try:
+            await runtime.start(record.task_id)
+        except RuntimeFailure:
+            if renewals is not None and renewals.is_cut(record):
+                return  # the fence has killed the start, and the next step reports that
+            raise
         if renewals is not None:  # the task gets no traffic before the kernel has its deadline
             await renewals.renew()
         if self._traffic is not None:

@@ -6,13 +6,14 @@ import pytest
 from attrs import evolve
 
 from meshswarm.agent import plan
+from meshswarm.agent.carry_out import StepRunner
 from meshswarm.agent.fence.interface import Leased
 from meshswarm.agent.fence.renewals import Renewals, leased_of
 from meshswarm.agent.lease import CUT_MS
-from meshswarm.agent.runtimes.interface import RuntimeFailure
-from meshswarm.agent.task_record import Exit, HeldState, Report, Stop, TaskRecord
+from meshswarm.agent.runtimes.interface import Board, RuntimeFailure
+from meshswarm.agent.task_record import Exit, Failure, HeldState, Report, Start, Stop, TaskRecord
 from meshswarm.ids import TaskId
-from meshswarm.model.service import TaskSpec
+from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.model.task import DesiredState, Reason, TaskState, TaskStatus
 from meshswarm.model.volume import Mount, MountKind
 from tests.agent.assignments import assignment, full, spec
@@ -160,6 +161,20 @@ async def test_a_task_that_was_cut_off_ends_as_fenced_whatever_happens_later() -
         step = plan.next_step(ended, {}, 0, CUT_MS)
         assert isinstance(step, Report)
         assert (TaskState.SHUTDOWN, Reason.FENCED) == (step.status.state, step.status.reason)
+
+
+@pytest.mark.parametrize("is_cut", [True, False])
+async def test_a_start_that_the_fence_has_killed_is_no_failure_of_the_task(is_cut) -> None:
+    class Killed:
+        board = Board()
+
+        async def start(self, task_id):
+            notes.cut |= {task_id} if is_cut else set()
+            raise RuntimeFailure(Reason.START_FAILED, "write init-p: broken pipe")
+
+    notes = Notes(record := running())
+    runner = StepRunner(dict.fromkeys(RuntimeKind, Killed()), None, None, lambda: notes.renewals)
+    assert is_cut != isinstance(await runner.perform(record, Start()), Failure)
 
 
 async def test_without_a_kernel_fence_a_task_warns_and_one_of_a_volume_set_waits() -> None:

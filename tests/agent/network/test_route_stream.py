@@ -1,7 +1,5 @@
 """Test how long a task that leaves waits for the other nodes."""
 
-import asyncio
-
 import pytest
 
 from meshswarm.agent.network.route_stream import CONFIRM_ROUNDS, RouteStream
@@ -24,5 +22,6 @@ class SlowCluster:
 async def test_a_task_waits_for_a_slow_proxy_but_not_without_end(needed, asked):
     stream, link = RouteStream(lambda: None), SlowCluster(needed)
     stream.routes, stream._link = Routes(), link
-    await asyncio.gather(stream.confirm(7), stream.confirm(7))
+    for _ in range(2):  # one question serves all tasks
+        await stream.confirm(7)
     assert asked == link.asked

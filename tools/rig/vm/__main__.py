@@ -1,6 +1,7 @@
 """Use meshswarm on two virtual machines: `python3 tools/run.py test --vm [--keep] [STEP ...]`."""
 
 import argparse
+import subprocess
 import sys
 from collections.abc import Sequence
 
@@ -24,10 +25,11 @@ def main(arguments: Sequence[str]) -> None:
     if obstacle := postgres.install():
         raise CannotRun(obstacle)
     if not given.steps:
-        machines.remove()
+        _run_all(keeps=given.keep)
+        return
     machines.connect(files)
     try:
-        for name in given.steps or STEPS:
+        for name in given.steps:
             with debian.timed(name):
                 STEPS[name]()
     finally:
@@ -37,6 +39,17 @@ def main(arguments: Sequence[str]) -> None:
             print(f"rig: the machines run on; log in with: {login}", file=sys.stderr)
         else:
             machines.remove()
+
+
+def _run_all(*, keeps: bool) -> None:
+    """Run the power cuts, and then the much longer life of an installation on new machines."""
+    names = list(STEPS)
+    cuts = names.index("standby")
+    for steps in (names[cuts:], names[:cuts]):
+        machines.remove()
+        command = [sys.executable, "-m", "tools.rig.vm", *steps, *["--keep"] * keeps]
+        if subprocess.run(command, check=False).returncode:
+            raise CannotRun("a step has failed")
 
 
 def _parser() -> argparse.ArgumentParser:
