@@ -1,22 +1,29 @@
-"""Ask the nodes which of them has data at the paths that new specs write."""
+"""Ask the nodes which of them has data in the paths and volumes that new specs use."""
 
 import asyncio
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from attrs import evolve, frozen
 
-from meshswarm.actions.checks.ties import groups_with
+from meshswarm.actions.checks.standby import volumes_changing
+from meshswarm.actions.checks.ties import groups_with, names_in
 from meshswarm.actions.events import Tell, note, warn, warning
+from meshswarm.actions.volumes.sights import sights_of
 from meshswarm.client import Client
 from meshswarm.control.ties.finding import Group
-from meshswarm.errors import Denied, MeshswarmError
-from meshswarm.features.host_paths.decide import Looks, bindings, new_paths
+from meshswarm.errors import Conflict, Denied, Invalid, MeshswarmError
+from meshswarm.features.compose_projects.decide import old_project
+from meshswarm.features.compose_projects.messages import MAX_ITEMS, Question
+from meshswarm.features.host_paths.decide import Looks, bindings, new_paths, new_volumes
 from meshswarm.formats import codec
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
 from meshswarm.model.host_data import LOOK_METHOD, SPECIAL_FILES, Content, PathLook, paths_in
 from meshswarm.model.node import Node, NodeRole, NodeState
 from meshswarm.model.service import RuntimeKind, ServiceSpec
+from meshswarm.model.stack import StackSpec
+from meshswarm.store.apply import apply_command
+from meshswarm.store.lookups.disks import held_on
 from meshswarm.store.topics.volumes import BindPaths
 from meshswarm.store.versions import WITH_HOST_PATHS, behind, is_earlier
 from meshswarm.store.view import View
@@ -39,15 +46,19 @@ class Located:
 async def locate(
     client: Client, view: View, specs: Sequence[ServiceSpec], gone: Collection[str], tell: Tell
 ) -> Located:
-    """Find the data of paths that no task has used yet. The cluster does not change.
+    """Find the data of paths and volumes that no task has used yet. The cluster does not change.
 
     :raises Conflict: if several nodes have data, and nothing says which one is meant.
     """
     paths = sorted({path for spec in specs for path in new_paths(view, spec)})
-    if not paths or len(view.nodes) < 2:
+    if len(view.nodes) < 2:
         return Located(specs=tuple(specs))
-    looks = await _looks(client, view, paths, tell)
-    specs = [_with_special_files(view, spec, looks) for spec in specs]
+    at_paths = await _looks(client, view, paths, tell) if paths else {}
+    in_volumes = await _volume_looks(client, view, specs, gone, tell)
+    looks = {x: {**at_paths.get(x, {}), **in_volumes.get(x, {})} for x in {*at_paths, *in_volumes}}
+    if not looks:
+        return Located(specs=tuple(specs))
+    specs = [_with_special_files(view, spec, at_paths) for spec in specs]
     groups = groups_with(view, specs, gone)
     tied = {name for group in groups for name in group.names}
     groups += [Group(members=(spec,), ties=()) for spec in specs if spec.name not in tied]
@@ -55,13 +66,66 @@ async def locate(
     found = bindings(view, groups, own, looks)
     warn(tell, found.warnings)
     for one in found.commands:
-        node = view.nodes[one.node_id].name
-        tell(
-            note(
-                f"{one.service}.{one.slot} starts on {node}, which has {listed(one.paths, most=3)}"
-            )
-        )
+        node, data = view.nodes[one.node_id].name, listed([*one.volumes, *one.paths], most=3)
+        tell(note(f"{one.service}.{one.slot} starts on {node}, which has {data}"))
     return Located(specs=tuple(specs), commands=tuple(found.commands))
+
+
+async def of_compose(client: Client, view: View, stack: StackSpec) -> list[BindPaths]:
+    """Return the commands that lead a new stack to the data of its stopped project of Compose.
+
+    :raises Conflict: if Compose still runs the project, and that has data.
+    """
+    if names_in(view, stack.name):
+        return []
+    sights, _ = await sights_of(client, view, Question(project=stack.name))
+    if (old := old_project(view, stack, sights)) is None:
+        return []
+    if old.is_running and any(one.written for one in old.sight.containers):
+        raise Conflict(
+            f"Docker Compose runs {stack.name} on {old.node.name}, and has its data",
+            hint="`meshswarm up -d` in its folder moves it in; another name gives a new stack",
+        )
+    return [one for one in old.bindings() if one.has_unnamed]
+
+
+def with_bindings(view: View, commands: Iterable[BindPaths]) -> View:
+    """Return the view as it will be after these commands."""
+    for command in commands:
+        view = apply_command(view, command).view
+    return view
+
+
+async def _volume_looks(
+    client: Client, view: View, specs: Sequence[ServiceSpec], gone: Collection[str], tell: Tell
+) -> Looks:
+    """Return what the nodes have in the volumes that are new to the cluster.
+
+    :raises Conflict: if a volume gets or loses a standby, and another container is in the way.
+    """
+    new = sorted({name for some in new_volumes(view, specs).values() for name in some})
+    changing = volumes_changing(view, specs, gone)
+    if not new and not changing:
+        return {}
+    if len(names := {*new, *changing}) > MAX_ITEMS:
+        raise Invalid(
+            f"one deploy can add at most {MAX_ITEMS:,} volumes", hint="deploy it in parts"
+        )
+    sights, silent = await sights_of(client, view, Question(volumes=tuple(names)))
+    if silent and new:
+        nodes, volumes = listed(silent, most=5), listed(new, most=3)
+        tell(warning(f"{nodes} could not be asked for {volumes}; any data there is not used"))
+    moving_in = {one.stack for one in specs if one.stack and not names_in(view, one.stack)}
+    for node_id, sight in sights.items():
+        for volume in (x for x in changing if x in new or held_on(view, node_id, x)):
+            users = sight.users.get(volume, {})
+            if others := sorted(name for name in users if users[name] not in moving_in):
+                raise Conflict(
+                    f"the standby of {volume} cannot begin or end while the container "
+                    f"{listed(others, most=5)} on {view.nodes[node_id].name} has that volume",
+                    hint=f"nothing was changed; run `docker rm {' '.join(others)}` there",
+                )
+    return {node_id: sight.looks for node_id, sight in sights.items()}
 
 
 async def _looks(client: Client, view: View, paths: list[str], tell: Tell) -> Looks:

@@ -340,7 +340,13 @@ def _stop(record: TaskRecord, held: Held, now_ms: int, *, at_once: bool = False)
 
 
 def _grace_s(record: TaskRecord, held: Held) -> float:
-    return record.assignment.spec.stop_grace_period_s if record.assignment else held.grace_s
+    if record.assignment is None:
+        return held.grace_s
+    task, usual_s = record.assignment.task, record.assignment.spec.stop_grace_period_s
+    if task.grace_s is None or task.desired <= DesiredState.RUNNING:
+        return usual_s
+    # The leader counts on the spec's time when it replaces a fenced task.
+    return task.grace_s if record.stop_after_s is None else min(task.grace_s, usual_s)
 
 
 # --- failures -----------------------------------------------------------------------------------

@@ -84,6 +84,10 @@ def lazy_group(places: Mapping[str, str]) -> type[TyperGroup]:
                 add_context_option(command)
             return command
 
+        def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+            is_of_compose = not ctx.resilient_parsing and _means_compose_config(args)
+            return super().resolve_command(ctx, ["compose", *args] if is_of_compose else args)
+
         def format_options(self, ctx: Any, formatter: Any) -> None:
             write_groups(outlined().commands, formatter)
             super().format_options(ctx, formatter)
@@ -92,6 +96,16 @@ def lazy_group(places: Mapping[str, str]) -> type[TyperGroup]:
             """Write nothing, since the commands stand before the options."""
 
     return LazyGroup
+
+
+def _means_compose_config(words: list[str]) -> bool:
+    """Return whether this is Compose's `config`, and not a command of the group with that name."""
+    if words == ["config"]:
+        from meshswarm.actions.stacks.folder import find_folder
+
+        return find_folder() is not None
+    option = words[1].partition("=")[0] if words[0] == "config" else ""
+    return option.startswith("-") and option not in ("-h", "--help", "--context")
 
 
 def _load(name: str, place: str) -> "Command":

@@ -233,7 +233,7 @@ def _elsewhere(message: str, context: typer.Context | None, arguments: Sequence[
     ):
         return "these options of Compose come after `compose`: meshswarm compose -f FILE up"
     verb = context and context.info_name
-    if re.match(r"No such option: -t\b", message) and verb in ("restart", "stop", "down", "up"):
+    if re.match(r"No such option: -t\b", message) and verb == "up":
         return "`stop_grace_period` in the Compose file sets the time that tasks get to stop"
     if context is None or not message.startswith("No such command "):
         return instead_of_option(message)

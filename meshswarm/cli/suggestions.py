@@ -97,7 +97,6 @@ ADVICE: Mapping[str, str] = {
 OPTIONS: Mapping[str, str] = {
     "-q": "`-o name` prints only names",
     "--quiet": "`-o name` prints only names",
-    "--format": "`-o json` is for programs, `-o wide` has more columns",
     "--force-recreate": "`meshswarm restart SERVICE` replaces tasks that have not changed",
     "--availability": "use `meshswarm node drain`, `node pause` or `node activate`",
     "--pull": "`up` looks for newer images by itself; for builds, set `build.pull` in the file",

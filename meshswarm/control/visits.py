@@ -3,6 +3,7 @@
 from collections.abc import Collection, Iterable
 
 from meshswarm.control.scheduling.followers import with_followers
+from meshswarm.control.services.dependencies import dependents_of
 from meshswarm.control.services.idle_slots import drained_nodes
 from meshswarm.control.ties.groups import groups_in
 from meshswarm.control.volumes.host_volumes import was_forgotten
@@ -92,10 +93,7 @@ def _services_ordered_by(
 ) -> set[ServiceId]:
     """Return the services that depend on one of these: they may be able to start now."""
     rows = [view.services[service_id] for service_id in touched if service_id in view.services]
-    found: set[ServiceId] = set()
-    for name in {*names, *(row.spec.name for row in rows)}:
-        found |= set(view.dependents.get(name, ()))
-    return found
+    return dependents_of(view, {*names, *(row.spec.name for row in rows)})
 
 
 def _services_stalled(view: View) -> set[ServiceId]:

@@ -50,6 +50,8 @@ class Item:
     """Image only: whether it is known to come from a registry, or to have gone to one."""
     is_own: bool = False
     """Volume only: whether this node created it for a task."""
+    project: str = ""
+    """Volume only: the project for which Docker Compose created it."""
     is_local: bool = True
     """Volume only: whether it is a plain folder of the engine, without a driver or options."""
     slot: str = ""

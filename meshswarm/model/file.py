@@ -117,3 +117,7 @@ class SecretsKey:
     sealed_for: Mapping[NodeId, bytes] = field(repr=False)
     created_at_ms: int
     version: Version = Version(0)
+
+
+OF_ONE_OFF = "meshswarm.one-off"
+"""The label of a config or secret that is deleted with the `run` that uses it."""

@@ -201,6 +201,8 @@ class TaskSpec:
     port_variables: Mapping[str, int] = Factory(dict)
     """Variables that tell a plain process a free port to listen on, each with the `target` port
     that the free one stands for."""
+    is_one_off: bool = False
+    """Whether this is the task of a `run`, which lives only while its client is attached."""
 
     def __attrs_post_init__(self) -> None:
         if len({self.network_service, self.pid_service, self.ipc_service} - {None}) > 1:

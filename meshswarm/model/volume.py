@@ -10,6 +10,9 @@ from meshswarm.ids import Index, NodeId, ServiceId, Version
 UNSENT = "unsent"
 """The `content` of a mount until a deploy has sent it. No task starts with such a mount."""
 
+OF_COMPOSE = ServiceId("compose")
+"""The `unnamed_of` of a slot whose first task inherits from a container of Compose."""
+
 ARCHIVE_ROOT = "volume"
 """The first member of a `content` archive: the folder that has all others."""
 

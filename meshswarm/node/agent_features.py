@@ -18,7 +18,7 @@ from meshswarm.features.builds.agent.server import BuildServer
 from meshswarm.features.disks.agent.watch import DiskWatch
 from meshswarm.features.entry.agent.address import AddressKeeper
 from meshswarm.features.entry.agent.feed import EntryFeed
-from meshswarm.features.host_paths.agent import serve_paths
+from meshswarm.features.host_paths.agent import look_at, serve_paths
 from meshswarm.features.standby.agent import deputy
 from meshswarm.features.standby.agent.datagrams import OverlayDatagrams
 from meshswarm.features.standby.agent.keeper import SetKeeper
@@ -43,6 +43,7 @@ def add_agent_features(agent: Agent, keys: KeyPair) -> None:
     LoadServer(agent.endpoint, agent.runtime_of)
     serve_paths(agent.endpoint, is_forbidden="bind" in agent.settings.forbid)
     _add_disks(agent)
+    _add_compose_projects(agent)
     images = _add_images(agent)
     fetch = _add_prefetching(agent)
     data = _add_volumes(agent, fetch)
@@ -59,6 +60,26 @@ def _add_disks(agent: Agent) -> None:
     agent.parts["disks"] = watch.run
     agent.parts["disk faults"] = watch.keep_examining
     agent.symptoms.sources.append(lambda: watch.ailment)
+
+
+def _add_compose_projects(agent: Agent) -> None:
+    if getattr(agent.runtimes.get(RuntimeKind.DOCKER), "volumes", None) is None:
+        return
+    from meshswarm.features.compose_projects.agent import Projects
+    from meshswarm.features.compose_projects.engine import ProjectEngine
+
+    def has_stack(name: str) -> bool | None:
+        routes = agent.traffic.stream.routes if agent.traffic else None
+        if agent.manager is None or (agent.traffic and routes is None):
+            return None
+        busy = (one.assignment for one in agent.records.values() if one.is_wanted or one.runs)
+        is_routed = routes and any(one.stack == name for one in routes.services.values())
+        return bool(is_routed) or any(one and one.task.stack == name for one in busy)
+
+    engine = ProjectEngine(agent.settings.docker_host, agent.identity.node_id, look_at)
+    projects = Projects(engine, has_stack, agent.data_dir / "handovers.cbor")
+    projects.serve(agent.endpoint)
+    agent.parts["projects of Compose"] = projects.run
 
 
 def _add_images(agent: Agent) -> "ImageService | None":

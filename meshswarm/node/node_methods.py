@@ -5,6 +5,7 @@ from meshswarm.cluster.agents.node_method import NodeMethod
 from meshswarm.features.autoscale import access as autoscale
 from meshswarm.features.backup import access as backup
 from meshswarm.features.builds import access as builds
+from meshswarm.features.compose_projects import access as compose_projects
 from meshswarm.features.disks import access as disks
 from meshswarm.features.entry import access as entry
 from meshswarm.features.host_paths import access as host_paths
@@ -21,6 +22,7 @@ METHODS: dict[str, NodeMethod] = {
     **autoscale.METHODS,
     **backup.METHODS,
     **builds.METHODS,
+    **compose_projects.METHODS,
     **disks.METHODS,
     **entry.METHODS,
     **host_paths.METHODS,

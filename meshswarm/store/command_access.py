@@ -228,6 +228,7 @@ def touched_by(command: Simple, view: View) -> Iterator[Touched]:  # noqa: C901,
             | commands.RollBackService(service_id=service_id)
             | commands.RestartService(service_id=service_id)
             | commands.RetryService(service_id=service_id)
+            | commands.SetGrace(service_id=service_id)
             | job_commands.CancelRun(service_id=service_id)
         ):
             yield from _by_id(service_id, view)
@@ -261,8 +262,9 @@ def touched_by(command: Simple, view: View) -> Iterator[Touched]:  # noqa: C901,
         case PauseSource(name=name) | SyncSource(name=name):
             folders = view.git_sources[name].spec.folders if name in view.git_sources else ()
             yield from (Touched("stack", one.stack, one.stack) for one in folders)
-        case volume_commands.BindPaths(service=name):
+        case volume_commands.BindPaths(service=name, volumes=volumes):
             yield service_named(name, view)
+            yield from (Touched("volume", one) for one in volumes)
         case volume_commands.ForgetVolumes(node_id=node_id, names=names):
             yield from _of_volumes(node_id, names, view)
         case _:

@@ -145,6 +145,9 @@ REGISTRY: Mapping[type, Row] = {
         "start the tasks of {service_id} that wait after failures",
         needs=DEPLOY,
     ),
+    commands.SetGrace: Row(
+        users.set_grace, "give the tasks of {service_id} {grace_s} s to stop", needs=DEPLOY
+    ),
     job_commands.RunJob: Row(jobs.run_job, "run job {job_id}", needs=DEPLOY),
     job_commands.PauseJob: Row(jobs.pause_job, "pause job {job_id}", needs=DEPLOY),
     job_commands.ResumeJob: Row(jobs.resume_job, "resume job {job_id}", needs=DEPLOY),
@@ -370,7 +373,7 @@ REGISTRY: Mapping[type, Row] = {
     job_commands.DecideFire: Row(
         jobs.decide_fire, "{verdict} the fire of {job_id} of {scheduled_ms}{message}"
     ),
-    job_commands.ForgetRun: Row(jobs.forget_run, "forget run {service_id}"),
+    job_commands.ForgetRun: Row(users.forget_run, "forget run {service_id}"),
     volume_commands.HoldVolumes: Row(
         volumes.hold_volumes, "{service}.{slot} has volumes on {node_id}: {names}"
     ),

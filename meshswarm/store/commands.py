@@ -136,6 +136,14 @@ class RetryService:
 
 
 @frozen(kw_only=True)
+class SetGrace:
+    """Give the service's present tasks another time to stop."""
+
+    service_id: ServiceId
+    grace_s: float
+
+
+@frozen(kw_only=True)
 class UpdateNode:
     """Change the settings that users make for a node. None leaves a setting as it is."""
 
@@ -404,6 +412,7 @@ Simple = (
     | RollBackService
     | RestartService
     | RetryService
+    | SetGrace
     | SetRollout
     | RevertService
     | SetRun

@@ -84,6 +84,9 @@ WITH_ONE_COUNTER = (0, 5)
 WITH_AILMENTS = (0, 5)
 """The first release whose nodes report what ails them."""
 
+WITH_COMPOSE_HABITS = (0, 5)
+"""The first release in which `stop` keeps containers, `run` has tasks, and projects move in."""
+
 
 @cache
 def news_since(release: Version) -> News:

@@ -87,7 +87,7 @@ def test_every_command_of_a_page_parses(topic: str) -> None:
     assert [] == wrong
 
 
-@pytest.mark.parametrize("line", ["service lst", "ps --quiet", "service scale", "help a b"])
+@pytest.mark.parametrize("line", ["service lst", "ps --loud", "service scale", "help a b"])
 def test_a_wrong_command_would_be_found(line: str) -> None:
     with pytest.raises(typer.TyperException):
         parse(line.split())

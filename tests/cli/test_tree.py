@@ -253,7 +253,7 @@ def test_a_command_that_is_another_one_here_is_answered_with_that_one(
 @pytest.mark.parametrize(
     ("typed", "error", "hint"),
     [
-        ("node ls -q", "No such option: -q", "`-o name` prints only names"),
+        ("volume ls -q", "No such option: -q", "`-o name` prints only names"),
         ("inspect shop_web", "No such command 'inspect'.", "meshswarm service inspect SERVICE; "),
         ("stack lst", "No such command 'lst'. Did you mean 'ls'?", "meshswarm stack --help"),
     ],

@@ -234,13 +234,10 @@ def test_a_directory_whose_name_no_program_can_take() -> None:
     assert ("compose.yml: the name of its directory is not valid UTF-8",) == faults
 
 
-def test_a_full_name_fits_into_a_dns_label() -> None:
-    long = "a" * 62
-    expected = (
-        f"services.{long}: `p_{long}` is longer than 63 characters; "
-        "shorten the name of the service, or that of the stack with -p NAME"
-    )
-    assert (f"compose.yml:1: {expected}",) == reported(f"services: {{{long}: {{image: x}}}}")
+def test_a_full_name_fits_into_the_name_of_a_file() -> None:
+    long = "a" * 199
+    (fault,) = reported(f"services: {{{long}: {{image: x}}}}")
+    assert "is longer than 200 characters; shorten the name of the service" in fault
 
 
 def test_many_faults_are_counted() -> None:

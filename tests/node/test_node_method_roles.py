@@ -16,11 +16,13 @@ from tests.support.samples import sample
 
 LOWEST_ROLE = {
     AccessRole.VIEW: (
-        "backup.list disk.list image.inventory registry.copies standby.asides standby.status"
+        "backup.list disk.list image.inventory registry.copies standby.asides standby.status "
+        "project.look"
     ),
     AccessRole.DEPLOY: (
         "backup.make backup.read backup.remove build.put build.run disk.remove image.export "
-        "image.fetch image.put paths.look registry.check "
+        "image.fetch image.put paths.look project.halt project.remove project.resume "
+        "registry.check "
         "restore.discard restore.put restore.stage standby.read_aside standby.remove_aside"
     ),
     AccessRole.ADMIN: "image.tidy overlay.try repository.check repository.open",

@@ -135,7 +135,7 @@ def test_the_port_of_a_plain_process_is_forwarded(shop):
         assert "a" == ask("127.0.0.1", 8000, "who")["node"]
 
 
-def test_a_service_that_keeps_crashing_runs_a_command_unless_it_needs_secrets(shop):
+def test_a_service_that_keeps_crashing_runs_a_command_with_its_secrets(shop):
     file = shop.hosts.folder / "broken.yml"
     app = {"image": IMAGE, "command": ["false"], "deploy": {"restart_policy": {"delay": "5m"}}}
     services = {"app": app, "secretive": app | {"secrets": ["word"]}}
@@ -144,4 +144,4 @@ def test_a_service_that_keeps_crashing_runs_a_command_unless_it_needs_secrets(sh
     shop.run("deploy", "-d", str(file))
     eventually(lambda: all("waits" in shop.run("ps", f"broken_{one}") for one in services))
     assert "here" == shop.run("run", "app", "echo", "here").strip()
-    assert "no task of broken_secretive runs" in shop.dev.try_("run", "secretive", "true").stderr
+    assert "sesame" == shop.run("run", "secretive", "cat", "/run/secrets/word").strip()

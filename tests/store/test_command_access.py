@@ -1,5 +1,6 @@
 """What clients may propose: by role, and only for their stacks."""
 
+from functools import partial
 from typing import Any, get_args
 
 import pytest
@@ -91,6 +92,7 @@ def about(name: str) -> list[Simple]:
         commands.RollBackService,
         commands.RestartService,
         commands.RetryService,
+        partial(commands.SetGrace, grace_s=1.0),
         job_commands.CancelRun,
     ]
     by_job: list[Any] = [

@@ -36,6 +36,7 @@ from meshswarm.store.commands import (
     RetryService,
     ScaleService,
     SetDesired,
+    SetGrace,
     SetNodeState,
     Simple,
     TaskReport,
@@ -134,6 +135,7 @@ WITH_JOB = StackSpec(
         (PutService(spec=service_spec("web")), "put service web: 1 replica"),
         (PutService(spec=service_spec("a", mode=Mode.GLOBAL)), "put service a: global"),
         (ScaleService(service_id=WEB.id, replicas=3), "scale service web to 3"),
+        (SetGrace(service_id=WEB.id, grace_s=2.5), "give the tasks of web 2.5 s to stop"),
         (RemoveService(service_id=ServiceId("gone")), "remove service gone"),
         (
             RetryService(service_id=WEB.id),

@@ -44,6 +44,7 @@ from meshswarm.store.commands import (
     RollBackService,
     ScaleService,
     SetDesired,
+    SetGrace,
     SetNodeState,
     SetRollout,
     Simple,
@@ -217,6 +218,7 @@ simple: st.SearchStrategy[Simple] = st.one_of(
     st.builds(RollBackService, service_id=services, revision=st.none() | st.integers(0, 3)),
     st.builds(RestartService, service_id=services),
     st.builds(RetryService, service_id=services),
+    st.builds(SetGrace, service_id=services, grace_s=st.sampled_from([-1.0, 0.0, 5.0])),
     st.builds(
         SetRollout,
         service_id=services,

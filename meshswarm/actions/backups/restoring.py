@@ -23,6 +23,8 @@ from meshswarm.store.view import Table, View
 TABLES = (*backups.TABLES, Table.TASKS, Table.REVISIONS, Table.RUNS, Table.NETWORKS)
 """The tables from which restores are planned."""
 
+_TRY_AGAIN = "try again, or choose an earlier backup with --at: meshswarm backup ls"
+
 
 def planned(
     view: View, name: str, *, until_ms: int | None = None, node: str | None = None
@@ -148,13 +150,21 @@ async def restore(
         raise MeshswarmError(
             f"the data of {listed([row.title for row in failed])} was not restored",
             details=[row.failure for row in failed],
-            hint="try again, or choose an earlier backup with --at: meshswarm backup ls",
+            hint="; ".join((*_ways_without_dump(view, failed), _TRY_AGAIN)),
         )
     names = {slot.rpartition(".")[0] for row in ended for slot in row.slots}
     services = filter(None, map(view.service_named, names))
     if whole := frozenset(one.spec.name for one in services if not one.spec.mode.is_job):
         await wait(client, Goal(whole=whole, any_revision=True), timeout_s, tell)
     return ended
+
+
+def _ways_without_dump(view: View, failed: Sequence[Restore]) -> Iterator[str]:
+    """Yield the commands that bring back the saved files of volumes whose dump did not import."""
+    for row in (one for one in failed if one.imports and one.backup in view.backups):
+        saved = {one.name for one in view.backups[row.backup].parts if one.snapshot}
+        for name in sorted(saved.intersection(row.empties)):
+            yield f"`meshswarm backup restore {name} --at {row.backup}` takes its saved files"
 
 
 def planned_drills(view: View) -> list[Restore]:

@@ -203,6 +203,16 @@ def check_standby(
             tell(warning(f"{said}, and keep the data{lost and f'; this deletes {lost}'}"))
 
 
+def volumes_changing(view: View, specs: Sequence[ServiceSpec], gone: Collection[str]) -> list[str]:
+    """Return the volumes that these specs move into a node's pool, or out of it."""
+    if not view.volume_sets and not any(spec.standby for spec in specs):
+        return []
+    replaced, pooled = {*gone, *(spec.name for spec in specs)}, sets_by_volume(view).keys()
+    wishes = _Layout(view, [*(x for x in specs_in(view) if x.name not in replaced), *specs]).wishes
+    own = (one for one in wishes.sets if any(spec.name in replaced for spec in one.members))
+    return sorted(({name for one in own for name in one.names} - pooled) | (wishes.plain & pooled))
+
+
 def _tell_of_joining(old: _Layout, new: _Layout, tell: Tell) -> None:
     had = {name for one in old.wishes.sets for name in one.names}
     joining = [one for one in new.wishes.sets if one.names - had]

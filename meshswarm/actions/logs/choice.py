@@ -1,6 +1,7 @@
 """Choose the tasks that names mean, and give each a label."""
 
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 
 from meshswarm.errors import NotFound
 from meshswarm.ids import TaskId
@@ -21,7 +22,7 @@ def services_of(view: View, target: str) -> list[str]:
     if view.service_named(target) is not None:
         return [target]
     if target in view.stacks:
-        return [service.spec.name for service in view.services_of(target)]
+        return logging_in(view, target)
     job = view.job_named(target)
     runs = () if job is None else view.runs_of(job.id)
     return [view.services[runs[-1].service_id].spec.name] if runs else [target]
@@ -36,6 +37,20 @@ def chosen_tasks(view: View, targets: Sequence[str]) -> list[Task]:
     for target in targets:
         found |= {task.id: task for task in _meant(view, target)}
     return sorted(found.values(), key=lambda task: task.created_at_ms)
+
+
+def later_tasks(view: View, targets: Sequence[str], stacks: Sequence[str]) -> list[Task]:
+    """Return the tasks to follow in a later view, in which services may have come and gone."""
+    found: dict[TaskId, Task] = {}
+    for target in {*targets, *(name for stack in stacks for name in logging_in(view, stack))}:
+        with suppress(NotFound):
+            found |= {task.id: task for task in _meant(view, target)}
+    return sorted(found.values(), key=lambda task: task.created_at_ms)
+
+
+def logging_in(view: View, stack: str) -> list[str]:
+    """Return the stack's services. The output of `run` goes only to its client."""
+    return [one.spec.name for one in view.services_of(stack) if not one.spec.task.is_one_off]
 
 
 def _meant(view: View, target: str) -> list[Task]:

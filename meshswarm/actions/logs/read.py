@@ -11,7 +11,7 @@ from contextlib import aclosing
 from attrs import frozen
 
 from meshswarm.actions.events import Tell, warning
-from meshswarm.actions.logs.choice import check_slots, chosen_tasks, labels
+from meshswarm.actions.logs.choice import check_slots, chosen_tasks, labels, later_tasks
 from meshswarm.actions.logs.order import (
     HOLD_S,
     REMOVED,
@@ -54,6 +54,10 @@ class LogRequest:
     targets: Sequence[str]
     """The names of services, slots or tasks."""
     follow: bool = False
+    stacks: Sequence[str] = ()
+    """With `follow`, the services that these stacks get later are read too."""
+    has_prefix: bool = True
+    """Whether a printed line begins with its task."""
     tail: int | None = None
     since_ms: int | None = None
     until_ms: int | None = None
@@ -108,8 +112,13 @@ class _Reader:
 
     def start(self, group: asyncio.TaskGroup, view: View) -> None:
         """Start to read the chosen tasks that are not read yet."""
-        self._view = view
-        fresh = [t for t in chosen_tasks(view, self._request.targets) if t.id not in self._labels]
+        is_first, self._view, request = not self._view.index, view, self._request
+        chosen = (
+            chosen_tasks(view, request.targets)
+            if is_first
+            else later_tasks(view, request.targets, request.stacks)
+        )
+        fresh = [task for task in chosen if task.id not in self._labels]
         self._labels |= labels(view, fresh, self._labels.values())
         readable: list[Task] = []
         for task in fresh:
@@ -123,12 +132,14 @@ class _Reader:
             self._tell(warning(f"printing only {some}; name a task to see its output"))
         for task in readable[-room:] if room else []:
             self._readers.join(task.id)
-            group.create_task(self._read(task), name=f"logs of {task.id}")
+            group.create_task(
+                self._read(task, request.tail if is_first else None), name=f"logs of {task.id}"
+            )
 
-    async def _read(self, task: Task) -> None:
+    async def _read(self, task: Task, tail: int | None) -> None:
         client, request, name = self._client, self._request, self._labels[task.id]
         lines = client.task_logs(
-            task.id, follow=request.follow, tail=request.tail, since_ms=request.since_ms
+            task.id, follow=request.follow, tail=tail, since_ms=request.since_ms
         )
         chunk = None
         try:

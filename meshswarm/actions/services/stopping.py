@@ -2,27 +2,47 @@
 
 from collections.abc import Collection, Iterable
 from functools import partial
-from graphlib import TopologicalSorter
 
-from meshswarm.actions.events import Accepted, Event, Recorder, Result, Tell, ignore
+from meshswarm.actions.events import Accepted, Event, Recorder, Result, Tell, ignore, warning
 from meshswarm.actions.services.change import Make, change
+from meshswarm.actions.stacks.waiting_tasks import start_ended
 from meshswarm.actions.waiting.slots import Goal
-from meshswarm.actions.waiting.wait import WAIT_S
+from meshswarm.actions.waiting.wait import TABLES, WAIT_S
 from meshswarm.client import Client
+from meshswarm.control.services.dependencies import dependents_of
 from meshswarm.errors import Conflict
 from meshswarm.formats.wording import listed
 from meshswarm.model.service import Service
-from meshswarm.store.commands import Command, PutService
+from meshswarm.model.task import Reason
+from meshswarm.store.commands import Command, PutService, SetGrace
 from meshswarm.store.lookups.stopped import is_stopped, started, stopped
+from meshswarm.store.lookups.volumes import running_spec
+from meshswarm.store.versions import WITH_COMPOSE_HABITS, managers_know
 from meshswarm.store.view import Table, View
 
 
 def unnamed_loss(view: View, names: Collection[str]) -> str:
     """Return a sentence about the data that goes with the tasks of these services, or ""."""
-    tasks = (one for one in view.tasks.values() if one.is_live and one.status.has_unnamed_volumes)
+    kept = (one for one in view.tasks.values() if one.is_live or one.ending is Reason.STOPPED)
+    tasks = (one for one in kept if one.status.has_unnamed_volumes)
     if not (losing := sorted({one.service_name for one in tasks}.intersection(names))):
         return ""
     return f"this deletes the unnamed volumes of {listed(losing)}; only named volumes outlive tasks"
+
+
+def loss_by_stop(view: View, names: Collection[str]) -> str:
+    """Return the `unnamed_loss` if an earlier release may lead, whose `stop` removes containers."""
+    return "" if managers_know(view, WITH_COMPOSE_HABITS) else unnamed_loss(view, names)
+
+
+async def set_grace(client: Client, names: Iterable[str], grace_s: float, *, tell: Tell) -> None:
+    """Give the present tasks of these services another time to stop."""
+    view = await client.read(*TABLES)
+    for service in map(view.find_service, names):
+        await client.propose(SetGrace(service_id=service.id, grace_s=grace_s))
+        specs = (running_spec(view, one) for one in view.tasks_of(service.id) if one.is_live)
+        if any(one.stop_after_s and one.stop_grace_period_s < grace_s for one in specs):
+            tell(warning(f"{service.spec.name} is fenced, so it gets only its `stop_grace_period`"))
 
 
 async def stop(
@@ -40,11 +60,11 @@ async def stop(
 
     def make(name: str, view: View) -> Command:
         service = _lasting(view, name)
-        if not with_unnamed and (loss := unnamed_loss(view, [service.spec.name])):
+        if not with_unnamed and (loss := loss_by_stop(view, [service.spec.name])):
             raise Conflict(loss, hint=f"to accept that: meshswarm stop --yes {name}")
         return PutService(spec=stopped(service.spec), version=service.version)
 
-    ordered = _dependencies_first(await client.read(Table.SERVICES), names)
+    ordered = dependencies_first(await client.read(Table.SERVICES), names)
     makes = (partial(make, name) for name in reversed(ordered))
     return await _change(client, makes, "stopped", wait_s, tell)
 
@@ -60,15 +80,13 @@ async def start(
 
     view = await client.read(Table.SERVICES)
     specs = [view.find_service(name).spec for name in names]
+    named = {spec.name for spec in specs}
     for spec in specs:  # the list grows
         for needed in filter(None, (view.service_named(one.service) for one in spec.depends_on)):
-            if (
-                is_stopped(needed.spec)
-                and needed.spec.stack == spec.stack
-                and needed.spec not in specs
-            ):
+            if needed.spec.stack == spec.stack and needed.spec not in specs:
                 specs.append(needed.spec)
-    ordered = _dependencies_first(view, (spec.name for spec in specs))
+    ordered = dependencies_first(view, (x.name for x in specs if x.name in named or is_stopped(x)))
+    await start_ended(client, named, tell)
     makes = (partial(make, name) for name in ordered)
     return await _change(client, makes, "started", wait_s, tell)
 
@@ -89,12 +107,10 @@ async def _change(
     return record.result
 
 
-def _dependencies_first(view: View, names: Iterable[str]) -> list[str]:
+def dependencies_first(view: View, names: Iterable[str]) -> list[str]:
     """Sort the services. A dependency without replicas counts as met, so the order matters."""
-    wanted = {view.find_service(name).spec.name for name in names}
-    specs = (one.spec for one in view.sorted_services() if one.spec.name in wanted)
-    needs = {spec.name: [one.service for one in spec.depends_on] for spec in specs}
-    return [name for name in TopologicalSorter(needs).static_order() if name in wanted]
+    wanted = dict.fromkeys(view.find_service(name).spec.name for name in names)
+    return sorted(wanted, key=lambda name: -len(dependents_of(view, [name])))
 
 
 def _lasting(view: View, name: str) -> Service:

@@ -26,6 +26,7 @@ from meshswarm.actions.events import (
 from meshswarm.actions.files import with_templates
 from meshswarm.actions.registries.deploying import ImageUpdate
 from meshswarm.actions.services.change import Make, change
+from meshswarm.actions.services.stopping import dependencies_first
 from meshswarm.actions.stacks.prefetch import fetch_for_rollback
 from meshswarm.actions.stacks.revisions import HISTORY, secrets_in_words
 from meshswarm.actions.waiting.slots import Goal
@@ -259,6 +260,7 @@ async def restart(
             return PutService(spec=started(service.spec), version=service.version)
         return RestartService(service_id=service.id)
 
+    names = dependencies_first(await client.read(Table.SERVICES), names)
     makes, goal = (partial(make, name) for name in names), Goal(is_step=True, is_restart=True)
     return await change(client, *makes, goal=goal, wait_s=wait_s, tell=tell)
 
@@ -271,6 +273,7 @@ async def remove(
     def make(name: str, view: View) -> Command:
         return RemoveService(service_id=view.find_service(name).id)
 
+    names = dependencies_first(await client.read(Table.SERVICES), [*names][::-1])[::-1]
     return await change(client, *(partial(make, name) for name in names), wait_s=wait_s, tell=tell)
 
 

@@ -121,7 +121,7 @@ def completed(view: View, stack: str) -> list[str]:
     return [
         service.spec.name
         for service in view.services_of(stack)
-        if not service.spec.mode.is_job
+        if not (service.spec.mode.is_job or is_stopped(service.spec))
         and (slots := slots_of(view.tasks_of(service.id)))
         and all(slot.live is None and _has_completed(slot) for slot in slots)
     ]

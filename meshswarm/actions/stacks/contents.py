@@ -13,7 +13,7 @@ from meshswarm.errors import Conflict
 from meshswarm.ids import Version
 from meshswarm.model.config import PATH_LABEL, Config
 from meshswarm.model.file import FileForm, FileKind, FileUse, Secret, pin_key
-from meshswarm.model.service import ServiceSpec
+from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.store.commands import Command, PutConfig, PutSecret, PutSecretsKey
 from meshswarm.store.view import View
 
@@ -46,6 +46,19 @@ def _is_stored(command: Command, present: Config | Secret | None) -> bool:
         case PutSecret() as sealed, Secret() as kept:
             return (sealed.digest, sealed.labels) == (kept.digest, kept.labels)
     return False
+
+
+async def has_contents(client: Client, loaded: Loaded, spec: TaskSpec) -> bool:
+    """Return whether a task with this spec has the project's present configs and secrets."""
+    versions = {(x.kind, x.source): x.version for x in spec.files if x.form is not FileForm.SEED}
+    for file in (one for one in loaded.files if (one.kind, one.name) in versions):
+        present = await row_of(client, file.kind, file.name)
+        if present is None or present.version != versions[file.kind, file.name]:
+            return False
+        command = await put(client, file.kind, file.name, file.data, dict(present.labels))
+        if not _is_stored(command, present):
+            return False
+    return True
 
 
 def trial_commands(view: View, loaded: Loaded) -> list[Command]:

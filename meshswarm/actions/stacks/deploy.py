@@ -22,6 +22,7 @@ from meshswarm.actions.events import (
     warn,
 )
 from meshswarm.actions.registries.deploying import resolved_stack, take_logins, tell_of_digests
+from meshswarm.actions.services.stopping import dependencies_first
 from meshswarm.actions.stacks import revisions
 from meshswarm.actions.stacks.changes import (
     completed,
@@ -40,7 +41,7 @@ from meshswarm.actions.stacks.report import APPLIED_TABLES, DeployRecorder, Depl
 from meshswarm.actions.stacks.selection import builds_for, part_of, with_rest
 from meshswarm.actions.stacks.waiting_tasks import try_again, with_same_tasks
 from meshswarm.actions.standby.snapshots import before_deploy
-from meshswarm.actions.waiting.slots import Goal
+from meshswarm.actions.waiting.slots import Goal, is_step_done
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
@@ -51,7 +52,7 @@ from meshswarm.model.registry import images_needed
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.model.stack_revision import StackRevision
-from meshswarm.store.commands import ScaleService
+from meshswarm.store.commands import RestartService, ScaleService
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.view import Table, View
 
@@ -163,6 +164,9 @@ async def submit(
         warn(tell, sorted(set(left_behind(before, spec.name, versions))))
         unchanged = {name for name, effect in effects if effect == "unchanged"}
         same = with_same_tasks(before, part.services, unchanged)
+        for name in dependencies_first(after, same.intersection(choices.recreated)):
+            await client.propose(RestartService(service_id=after.find_service(name).id))
+        same -= set(choices.recreated)
         await try_again(client, same, tell, starts_ended=choices.starts_ended)
     return Submitted(
         spec=part,
@@ -200,8 +204,9 @@ async def follow(client: Client, stack: Submitted, wait_s: float | None, tell: T
 
 
 async def _await_stack(client: Client, stack: Submitted, wait_s: float, tell: Tell) -> None:
-    spec = stack.spec
+    spec, rollouts = stack.spec, (await client.read(Table.ROLLOUTS)).rollouts
     goal = Goal(
+        paused=frozenset(key for key, one in rollouts.items() if one.phase.is_paused),
         whole=frozenset(service.name for service in spec.services),
         gone=frozenset(name for name, effect in stack.effects if effect == "removed"),
         specs={service.name: service.task for service in spec.services},
@@ -241,11 +246,13 @@ def _ending(view: View, stack: Submitted) -> Iterator[str]:
     """Yield how the deploy ended: what runs, has completed or is paused after its step."""
     spec = stack.spec
     resting = [
-        f"{service.spec.name} is paused after its step: {rollout.well} of {service.spec.replicas} "
-        f"tasks have the new version; "
+        f"{service.spec.name} is paused "
+        f"{'after its step' if is_step_done(rollout) else 'by hand'}: "
+        f"{rollout.well} of {service.spec.replicas} tasks have the new version; "
         f"`meshswarm service resume {service.spec.name}` continues"
         for service in view.services_of(spec.name)
         if (rollout := view.rollouts.get(service.id)) is not None and rollout.phase.is_paused
+        if not rollout.has_failed
     ]
     over = completed(view, spec.name)
     ended = f"; {', '.join(over)} {'has' if len(over) == 1 else 'have'} completed" if over else ""

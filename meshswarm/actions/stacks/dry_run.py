@@ -7,11 +7,13 @@ from attrs import Factory, evolve, frozen
 from meshswarm.actions.builds.choice import foretell_builds
 from meshswarm.actions.checks.after import warn_of_names
 from meshswarm.actions.checks.before import check_rights
-from meshswarm.actions.events import Effects, Recorder, Tell, ignore
+from meshswarm.actions.events import Effects, Recorder, Tell, ignore, note
+from meshswarm.actions.host_paths import with_bindings
 from meshswarm.actions.stacks.changes import project_paths, spec_changes
 from meshswarm.actions.stacks.contents import sealed_again, trial_commands
 from meshswarm.actions.stacks.deployed_files import check_project
 from meshswarm.actions.stacks.folder_sending import with_contents
+from meshswarm.actions.stacks.moving_in import find_old
 from meshswarm.actions.stacks.prefetch import changed_specs, refuse_missing_images
 from meshswarm.actions.stacks.prepare import USUAL, Choices, in_part, prepare
 from meshswarm.actions.stacks.selection import part_of, with_rest
@@ -72,6 +74,10 @@ async def dry_run(
     try:
         if choices.project is not None and not choices.replace:
             await check_project(client, loaded.spec, choices.project)
+        if choices.project is not None and (old := await find_old(client, loaded, choices, ignore)):
+            tell(note(f"{old}{'; `up` asks first' if old.needs_consent else ''}"))
+            view = after = with_bindings(view, old.bindings())
+            choices = evolve(choices, moves_in=True)
         images = await foretell_builds(client, loaded, choices.rebuild, tell, choices.only)
         if choices.only or choices.keeps_orphans:
             loaded, choices = await in_part(client, loaded, choices, tell)

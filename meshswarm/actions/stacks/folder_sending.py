@@ -51,7 +51,9 @@ Key = tuple[MountKind, str]
 """The kind of a mount, and its path in the project."""
 
 
-async def check_folders(view: View, loaded: Loaded, stack: StackSpec, tell: Tell) -> None:
+async def check_folders(
+    view: View, loaded: Loaded, stack: StackSpec, tell: Tell, *, are_still: bool = False
+) -> None:
     """Say where the data of each folder lies. Raise `Conflict` if a folder cannot be taken."""
     warn(tell, warnings_of_parts(view, loaded))
     holders, volumes = holders_of(view), folder_volumes(loaded, stack)
@@ -62,7 +64,7 @@ async def check_folders(view: View, loaded: Loaded, stack: StackSpec, tell: Tell
             f"{late.name} still runs",
             hint=f"upgrade {late.name}, then deploy again",
         )
-    if new := new_volumes(view, loaded, stack):
+    if not are_still and (new := new_volumes(view, loaded, stack)):
         await asyncio.to_thread(_refuse_written, loaded.directory, new.values())
     for (kind, _), archive in due.items():
         total = await asyncio.to_thread(archive.size)

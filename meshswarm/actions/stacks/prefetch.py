@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 
-from attrs import Factory, define
+from attrs import Factory, define, evolve
 
 from meshswarm.actions.checks.effect import effect_of
 from meshswarm.actions.checks.ties import names_in
@@ -120,15 +120,25 @@ async def fetch_for_rollback(
 
 
 async def fetch_images(
-    client: Client, stack: str, specs: Sequence[ServiceSpec], timeout_s: float, tell: Tell
+    client: Client,
+    stack: str,
+    specs: Sequence[ServiceSpec],
+    timeout_s: float,
+    tell: Tell,
+    *,
+    everywhere: bool = False,
 ) -> set[str]:
     """Get the images of these services, and return the services whose images a node has now.
+
+    With `everywhere`, all suitable nodes get them, and not only those that run the services.
 
     :raises MeshswarmError: if no suitable node that answers can get one of the images.
     :raises WaitTimedOut: if no node has one of them after `timeout_s`.
     """
     view = await client.read(*TABLES)
     searches = searches_for(view, specs)
+    if everywhere:
+        searches = [evolve(one, first=one.first + one.others, others=[]) for one in searches]
     await _admit(client, view, searches)
     asking = _Asking(client, view, stack, tell)
     timeout_s = max(timeout_s, LEAST_S)

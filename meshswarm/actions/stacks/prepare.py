@@ -11,10 +11,11 @@ from meshswarm.actions.checks import before
 from meshswarm.actions.checks.before import rights_first
 from meshswarm.actions.checks.git import check_by_hand
 from meshswarm.actions.checks.network_specs import upgrade_notes
+from meshswarm.actions.checks.standby import check_standby
 from meshswarm.actions.checks.ties import names_in
-from meshswarm.actions.events import Tell, note
+from meshswarm.actions.events import Tell, ignore, note
 from meshswarm.actions.files import with_templates
-from meshswarm.actions.host_paths import locate
+from meshswarm.actions.host_paths import locate, of_compose, with_bindings
 from meshswarm.actions.images.engine_check import check_engines
 from meshswarm.actions.registries.deploying import resolved_stack
 from meshswarm.actions.stacks.changes import removed_by, with_kept_replicas
@@ -62,6 +63,10 @@ class Choices:
     """Whether `deploy` keeps the services and jobs that the file lacks, as Compose does."""
     starts_ended: bool = False
     """Whether services that have completed run again, unless others wait for their completion."""
+    recreated: Collection[str] = ()
+    """The full names of the services whose tasks are replaced even if nothing changes."""
+    moves_in: bool = False
+    """Whether `moving_in` stops the project's containers of Compose, and binds their data."""
     git_attempt: int = 0
     """If a git source deploys, the attempt that must still be due when the stack changes."""
 
@@ -107,9 +112,14 @@ async def prepare(
         stack = checked_stack(view, loaded, choices, tell)
     if not choices.git_attempt:
         check_by_hand(view, [PutStack(spec=stack)], tell)
-    await check_folders(view, loaded, stack, tell)
+    inherited = [] if choices.moves_in else await of_compose(client, view, stack)
+    view = with_bindings(view, inherited)
+    await check_folders(view, loaded, stack, tell, are_still=choices.moves_in)
     await warn_of_kept_files(client, loaded, stack.services, tell)
     located = await locate(client, view, specs_of(stack), names_in(view, stack.name), tell)
+    if located.commands:  # the node with the data must be able to keep a standby
+        bound = with_bindings(view, located.commands)
+        check_standby(bound, specs_of(stack), names_in(view, stack.name), ignore)
     own = {(file.kind, file.name) for file in loaded.files}
     specs = {spec.name: await with_templates(client, spec, own) for spec in located.specs}
     stack = evolve(
@@ -121,7 +131,7 @@ async def prepare(
     await check_engines(
         client, stack, loaded, choices.rebuild, tell, asks_own=choices.project is not None
     )
-    return stack, located.commands
+    return stack, (*inherited, *located.commands)
 
 
 async def in_part(

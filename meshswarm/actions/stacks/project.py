@@ -5,9 +5,12 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
+from attrs import evolve
+
 from meshswarm.actions.events import Tell, ignore, warn
 from meshswarm.actions.stacks.project_files import look
 from meshswarm.actions.stacks.sops import load_opened
+from meshswarm.compose.convert.profiles import ALL
 from meshswarm.compose.load import Loaded
 from meshswarm.compose.project import Asked, Project, find
 
@@ -46,6 +49,14 @@ def load(project: Project, tell: Tell = ignore) -> Loaded:
     """
     loaded = load_opened(project, read, look, None)
     warn(tell, map(str, loaded.warnings))
+    return loaded
+
+
+def load_with(project: Project, names: Sequence[str]) -> Loaded:
+    """Return the content of the project. A service that is named needs no `--profile`."""
+    loaded = load(project)
+    if loaded.left_out & {*names, *(f"{loaded.spec.name}_{name}" for name in names)}:
+        return load(evolve(project, profiles=(ALL,)))
     return loaded
 
 

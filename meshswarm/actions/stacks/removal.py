@@ -1,18 +1,24 @@
-"""Remove a stack, and on request its volumes."""
+"""Remove a stack or some of its services, and on request their volumes."""
 
 import asyncio
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from functools import partial
 
-from meshswarm.actions.events import Accepted, Event, Tell, info
+from meshswarm.actions.events import Accepted, Event, Tell, info, warning
 from meshswarm.actions.services import verbs
+from meshswarm.actions.volumes.sights import sights_of
 from meshswarm.actions.volumes.survey import remove, survey
 from meshswarm.client import Client
+from meshswarm.control.services.dependencies import dependents_of
+from meshswarm.control.ties.groups import specs_in
+from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.errors import Conflict, Unavailable
+from meshswarm.features.compose_projects.messages import Question
 from meshswarm.model.disk_use import Item, ItemKind
 from meshswarm.model.node import Node
 from meshswarm.model.volume_transfer import ASIDE
-from meshswarm.store.lookups.disks import TABLES
+from meshswarm.store.lookups.disks import TABLES, can_mean, held_on
 from meshswarm.store.lookups.owners import VOLUME, Owners
 from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.view import View
@@ -41,7 +47,8 @@ async def volumes_to_delete(client: Client, view: View, stack: str, tell: Tell) 
         for item in answers.items.get(node.id, ()):
             if item.slot or owners.of(VOLUME, item.id) != stack:
                 continue
-            if item.is_own and item.is_local and owners.is_private(item.id, stack):
+            is_adopted = item.project == stack and held_on(view, node.id, item.id)
+            if (item.is_own or is_adopted) and item.is_local and owners.is_private(item.id, stack):
                 found.append((node, item))
             else:
                 tell(
@@ -51,9 +58,17 @@ async def volumes_to_delete(client: Client, view: View, stack: str, tell: Tell) 
 
 
 async def remove_with_volumes(
-    client: Client, view: View, stack: str, doomed: Volumes, wait_s: float, *, tell: Tell
+    client: Client,
+    view: View,
+    stack: str,
+    doomed: Volumes,
+    wait_s: float,
+    *,
+    only: Sequence[str] | None = None,
+    tell: Tell,
 ) -> None:
-    """Remove the stack and then the volumes, and report all effects as one list."""
+    """Remove the stack or `only` these services, then the volumes, and report all effects as one
+    list."""
     done: list[tuple[str, str]] = []
 
     def gather(event: Event) -> None:
@@ -63,13 +78,45 @@ async def remove_with_volumes(
             tell(event)
 
     try:
-        if stack in view.stacks:
+        if only:
+            await verbs.remove(client, only, wait_s=wait_s, tell=gather)
+        elif only is None and stack in view.stacks:
             await verbs.remove_stacks(client, [stack], wait_s=wait_s, tell=gather)
+        await _await_engines(client, view, stack, {name for name, _ in done}, tell)
         for node, item in doomed:
             await _delete(client, node, item, tell)
             done.append((item.id, f"deleted on {node.name}"))
     finally:
         tell(Accepted(tuple(done)))
+
+
+async def _await_engines(
+    client: Client, view: View, stack: str, names: set[str], tell: Tell
+) -> None:
+    """Wait until the nodes that answer have no container of these services."""
+    for pause_s in PAUSES_S if names else ():
+        sights, _ = await sights_of(client, view, Question(project=stack))
+        if not any(names.intersection(one.services) for one in sights.values()):
+            return
+        await asyncio.sleep(pause_s)
+    if names:
+        tell(warning("some stopped containers are still on their nodes, which go on removing them"))
+
+
+def with_dependents(view: View, stack: str, names: Sequence[str]) -> list[str]:
+    """Return these services, and those of the stack that depend on them, as Compose's `down`
+    does."""
+    specs = (view.services[one].spec for one in dependents_of(view, names))
+    return sorted({*names, *(one.name for one in specs if one.stack == stack)})
+
+
+def volumes_only_of(view: View, names: Collection[str], volumes: Volumes) -> Volumes:
+    """Return those of the volumes that these services have used, and that no others mount."""
+    rows = (row for row in view.held_volumes.values() if row.service in names)
+    used = {name for row in rows for name in places_of(row)}
+    others = [x for spec in specs_in(view) if spec.name not in names for x in volumes_of(spec.task)]
+    own = ((node, item) for node, item in volumes if item.id in used)
+    return [(node, item) for node, item in own if not any(can_mean(x, item.id) for x in others)]
 
 
 async def _delete(client: Client, node: Node, item: Item, tell: Tell) -> None:

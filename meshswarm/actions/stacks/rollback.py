@@ -25,7 +25,7 @@ from meshswarm.actions.stacks.revisions import (
     runs_again,
     secrets_in_words,
 )
-from meshswarm.actions.standby.snapshots import loss_in_words, snapshots_for
+from meshswarm.actions.standby.snapshots import loss_in_words, newer_volumes, snapshots_for
 from meshswarm.actions.standby.takeovers import follow, switched
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
 from meshswarm.client import Client
@@ -128,6 +128,7 @@ async def plan_rollback(
     present = (one.spec for one in view.services_of(stack))
     for line in () if with_data else migration_notes(view, target, spec, present):
         tell(note(line))
+    command = evolve(command, empties_newer=any(newer_volumes(*one) for one in data))
     return PlannedRollback(
         command=evolve(command, snapshots={row.id: kept.name for row, kept in data}),
         spec=spec,

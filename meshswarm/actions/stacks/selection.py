@@ -6,7 +6,7 @@ from attrs import evolve
 
 from meshswarm.compose.convert.build_specs import Build
 from meshswarm.compose.load import Loaded
-from meshswarm.errors import NotFound
+from meshswarm.errors import Invalid, NotFound
 from meshswarm.model.file import FileKind
 from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.store.handlers.jobs import jobs_of
@@ -45,6 +45,19 @@ def part_of(stack: StackSpec, only: Collection[str]) -> StackSpec:
         services=tuple(one for one in stack.services if one.name in only),
         jobs=tuple(one for one in stack.jobs if one.name in only),
     )
+
+
+def scaled(loaded: Loaded, counts: Iterable[tuple[str, int]]) -> Loaded:
+    """Return the project as if its file gave these services these numbers of replicas."""
+    wanted = {x: n for name, n in counts for x in selected(loaded.spec, [name], with_needed=False)}
+    able = (one for one in loaded.spec.services if not (one.mode.is_global or one.autoscale))
+    if fixed := sorted(wanted.keys() - {one.name for one in able}):
+        raise Invalid(
+            f"{fixed[0]} is global, autoscaled or a job, so --scale cannot set its replicas"
+        )
+    services = (evolve(x, replicas=wanted.get(x.name, x.replicas)) for x in loaded.spec.services)
+    spec = evolve(loaded.spec, services=tuple(services))
+    return evolve(loaded, spec=spec, without_replicas=loaded.without_replicas.difference(wanted))
 
 
 def builds_for(loaded: Loaded, only: Collection[str]) -> tuple[Build, ...]:

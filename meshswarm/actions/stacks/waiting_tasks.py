@@ -27,6 +27,7 @@ from meshswarm.store.view import Table, View
 MAX_TOLD = 5
 """The number of tasks that are named. The others are counted."""
 
+_TABLES = (Table.NODES, Table.SERVICES, Table.TASKS, Table.REVISIONS, Table.ROLLOUTS, Table.RUNS)
 _WITHOUT_IMAGE = (Reason.IMAGE_NOT_FOUND, Reason.PULL_FAILED)
 
 
@@ -53,13 +54,20 @@ async def try_again(
     """
     if not names:
         return
-    view = await client.read(
-        Table.NODES, Table.SERVICES, Table.TASKS, Table.REVISIONS, Table.ROLLOUTS, Table.RUNS
-    )
+    view = await client.read(*_TABLES)
     for name in sorted(names):
         if (service := view.service_named(name)) is not None:
             await _revive(client, view, service, tell, starts_ended=starts_ended)
     await _end_delays(client, view, waiting(view, names), tell)
+
+
+async def start_ended(client: Client, names: Collection[str], tell: Tell) -> None:
+    """Run those of these services again whose tasks have all ended by themselves."""
+    view = await client.read(*_TABLES)
+    for service in filter(None, map(view.service_named, sorted(names))):
+        is_idle = not any(task.is_live for task in view.tasks_of(service.id))
+        if is_idle and not service.spec.mode.is_job:
+            await _revive(client, view, service, tell, starts_ended=True)
 
 
 async def _revive(

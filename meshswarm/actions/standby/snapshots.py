@@ -64,11 +64,17 @@ async def keep(client: Client, view: View, row: VolumeSet, command: KeepSnapshot
     return name
 
 
+def newer_volumes(row: VolumeSet, kept: KeptSnapshot) -> list[str]:
+    """Return the volumes that have joined the set since the snapshot."""
+    return [name for name in row.names if name not in kept.names]
+
+
 def loss_in_words(row: VolumeSet, kept: KeptSnapshot) -> str:
     """Return the sentence that says what a return to the snapshot gives up."""
+    newer = listed(newer_volumes(row, kept))
     return (
         f"{row.title} returns to its state of {instant(kept.at_ms)}, without all later writes; "
-        "the present data is kept aside"
+        f"{newer and f'{newer} came later, and will be empty; '}the present data is kept aside"
     )
 
 
@@ -76,7 +82,8 @@ async def restore(
     client: Client, row: VolumeSet, name: str, *, wait_s: float | None = WAIT_S, tell: Tell = ignore
 ) -> None:
     """Stop the set's tasks, and start them with the data of a snapshot."""
-    await client.propose(RestoreSnapshot(id=row.id, name=name))
+    has_newer = bool(newer_volumes(row, find_kept(row, name)))
+    await client.propose(RestoreSnapshot(id=row.id, name=name, empties_newer=has_newer))
     if wait_s is None:
         tell(accepted(row, "restoring"))
     else:

@@ -1,13 +1,14 @@
 """Ask the nodes what their engines store, and have them remove items."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
 from attrs import Factory, define, evolve
 
-from meshswarm.actions.events import Accepted, Effects, Tell, ignore, info, warning
+from meshswarm.actions.events import Accepted, Effects, Tell, ignore, info, warn, warning
 from meshswarm.actions.services.names import volume_name
+from meshswarm.actions.volumes.sights import on_each
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, MeshswarmError, NotFound
 from meshswarm.formats import codec
@@ -30,9 +31,6 @@ from meshswarm.store.lookups.standby import set_among
 from meshswarm.store.lookups.standby_prospects import copies_in_words
 from meshswarm.store.topics.volumes import ForgetVolumes
 from meshswarm.store.view import Table, View
-
-MAX_TOGETHER = 16
-"""How many nodes are asked at once."""
 
 ANSWER_S = 8.0
 """How long a node may take to list each kind of items, besides the time for sizes."""
@@ -58,19 +56,6 @@ def chosen_nodes(view: View, names: Sequence[str] | None) -> list[Node]:
     """Return the named nodes, or all. Raises `NotFound` for an unknown name."""
     ids = {view.find_node(name).id for name in names or ()}
     return [node for node in view.sorted_nodes() if not ids or node.id in ids]
-
-
-async def on_each(nodes: Iterable[Node], work: Callable[[Node], Awaitable[None]]) -> None:
-    """Do the work for all nodes, for `MAX_TOGETHER` at a time."""
-    left = iter(nodes)
-
-    async def take_turns() -> None:
-        for node in left:
-            await work(node)
-
-    async with asyncio.TaskGroup() as group:
-        for _ in range(MAX_TOGETHER):
-            group.create_task(take_turns(), name="ask nodes")
 
 
 async def survey(
@@ -112,6 +97,7 @@ async def remove(
     await (await client.reach(node.id)).call(REMOVE_METHOD, body, timeout_s=REMOVE_S)
     if item.kind is not ItemKind.VOLUME:
         return
+    warn(tell, _refills(view, [item.id]))
     row = set_among(view, (item.id,), (node.id,))
     if names := (item.id,) if row else held_on(view, node.id, item.id):
         # If a new task has the name by now, its slot must stay bound to the new data.
@@ -132,7 +118,8 @@ async def forget(
     client: Client, volumes: Sequence[str], nodes: Sequence[str], *, force: bool = False, tell: Tell
 ) -> None:
     """Let tasks start without the data that these nodes have in these volumes."""
-    view = await client.read(Table.HELD_VOLUMES, Table.NODES, Table.VOLUME_SETS, Table.STACKS)
+    tables = (Table.HELD_VOLUMES, Table.NODES, Table.VOLUME_SETS, Table.STACKS, Table.SERVICES)
+    view = await client.read(*tables)
     volumes = [volume_name(view, one) for one in volumes]
     done: Effects = ()
     for node_id in [_node_id(view, name) for name in nodes]:
@@ -141,7 +128,21 @@ async def forget(
         if (row := set_among(view, volumes, (node_id,))) is not None:
             lost = copies_in_words(view, row)
             tell(info(f"its node keeps {row.title} aside{lost and f'; this deletes {lost}'}"))
+    warn(tell, _refills(view, volumes))
     tell(Accepted(done))
+
+
+def _refills(view: View, volumes: Sequence[str]) -> list[str]:
+    """Return a sentence for each volume whose successor does not start empty."""
+    mounts = (one for service in view.services.values() for one in service.spec.task.mounts)
+    return sorted(
+        {
+            f"a new {one.source} is filled with {one.project_path} as it was at its first deploy; "
+            "`meshswarm up -d` sends the folder as it is now, unless a task has started by then"
+            for one in mounts
+            if one.content and one.source in volumes
+        }
+    )
 
 
 def _nodes_of(held: HeldVolumes) -> list[NodeId]:

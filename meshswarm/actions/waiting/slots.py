@@ -21,8 +21,8 @@ from meshswarm.control.services.crash_loops import failures, is_stable, last_fai
 from meshswarm.control.services.dependencies import Unmet, runs_to_its_end, unmet
 from meshswarm.control.services.restart import restart_of, stays_down
 from meshswarm.control.services.slot_steps import belongs_on, slots_wanted
-from meshswarm.control.services.slots import Slot, slots_of
-from meshswarm.ids import NodeId, TaskId
+from meshswarm.control.services.slots import Slot, is_halted, slots_of
+from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.job import RunPhase
 from meshswarm.model.node import Node, NodeState
@@ -31,6 +31,7 @@ from meshswarm.model.service import RestartPolicy, RuntimeKind, Service, TaskSpe
 from meshswarm.model.task import DesiredState, Health, Reason, Task, TaskState
 from meshswarm.reports.wording import node_name
 from meshswarm.store.handlers.files import is_as_asked
+from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.view import View
 
 MOST_FAILURES = 5
@@ -76,6 +77,14 @@ class Goal:
     """Whether a rollback is a failure even though it leads to the same spec."""
     any_revision: bool = False
     """Whether slots with an older revision count too, as after scaling."""
+    paused: frozenset[ServiceId] = frozenset()
+    """The services whose rollout a user had paused before. That pause counts as done."""
+
+    def accepts_pause(self, rollout: Rollout) -> bool:
+        """Return whether the rollout rests because a user wants it to."""
+        is_by_hand = rollout.phase.is_paused and rollout.reason is RolloutReason.BY_HAND
+        is_known = is_by_hand and rollout.service_id in self.paused
+        return is_known or (self.is_step and is_step_done(rollout))
 
 
 @frozen(kw_only=True)
@@ -269,7 +278,7 @@ def _rollout_of(view: View, goal: Goal, service: Service) -> Iterator[SlotProgre
         state=phase.value.replace("_", " "),
         why=f"{rollout.well} of {len(slots)} slots have the wanted version "
         f"and are healthy{failed}{said}",
-        is_done=goal.is_step and is_step_done(rollout),
+        is_done=goal.accepts_pause(rollout),
         needs=held.needed if held else "",
     )
 
@@ -289,6 +298,10 @@ def _run_of(view: View, service: Service) -> Iterator[SlotProgress]:
 def _slots_of(view: View, goal: Goal, service: Service) -> Iterator[SlotProgress]:
     """Yield the slots that the service should have, and those that still have to stop."""
     held = slots_of(view.tasks_of(service.id))
+    if is_stopped(service.spec):
+        tasks = (task for slot in held for task in slot.tasks)
+        yield from (_leaving(view, one) for one in tasks if not one.status.state.is_terminal)
+        return
     if service.spec.mode.is_global:
         wanted = [n for n in view.sorted_nodes() if _takes_tasks(n, service)]
         placed = with_anchors(view, service)
@@ -304,6 +317,9 @@ def _slots_of(view: View, goal: Goal, service: Service) -> Iterator[SlotProgress
         absent = [(str(number), Slot(number=number)) for number in numbers]
     before = unmet(view, service, for_rollout=True)
     for slot, name in zip(kept, names, strict=True):
+        if is_halted(slot):
+            absent.append((name, slot))
+            continue
         found = _slot(view, goal, service, f"{service.spec.name}.{name}", slot)
         yield evolve(found, needs=before.needed) if before and found.state == OUTDATED else found
     blocked = unmet(view, service) if absent else None
@@ -318,9 +334,7 @@ def _slots_of(view: View, goal: Goal, service: Service) -> Iterator[SlotProgress
         node = view.nodes.get(slot.node_id) if slot.node_id else None
         # The task of a global service on a node that is away is replaced when the node returns.
         if slot not in kept and (node is None or _takes_tasks(node, service)):
-            for task in slot.tasks:
-                if not task.status.state.is_terminal:
-                    yield _leaving(view, task)
+            yield from (_leaving(view, x) for x in slot.tasks if not x.status.state.is_terminal)
 
 
 def _takes_tasks(node: Node, service: Service) -> bool:
@@ -359,7 +373,7 @@ def _slot(view: View, goal: Goal, service: Service, name: str, slot: Slot) -> Sl
         newest = live  # the task that was tried beside it has failed, and is no longer wanted
     assert newest is not None, f"slot {name} is held by a task"
     rollout = view.rollouts.get(service.id)
-    is_after_step = goal.is_step and rollout is not None and is_step_done(rollout)
+    is_after_step = rollout is not None and goal.accepts_pause(rollout)
     is_enough = goal.any_revision or is_after_step
     is_current = newest.revision == service.revision or is_enough
     is_over = live is None and stays_down(slot, _policy(view, service, newest), service.revision)

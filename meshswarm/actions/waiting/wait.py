@@ -15,7 +15,6 @@ from meshswarm.actions.waiting.slots import (
     crash_loops,
     final_causes,
     is_reached,
-    is_step_done,
     progress,
     slot_name,
 )
@@ -239,7 +238,7 @@ def ending(view: View, goal: Goal) -> MeshswarmError | None:
             continue
         phase, said = rollout.phase, rollout.cause
         wanted = goal.specs.get(name, service.spec.task)
-        if goal.is_step and is_step_done(rollout):
+        if goal.accepts_pause(rollout):
             continue  # this service is done, and the wait continues for others
         if phase.is_paused:
             return _paused(view, service, rollout)

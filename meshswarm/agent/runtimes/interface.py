@@ -5,6 +5,7 @@ when a task has changed, and then reads the board. Every method may be repeated:
 prepared task, start a running one, stop an ended one or remove a missing one does nothing.
 """
 
+import asyncio
 import shlex
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
@@ -150,6 +151,22 @@ class Board:
     def look(self, task_id: TaskId) -> Held | None:
         """Return the task's container or process; None if it has none."""
         return self._held.get(task_id)
+
+    async def started(self, task_id: TaskId) -> Held | None:
+        """Wait while the task is only created. Return it afterwards, or None if it was removed."""
+        changed = asyncio.Event()
+
+        def listener(_: TaskId) -> None:
+            changed.set()
+
+        self.listen(listener)
+        try:
+            while (held := self.look(task_id)) and held.state is HeldState.CREATED:
+                await changed.wait()
+                changed.clear()
+        finally:
+            self._listeners.remove(listener)
+        return held
 
     def all(self) -> tuple[Held, ...]:
         """Return the containers and processes of all tasks, sorted by task id."""

@@ -21,7 +21,7 @@ from meshswarm.cli.terminal.progress import act, printing
 from meshswarm.cli.terminal.rows import effects
 from meshswarm.client import Client
 from meshswarm.errors import MeshswarmError
-from meshswarm.features.backup.decide.restores import all_data_named
+from meshswarm.features.backup.decide.restores import saved_as
 from meshswarm.formats.wording import listed
 from meshswarm.model.backup import MAX_KEEP, Keep
 from meshswarm.pacing import wall_clock
@@ -161,7 +161,7 @@ def ls(
         backups.find_plan(view)
         found = backups.newest_first(view)
         if name is not None:
-            names = {one.name for one in all_data_named(view, data_meant(view, name))}
+            names = saved_as(view, data_meant(view, name))
             found = [evolve(b, parts=tuple(p for p in b.parts if p.name in names)) for b in found]
             found = [one for one in found if one.parts]
         return rows.backup_listing(found, wall_clock.now_ms())

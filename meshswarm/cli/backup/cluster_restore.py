@@ -94,6 +94,11 @@ def begin_with(
         raise
     unfinished.rename(place.config)
     say(f"restored {count(len(view.services), 'service')}, as of entry {view.index}")
+    for name in () if plan_of(view) else sorted(view.git_sources):
+        say(
+            f"note: git source {name} is paused, and its built images are not restored; "
+            f"`meshswarm git resume {name}`, then `meshswarm git sync --force --stack STACK`"
+        )
     add_first_tokens(place, address, cluster)
 
 

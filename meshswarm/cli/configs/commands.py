@@ -35,7 +35,7 @@ app = typer.Typer(
     no_args_is_help=True,
     help="Store configuration files for services.\n\n"
     "`init`, `add-node` and `example` write the settings of nodes, for a setup by hand. "
-    "To print a resolved Compose file, use `meshswarm compose config`.",
+    "In a project's folder, `config` alone means `meshswarm compose config`.",
 )
 config_and_secret.add_to(app, "config")
 

@@ -1,6 +1,7 @@
 """Join what the store knows of volumes with what the nodes' engines have. Pure."""
 
 from collections.abc import Iterable, Mapping, Sequence
+from functools import cached_property
 from typing import cast
 
 from attrs import Factory, define
@@ -93,7 +94,10 @@ class Copies:
         view, rows = self._view, []
         for held in sorted(view.held_volumes.values(), key=_order):
             nodes = filter(None, (held.node_id, *sorted(set(held.elsewhere.values()))))
-            rows += [self.row(held, one, sorted(names_on(held, one))) for one in nodes]
+            names = {one: sorted(names_on(held, one)) for one in nodes}
+            rows += [
+                self.row(held, *one) for one in names.items() if not self._has_heirs(held, *one)
+            ]
         loose = self._sorted(copy for copy in self._copies.values() if not copy.slots)
         rows += [self.row(None, copy.node_id, [copy.name]) for copy in loose]
         return Listing(
@@ -110,6 +114,18 @@ class Copies:
             ),
             rows=rows,
         )
+
+    def _has_heirs(self, held: HeldVolumes, node_id: NodeId, names: list[str]) -> bool:
+        """Return whether the slot's service is gone, and present ones have all these volumes."""
+        is_gone = (
+            held.service not in self._view.service_ids and held.service not in self._view.job_ids
+        )
+        return is_gone and bool(names) and all((name, node_id) in self._in_use for name in names)
+
+    @cached_property
+    def _in_use(self) -> set[tuple[str, NodeId]]:
+        rows = (x for x in self._view.held_volumes.values() if x.service in self._view.service_ids)
+        return {place for row in rows for place in places_of(row).items()}
 
     def row(self, held: HeldVolumes | None, node_id: NodeId, names: list[str]) -> Row:
         """Return the row of a slot's volumes on a node, or of one volume without a slot."""

@@ -39,7 +39,7 @@ from meshswarm.client import Client
 from meshswarm.model.access import AccessRole
 from meshswarm.model.git_messages import MAX_CA_BYTES, MAX_TOKEN_BYTES, LoginChange
 from meshswarm.pacing.wall_clock import now_ms
-from meshswarm.store.view import View
+from meshswarm.store.view import Table, View
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -134,7 +134,8 @@ def ls(
         return rows.stacks(view, (one for _, one in sorted(view.git_sources.items())), now_ms())
 
     options = options_of(ctx, output, stale=stale)
-    show_list(options, sources.TABLES, make, filters=filters, watch=watch)
+    tables = (*sources.TABLES, Table.SERVICES, Table.TASKS, Table.REVISIONS, Table.ROLLOUTS)
+    show_list(options, tables, make, filters=filters, watch=watch)
 
 
 @app.command("inspect")

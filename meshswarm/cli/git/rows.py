@@ -4,13 +4,17 @@ from collections.abc import Iterable, Sequence
 
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.cli.terminal.rows import instant
-from meshswarm.formats.wording import age
-from meshswarm.model.git import Folder, GitSource
+from meshswarm.control.explain.why import is_down
+from meshswarm.formats.wording import age, listed
+from meshswarm.model.git import Folder, GitSource, SyncOutcome
 from meshswarm.model.git_messages import HOOKS, Keys
 from meshswarm.reports import git as words
 from meshswarm.store.view import View
 
 AUTHOR_WIDTH = 18
+
+WARNED_MS = 3_600_000
+"""How long the list shows the warnings of a good deploy. They describe the cluster of that time."""
 
 NO_SOURCE = "the cluster follows no repository yet; `meshswarm git add URL` adds one"
 
@@ -36,7 +40,13 @@ def stacks(view: View, sources: Iterable[GitSource], now_ms: int) -> Listing:
         remarks += words.stack_remarks(view, stack, now_ms, names_commit=False)
         more = f"meshswarm git inspect {source.name}"
         lines = [line for one in remarks for line in one.lines(more)]
-        lines += [words.waiting_line(stack), words.warning_line(stack)]
+        services = view.services_of(stack.name) if stack.outcome is SyncOutcome.SUCCEEDED else ()
+        if down := [one.spec.name for one in services if is_down(view, one)]:
+            lines.append(f"no task of {listed(down, most=3)} runs: meshswarm why {down[0]}")
+        is_recent = (
+            stack.outcome is not SyncOutcome.SUCCEEDED or now_ms < stack.since_ms + WARNED_MS
+        )
+        lines += [words.waiting_line(stack), words.warning_line(stack) if is_recent else ""]
         return "\n".join(filter(None, lines))
 
     return Listing(

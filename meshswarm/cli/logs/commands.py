@@ -3,8 +3,9 @@
 from typing import Annotated
 
 import typer
+from attrs import evolve
 
-from meshswarm.actions.logs.choice import services_of
+from meshswarm.actions.logs.choice import logging_in, services_of
 from meshswarm.actions.services.names import full_name
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.logs.stream import (
@@ -14,12 +15,14 @@ from meshswarm.cli.logs.stream import (
     LogTail,
     LogTimestamps,
     LogUntil,
+    NoColor,
+    NoPrefix,
     print_logs,
     request_of,
 )
 from meshswarm.cli.project.choice import folder_of, stack_of
 from meshswarm.cli.terminal.complete import complete_log
-from meshswarm.cli.terminal.options import Output, Stale, options_of
+from meshswarm.cli.terminal.options import Output, Stale, When, options_of
 from meshswarm.client import Client
 from meshswarm.store.view import Table
 
@@ -44,21 +47,24 @@ def logs(
     output: Output = None,
     grep: LogGrep = None,
     stale: Stale = False,
+    no_color: NoColor = False,
+    no_prefix: NoPrefix = False,
 ) -> None:
     """Print the output of tasks on all nodes, in the order of time.
 
     Example: `meshswarm logs shop -f --tail 20`, `meshswarm logs -f web`
     """
     options, folder = options_of(ctx, output, stale=stale), None if targets else folder_of()
+    options = evolve(options, color=When.NEVER) if no_color else options
 
     async def run(client: Client) -> None:
         view = await client.read(Table.STACKS, Table.SERVICES, Table.JOBS, Table.RUNS)
         meant = [one if one in view.stacks else full_name(view, one) for one in targets or ()]
         names = [name for target in meant for name in services_of(view, target)]
+        stacks = [one for one in meant if one in view.stacks and one not in view.service_ids]
         if folder is not None:
-            names = [one.spec.name for one in view.services_of(stack_of(view, folder))]
-        await print_logs(
-            client, options, request_of(names, follow, tail, since, until, timestamps, grep)
-        )
+            names, stacks = logging_in(view, stack_of(view, folder)), [folder.stack]
+        request = request_of(names, follow, tail, since, until, timestamps, grep)
+        await print_logs(client, options, evolve(request, stacks=stacks, has_prefix=not no_prefix))
 
     ask(options, run)

@@ -73,7 +73,8 @@ class _Printer:
             color = COLORS[self._colors.setdefault(line.task.id, len(self._colors)) % len(COLORS)]
             label = f"\x1b[{color}m{label.ljust(self._width)}\x1b[0m"
             at = f"\x1b[2m{at}\x1b[0m" if at else ""
-        print(f"{at}{label} | {line.text}", file=unfiltered(sys.stdout), flush=self._request.follow)
+        prefix = f"{label} | " if self._request.has_prefix else ""
+        print(f"{at}{prefix}{line.text}", file=unfiltered(sys.stdout), flush=self._request.follow)
 
 
 def _tail(text: str) -> int | None:
@@ -121,6 +122,10 @@ LogTimestamps = Annotated[
     typer.Option(
         "--timestamps", "-t", help="Begin each line with the time at which it was written."
     ),
+]
+NoColor = Annotated[bool, typer.Option("--no-color", help="Print no colours.")]
+NoPrefix = Annotated[
+    bool, typer.Option("--no-log-prefix", help="Do not begin each line with its task.")
 ]
 
 

@@ -10,7 +10,7 @@ from meshswarm.actions.services.names import TABLES, full_name, volume_name
 from meshswarm.actions.stacks.folder import Folder, find_folder
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.complete import complete_service, complete_stack
-from meshswarm.cli.terminal.options import Options
+from meshswarm.cli.terminal.options import Options, seconds_of
 from meshswarm.errors import NotFound
 from meshswarm.store.lookups.names import no_stack
 from meshswarm.store.view import Table, View
@@ -33,6 +33,17 @@ Project = Annotated[
         help="The name of the stack.",
         autocompletion=complete_stack,
         show_default="that of this folder's project",
+    ),
+]
+Grace = Annotated[
+    float | None,
+    typer.Option(
+        "-t",
+        "--grace",
+        parser=seconds_of,
+        metavar="DURATION",
+        help="Kill tasks that have not stopped after this time.",
+        show_default="their `stop_grace_period`",
     ),
 ]
 
@@ -80,3 +91,11 @@ def volume_meant(options: Options, text: str) -> str:
     """Ask the cluster for the full name of this volume."""
     tables = (Table.HELD_VOLUMES, Table.VOLUME_SETS, Table.STACKS)
     return volume_name(ask(options, lambda client: client.read(*tables)), text)
+
+
+def give_grace(options: Options, names: Sequence[str], grace_s: float | None) -> None:
+    """Carry out the option `-t` for the tasks of these services, if it was given."""
+    if grace_s is not None:
+        from meshswarm.actions.services.stopping import set_grace  # slow to import
+
+        ask(options, lambda client: set_grace(client, names, grace_s, tell=options.on_notice))

@@ -10,7 +10,15 @@ from meshswarm.actions.services import names, stopping, verbs
 from meshswarm.actions.stacks.addresses import published
 from meshswarm.actions.stacks.changes import completed
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.project.choice import Project, SomeServices, folder_of, services_in, stack_of
+from meshswarm.cli.project.choice import (
+    Grace,
+    Project,
+    SomeServices,
+    folder_of,
+    give_grace,
+    services_in,
+    stack_of,
+)
 from meshswarm.cli.services.update import update_command
 from meshswarm.cli.stacks import revisions
 from meshswarm.cli.stacks.project import Message, WithData, Yes
@@ -41,24 +49,27 @@ def stop(
     services: SomeServices = None,
     project: Project = None,
     yes: Annotated[
-        bool, typer.Option("--yes", "-y", help="Delete unnamed volumes without asking.")
+        bool,
+        typer.Option("--yes", "-y", help="Let managers of release 0.4 delete unnamed volumes."),
     ] = False,
     detach: Detach = False,
     timeout: Timeout = WAIT_S,
     output: Output = None,
+    grace: Grace = None,
 ) -> None:
     """Stop services, and remember their replicas.
 
-    `start`, `up` and `deploy` bring them back. Named volumes stay. Unnamed volumes are deleted with
-    their tasks, so the command asks first if there are any.
+    `start`, `up` and `deploy` bring them back. Their volumes and logs stay. A service stops after
+    those that depend on it.
 
     Example: `meshswarm stop web`
     """
     options, wait_s = options_of(ctx, output), None if detach else timeout
     view = _read(options)
     chosen = _lasting(view, services, project)
-    if loss := stopping.unnamed_loss(view, chosen):
+    if loss := stopping.loss_by_stop(view, chosen):
         confirm(loss, "Stop?", yes=yes)
+    give_grace(options, chosen, grace)
     act(options, partial(stopping.stop, names=chosen, with_unnamed=bool(loss), wait_s=wait_s))
     if not services and (jobs := jobs_of(view, folder_of(project).stack)):
         left = listed([job.spec.name for job in jobs])
@@ -93,6 +104,7 @@ def restart(
     detach: Detach = False,
     timeout: Timeout = WAIT_S,
     output: Output = None,
+    grace: Grace = None,
 ) -> None:
     """Replace the tasks of services, and start stopped ones.
 
@@ -100,6 +112,7 @@ def restart(
     """
     options, wait_s = options_of(ctx, output), None if detach else timeout
     chosen = _lasting(_read(options), services, project)
+    give_grace(options, chosen, grace)
     act(options, partial(verbs.restart, names=chosen, wait_s=wait_s))
 
 

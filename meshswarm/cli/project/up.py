@@ -1,21 +1,25 @@
 """`meshswarm up|build|pull`: deploy a project or some of its services, and get their images."""
 
+import os
 from collections.abc import Sequence
-from typing import Annotated
+from contextlib import nullcontext
+from typing import Annotated, Literal
 
 import typer
 from attrs import evolve
 
-from meshswarm.actions.events import warn
+from meshswarm.actions.events import Event, Level, Notice, warn
+from meshswarm.actions.logs.read import LogRequest
 from meshswarm.actions.stacks import deploy as deploying
+from meshswarm.actions.stacks.moving_in import find_old, move_in
 from meshswarm.actions.stacks.prepare import Choices
-from meshswarm.actions.stacks.project import find_project, load
-from meshswarm.actions.stacks.selection import part_of, selected
+from meshswarm.actions.stacks.project import find_project, load_with
+from meshswarm.actions.stacks.selection import part_of, scaled, selected
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.logs.stream import print_logs, request_of
+from meshswarm.cli.logs.stream import NoColor, NoPrefix, print_logs
 from meshswarm.cli.project.choice import SomeServices
-from meshswarm.cli.stacks.deploy import DryRun, NoSnapshot, Replace, carry_out, show_changes
-from meshswarm.cli.stacks.ending import refusals_reported
+from meshswarm.cli.stacks.deploy import DryRun, NoSnapshot, Replace, show_changes
+from meshswarm.cli.stacks.ending import refusals_reported, reported
 from meshswarm.cli.stacks.project import (
     BuildOn,
     EnvFiles,
@@ -29,13 +33,25 @@ from meshswarm.cli.stacks.project import (
     WithRegistryAuth,
     rebuild_of,
 )
-from meshswarm.cli.terminal.messages import say
-from meshswarm.cli.terminal.options import WAIT_S, Format, Options, Output, Timeout, options_of
+from meshswarm.cli.terminal.key_value_options import split_count
+from meshswarm.cli.terminal.messages import confirm, say
+from meshswarm.cli.terminal.options import (
+    WAIT_S,
+    Format,
+    Options,
+    Output,
+    Timeout,
+    When,
+    options_of,
+)
 from meshswarm.cli.terminal.progress import printing
-from meshswarm.compose.convert.profiles import ALL
+from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
 from meshswarm.compose.project import Project
+from meshswarm.features.compose_projects.decide import OldProject
+from meshswarm.model.build import Recipe
 from meshswarm.model.resolve import Resolve
+from meshswarm.model.stack import StackSpec
 
 EARLIER_LINES = 100
 """How many earlier lines of each task `up` prints before it follows the logs."""
@@ -56,6 +72,24 @@ RemoveOrphans = Annotated[
         help="Remove the services that are not in the file, or whose profile is not chosen.",
     ),
 ]
+Recreate = Annotated[
+    bool, typer.Option("--force-recreate", help="Replace the tasks even if nothing has changed.")
+]
+Scale = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--scale", metavar="SERVICE=N", help="Run this many replicas, whatever the file says."
+    ),
+]
+PullPolicy = Annotated[
+    Literal["always", "missing", "never"] | None,
+    typer.Option("--pull", help="Compose's words for --resolve-image always, changed and never."),
+]
+MoveIn = Annotated[
+    bool,
+    typer.Option("--yes", "-y", help="Replace the containers of Docker Compose without asking."),
+]
+Quiet = Annotated[bool, typer.Option("--quiet", "-q", help="Print only warnings and errors.")]
 
 
 def up(
@@ -80,12 +114,18 @@ def up(
     message: Message = "",
     rollback_on_failure: RollbackOnFailure = None,
     no_snapshot: NoSnapshot = False,
+    recreate: Recreate = False,
+    scale: Scale = None,
+    pull: PullPolicy = None,
+    yes: MoveIn = False,
+    no_color: NoColor = False,
+    no_prefix: NoPrefix = False,
 ) -> None:
     """Deploy this folder's project, and follow its logs.
 
     Stopped and ended services start again. If you name services, only these and their dependencies
     change. Ctrl-C ends the logs, and the services keep running. The exit code is 9 if the new
-    version failed and was rolled back.
+    version failed and was rolled back. If Compose runs the project on a node, `up` moves it in.
 
     Example: `meshswarm up -d`, `meshswarm up -d --build web`
     """
@@ -95,6 +135,8 @@ def up(
     with refusals_reported(options, is_deploy=not dry_run):
         project = find_project(None, files, name, profiles, env_files)
         loaded, only = _load(options, project, services or (), with_needed=not no_deps)
+        loaded = scaled(loaded, [split_count(x, "SERVICE=N", "--scale") for x in scale or ()])
+    named = part_of(loaded.spec, selected(loaded.spec, services or (), with_needed=False)).services
     choices = Choices(
         project=project,
         only=only,
@@ -103,20 +145,47 @@ def up(
         replace=replace,
         rebuild=rebuild,
         build_on=build_on,
-        resolve=resolve,
+        resolve=Resolve(pull.replace("missing", "changed")) if pull else resolve,
+        recreated={one.name for one in named if recreate},
         with_logins=with_logins,
         message=message,
         rollback_on_failure=rollback_on_failure,
         with_snapshots=not no_snapshot,
     )
     if dry_run:
-        show_changes(options, loaded, choices)
-        return
-    carry_out(options, loaded, choices, None if no_wait else timeout)
-    names = [one.name for one in part_of(loaded.spec, only).services]
-    if names and not (detach or no_wait) and options.format in (Format.TABLE, Format.WIDE):
+        return show_changes(options, loaded, choices)
+    options = evolve(options, color=When.NEVER) if no_color else options
+    _deploy(options, loaded, choices, None if no_wait else timeout, yes=yes)
+    return None if detach or no_wait else _follow(options, part_of(loaded.spec, only), no_prefix)
+
+
+def _deploy(
+    options: Options, loaded: Loaded, choices: Choices, wait_s: float | None, *, yes: bool
+) -> None:
+    """Deploy the stack. If Compose has the project on a node, ask, and take it over."""
+
+    async def deploy_unless_found(client: Client) -> OldProject | None:
+        if (old := await find_old(client, loaded, choices, tell)) is None:
+            await deploying.deploy(client, loaded, choices, wait_s=wait_s, tell=tell)
+        return old
+
+    with reported(options, loaded) as tell:
+        if (old := ask(options, deploy_unless_found)) is None:
+            return
+        if old.needs_consent:
+            confirm(str(old), "Move it in?", yes=yes)
+        else:
+            say(f"note: {old}")
+        ask(options, lambda client: move_in(client, old, loaded, choices, wait_s or WAIT_S, tell))
+
+
+def _follow(options: Options, stack: StackSpec, no_prefix: bool) -> None:
+    names = [one.name for one in stack.services]
+    if names and options.format in (Format.TABLE, Format.WIDE):
         say("following the logs; after Ctrl-C the services keep running")
-        request = request_of(names, True, EARLIER_LINES, None, None, False)
+        request = LogRequest(
+            targets=names, follow=True, tail=EARLIER_LINES, has_prefix=not no_prefix
+        )
         ask(options, lambda client: print_logs(client, options, request))
 
 
@@ -134,6 +203,14 @@ def build(
         bool, typer.Option("--no-cache", help="Run every step of the Dockerfiles again.")
     ] = False,
     output: Output = None,
+    pull: Annotated[bool, typer.Option("--pull", help="Look for newer base images.")] = False,
+    arguments: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--build-arg", metavar="NAME[=VALUE]", help="Set an argument of the Dockerfiles."
+        ),
+    ] = None,
+    quiet: Quiet = False,
 ) -> None:
     """Build a project's images for its next deploy.
 
@@ -141,11 +218,18 @@ def build(
     """
     options, project = options_of(ctx, output), find_project(None, files, name, profiles, env_files)
     loaded, only = _load(options, project, services or ())
-    if no_cache:
-        builds = (evolve(one, recipe=evolve(one.recipe, no_cache=True)) for one in loaded.builds)
-        loaded = evolve(loaded, builds=tuple(builds))
+    given = {name: os.environ[name] for name in arguments or () if name in os.environ}
+    given |= dict(one.split("=", 1) for one in arguments or () if "=" in one)
+
+    def changed(recipe: Recipe) -> Recipe:
+        recipe = evolve(recipe, no_cache=recipe.no_cache or no_cache, pull=recipe.pull or pull)
+        return evolve(recipe, args={**recipe.args, **given})
+
+    loaded = evolve(
+        loaded, builds=tuple(evolve(x, recipe=changed(x.recipe)) for x in loaded.builds)
+    )
     choices = Choices(project=project, only=only, build_on=build_on)
-    with printing(options) as tell:
+    with nullcontext(_say_warning) if quiet else printing(options) as tell:
         ask(options, lambda client: deploying.build(client, loaded, choices, tell=tell))
 
 
@@ -158,6 +242,7 @@ def pull(
     env_files: EnvFiles = None,
     timeout: Timeout = WAIT_S,
     output: Output = None,
+    quiet: Quiet = False,
 ) -> None:
     """Pull a project's images for its next deploy.
 
@@ -167,7 +252,7 @@ def pull(
     """
     options, project = options_of(ctx, output), find_project(None, files, name, profiles, env_files)
     loaded, only = _load(options, project, services or ())
-    with printing(options) as tell:
+    with nullcontext(_say_warning) if quiet else printing(options) as tell:
         ask(options, lambda client: deploying.pull(client, loaded, only, timeout, tell=tell))
 
 
@@ -175,8 +260,11 @@ def _load(
     options: Options, project: Project, names: Sequence[str], *, with_needed: bool = False
 ) -> tuple[Loaded, frozenset[str]]:
     """Return the project and the chosen services. A named service needs no `--profile`."""
-    loaded = load(project)
-    if loaded.left_out & {*names, *(f"{loaded.spec.name}_{name}" for name in names)}:
-        loaded = load(evolve(project, profiles=(ALL,)))
+    loaded = load_with(project, names)
     warn(options.on_notice, loaded.warnings)
     return loaded, selected(loaded.spec, names, with_needed=with_needed)
+
+
+def _say_warning(event: Event) -> None:
+    if isinstance(event, Notice) and event.level is Level.WARNING:
+        say(str(event))

@@ -1,7 +1,8 @@
 """`meshswarm compose`: print a resolved project, and list the supported attributes."""
 
 import os
-from collections.abc import Iterator
+import sys
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from itertools import groupby
 from typing import Annotated, Any
@@ -17,6 +18,7 @@ from meshswarm.cli.terminal.options import Format, Output, options_of
 from meshswarm.cli.terminal.output import Column, Listing, show, show_document
 from meshswarm.compose.attributes.attribute import Attribute, Support
 from meshswarm.compose.attributes.table import TABLE
+from meshswarm.compose.convert.profiles import ALL
 from meshswarm.compose.diagnostics import Report
 from meshswarm.compose.load import check, resolved
 from meshswarm.compose.resolved.canonical import config_of, for_json
@@ -88,6 +90,13 @@ def config(
     profiles: Profiles = None,
     env_files: EnvFiles = None,
     output: Output = None,
+    services: Annotated[bool, typer.Option("--services", help="List only the services.")] = False,
+    volumes: Annotated[bool, typer.Option("--volumes", help="List only the volumes.")] = False,
+    images: Annotated[bool, typer.Option("--images", help="List only the images.")] = False,
+    all_profiles: Annotated[
+        bool, typer.Option("--profiles", help="List only the profiles.")
+    ] = False,
+    quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Only check the files.")] = False,
 ) -> None:
     """Print the resolved project, as `docker compose config` does.
 
@@ -97,7 +106,7 @@ def config(
     Example: `meshswarm compose config`
     """
     options = options_of(ctx, output)
-    project = find_project(file, files, name, profiles, env_files)
+    project = find_project(file, files, name, [ALL] if all_profiles else profiles, env_files)
     report = Report(project.files[0].shown, is_for_run=False)
     root, session = resolved(project, read, report)
     if root is not None:
@@ -107,11 +116,25 @@ def config(
         say(f"warning: {warning}")
     assert root is not None, "a file without a tree is an error"
     resolved_project = config_of(root, session, read)
+    lists = {"services": services, "volumes": volumes, "images": images, "profiles": all_profiles}
+    if quiet or any(lists.values()):
+        for key in (key for key, is_asked in lists.items() if is_asked and not quiet):
+            sys.stdout.writelines(f"{one}\n" for one in _names_in(resolved_project, key))
+        return
     if options.format is Format.JSON:
         resolved_project = for_json(resolved_project)
     else:
         options = options_of(ctx, Format.YAML)
     show_document(options, resolved_project)
+
+
+def _names_in(project: Mapping[str, Any], kind: str) -> list[str]:
+    services = project.get("services", {})
+    if kind == "images":
+        return [one.get("image", f"{project['name']}-{key}") for key, one in services.items()]
+    if kind == "profiles":
+        return sorted({name for one in services.values() for name in one.get("profiles", ())})
+    return list(project.get(kind, ()))
 
 
 @app.command("support")

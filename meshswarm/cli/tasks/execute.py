@@ -22,10 +22,8 @@ from meshswarm.cli.terminal.complete import complete_task
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import options_of
 from meshswarm.client import Client
-from meshswarm.errors import Conflict
 from meshswarm.model.pipe import PipeKind, PipeRequest
-from meshswarm.model.service import RuntimeKind
-from meshswarm.model.task import Task, TaskState
+from meshswarm.model.task import Task
 from meshswarm.store.view import Table, View
 
 TABLES = (*names.TABLES, Table.TASKS, Table.NODES)
@@ -131,6 +129,9 @@ def exec_(
     user: User = "",
     variables: Variables = None,
     workdir: Workdir = "",
+    index: Annotated[
+        int | None, typer.Option(min=1, metavar="SLOT", help="Use this replica of the service.")
+    ] = None,
 ) -> None:
     """Run a command in a task's container, or beside its process.
 
@@ -148,6 +149,7 @@ def exec_(
     changes = _changes(user, variables, workdir)
     given = "i" * interactive + "t" * terminal + "T" * no_terminal
     _check_terminal(given)
+    target = target if index is None else f"{target}.{index}"
 
     async def work(client: Client) -> int:
         view = await client.read(*TABLES)
@@ -192,22 +194,19 @@ def run(
         str | None, typer.Option(metavar="COMMAND", help="Replace the service's entrypoint.")
     ] = None,
     as_always: Annotated[
-        bool,
-        typer.Option(
-            "--rm",
-            "--no-deps",
-            help="Change nothing: the container is always removed, and no service is started.",
-        ),
+        bool, typer.Option("--rm", help="Change nothing: the container is always removed.")
     ] = False,
+    no_deps: Annotated[
+        bool, typer.Option("--no-deps", help="Start none of the services that this one needs.")
+    ] = False,
+    build: Annotated[bool, typer.Option("--build", help="Build the image first.")] = False,
 ) -> None:
     """Run a command once, in a new container of a service.
 
-    The container has the image, variables, networks, secrets and volumes of a deployed task, and
-    runs on that task's node. It gets no traffic. The command gets your input and terminal, and its
-    exit code is that of `run`. The container is removed when the command or your connection ends.
-
-    If the service can write to a volume or has `stop_after`, the task must be running. The command
-    then sees the task's processes, and ends with the task.
+    With a short name in a project's folder, the container is as the folder says, with the newest
+    build. With a full name, it is like the deployed service. It gets no traffic. The command gets
+    your input and terminal, and its exit code is that of `run`. The container is removed when the
+    command or your connection ends.
 
     Example: `meshswarm run --rm web ./manage.py migrate`
     """
@@ -221,32 +220,13 @@ def run(
         raise typer.BadParameter("an empty entrypoint needs a command", param_hint="--entrypoint")
     request = _request(flags, kind=PipeKind.ONE_OFF, argv=tuple(command or ()), **changes)
 
+    from meshswarm.cli.tasks.run_choice import task_for_run  # loads the Compose reader
+
     async def work(client: Client) -> int:
-        view = await client.read(*TABLES, Table.REVISIONS)
-        return await _attach(client, view, _model(view, names.full_name(view, target)), request)
+        async with task_for_run(client, target, request, no_deps=no_deps, build=build) as found:
+            return await _attach(client, *found, request)
 
     raise typer.Exit(ask(options_of(ctx), work))
-
-
-def _model(view: View, name: str) -> Task:
-    """Return the task whose container `run` copies: a running one, or else the newest one.
-
-    A task that has ended has lost its configs and secrets, so it only serves if it had none.
-    """
-    if name in view.job_ids:
-        raise Conflict(f"{name} is a job, not a service", hint=f"meshswarm job run {name}")
-    try:
-        return running_task(view, name)
-    except Conflict:
-        if (service := view.service_named(name)) is None:
-            raise
-        for task in sorted(view.tasks_of(service.id), key=lambda one: -one.created_at_ms):
-            if task.revision == service.revision and task.status.runtime_id:
-                spec = view.spec_of(task).task
-                has_files = task.status.state is TaskState.READY or not spec.files
-                if has_files and spec.runtime is RuntimeKind.DOCKER:
-                    return task
-        raise
 
 
 def _usual_flags() -> str:

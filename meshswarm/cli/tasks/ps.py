@@ -1,11 +1,15 @@
 """`meshswarm ps`: list the tasks of the cluster, or of one stack, service or node."""
 
-from collections.abc import Callable, Iterable, Sequence
-from typing import Annotated
+import sys
+from collections.abc import Callable, Collection, Iterable, Sequence
+from itertools import groupby
+from operator import attrgetter
+from typing import Annotated, Literal
 
 import typer
 
 from meshswarm.actions.services.names import full_name
+from meshswarm.actions.stacks.folder import find_folder
 from meshswarm.cli.project.choice import folder_of, stack_of
 from meshswarm.cli.tasks import task_list
 from meshswarm.cli.terminal.complete import complete_place
@@ -14,10 +18,11 @@ from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Options, Output, Stale, options_of
 from meshswarm.cli.terminal.output import Listing
 from meshswarm.client import Client
+from meshswarm.control.services.slots import slots_of
 from meshswarm.errors import NotFound
 from meshswarm.formats.wording import listed
 from meshswarm.model.service import Service
-from meshswarm.model.task import Task
+from meshswarm.model.task import Task, TaskState
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.lookups.names import no_stack
 from meshswarm.store.lookups.stopped import is_stopped
@@ -51,6 +56,21 @@ def ps(
     watch: Watch = False,
     stale: Stale = False,
     output: Output = None,
+    more: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="[MORE]...", help="Further names.", show_default=False),
+    ] = None,
+    quiet: Annotated[
+        bool,
+        typer.Option("--quiet", "-q", help="Print only the ids of the project's running tasks."),
+    ] = False,
+    services: Annotated[
+        bool,
+        typer.Option("--services", help="Print only the names of the project's running services."),
+    ] = False,
+    status: Annotated[
+        Literal["running", "exited"] | None, typer.Option(help="List only tasks in this state.")
+    ] = None,
 ) -> None:
     """List tasks with their nodes, states and images.
 
@@ -61,16 +81,39 @@ def ps(
     """
     options = options_of(ctx, output, stale=stale)
     is_project = ctx.parent is not None and ctx.parent.info_name == "compose"
+    is_project |= (quiet or services) and find_folder() is not None
+    status = status or ("running" if (quiet or services) and not every else None)
     stopped: list[str] = []
 
     def choose(view: View) -> Iterable[Task]:
-        tasks, services = _chosen(view, target, is_project=is_project)
-        stopped[:] = sorted(one.spec.name for one in services if is_stopped(one.spec))
-        return tasks
+        found = [_chosen(view, one, is_project=is_project) for one in (target, *(more or ()))]
+        specs = (one.spec for _, some in found for one in some)
+        stopped[:] = sorted({spec.name for spec in specs if is_stopped(spec)})
+        tasks = {task.id: task for some, _ in found for task in some}.values()
+        return tasks if status is None else _with_status(tasks, status)
 
+    if quiet or services:
+        tasks = choose(options.ask(lambda client: client.read(*task_list.TABLES)))
+        names = {_service_of(one, is_short=is_project) if services else one.id for one in tasks}
+        sys.stdout.writelines(f"{name}\n" for name in sorted(names))
+        return
+    every = True if status else every
     show_tasks(options, choose, every, filters, watch=watch)
     if stopped and options.format in (Format.TABLE, Format.WIDE):
         say(f"stopped: {listed(stopped)}; `meshswarm start {stopped[0]}` brings a service back")
+
+
+def _with_status(tasks: Collection[Task], status: str) -> list[Task]:
+    """Return the running tasks, or the last task of each slot in which nothing is left to run."""
+    if status == "running":
+        return [one for one in tasks if one.status.state is TaskState.RUNNING]
+    key = attrgetter("service_id")
+    slots = (slot for _, some in groupby(sorted(tasks, key=key), key) for slot in slots_of(some))
+    return [slot.tasks[-1] for slot in slots if slot.dead == slot.tasks]
+
+
+def _service_of(task: Task, *, is_short: bool) -> str:
+    return task.service_name.removeprefix(f"{task.stack}_" if is_short else "")
 
 
 def show_tasks(

@@ -12,7 +12,7 @@ from attrs import field, frozen
 from meshswarm.cli.terminal.listing import Filter
 from meshswarm.cli.terminal.options import Format
 from meshswarm.cli.terminal.output import Column, Listing, Row
-from meshswarm.control.services.slots import Slot, slots_of
+from meshswarm.control.services.slots import Slot, is_halted, slots_of
 from meshswarm.formats.wording import age
 from meshswarm.ids import TaskId
 from meshswarm.model.node import NodeState
@@ -131,7 +131,7 @@ def _head(slot: Slot, *, is_scheduled: bool) -> Task | None:
         return slot.live
     if slot.stopping:
         return slot.stopping[-1]
-    return None if slot.is_left or is_scheduled else slot.latest
+    return None if slot.is_left or is_scheduled or is_halted(slot) else slot.latest
 
 
 def _before(ended: Sequence[Task]) -> Row | None:

@@ -124,8 +124,11 @@ def list_command(*tables: "Table") -> Callable[[Make], Callable[..., None]]:
             watch: Watch = False,
             stale: Stale = False,
             output: Output = None,
+            quiet: Annotated[
+                bool, typer.Option("--quiet", "-q", help="The same as `-o name`.")
+            ] = False,
         ) -> None:
-            options = options_of(ctx, output, stale=stale)
+            options = options_of(ctx, Format.NAME if quiet else output, stale=stale)
             show_list(options, tables, make, filters=filters, watch=watch)
 
         command.__name__, command.__doc__ = make.__name__, make.__doc__

@@ -79,7 +79,9 @@ class Options:
 
 Output = Annotated[
     Format | None,
-    typer.Option("--output", "-o", help="The format of the output.", show_default="table"),
+    typer.Option(
+        "--output", "-o", "--format", help="The format of the output.", show_default="table"
+    ),
 ]
 """The option `-o`, which every listing takes as well as `meshswarm` itself."""
 

@@ -31,8 +31,7 @@ _BOOLEANS = {
     **dict.fromkeys(("false", "f", "0", "no", "n", "off"), False),
 }
 _UNKNOWN_TO_COMPOSE = ("t", "T", "1", "f", "F", "0")
-_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9._-]*")
-_COMPOSE_NAME = re.compile(r"[a-zA-Z0-9._-]+")
+_NAME = re.compile(r"[a-zA-Z0-9._-]+")
 
 
 # --- single values ------------------------------------------------------------------------------
@@ -391,9 +390,7 @@ def names_of(what: str) -> Shape:
         for name, place in (cursor.entries(named=True) or {}).items():
             attribute = cursor.session.table[place.pattern]
             if not _NAME.fullmatch(name):
-                (place.cannot_run if _COMPOSE_NAME.fullmatch(name) else place.fault)(
-                    f"not a valid name for a {what}: letters, digits and ._- after the first"
-                )
+                place.fault(f"not a valid name for a {what}: letters, digits and ._-")
             elif place.is_null and attribute.nullable:
                 found[name] = Section(cursor=place, values={}, places={})
             elif (value := section(place)) is not None:

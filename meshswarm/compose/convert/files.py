@@ -26,7 +26,7 @@ from meshswarm.model.service import RuntimeKind
 MAX_BYTES = {FileKind.CONFIG: 1_000_000, FileKind.SECRET: 500_000}
 """The largest content of a config or secret. The store has the same limits."""
 
-NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9._-]{0,63}")
+NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9._-]{0,199}")
 """The valid names of configs and secrets."""
 
 MAX_ID = 2**31 - 1
@@ -106,7 +106,7 @@ def full_name(text: str) -> str:
     """Return the name, if it is a valid name in the cluster."""
     if not NAME.fullmatch(text):
         raise NotRunnable(
-            f"`{text:.80}` is not a valid name: letters, digits and ._- after the first, at most 64"
+            f"`{text:.80}` is not a valid name: letters, digits and ._- after the first, up to 200"
         )
     return text
 
@@ -137,7 +137,7 @@ def definitions(kind: FileKind, root: Section, stack: str, read: Read) -> Defini
         names[key] = name
         if not NAME.fullmatch(name):
             defined.cursor.cannot_run(
-                f"`{name:.100}` is longer than 64 characters; give it a shorter `name`"
+                f"`{name:.100}` is longer than 200 characters; give it a shorter `name`"
             )
         given = [source for source in _SOURCES if source in defined.places]
         if is_external:

@@ -68,7 +68,7 @@ def flag_or_text(cursor: Cursor) -> str:
 
 def image_of(service: Section, stack: str) -> str:
     """Return the name that Compose gives the image of a service without `image`."""
-    return f"{stack}-{service.cursor.path.rpartition('.')[2]}".lower()
+    return f"{stack}-{service.cursor.path.partition('.')[2]}".lower()
 
 
 def report_missing(service: Section) -> None:

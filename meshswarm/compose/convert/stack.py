@@ -59,8 +59,8 @@ _INHERITED = ("interval", "timeout", "retries", "start_period", "start_interval"
 _NO_TEST = (("NONE",), "NONE", ("CMD-SHELL", "NONE"))
 """The tests that disable the image's health check. No shell has a command of that name."""
 
-MAX_NAME = 63
-"""The longest full name of a service, `STACK_SERVICE`. A DNS label cannot be longer."""
+MAX_NAME = 200
+"""The longest full name of a service, `STACK_SERVICE`. It is a part of some names of files."""
 
 
 @frozen(kw_only=True)

@@ -28,7 +28,7 @@ from meshswarm.control.services.crash_loops import failures, is_stable
 from meshswarm.control.services.dependencies import unmet
 from meshswarm.control.services.restart import restart_of, stays_down
 from meshswarm.control.services.slot_steps import slots_wanted
-from meshswarm.control.services.slots import Slot
+from meshswarm.control.services.slots import Slot, is_halted
 from meshswarm.control.volumes.homes import home_of, opened, waits_there
 from meshswarm.control.volumes.host_volumes import held_by
 from meshswarm.control.volumes.transfer_locks import tell_transfers
@@ -317,7 +317,7 @@ def _runs_once(view: View, task: Task) -> bool:
 def _nothing_lives(view: View, service: Service, slot: Slot) -> tuple[Reason, str]:
     """Return why the slot has no live task."""
     latest = slot.latest
-    if latest is None:
+    if latest is None or is_halted(slot):
         held = unmet(view, service)
         if held is not None:
             message = f"no task was created for this slot yet: it {held.message}"

@@ -22,11 +22,14 @@ from meshswarm.model.node import NodeState
 from meshswarm.model.service import RestartCondition, Service
 from meshswarm.model.task import DesiredState, TaskState
 from meshswarm.store.commands import CreateTask, SetDesired
-from meshswarm.store.topics.jobs import SetRun
+from meshswarm.store.topics.jobs import ForgetRun, SetRun
 from meshswarm.store.view import View
 
 MAX_QUOTED = 200
 """A run's message quotes at most this many characters of a failed slot's reason."""
+
+ONE_OFF_KEPT_MS = 60_000
+"""How long the service of an ended `run` stays, if its client does not remove it."""
 
 
 @frozen(kw_only=True)
@@ -73,6 +76,11 @@ def reconcile_run(state: PassState, service: Service) -> list[CreateTask]:
     if service.spec.backup is not None:
         _watch_backup(state, service, run)
         return []
+    if service.spec.task.is_one_off and run.ended_at_ms is not None:
+        if state.now_ms >= run.ended_at_ms + ONE_OFF_KEPT_MS:
+            state.do(ForgetRun(service_id=service.id))
+            return []
+        state.look_again(service.id, run.ended_at_ms + ONE_OFF_KEPT_MS)
     return _run_tasks(state, service, run)
 
 

@@ -5,18 +5,22 @@ of a dead task never waits, so a dependency that fails later stops nothing. The 
 dependency is read from that service's rows.
 """
 
+from collections.abc import Iterable
+from itertools import takewhile
+
 from attrs import evolve, frozen
 
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.services.restart import restart_of, stays_down
 from meshswarm.control.services.slot_steps import slots_wanted
-from meshswarm.control.services.slots import Slot, is_outdated
-from meshswarm.ids import ServiceId
+from meshswarm.control.services.slots import Slot, is_halted, is_outdated
+from meshswarm.ids import NodeId, ServiceId
 from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.job import RunPhase
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import RestartCondition, Service
-from meshswarm.model.task import Health, TaskState
+from meshswarm.model.task import Health, Reason, TaskState
+from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.view import View
 
 _WORDS = {
@@ -44,11 +48,36 @@ def unmet(view: View, service: Service, *, for_rollout: bool = False) -> Unmet |
     A rollout waits until the other service's slots have its current revision. The first tasks of a
     service wait for that only while the other service is being rolled out.
     """
-    for dependency in service.spec.depends_on:
+    for dependency in _awaited(view, service):
         found = _unmet(view, dependency, for_rollout)
         if found is not None:
             return evolve(found, needed=dependency.service)
     return None
+
+
+def _awaited(view: View, service: Service) -> list[Dependency]:
+    """Return the service's dependencies, and those of the migrations among them.
+
+    A migration that completed long ago says nothing about a database that restarts now.
+    """
+    found = list(service.spec.depends_on)
+    for one in found:  # the list grows
+        if one.condition is Condition.COMPLETED and one.is_required:
+            other = view.service_named(one.service)
+            further = other.spec.depends_on if other is not None else ()
+            found += [x for x in further if x not in found and x.service in view.service_ids]
+    return found
+
+
+def dependents_of(view: View, names: Iterable[str]) -> set[ServiceId]:
+    """Return the services that depend on one of these, directly or through others."""
+    found: set[ServiceId] = set()
+    waiting = list(names)
+    while waiting:
+        new = set(view.dependents.get(waiting.pop(), ())) - found
+        found |= new
+        waiting += (view.services[one].spec.name for one in new)
+    return found
 
 
 def runs_to_its_end(view: View, service: Service) -> bool:
@@ -70,7 +99,7 @@ def held_since_ms(view: View, service: Service, now_ms: int) -> int:
     Return `now_ms` if one still does, and 0 if none ever did.
     """
     latest = 0
-    for dependency in service.spec.depends_on:
+    for dependency in _awaited(view, service):
         other = view.service_named(dependency.service)
         if other is None:
             continue
@@ -138,7 +167,8 @@ def _is_met(
     rollout = view.rollouts.get(other.id)
     must_be_current = for_rollout or other.spec.mode.is_job
     must_be_current |= rollout is not None and rollout.phase.is_active
-    tasks = [task for task in slot.tasks if not must_be_current or task.revision == other.revision]
+    since_stop = takewhile(lambda task: task.ending is not Reason.STOPPED, reversed(slot.tasks))
+    tasks = [task for task in since_stop if not must_be_current or task.revision == other.revision]
     match condition:
         case Condition.STARTED:
             return any(
@@ -159,7 +189,7 @@ def _is_failing(view: View, other: Service, slot: Slot) -> bool:
     """
     task = slot.live
     if task is None:
-        return slot.latest is not None
+        return slot.latest is not None and not is_halted(slot)
     return task.attempt > 0 or task.node_id is None or task.status.health is Health.UNHEALTHY
 
 
@@ -185,11 +215,24 @@ def is_still_needed(state: PassState, service_id: ServiceId, name: str) -> bool:
     view = state.view
     if state.leaving is None:
         state.leaving = _leaving(view)
+    others = [one for one in state.leaving.get(name, ()) if one != service_id]
+    for other in others:  # the list grows by the services behind a completed migration
+        for task in (view.tasks[one] for one in view.tasks_by_service.get(other, ())):
+            if not task.status.state.is_terminal:
+                return True
+            further = state.leaving.get(task.service_name, ())
+            others += [one for one in further if one not in (service_id, *others)]
+    return False
+
+
+def has_stopping_dependents(view: View, service: Service) -> bool:
+    """Return whether a stopped service that depends on this one has a task that may still run."""
     return any(
-        not view.tasks[task_id].status.state.is_terminal
-        for other in state.leaving.get(name, ())
-        if other != service_id
-        for task_id in view.tasks_by_service.get(other, ())
+        not task.status.state.is_terminal
+        for other in dependents_of(view, [service.spec.name])
+        if is_stopped(view.services[other].spec)
+        for task in view.tasks_of(other)
+        if (node := view.nodes.get(task.node_id or NodeId(""))) and node.state is not NodeState.DOWN
     )
 
 

@@ -2,6 +2,7 @@
 that are being removed."""
 
 from meshswarm.control.pass_state import PassState
+from meshswarm.control.services.dependencies import is_still_needed
 from meshswarm.control.services.idle_slots import HISTORY
 from meshswarm.control.services.restart import history_of
 from meshswarm.ids import ServiceId
@@ -15,6 +16,8 @@ def reap(state: PassState, service_id: ServiceId) -> None:
     if not slots:
         return
     service = state.view.services.get(service_id)
+    if service is None and is_still_needed(state, service_id, slots[0].tasks[0].service_name):
+        return  # the rows of a migration keep its database running for the services behind it
     keep = 0 if service is None else history_of(service.spec.task.restart, HISTORY)
     forgotten: list[ForgetTask] = []
     for slot in slots:

@@ -27,12 +27,13 @@ from meshswarm.control.rollouts.turns import (
 )
 from meshswarm.control.scheduling.beside import end_cut_off
 from meshswarm.control.scheduling.followers import followers_of
-from meshswarm.control.services.dependencies import is_still_needed, unmet
+from meshswarm.control.services.dependencies import unmet
 from meshswarm.control.services.handover import is_called_off, still_serving, waits_for_fetch
 from meshswarm.control.services.idle_slots import ServiceSlots
 from meshswarm.control.services.restart import Successor, successor, was_lost
 from meshswarm.control.services.slot_steps import draft, end_delays, keep, remove, slots_by_node
-from meshswarm.control.services.slots import Slot, is_outdated
+from meshswarm.control.services.slots import Slot, is_halted, is_outdated
+from meshswarm.control.services.stopping import halt, remove_all
 from meshswarm.control.volumes.homes import has_data
 from meshswarm.ids import NodeId, ServiceId
 from meshswarm.model.node import NodeState
@@ -40,19 +41,20 @@ from meshswarm.model.rollout import UpdateOrder
 from meshswarm.model.service import RestartCondition, Service
 from meshswarm.model.task import DesiredState, Health, Task
 from meshswarm.store.commands import CreateTask, SetDesired
+from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.view import View
-
-STOP_ORDER_MS = 200
-"""How often to check a removed service that must wait until others have stopped."""
 
 
 def reconcile(state: PassState, service_id: ServiceId) -> list[CreateTask]:
     """Create, stop and renew the service's tasks; return the new tasks that still need a node."""
     service = state.view.services.get(service_id)
     if service is None:
-        _remove_all(state, service_id)
+        remove_all(state, service_id)
         return []
     if service_id in state.reverted:
+        return []
+    if is_stopped(service.spec):
+        halt(state, service)
         return []
     end_delays(state, service)
     if service.spec.mode.is_job:
@@ -76,17 +78,6 @@ def reconcile(state: PassState, service_id: ServiceId) -> list[CreateTask]:
     return _drafts(state, service, wanted, turns)
 
 
-def _remove_all(state: PassState, service_id: ServiceId) -> None:
-    """Stop the tasks of a removed service, unless other services must stop first."""
-    task_id = next(iter(state.view.tasks_by_service.get(service_id, ())), None)
-    if task_id is None:
-        return
-    if is_still_needed(state, service_id, state.view.tasks[task_id].service_name):
-        state.look_again(service_id, state.now_ms + STOP_ORDER_MS)
-        return
-    remove(state, state.slots_of(service_id).first_others(state.room + 1))
-
-
 def _drafts(
     state: PassState, service: Service, wanted: Sequence[Slot], turns: Mapping[str, Turn]
 ) -> list[CreateTask]:
@@ -95,7 +86,7 @@ def _drafts(
     drafts: list[CreateTask] = []
     held = unmet(state.view, service)
     for slot in wanted:
-        if held is not None and slot.latest is None:
+        if held is not None and (slot.latest is None or is_halted(slot)):
             continue
         if len(drafts) > state.room:
             break  # The pass is full once these are placed; the next pass does the rest.

@@ -100,7 +100,7 @@ def stays_down(slot: Slot, policy: RestartPolicy, current_revision: int) -> str 
     is_once = policy.condition is RestartCondition.NONE
     if latest.desired > DesiredState.RUNNING:
         was_moved = latest.desired is DesiredState.SHUTDOWN
-        is_once &= latest.ending is not Reason.VOLUME_TRANSFER
+        is_once &= latest.ending not in (Reason.VOLUME_TRANSFER, Reason.STOPPED)
         if is_once and was_moved and latest.revision == current_revision:
             return "it was stopped, and its restart condition is none"
         return None

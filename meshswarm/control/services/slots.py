@@ -105,6 +105,11 @@ def was_interrupted(task: Task) -> bool:
     return task.ending in (Reason.VOLUME_TRANSFER, Reason.PREEMPTED)
 
 
+def is_halted(slot: Slot) -> bool:
+    """Return whether `stop` has ended the slot. It then starts like one that never had a task."""
+    return slot.live is None and slot.latest is not None and slot.latest.ending is Reason.STOPPED
+
+
 def _age(task: Task) -> tuple[int, bool, int, int, str]:
     """Sort tasks oldest first. If two were created in the same millisecond, the live one is
     newer."""

@@ -57,7 +57,8 @@ def _kept(group: Group, key: str, tables: tuple[object, ...], compute: Callable[
 def specs_in(view: View) -> list[ServiceSpec]:
     """Return the specs of all services and jobs. A job stands for its runs."""
     services = (one for one in view.services.values() if owner_of(view, one) == one.spec.name)
-    return [*(one.spec for one in services), *(job.spec.service for job in view.jobs.values())]
+    lasting = (one.spec for one in services if not one.spec.task.is_one_off)
+    return [*lasting, *(job.spec.service for job in view.jobs.values())]
 
 
 def group_of(view: View, service: Service) -> Group | None:

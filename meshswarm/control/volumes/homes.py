@@ -26,6 +26,7 @@ from meshswarm.model.host_data import is_path
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.task import DesiredState, Task
+from meshswarm.model.volume import OF_COMPOSE
 from meshswarm.store.lookups.restored import awaits_restore
 from meshswarm.store.lookups.standby import set_among, sets_by_volume
 from meshswarm.store.lookups.standby_prospects import prospect_of
@@ -131,7 +132,7 @@ def _own_home(state: PassState, service: Service, slot: int, spec: TaskSpec) -> 
             for name, node_id in places_of(held).items()
             if name in volumes and not is_given_up(view, service, node_id)
         }
-        is_unnamed = held.unnamed_of == service.id
+        is_unnamed = held.unnamed_of in (service.id, OF_COMPOSE)
         if is_unnamed and held.node_id is not None and not is_lost(view, held.node_id):
             here = frozenset((held.node_id,))
             # The slot returns to its named volumes, even if it left unnamed ones elsewhere since.
@@ -141,12 +142,13 @@ def _own_home(state: PassState, service: Service, slot: int, spec: TaskSpec) -> 
                 # while the node is not ready and not known to be down, or is low on disk space.
                 node = view.nodes[held.node_id]
                 volumes[unnamed] = node.state is not NodeState.READY or waits_for_space(node, spec)
+                volumes[unnamed] |= held.unnamed_of == OF_COMPOSE
                 found[unnamed] = here
     sets = sets_by_volume(view)
     found |= {
         name: frozenset((sets[name].owner,)) for name in volumes.keys() - found if name in sets
     }
-    is_own, is_used = bool(found), True
+    is_own, is_used = bool(found) or spec.is_one_off, True
     if slot == FIRST_SLOT and len(found) < len(volumes):
         others = _Others(state, service, spec, owner)
         found |= {name: on for name in volumes.keys() - found if (on := others.holding(name))}

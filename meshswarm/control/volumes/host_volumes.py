@@ -127,6 +127,9 @@ def _news(view: View, task: Task) -> HoldVolumes | None:
     )
     # Unnamed volumes are removed with their service, named ones outlive it.
     unnamed_of = service.id if service and task.status.has_unnamed_volumes else None
+    if spec.is_one_off:  # it binds only the volumes that it is the first to use
+        rows, unnamed_of = view.held_volumes.values(), None
+        names = names.difference(*(names_on(row, task.node_id) for row in rows))
     if not names and unnamed_of is None:
         return None
     owner = owner_of(view, service) if service else _former_owner(view, task)

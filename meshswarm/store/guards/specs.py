@@ -63,7 +63,7 @@ FIELDS: Mapping[type, Reach] = {
         """image entrypoint command environment working_dir user ports mounts healthcheck
         healthcheck_disabled stop_signal stop_grace_period_s limits reservations restart constraints
         platform placement devices files reload probes networks lost_after_s stop_after_s exposed
-        pull_policy image_digest resolved_image unset_variables""",
+        pull_policy image_digest resolved_image unset_variables is_one_off""",
         # `[agent] runtimes` is the nodes' guard against plain processes.
         stacks="runtime labels network_service pid_service ipc_service options port_variables",
         host="labels network_mode options",

@@ -15,7 +15,15 @@ from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound
 from meshswarm.formats.wording import first_few
 from meshswarm.ids import NodeId, ServiceId, Version
 from meshswarm.model.config import Config
-from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret, SecretsKey, pin_key
+from meshswarm.model.file import (
+    OF_ONE_OFF,
+    FileKind,
+    FileUse,
+    KeptFile,
+    Secret,
+    SecretsKey,
+    pin_key,
+)
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.stack import Stack, StackSpec
 from meshswarm.store.commands import PutSecret, PutSecretsKey, RemoveConfig, RemoveSecret
@@ -193,6 +201,14 @@ def drop_own(transaction: Transaction, stack: Stack, spec: StackSpec | None) -> 
             _drop(transaction, kind, name)
             effects.append((name, "removed"))
     return tuple(effects)
+
+
+def drop_of_one_off(transaction: Transaction, spec: TaskSpec) -> None:
+    """Delete the configs and secrets that were stored only for this task of `run`."""
+    for use in spec.files if spec.is_one_off else ():
+        row = transaction.view.file(use.kind, use.source)
+        if row is not None and OF_ONE_OFF in row.labels:
+            _drop(transaction, use.kind, use.source)
 
 
 def _own(stack: Stack | StackSpec) -> tuple[tuple[FileKind, tuple[str, ...]], ...]:

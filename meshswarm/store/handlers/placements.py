@@ -219,6 +219,8 @@ def _desired(view: View, command: SetDesired) -> Task:
     task = _task(view, command.task_id)
     if command.desired <= task.desired:
         raise Conflict(f"task {task.id} is desired {task.desired.label} already")
+    if task.grace_s is not None and view.clock_ms > task.grace_until_ms:
+        task = altered(task, grace_s=None)
     ending = task.ending if command.reason is Reason.NONE else command.reason
     status, is_live = task.status, command.desired <= DesiredState.RUNNING
     if task.node_id is None and not (is_live and not status.state.is_terminal):

@@ -14,6 +14,7 @@ from meshswarm.store.commands import (
     RemoveStack,
     RetryService,
     ScaleService,
+    SetGrace,
     UpdateNode,
     UseNewest,
 )
@@ -24,7 +25,7 @@ from meshswarm.store.lookups.docker_swarm import swarm_of
 from meshswarm.store.outcome import Effects
 from meshswarm.store.revisions import note_dependencies, put_revision
 from meshswarm.store.task_rows import altered
-from meshswarm.store.topics.jobs import RemoveJob
+from meshswarm.store.topics.jobs import ForgetRun, RemoveJob
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
 
@@ -33,6 +34,9 @@ MAX_SERVICES = 10_000
 
 MAX_DRAIN_S = 30 * 86_400
 """The longest deadline of a drain, in seconds."""
+
+GRACE_MS = 600_000
+"""How long after `SetGrace` the stop of a task may begin."""
 
 MAX_REPLICAS = 100_000
 """How many replicas a service may have."""
@@ -77,6 +81,7 @@ def remove_stack(transaction: Transaction, command: RemoveStack) -> Effects:
     of_stack = jobs.jobs_of(transaction.view, command.name)
     for service in services:
         transaction.drop_service(service)
+        files.drop_of_one_off(transaction, service.spec.task)
     for job in of_stack:
         transaction.drop_job(job.id)
     files.drop_own(transaction, stack, None)
@@ -86,10 +91,10 @@ def remove_stack(transaction: Transaction, command: RemoveStack) -> Effects:
 
 
 def is_of_job(view: View, service: Service) -> bool:
-    """Return whether the service is a run of a job. Such services are created and deleted with the
-    run."""
+    """Return whether the service exists only for one run: that of a job, or of the command
+    `run`."""
     run = view.runs.get(service.id)
-    return run is not None and run.job_id is not None
+    return run is not None and (run.job_id is not None or service.spec.task.is_one_off)
 
 
 def put_service(transaction: Transaction, command: PutService) -> Effects:
@@ -131,13 +136,33 @@ def retry_service(transaction: Transaction, command: RetryService) -> Effects:
     return ((service.spec.name, "tried again"),)
 
 
+def set_grace(transaction: Transaction, command: SetGrace) -> Effects:
+    """Note the time to stop in each task of the service that has not ended."""
+    view, service = transaction.view, service_with(transaction, command.service_id)
+    if not 0 <= command.grace_s <= MAX_DRAIN_S:
+        raise Invalid(f"a task stops within 0 to {MAX_DRAIN_S} s, not {command.grace_s:g} s")
+    tasks = (one for one in view.tasks_of(service.id) if not one.status.state.is_terminal)
+    tasks = (evolve(one, grace_s=command.grace_s, version=Version(view.index)) for one in tasks)
+    transaction.put_tasks([evolve(one, grace_until_ms=view.clock_ms + GRACE_MS) for one in tasks])
+    return ()
+
+
 def remove_service(transaction: Transaction, command: RemoveService) -> Effects:
     """Delete one service, and its stack if that is empty then."""
     service = service_with(transaction, command.service_id)
     cron_services.follow(transaction, service, None)
     transaction.drop_service(service)
+    files.drop_of_one_off(transaction, service.spec.task)
     _drop_if_empty(transaction, service.spec.stack)
     return ((service.spec.name, "removed"),)
+
+
+def forget_run(transaction: Transaction, command: ForgetRun) -> Effects:
+    """Delete the ended run of a job, or the service of a `run` whose client has left it behind."""
+    service = transaction.view.services.get(command.service_id)
+    if service is not None and service.spec.task.is_one_off:
+        return remove_service(transaction, RemoveService(service_id=service.id))
+    return jobs.forget_run(transaction, command)
 
 
 def remove_job(transaction: Transaction, command: RemoveJob) -> Effects:
@@ -229,7 +254,7 @@ def _put(transaction: Transaction, spec: ServiceSpec) -> str:
             raise Invalid(f"the cluster has {MAX_SERVICES} services, its limit")
         _create(transaction, files.pinned(view, spec, None))
         return "created"
-    if is_of_job(view, present):
+    if is_of_job(view, present) or spec.task.is_one_off:
         raise Conflict(f"{spec.name} is a run of a job", hint="choose another name")
     if present.spec.stack != spec.stack:
         owner = present.spec.stack or "no stack"

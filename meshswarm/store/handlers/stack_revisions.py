@@ -163,7 +163,9 @@ def roll_back_stack(transaction: Transaction, command: RollBackStack) -> Effects
     with_data = bool(command.snapshots)
     effects, revision = _restore(transaction, target, command.message, with_data=with_data)
     for set_id, name in sorted(command.snapshots.items()):
-        takeovers.restore(transaction, RestoreSnapshot(id=set_id, name=name))
+        takeovers.restore(
+            transaction, RestoreSnapshot(id=set_id, name=name, empties_newer=command.empties_newer)
+        )
         effects += tuple((one, "data restored") for one in find_set(transaction.view, set_id).names)
     if _is_news(transaction.view, revision, effects):
         _record(transaction, revision)

@@ -10,7 +10,7 @@ from meshswarm.ids import NodeId
 from meshswarm.model.host_data import is_path, path_of
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.task import Task, TaskState
-from meshswarm.model.volume import HeldVolumes, MountKind
+from meshswarm.model.volume import OF_COMPOSE, HeldVolumes, MountKind
 from meshswarm.store.handlers.standby.volume_sets import put_set, without_volumes
 from meshswarm.store.lookups.standby import set_among
 from meshswarm.store.lookups.volumes import name_for, names_on, places_of, slot_of
@@ -57,21 +57,24 @@ def bind_paths(transaction: Transaction, command: BindPaths) -> Effects:
     view, node_id, paths = transaction.view, command.node_id, command.paths
     if node_id not in view.nodes:
         raise NotFound(f"there is no node {node_id}", hint="meshswarm node ls")
-    are_paths = 0 < len(paths) <= MAX_PATHS and all(
-        is_path(p) and len(p) <= MAX_PATH for p in paths
-    )
-    if command.slot < 1 or not are_paths:
+    names = (*paths, *command.volumes)
+    are_valid = all(map(is_path, paths)) and all(len(one) <= MAX_PATH for one in names)
+    if command.slot < 1 or not are_valid or not 0 < len(names) + command.has_unnamed <= MAX_PATHS:
         raise Invalid(f"a slot from 1 up is bound by 1 to {MAX_PATHS:,} absolute paths")
     held = HeldVolumes(service=command.service, slot=str(command.slot), node_id=None)
     if held.key not in view.held_volumes and len(view.held_volumes) >= MAX_HELD:
         raise Invalid(f"the volumes of {MAX_HELD} slots are remembered, the limit")
     held = view.held_volumes.get(held.key, held)
-    new = set(paths) - places_of(held).keys()
+    new = set(names) - places_of(held).keys()
+    if command.has_unnamed:
+        others = {name: on for name, on in places_of(held).items() if on != node_id}
+        here = tuple(sorted(names_on(held, node_id)))
+        held = evolve(held, node_id=node_id, names=here, elsewhere=others, unnamed_of=OF_COMPOSE)
     if held.node_id in (None, node_id):
         held = evolve(held, node_id=node_id, names=tuple(sorted({*held.names, *new})))
     else:
         held = evolve(held, elsewhere={**held.elsewhere, **dict.fromkeys(sorted(new), node_id)})
-    if new:
+    if new or command.has_unnamed:
         transaction.put_row(Table.HELD_VOLUMES, held.key, evolve(held, since_ms=view.clock_ms))
     return ()
 

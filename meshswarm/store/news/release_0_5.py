@@ -4,8 +4,10 @@ from meshswarm.model import standby as sets
 from meshswarm.model.ailment import Ailment, AilmentKind, Symptoms
 from meshswarm.model.image import ImageName
 from meshswarm.model.node import Node
+from meshswarm.model.service import TaskSpec
 from meshswarm.model.stack_revision import StackRevision
-from meshswarm.store.commands import RevertService, RollBackService
+from meshswarm.model.task import Task
+from meshswarm.store.commands import RevertService, RollBackService, SetGrace
 from meshswarm.store.news.news import News
 from meshswarm.store.topics.docker_objects import PostService
 from meshswarm.store.topics.nodes import ReportSymptoms, SetAilments
@@ -15,10 +17,12 @@ from meshswarm.store.topics.standby import (
     CloseWayBack,
     ReportFenced,
     ReportLastWrite,
+    RestoreSnapshot,
     ReturnSet,
     SeizeSet,
     SwitchOwner,
 )
+from meshswarm.store.topics.volumes import BindPaths
 
 NEWS = News(
     classes=frozenset({Ailment, AilmentKind, Symptoms, ReportSymptoms, SetAilments}),
@@ -43,3 +47,18 @@ NEWS |= News(
 _ROLLBACKS = (RollBackService, RollBackStack, RevertService, RevertStack, PostService)
 NEWS |= News(attributes=dict.fromkeys(_ROLLBACKS, frozenset({"with_names"})))
 NEWS |= News(attributes={ImageName: frozenset({"rejected_by"})})
+
+
+NEWS |= News(
+    classes=frozenset({SetGrace}),
+    attributes={
+        Task: frozenset({"grace_s", "grace_until_ms"}),
+        TaskSpec: frozenset({"is_one_off"}),
+        BindPaths: frozenset({"volumes", "has_unnamed"}),
+    },
+)
+
+
+NEWS |= News(
+    attributes=dict.fromkeys((RestoreSnapshot, RollBackStack), frozenset({"empties_newer"}))
+)

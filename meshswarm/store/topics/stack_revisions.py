@@ -22,6 +22,8 @@ class RollBackStack:
     snapshots: Mapping[str, str] = Factory(dict)
     """The kept snapshot to which each of these volume sets returns, in the same log entry."""
     with_names: bool = False
+    empties_newer: bool = False
+    """As in `RestoreSnapshot`."""
 
 
 @frozen(kw_only=True)

@@ -66,6 +66,8 @@ class RestoreSnapshot:
 
     id: str
     name: str
+    empties_newer: bool = False
+    """Whether volumes that have joined the set since the snapshot may start empty."""
 
 
 # --- controllers --------------------------------------------------------------------------------

@@ -35,6 +35,10 @@ class BindPaths:
     slot: int
     node_id: NodeId
     paths: tuple[str, ...]
+    volumes: tuple[str, ...] = ()
+    """Volumes of the node's engine, which bind the slot like the paths."""
+    has_unnamed: bool = False
+    """Whether a container of Compose on the node has unnamed volumes for the slot."""
 
 
 @frozen(kw_only=True)

@@ -96,8 +96,8 @@ def test_a_deploy_leaves_a_users_pause_alone(tmp_path, capsys) -> None:
     cluster.failures = 1
     assert cluster.deploy("b") == 1
     assert main(["service", "pause", "shop_web"], cluster.connect) == 0
-    assert cluster.deploy("b") == 1
-    assert "is paused: a user paused it" in capsys.readouterr().err
+    assert cluster.deploy("b") == 0
+    assert "is paused by hand" in capsys.readouterr().err
 
 
 def test_a_deploy_waits_for_monitor_only_if_the_file_names_it_or_nothing_checks(tmp_path) -> None:

@@ -74,7 +74,7 @@ def test_a_service_with_a_damaged_label_still_starts(label):
     assert started(evolve(service("a_b", 0), labels={LABEL: label})) == service("a_b", 1)
 
 
-@pytest.mark.parametrize("line", ["stop db", "down"])
+@pytest.mark.parametrize("line", ["down db", "down"])
 def test_unnamed_volumes_go_only_with_consent(shop, line, capsys):
     shop.view = with_task(
         shop.view, "shop_db", 2, "n1", TaskState.RUNNING, has_unnamed_volumes=True
@@ -176,7 +176,7 @@ def test_port_prints_the_addresses_of_one_port(shop, capsys):
         *((f"{verb} wbe", 5, "did you mean shop_web?") for verb in ("stop", "ps", "logs", "why")),
         ("logs --tail all web", 0, ""),
         ("logs --tail -2 web", 2, "`all`"),
-        *((f"{verb} -t 5", 2, "stop_grace_period") for verb in ("restart", "stop", "compose down")),
+        ("up -t 5", 2, "stop_grace_period"),
         ("scale api=3", 0, "scaled to 3"),
     ],
 )

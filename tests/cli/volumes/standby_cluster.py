@@ -10,6 +10,7 @@ from meshswarm.cli.main import main
 from meshswarm.control.decide import decide
 from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
 from meshswarm.errors import Unavailable
+from meshswarm.features.compose_projects.messages import LOOK, Sight
 from meshswarm.formats import codec
 from meshswarm.ids import Index
 from meshswarm.mesh.requests import Chunk, Reply
@@ -42,6 +43,8 @@ class Cluster(FakeClient):
         self.copy_state, self.age_ms, self.takes_snapshots = CopyState.WHOLE, 0, True
         self.started = []
         """The service, the image and the epoch of the first set for each task that has started."""
+        self.sights = {}
+        """What each node's engine has besides tasks."""
         self.out = self.err = ""
         for name in ("n1", "n2", "n3"):
             self.describe(name, runtimes=tuple(RuntimeKind), volume_pool=PoolFacts())
@@ -156,6 +159,8 @@ class _Agent:
         self.cluster, self.name = cluster, name
 
     async def call(self, method, body, *, timeout_s):
+        if method == LOOK:
+            return Reply(None, (codec.encode(self.cluster.sights.get(self.name, Sight())),))
         if method == messages.STATUS:
             status = codec.unstructure(messages.CopyStatus(lag_ms=1_500))
             return Reply(dict.fromkeys(self.cluster.view.volume_sets, status))

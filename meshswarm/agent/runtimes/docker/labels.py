@@ -21,3 +21,7 @@ def differences_of(wanted: Mapping[str, str], present: Mapping[str, str] | None)
 def quoted_or_unset(text: str | None) -> str:
     """Return the value of a setting for a message."""
     return "unset" if text is None else f"`{text}`"
+
+
+COMPOSE = "com.docker.compose"
+"""The beginning of the labels that `docker compose` gives to containers and volumes."""

@@ -26,13 +26,14 @@ from meshswarm.agent.runtimes.docker.cleanup import Sweeper
 from meshswarm.agent.runtimes.docker.containers import hooks, limits, pipes
 from meshswarm.agent.runtimes.docker.containers import options as container_options
 from meshswarm.agent.runtimes.docker.containers import spec as container_spec
+from meshswarm.agent.runtimes.docker.containers.attached import AttachedTasks
 from meshswarm.agent.runtimes.docker.containers.one_off import OneOffs
 from meshswarm.agent.runtimes.docker.containers.options import PRE_START
 from meshswarm.agent.runtimes.docker.containers.output import Output
 from meshswarm.agent.runtimes.docker.containers.pre_start import PreStart
 from meshswarm.agent.runtimes.docker.containers.pre_start_spec import Step, spec_of, steps_of
 from meshswarm.agent.runtimes.docker.containers.start_interval import EarlyChecks
-from meshswarm.agent.runtimes.docker.containers.start_permits import StartPermits
+from meshswarm.agent.runtimes.docker.containers.start_permits import StartPermits, finds_revived
 from meshswarm.agent.runtimes.docker.engine import descriptions
 from meshswarm.agent.runtimes.docker.engine.calls import Engine, Json
 from meshswarm.agent.runtimes.docker.engine.cli_settings import proxies_for
@@ -134,10 +135,12 @@ class DockerRuntime:
             self._engine, self._changes, self._looks, self._streams, self.board, cluster_id, node_id
         )
         self.one_offs = OneOffs(self._engine, self._changes, self._streams, cluster_id, node_id)
+        self._attached = AttachedTasks(self._engine, self._changes, self._streams, self.board)
         self._sweeper = Sweeper(
             {
                 "containers of `pre_start`": self._pre_start.sweep,
                 "containers of `run`": self.one_offs.sweep,
+                "tasks of `run`": self._attached.sweep,
                 "networks": self._networks.sweep,
                 "volumes": self.volumes.sweep,
                 "files of projects": self.seeds.sweep,
@@ -333,10 +336,11 @@ class DockerRuntime:
         In that case this container stays as it is, and the board shows the other one. The container
         also stays as it is while a `pre_start` container runs.
         """
+        await self._attached.await_client(task_id)
         held = self._held(task_id)
         with self.watch.doing(task_id):
             async with self._starting.setdefault((held.service_id, held.slot), asyncio.Lock()):
-                if await self._finds_revived(held):
+                if await finds_revived(held, self.board, self.watch, self._permits):
                     return held
                 if self._pre_start.is_due(held):
                     return await self._pre_start.begin(held)
@@ -348,32 +352,6 @@ class DockerRuntime:
             if held.state is HeldState.CREATED:
                 self._hooks.started(started)
             return self.board.put(started)
-
-    async def _finds_revived(self, held: Held) -> bool:
-        """Return whether a container of the same slot runs, although the board says that it has
-        ended.
-
-        Somebody may have started it by hand. This inspects the containers: an inspection waits for
-        a start that is under way, a list does not.
-        """
-        if not self.watch.listed:
-            await self.refresh()
-        is_found = False
-        for other in self.board.all():
-            is_beside = (other.service_id, other.slot) == (held.service_id, held.slot)
-            if not is_beside or other.task_id == held.task_id or other.state is HeldState.RUNNING:
-                continue
-            if other.state is HeldState.EXITED:
-                self._permits.take(other.task_id)
-            if not await self.watch.look_at(other.task_id, other.runtime_id):
-                what = f"container {other.runtime_id[:12]} of the same slot has stopped"
-                message = f"the engine does not say whether {what}"
-                raise RuntimeFailure(Reason.RUNTIME_UNAVAILABLE, message)
-            known = self.board.look(other.task_id)
-            if known is not None and known.state is HeldState.RUNNING:
-                log.warning("container=%s was started by hand", known.runtime_id[:12])
-                is_found = True
-        return is_found
 
     async def stop(self, task_id: TaskId, *, kill: bool) -> None:
         """Send the container's stop signal, or SIGKILL. The container can never be started
@@ -433,7 +411,9 @@ class DockerRuntime:
             async with port_pipe.opened(request.port, dial) as connection:
                 yield connection
             return
-        if request.kind is PipeKind.ONE_OFF:
+        if request.kind is PipeKind.ONE_OFF and self._attached.has(task_id):
+            opened = self._attached.opened(held, request)
+        elif request.kind is PipeKind.ONE_OFF:
             opened = self.one_offs.opened(held, self.board.spec_of(task_id), request)
         else:
             opened = pipes.opened(self._engine, self._streams, held.runtime_id, request)
@@ -456,6 +436,8 @@ class DockerRuntime:
             async with contextlib.aclosing(before) as groups:
                 async for lines in groups:
                     yield lines
+            if follow and not await self.board.started(task_id):
+                return  # the engine would end the stream of a container that has yet to start
             found = output.lines(follow=follow, tail=tail, since_ms=since_ms)
             async with contextlib.aclosing(found) as groups:
                 async for lines in groups:

@@ -81,7 +81,7 @@ def troubles(view: View, now_ms: int) -> Iterator[Alert]:
             yield from _of_rollout(view, name, view.rollouts.get(service.id), now_ms)
             tasks = [view.tasks[one] for one in view.tasks_by_service.get(service.id, ())]
             yield from _of_tasks(view, service, tasks, now_ms)
-        elif run.job_id is None and has_failed(run):
+        elif run.job_id is None and has_failed(run) and not service.spec.task.is_one_off:
             yield _failed_run(name, run)
         elif run.job_id is None and run.phase is not RunPhase.COMPLETE:
             yield from _stored(view, AlertKind.JOB_FAILED, name)

@@ -64,6 +64,23 @@ def saved_names(view: View) -> set[str]:
     return {one.name for one in parts} | {x.rpartition(".")[0] for one in parts for x in one.slots}
 
 
+def saved_as(view: View, name: str) -> set[str]:
+    """Return the volumes and paths that a name means now, or has meant in some backup."""
+    found = {
+        part.name
+        for row in view.backups.values()
+        for part in row.parts
+        for slot in part.slots
+        if name in (part.name, slot, slot.rpartition(".")[0])
+    }
+    try:
+        return found | {one.name for one in all_data_named(view, name)}
+    except NotFound:
+        if found := found or {one for one in saved_names(view) if one.startswith(f"{name}_")}:
+            return found
+        raise
+
+
 def data_named(view: View, name: str) -> list[Data]:
     """Return the data that a restore of this name means. If some of it is stranded, only that."""
     found = all_data_named(view, name)

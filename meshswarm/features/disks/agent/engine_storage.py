@@ -17,6 +17,7 @@ from meshswarm.agent.runtimes.docker.engine.calls import Json
 from meshswarm.agent.runtimes.docker.engine.clients import has_containerd_store
 from meshswarm.agent.runtimes.docker.engine.connection import EngineConnection
 from meshswarm.agent.runtimes.docker.engine.descriptions import instant_ms
+from meshswarm.agent.runtimes.docker.labels import COMPOSE
 from meshswarm.agent.runtimes.docker.volumes.volume_engine import HELPER_LABEL
 from meshswarm.agent.volumes import folders
 from meshswarm.errors import Conflict
@@ -135,6 +136,7 @@ class EngineStorage(EngineConnection):
                 id=one["Name"],
                 holders=holders.get(one["Name"], ()),
                 is_own=self._is_own(one),
+                project=(one.get("Labels") or {}).get(f"{COMPOSE}.project", ""),
                 is_local=folders.is_plain(one) or bool(folders.in_set(one)),
                 slot=_slot_of(one.get("Labels") or {}),
                 driver=one["Driver"],

@@ -16,6 +16,7 @@ from meshswarm.model.standby import (
     LEASE_S,
     MAX_HISTORY,
     WAY_BACK,
+    Change,
     Offer,
     Standby,
     Switch,
@@ -119,7 +120,7 @@ def restore(transaction: Transaction, command: RestoreSnapshot) -> Effects:
         raise Conflict(f"a backup of {row.title} is being restored", hint="meshswarm volume moves")
     if owner is None or owner.state is NodeState.DOWN:
         raise Conflict(f"{row.title} is on {name_of(view, row.owner)}, which is down")
-    if missing := sorted(set(row.names) - set(kept.names)):
+    if (missing := sorted(set(row.names) - set(kept.names))) and not command.empties_newer:
         raise Conflict(f"that snapshot lacks {', '.join(missing)}, which would be empty afterwards")
     return _begin(transaction, row, TakeoverKind.RESTORE, row.owner, snapshot=kept.name)
 
@@ -280,6 +281,10 @@ def switch(transaction: Transaction, command: SwitchOwner) -> Effects:
     )
     if command.keeps_history:
         after = _on_record(view, row, after)
+    if command.keeps_history and takeover.kind is TakeoverKind.RESTORE:
+        bases = (one for one in row.kept if one.name == offer.snapshot)
+        newer = {x: Change.CREATE for one in bases for x in row.names if x not in one.names}
+        after = evolve(after, changes={**after.changes, **newer})
     state = "sick" if takeover.cause else "down"
     message = f"node {name_of(view, source)} is {state}, and {name_of(view, target)} has taken over"
     for task in tasks_using(view, source, row.volumes):

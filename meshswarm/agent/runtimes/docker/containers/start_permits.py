@@ -7,7 +7,7 @@ is removed. Then `docker start` and `docker restart` fail, and no second task ru
 the slot.
 
 If the engine cannot see this host's files (because it is remote or confined), there is no such
-device. `DockerRuntime.start` then finds containers that were started by hand, and `plan` ends them.
+device. `finds_revived` then finds containers that were started by hand, and `plan` ends them.
 """
 
 import asyncio
@@ -19,8 +19,9 @@ from typing import Any
 from meshswarm.agent.files.files_dir import FilesRoot
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.docker.engine.calls import Engine
+from meshswarm.agent.runtimes.docker.watch import Watch
 from meshswarm.agent.runtimes.interface import Board, RuntimeFailure
-from meshswarm.agent.task_record import HeldState
+from meshswarm.agent.task_record import Held, HeldState
 from meshswarm.ids import TaskId
 from meshswarm.model.task import Reason
 
@@ -106,3 +107,30 @@ class StartPermits:
             return True
         log.warning("containers can be started again by hand: the engine does not see %s", path)
         return False
+
+
+async def finds_revived(held: Held, board: Board, watch: Watch, permits: StartPermits) -> bool:
+    """Return whether a container of the same slot runs, although the board says that it has
+    ended.
+
+    Somebody may have started it by hand. This inspects the containers: an inspection waits for
+    a start that is under way, a list does not.
+    """
+    if not watch.listed:
+        await watch.refresh()
+    is_found = False
+    for other in board.all():
+        is_beside = (other.service_id, other.slot) == (held.service_id, held.slot)
+        if not is_beside or other.task_id == held.task_id or other.state is HeldState.RUNNING:
+            continue
+        if other.state is HeldState.EXITED:
+            permits.take(other.task_id)
+        if not await watch.look_at(other.task_id, other.runtime_id):
+            what = f"container {other.runtime_id[:12]} of the same slot has stopped"
+            message = f"the engine does not say whether {what}"
+            raise RuntimeFailure(Reason.RUNTIME_UNAVAILABLE, message)
+        known = board.look(other.task_id)
+        if known is not None and known.state is HeldState.RUNNING:
+            log.warning("container=%s was started by hand", known.runtime_id[:12])
+            is_found = True
+    return is_found

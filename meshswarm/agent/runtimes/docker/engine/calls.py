@@ -382,10 +382,10 @@ class Engine(EngineConnection):
             )
             return client.volumes(filters=filters)["Volumes"] or []
 
-    def add_volume(self, name: str) -> None:
+    def add_volume(self, name: str, labels: dict[str, str] | None = None) -> None:
         """Create a plain volume, unless it exists."""
         with self._changes(Reason.MOUNT_FAILED) as client:
-            client.create_volume(name)
+            client.create_volume(name, labels=labels)
 
     def drop_volume(self, name: str) -> None:
         """Remove a volume, unless a container has it."""

@@ -4,7 +4,8 @@ A service (`volumes: [/data]`) or its image can declare a volume without a name.
 here, and labels that identify its slot. The slot's next container gets the same volume, as with
 Compose. The volume is removed once the slot has left this node.
 
-*Invariant:* a volume without our labels is never removed, nor is the content of any volume.
+*Invariant:* a volume that is neither ours nor adopted from Compose is never removed, nor is the
+content of any volume.
 
 *Invariant:* an unnamed volume is never given to two tasks that should both run.
 """
@@ -41,8 +42,8 @@ NEVER = "0001-"
 """The beginning of the engine's zero time."""
 
 
-_COMPOSE = "com.docker.compose"
-"""The beginning of the labels of containers that `docker compose` has started."""
+_STANDS_FOR = f"{container_spec.PREFIX}stands_for"
+"""The label of an empty volume that gives a slot one of Compose's, whose labels cannot change."""
 
 _PUT_BACK = "Put the folder back, or mount its disk"
 
@@ -138,7 +139,8 @@ class Volumes:
             place, _ = use = _use_of(volume)
             is_needed = place in places and use not in used
             if volume["Name"] in idle and not is_needed and not self._promised[volume["Name"]]:
-                await self._changes.run(self._engine.drop_volume, volume["Name"])
+                for name in filter(None, (volume["Labels"].get(_STANDS_FOR), volume["Name"])):
+                    await self._changes.run(self._engine.drop_volume, name)
 
     async def _check_path(self, mount: Mount) -> None:
         """Fail if a host path is missing that the engine would wrongly create.
@@ -168,9 +170,7 @@ class Volumes:
         written = {mount.source for mount in mounts if mount.source and not mount.read_only}
         if task.stack is None or not written:
             return
-        service = task.service_name.removeprefix(f"{task.stack}_")
-        labels = [f"{_COMPOSE}.project={task.stack}", f"{_COMPOSE}.service={service}"]
-        for container in await self._looks.run(self._engine.containers, {"label": labels}):
+        for container in await self._of_compose(task):
             points = container.get("Mounts") or ()
             both = sorted(written & {one.get("Name") or one.get("Source") for one in points})
             data = await self._looks.run(_data_among, both)
@@ -181,6 +181,24 @@ class Volumes:
                     f"service on the same data, {data[0]}: `docker stop {name}` there"
                 )
                 raise RuntimeFailure(Reason.MOUNT_FAILED, message)
+
+    async def _of_compose(self, task: Task, *labels: str) -> list[Json]:
+        """Return the containers that Compose has for the task's service, with further labels."""
+        service = task.service_name.removeprefix(f"{task.stack}_")
+        wanted = (f"project={task.stack}", f"service={service}", *labels)
+        filters = {"label": [f"{docker_labels.COMPOSE}.{one}" for one in wanted]}
+        return await self._looks.run(self._engine.containers, filters)
+
+    async def _adopt(self, task: Task, labels: Mapping[str, str]) -> None:
+        """Give a new slot the unnamed volumes of its stopped container of Compose."""
+        olds = await self._of_compose(task, f"container-number={task.slot or 1}", "oneoff=False")
+        if not olds or olds[0]["State"] in _ALIVE:
+            return
+        taken = {_use_of(one)[1] for one in await self._listed(labels, is_idle=False)}
+        for at, name in _volumes_in(olds[0]).items():
+            if container_spec.NAMELESS.fullmatch(name) and at not in taken:
+                own = {**labels, container_spec.VOLUME_LABEL: at, _STANDS_FOR: name}
+                await self._changes.run(self._engine.add_volume, f"{task.name}.{name[:12]}", own)
 
     async def _check(self, mount: Mount, assignment: Assignment) -> list[str]:
         """Fail if an external or a kept volume is missing, or if a volume has other options.
@@ -228,6 +246,7 @@ class Volumes:
         self.has_named = True
         place = (task.service_id, task.slot)
         labels = self._ours | container_spec.slot_labels(*place)
+        await self._adopt(task, labels)
         known = await self._inherited(task, labels)
         named: list[Mount] = []
         for number, mount in enumerate(mounts):
@@ -253,7 +272,7 @@ class Volumes:
             elif container is not None and not container["State"]["StartedAt"].startswith(NEVER):
                 ended.append(container)
         listed = sorted(await self._listed(labels, is_idle=False), key=lambda v: v["CreatedAt"])
-        found = {_use_of(volume)[1]: str(volume["Name"]) for volume in listed}
+        found = {_use_of(x)[1]: str(x["Labels"].get(_STANDS_FOR, x["Name"])) for x in listed}
         ours = set(found.values())
         for container in sorted(ended, key=_ended_at):
             volumes = _volumes_in(container).items()

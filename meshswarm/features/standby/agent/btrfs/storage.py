@@ -247,7 +247,9 @@ class Storage:
             await asyncio.to_thread((self.root / name).rmdir)
         for pid in (await self._engine_pid(), os.getpid()) if source else ():
             if await self._is_mounted(pid):
-                await system.run("nsenter", "--target", pid, "--mount", "umount", "-nl", self.root)
+                await system.run(
+                    "nsenter", "--target", pid, "--mount", "--pid", "umount", "-nl", self.root
+                )
         await asyncio.to_thread(self._file.unlink, missing_ok=True)
         for folder in (self.root, self._folder):
             await asyncio.to_thread(folder.rmdir)

@@ -1,0 +1,189 @@
+"""Replace a project that Compose runs on a node by its stack, or else let it run again.
+
+A volume enters a node's pool only once no other container has it, and the old containers are the
+way back. So the stack first runs without its standby, and gets it after their removal.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from pathlib import Path
+
+from attrs import evolve
+
+from meshswarm.actions.checks import before
+from meshswarm.actions.checks.before import check_rights
+from meshswarm.actions.checks.ties import names_in
+from meshswarm.actions.events import Event, Notice, Tell, ignore, info, note
+from meshswarm.actions.host_paths import with_bindings
+from meshswarm.actions.registries.deploying import resolved_stack, take_logins
+from meshswarm.actions.services import verbs
+from meshswarm.actions.stacks.deploy import deploy, with_images
+from meshswarm.actions.stacks.folder_volumes import folder_volumes
+from meshswarm.actions.stacks.prefetch import fetch_images
+from meshswarm.actions.stacks.prepare import Choices, checked_stack
+from meshswarm.actions.stacks.project import load_with
+from meshswarm.actions.stacks.selection import part_of, scaled
+from meshswarm.actions.volumes.sights import sights_of
+from meshswarm.client import Client
+from meshswarm.compose.convert.shared_folders import with_services
+from meshswarm.compose.load import Loaded
+from meshswarm.errors import Conflict, MeshswarmError, NotFound, Unavailable, first_of
+from meshswarm.features.compose_projects.decide import (
+    OldProject,
+    obstacles,
+    old_project,
+    other_data,
+)
+from meshswarm.features.compose_projects.messages import HALT, REMOVE, RESUME, Question
+from meshswarm.features.host_paths.agent import look_at
+from meshswarm.formats import codec
+from meshswarm.formats.wording import listed
+from meshswarm.model.stack import specs_of
+from meshswarm.store.commands import PutStack
+from meshswarm.store.topics.volumes import ForgetVolumes
+from meshswarm.store.view import Table
+
+CALL_S = 120.0
+"""How long a node may take to start or remove the old containers."""
+
+
+async def find_old(
+    client: Client, loaded: Loaded, choices: Choices, tell: Tell
+) -> OldProject | None:
+    """Return the project of Compose that a stack's first deploy would replace. Nothing changes.
+
+    :raises Conflict: if that would leave a running service or some data behind.
+    """
+    if names_in(await client.read(Table.SERVICES, Table.JOBS, Table.RUNS), loaded.spec.name):
+        return None
+    view = await client.read(*before.TABLES, *before.TASK_TABLES, Table.IMAGES)
+    copies = tuple(folder_volumes(loaded, loaded.spec))
+    sights, silent = await sights_of(
+        client, view, Question(project=loaded.spec.name, volumes=copies)
+    )
+    if silent:
+        tell(note(f"{listed(silent, most=5)} could not be asked for containers of Compose"))
+    if not any(one.containers for one in sights.values()):
+        return None
+    stack = part_of(checked_stack(view, loaded, choices, ignore), choices.only)
+    stack = await resolved_stack(client, stack, choices.resolve, ignore)
+    if (old := old_project(view, stack, sights)) is None:
+        return None
+    sent = {
+        (x.service, x.mount.target): look_at(Path(x.mount.source or "")) for x in loaded.writable
+    }
+    earlier = (
+        other_data(name, view.nodes[node_id].name)
+        for node_id, sight in sights.items()
+        for name in copies
+        if name in sight.users  # the volume exists
+    )
+    if found := list(dict.fromkeys((*obstacles(view, old, sent), *earlier))):
+        if not (old.needs_consent or old.has_unnamed):
+            return None  # stopped containers of another time; a deploy finds named volumes anyway
+        other_way = (
+            "-p NAME deploys a new stack" if old.is_running else "`docker compose rm` drops it"
+        )
+        raise Conflict(
+            f"the project that Docker Compose has on {old.node.name} cannot move in",
+            details=found,
+            hint=f"nothing was changed; if you do not mean that project, {other_way}",
+        )
+    checked_stack(with_bindings(view, old.bindings()), loaded, choices, ignore)
+    return old
+
+
+async def move_in(
+    client: Client, old: OldProject, loaded: Loaded, choices: Choices, wait_s: float, tell: Tell
+) -> None:
+    """Prepare the images, stop the old containers, and deploy the stack on their data."""
+    await _prepare(client, old, loaded, choices, wait_s, tell)
+    choices = evolve(choices, rebuild=None, build_on=None, with_logins=False)
+    choices = evolve(choices, moves_in=True, with_snapshots=False)
+    async with _halted(client, old, tell):
+        if loaded.writable and choices.project is not None:  # they have written until now
+            counts = [
+                (x.name, x.replicas)
+                for x in loaded.spec.services
+                if x.replicas != 1 and not x.autoscale
+            ]
+            loaded = scaled(load_with(choices.project, list(choices.only)), counts)
+        for command in old.bindings():
+            await client.propose(command)
+        plain = with_services(loaded.spec, lambda spec: evolve(spec, standby=None))
+        first = tell if plain == loaded.spec else partial(_without_notes, tell)
+        await deploy(client, evolve(loaded, spec=plain), choices, wait_s=wait_s, tell=first)
+    if plain != loaded.spec:
+        await deploy(client, loaded, choices, wait_s=wait_s, tell=tell)
+
+
+@asynccontextmanager
+async def _halted(client: Client, old: OldProject, tell: Tell) -> AsyncIterator[None]:
+    """Keep the old containers stopped during the block. Then remove them, or else start them."""
+
+    async def watch() -> None:
+        await anext(chunks, None)  # without its client, the node starts the containers again
+        raise Unavailable(f"the connection to {old.node.name} was lost")
+
+    if old.is_running:
+        tell(info(f"stopping the containers of Compose on {old.node.name}"))
+    link = await client.reach(old.node.id)
+    async with link.stream(HALT, codec.unstructure(old.handover())) as stream:
+        await anext(chunks := aiter(stream))
+        try:
+            async with asyncio.TaskGroup() as group:
+                watching = group.create_task(watch(), name="handover")
+                yield
+                watching.cancel()
+        except ExceptionGroup as errors:
+            if isinstance(error := first_of(errors), MeshswarmError) and old.is_running:
+                await _give_back(client, old, error, tell)
+            raise error from errors
+        if old.needs_consent:
+            await _call(client, old, REMOVE)
+            tell(info("the containers of Compose are removed, and the stack has their data"))
+
+
+async def _prepare(
+    client: Client, old: OldProject, loaded: Loaded, choices: Choices, wait_s: float, tell: Tell
+) -> None:
+    await check_rights(client, PutStack(spec=old.stack), *old.bindings())
+    built = await with_images(client, loaded, choices, tell)
+    if choices.with_logins:
+        await take_logins(client, specs_of(loaded.spec), tell)
+    stack = await resolved_stack(client, part_of(built.spec, choices.only), choices.resolve, ignore)
+    await fetch_images(client, stack.name, stack.services, wait_s, tell, everywhere=True)
+
+
+def _without_notes(tell: Tell, event: Event) -> None:
+    """Leave out the notices of the deploy without a standby. The second deploy has the true
+    ones."""
+    if not isinstance(event, Notice):
+        tell(event)
+
+
+async def _give_back(client: Client, old: OldProject, error: MeshswarmError, tell: Tell) -> None:
+    """Remove the stack, start the old containers, and say in the error how that has ended."""
+    name, node = old.stack.name, old.node.name
+    tell(info(f"the stack does not run; returning to the containers of Compose on {node}"))
+    try:
+        with suppress(NotFound):
+            await verbs.remove_stacks(client, [name])
+        await _call(client, old, RESUME)
+    except MeshswarmError as second:
+        error.details += (f"the containers of Compose do not run either: {second.message}",)
+        error.hint = (
+            f"`meshswarm down`, and then on {node}: `docker compose up -d --force-recreate`"
+        )
+        return
+    error.hint = "the containers of Compose run again; correct the cause, and repeat the command"
+    if slots := tuple(f"{x.service}.{x.slot}" for x in old.bindings() if x.has_unnamed):
+        with suppress(NotFound):  # the failure came before their binding
+            await client.propose(ForgetVolumes(node_id=old.node.id, names=slots))
+
+
+async def _call(client: Client, old: OldProject, method: str) -> None:
+    link = await client.reach(old.node.id)
+    await link.call(method, codec.unstructure(old.handover()), timeout_s=CALL_S)

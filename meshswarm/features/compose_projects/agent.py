@@ -1,0 +1,159 @@
+"""Hand a project of Compose over to the cluster, or give it back.
+
+*Invariant:* only containers with the labels of the named project are touched, and none of them is
+started while this node knows a task of the stack.
+"""
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import closing, suppress
+from pathlib import Path
+
+from meshswarm.agent.runtimes.bounded_threads import Calls
+from meshswarm.errors import Conflict, MeshswarmError, first_of
+from meshswarm.features.compose_projects.engine import ProjectEngine
+from meshswarm.features.compose_projects.messages import (
+    HALT,
+    LOOK,
+    REMOVE,
+    RESUME,
+    Handover,
+    OldContainer,
+    Question,
+)
+from meshswarm.formats import codec
+from meshswarm.formats.durable_file import replace_file
+from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.mesh.node_links import serve_call, serve_stream
+from meshswarm.mesh.requests import Chunk, Reply, Request
+
+log = logging.getLogger(__name__)
+
+LATE_S = 5.0
+"""How long a deploy may still arrive here after its client has gone."""
+
+RESUME_TRIES = 40
+PAUSE_S = 0.5
+"""The stack's tasks and ports leave the node a moment after its removal."""
+
+MAX_HANDOVERS = 16
+"""How many projects may move in at once."""
+
+
+class Projects:
+    """Answers the calls of `messages`. `has_stack` says whether the cluster runs a stack, or
+    returns None until the node knows. `file` keeps the handovers for the next agent."""
+
+    def __init__(
+        self, engine: ProjectEngine, has_stack: Callable[[str], bool | None], file: Path
+    ) -> None:
+        self._engine, self._has_stack, self._file = engine, has_stack, file
+        self._calls = Calls("compose", MAX_HANDOVERS)
+        self._halted: dict[str, Handover] = {}
+        """The projects whose client has neither resumed nor removed the containers."""
+        self._abandoned: asyncio.Queue[Handover] = asyncio.Queue(MAX_HANDOVERS)
+        with suppress(FileNotFoundError, codec.Undecodable):
+            for handover in codec.decode(file.read_bytes(), list[Handover], lenient=True):
+                self._halted[handover.project] = handover
+                self._abandoned.put_nowait(handover)
+
+    def serve(self, endpoint: Endpoint) -> None:
+        """Answer the managers on this endpoint."""
+        serve_call(endpoint, LOOK, self._look)
+        serve_stream(endpoint, HALT, self._halt)
+        serve_call(endpoint, RESUME, self._answer_resume)
+        serve_call(endpoint, REMOVE, self._remove)
+
+    async def run(self) -> None:
+        """Until cancelled, start the containers again whose client has gone before its deploy."""
+        with closing(self._engine):
+            while True:
+                handover = await self._abandoned.get()
+                await asyncio.sleep(LATE_S)
+                if self._halted.get(handover.project) is handover:
+                    await self._give_back(handover)
+
+    async def _give_back(self, handover: Handover) -> None:
+        while self._has_stack(handover.project) is None:  # noqa: ASYNC110 - no event tells of it
+            await asyncio.sleep(PAUSE_S)
+        try:
+            if not self._has_stack(handover.project):
+                await self._resume(handover)
+        except MeshswarmError as error:
+            log.error("project=%s does not start again: %s", handover.project, error.message)
+        self._forget(handover)
+
+    def _forget(self, handover: Handover) -> None:
+        if self._halted.pop(handover.project, None) is not None:
+            self._save()
+
+    def _save(self) -> None:
+        if self._halted:
+            replace_file(self._file, codec.encode(list(self._halted.values())))
+        else:
+            self._file.unlink(missing_ok=True)
+
+    async def _look(self, request: Request) -> Reply:
+        question = codec.structure(request.body, Question, lenient=True)
+        return Reply(None, (codec.encode(await self._calls.run(self._engine.sight, question)),))
+
+    async def _halt(self, request: Request) -> AsyncIterator[Chunk]:
+        handover = await self._checked(request)
+        if handover.project in self._halted or len(self._halted) >= MAX_HANDOVERS:
+            raise Conflict(f"another `up` is moving {handover.project} in", hint="wait for its end")
+        self._halted[handover.project] = handover
+        try:
+            self._save()
+            for wave in reversed(handover.waves):
+                await self._each(self._engine.halt, wave)
+            yield Chunk()
+            await asyncio.Event().wait()
+        finally:
+            if not any(one.is_running for wave in handover.waves for one in wave):
+                self._forget(handover)
+            if self._halted.get(handover.project) is handover:
+                self._abandoned.put_nowait(handover)
+
+    async def _answer_resume(self, request: Request) -> Reply:
+        handover = await self._checked(request)
+        await self._resume(handover)
+        self._forget(handover)
+        return Reply(None)
+
+    async def _resume(self, handover: Handover) -> None:
+        for tries_left in reversed(range(RESUME_TRIES)):
+            try:
+                if self._has_stack(handover.project):
+                    raise Conflict(f"the stack {handover.project} still runs")
+                for wave in handover.waves:
+                    await self._each(self._engine.resume, wave)
+                return
+            except MeshswarmError:
+                if not tries_left:
+                    raise
+            await asyncio.sleep(PAUSE_S)
+
+    async def _remove(self, request: Request) -> Reply:
+        handover = await self._checked(request)
+        self._forget(handover)
+        await self._each(self._engine.discard, [one for wave in handover.waves for one in wave])
+        return Reply(None)
+
+    async def _checked(self, request: Request) -> Handover:
+        """Return the request. Raises `Conflict` unless it names the project's containers."""
+        handover: Handover = codec.structure(request.body, Handover, lenient=True)
+        present = await self._calls.run(self._engine.of_project, handover.project)
+        if {one.id for one in present} != {one.id for wave in handover.waves for one in wave}:
+            raise Conflict(f"the containers of the project {handover.project} have changed")
+        return handover
+
+    async def _each(
+        self, work: Callable[[OldContainer], None], wave: Iterable[OldContainer]
+    ) -> None:
+        try:
+            async with asyncio.TaskGroup() as group:
+                for one in wave:
+                    group.create_task(self._calls.finish(work, one), name=f"move {one.name}")
+        except ExceptionGroup as errors:
+            raise first_of(errors) from errors

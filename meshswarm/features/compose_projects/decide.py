@@ -1,0 +1,186 @@
+"""Decide how a project of Compose becomes a stack, without leaving any of its data behind."""
+
+from collections.abc import Iterator, Mapping
+from graphlib import TopologicalSorter
+from itertools import filterfalse, groupby
+
+from attrs import frozen
+
+from meshswarm.control.scheduling.filters import suits
+from meshswarm.control.volumes.host_volumes import data_for
+from meshswarm.errors import Conflict
+from meshswarm.features.compose_projects.messages import Handover, OldContainer, Sight
+from meshswarm.formats.wording import listed
+from meshswarm.ids import NodeId
+from meshswarm.model.host_data import PathLook, is_path, path_of
+from meshswarm.model.node import Node
+from meshswarm.model.service import ServiceSpec
+from meshswarm.model.stack import StackSpec
+from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.lookups.volumes import places_of
+from meshswarm.store.topics.volumes import BindPaths
+from meshswarm.store.view import View
+
+
+@frozen(kw_only=True)
+class OldProject:
+    """A project of Compose on one node, and the stack that takes its place."""
+
+    node: Node
+    sight: Sight
+    stack: StackSpec
+
+    @property
+    def is_running(self) -> bool:
+        """Whether one of its containers runs."""
+        return any(one.is_running for one in self.sight.containers)
+
+    @property
+    def has_unnamed(self) -> bool:
+        """Whether it has data that only its containers lead to."""
+        return any("" in one.written.values() for one, _ in self.pairs())
+
+    @property
+    def needs_consent(self) -> bool:
+        """Whether its containers must go. A stopped one keeps a volume from getting a standby."""
+        return self.is_running or any(one.standby for one in self.stack.services)
+
+    def pairs(self) -> Iterator[tuple[OldContainer, ServiceSpec]]:
+        """Yield each container that has a successor, with its service."""
+        specs = {spec.name: spec for spec in self.stack.services}
+        for one in self.sight.containers:
+            if spec := specs.get(f"{self.stack.name}_{one.service}"):
+                yield one, spec
+
+    def handover(self) -> Handover:
+        """Return the containers in the order of `depends_on`."""
+        needs = {x.name: [one.service for one in x.depends_on] for x in self.stack.services}
+        depths: dict[str, int] = {}
+        for name in TopologicalSorter(needs).static_order():
+            depths[name] = 1 + max((depths[one] for one in needs.get(name, ())), default=0)
+
+        def depth(one: OldContainer) -> int:
+            return depths.get(f"{self.stack.name}_{one.service}", 0)
+
+        waves = groupby(sorted(self.sight.containers, key=depth), depth)
+        return Handover(project=self.stack.name, waves=tuple(tuple(some) for _, some in waves))
+
+    def bindings(self) -> list[BindPaths]:
+        """Return the commands that lead each slot to the data of its container."""
+        found = []
+        for one, spec in self.pairs():
+            kept = sorted(data_for(spec, spec.task, str(one.number)).keys() & one.written.values())
+            has_unnamed = any(_source(spec, at) == was == "" for at, was in one.written.items())
+            if (kept or has_unnamed) and not spec.mode.is_global and one.number <= spec.replicas:
+                found.append(
+                    BindPaths(
+                        service=spec.name,
+                        slot=one.number,
+                        node_id=self.node.id,
+                        paths=tuple(filter(is_path, kept)),
+                        volumes=tuple(filterfalse(is_path, kept)),
+                        has_unnamed=has_unnamed,
+                    )
+                )
+        return found
+
+    def __str__(self) -> str:
+        containers = self.sight.containers
+        data = {
+            was or f"the unnamed volume at {at} of {one.service}"
+            for one, _ in self.pairs()
+            for at, was in one.written.items()
+        }
+        folder = f" from {containers[0].folder}" if containers[0].folder else ""
+        return (
+            f"Docker Compose {'runs' if self.is_running else 'ran'} {self.stack.name} on "
+            f"{self.node.name}{folder}: the stack replaces "
+            f"{listed([one.name for one in containers], most=10)}"
+            + (f", and takes over {listed(sorted(data), most=10)}" if data else "")
+        )
+
+
+def old_project(view: View, stack: StackSpec, sights: Mapping[NodeId, Sight]) -> OldProject | None:
+    """Return the project that has services of this stack. One that runs comes first.
+
+    :raises Conflict: if several hosts run it, or have unnamed volumes of it.
+    """
+    seen = (
+        OldProject(node=x, sight=sights[x.id], stack=stack)
+        for x in view.sorted_nodes()
+        if x.id in sights
+    )
+    found: dict[str, OldProject] = {}
+    for one in sorted((one for one in seen if any(one.pairs())), key=lambda x: any(_unsuited(x))):
+        found.setdefault(one.sight.containers[0].id, one)  # nodes may share an engine
+    running = [one for one in found.values() if one.is_running]
+    meant = running or [one for one in found.values() if one.has_unnamed]
+    if len(meant) > 1:
+        raise Conflict(
+            f"Docker Compose has {stack.name} on {listed([one.node.name for one in meant])}",
+            hint="remove all but the one that moves in, or choose another name with -p NAME",
+        )
+    meant = meant or list(found.values())
+    return meant[0] if len(meant) == 1 else None
+
+
+def obstacles(
+    view: View, old: OldProject, sent: Mapping[tuple[str, str], PathLook]
+) -> Iterator[str]:
+    """Yield each reason why a service or some data would not arrive in the cluster.
+
+    `sent` has the client's files that the deploy copies, by the service and the path in it.
+    """
+    paired = {one.id for one, _ in old.pairs()}
+    for one in (x for x in old.sight.containers if x.is_running and x.id not in paired):
+        yield f"{one.name} runs, but this deploy lacks {one.service}: add its --profile, or stop it"
+    yield from _unsuited(old)
+    yield from _unlike(view, old)
+    held = {pair for row in view.held_volumes.values() for pair in places_of(row).items()}
+    for one, spec in old.pairs():
+        for at, was in one.written.items():
+            now = _source(spec, at)
+            places = sorted(on for name, on in held if name == now and not is_path(name))
+            if (spec.name, at) in sent:
+                if sent[spec.name, at] != old.sight.looks.get(was):
+                    yield f"{one.name} writes to {was}: deploy from there, on {old.node.name}"
+            elif now != was:
+                yield (
+                    f"{one.name} has {was or 'an unnamed volume'} at {at}, but the file has "
+                    f"{now or 'no named volume'} there: move in with the file that Compose runs"
+                )
+            for node in (name_of(view, on) for on in places if on != old.node.id):
+                yield other_data(now, node)
+
+
+def other_data(volume: str, node: str) -> str:
+    """Return the obstacle of a volume that the stack would use in place of Compose's data."""
+    command = f"meshswarm volume rm {volume} --node {node}"
+    return f"the cluster has other data in {volume} on {node}; if that can go: `{command}`"
+
+
+def _unlike(view: View, old: OldProject) -> Iterator[str]:
+    """Yield the containers whose data would get no successor, or one with a newer program."""
+    for one, spec in old.pairs():
+        if one.number > spec.replicas and "" in one.written.values():
+            yield f"{one.name} has an unnamed volume: add --scale {one.service}={one.number}"
+        digest = spec.task.image_digest
+        is_newer = one.digests and digest not in ("", *one.digests) and digest not in view.images
+        if is_newer and one.written and old.is_running:
+            yield (
+                f"the registry has a newer {spec.task.image}, which may convert the data of "
+                f"{one.name} for good: add --pull never, or update it under Compose first"
+            )
+
+
+def _unsuited(old: OldProject) -> Iterator[str]:
+    bound = {one.service for one in old.bindings()}
+    for spec in (one for one in old.stack.services if one.name in bound):
+        if (suited := suits(spec.task)) and not suited(old.node):
+            yield f"{spec.name} may not run on {old.node.name}, which has its data"
+
+
+def _source(spec: ServiceSpec, target: str) -> str:
+    """Return the volume or host path that the service has at this path; "" if it has none."""
+    mounts = (one for one in spec.task.mounts if one.target == target)
+    return next((path_of(one) or one.source or "" for one in mounts), "")

@@ -1,0 +1,109 @@
+"""Look at, stop, start and remove the containers of Compose in one engine. All calls block."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, cast
+
+from meshswarm.agent.runtimes.docker.containers.spec import NAMELESS, PREFIX
+from meshswarm.agent.runtimes.docker.engine.calls import Engine, Json
+from meshswarm.agent.runtimes.docker.labels import COMPOSE
+from meshswarm.agent.volumes import folders
+from meshswarm.errors import Conflict, Unavailable
+from meshswarm.features.compose_projects.messages import MAX_ITEMS, OldContainer, Question, Sight
+from meshswarm.ids import NodeId
+from meshswarm.model.host_data import Content, PathLook, is_of_host, is_path
+from meshswarm.model.task import Reason
+
+USUAL_STOP_S = 10
+"""The time that an engine gives a container without `stop_grace_period`."""
+
+
+class ProjectEngine(Engine):
+    """An engine with the calls that moving in needs. `look_at` examines a path of its host."""
+
+    def __init__(self, host: str, node_id: NodeId, look_at: Callable[[Path], PathLook]) -> None:
+        super().__init__(host, pool_size=16)
+        self._node_id, self._look_at = node_id, look_at
+
+    def sight(self, question: Question) -> Sight:
+        """Return what the engine has of the project and the volumes."""
+        containers = self.of_project(question.project) if question.project else []
+        paths = {path for one in containers for path in one.written.values() if is_path(path)}
+        looks = {path: self._look(path, path) for path in paths}
+        looks |= dict.fromkeys(question.volumes, PathLook(content=Content.NOTHING))
+        users: dict[str, dict[str, str]] = {}
+        for volume in filter(None, map(self.volume, question.volumes)):
+            name = volume["Name"]
+            if folders.is_plain(volume):
+                looks[name] = self._look(volume["Mountpoint"], volume["CreatedAt"])
+            users[name] = {
+                one["Names"][0].lstrip("/"): labels.get(f"{COMPOSE}.project", "")
+                for one in self.containers({"volume": [name]})[:MAX_ITEMS]
+                if f"{PREFIX}cluster" not in (labels := one.get("Labels") or {})
+            }
+        own = [f"{PREFIX}node={self._node_id}", f"com.docker.stack.namespace={question.project}"]
+        services = {one["Labels"][f"{PREFIX}service"] for one in self.containers({"label": own})}
+        return Sight(
+            containers=tuple(containers), looks=looks, users=users, services=tuple(sorted(services))
+        )
+
+    def _look(self, path: str, identity: str) -> PathLook:
+        """Return what lies in a folder of the engine. One that this agent cannot see has data."""
+        with suppress(Unavailable):
+            if (found := self._look_at(Path(path))).content is not Content.NOTHING:
+                return found
+        return PathLook(content=Content.DATA, identity=identity)
+
+    def of_project(self, project: str) -> list[OldContainer]:
+        """Return the containers of the project's services, without those of `compose run`."""
+        labels = [f"{COMPOSE}.project={project}", f"{COMPOSE}.oneoff=False"]
+        listed = self.containers({"label": labels})
+        if len(listed) > MAX_ITEMS:
+            raise Conflict(f"the project {project} has more than {MAX_ITEMS:,} containers")
+        theirs = (one["Id"] for one in listed if f"{PREFIX}cluster" not in one["Labels"])
+        found = (_old(x, self.image(x["Image"]) or {}) for x in map(self.inspect, theirs) if x)
+        return sorted(found, key=lambda one: one.name)
+
+    def halt(self, container: OldContainer) -> None:
+        """Stop the container, and keep the engine from starting it at its own next start."""
+        with self._changes(Reason.STOP_FAILED) as client:
+            client.update_container(container.id, restart_policy=cast(Any, {"Name": "no"}))
+            stop_s = client.inspect_container(container.id)["Config"].get("StopTimeout")
+            client.stop(container.id, timeout=USUAL_STOP_S if stop_s is None else stop_s)
+
+    def resume(self, container: OldContainer) -> None:
+        """Undo `halt`."""
+        name, attempts = container.restart
+        policy: Any = {"Name": name, "MaximumRetryCount": attempts}
+        with self._changes(Reason.START_FAILED) as client:
+            client.update_container(container.id, restart_policy=policy)
+            if container.is_running:
+                client.start(container.id)
+
+    def discard(self, container: OldContainer) -> None:
+        """Remove a stopped container, and leave all its volumes."""
+        with self._changes(Reason.STOP_FAILED) as client:
+            client.remove_container(container.id, v=False)
+
+
+def _old(found: Json, image: Json) -> OldContainer:
+    labels, policy = found["Config"]["Labels"], found["HostConfig"]["RestartPolicy"]
+    number = labels.get(f"{COMPOSE}.container-number", "")
+    written: dict[str, str] = {}
+    for one in (one for one in found["Mounts"] if one["RW"]):
+        if one["Type"] == "volume":
+            written[one["Destination"]] = "" if NAMELESS.fullmatch(one["Name"]) else one["Name"]
+        elif one["Type"] == "bind" and not is_of_host(one["Source"]):
+            written[one["Destination"]] = one["Source"]
+    return OldContainer(
+        id=found["Id"],
+        name=found["Name"].lstrip("/"),
+        service=labels.get(f"{COMPOSE}.service", ""),
+        number=int(number) if number.isdecimal() else 1,
+        is_running=found["State"]["Running"],
+        restart=(policy["Name"] or "no", policy["MaximumRetryCount"]),
+        folder=labels.get(f"{COMPOSE}.project.working_dir", ""),
+        written=written,
+        digests=tuple(one.partition("@")[2] for one in image.get("RepoDigests") or ()),
+    )

@@ -1,0 +1,69 @@
+"""Define the calls with which a deploy asks an agent about a project, and takes it over."""
+
+from collections.abc import Mapping
+
+from attrs import Factory, field, frozen
+from attrs.validators import max_len
+
+from meshswarm.model.host_data import PathLook
+
+LOOK = "project.look"
+"""Takes a `Question`, and returns a `Sight`."""
+
+HALT = "project.halt"
+"""A stream that takes a `Handover`, and yields once the containers have stopped. If it ends before
+the cluster has the stack, the agent starts them again."""
+
+RESUME, REMOVE = "project.resume", "project.remove"
+"""Take a `Handover`, and undo `HALT` or remove the containers. Their volumes stay."""
+
+MAX_ITEMS = 1_000
+"""How many volumes a question names, and how many containers a project has, at most."""
+
+
+@frozen(kw_only=True)
+class Question:
+    """The project and the volumes of interest."""
+
+    project: str = ""
+    volumes: tuple[str, ...] = field(default=(), validator=max_len(MAX_ITEMS))
+
+
+@frozen(kw_only=True)
+class OldContainer:
+    """A container that Compose has made for a service."""
+
+    id: str
+    name: str
+    service: str
+    """The service's name in the file."""
+    number: int = 1
+    is_running: bool = False
+    restart: tuple[str, int] = ("no", 0)
+    """The name of its restart policy, and the limit of its attempts."""
+    folder: str = ""
+    digests: tuple[str, ...] = ()
+    """The digests under which registries have its image."""
+    written: Mapping[str, str] = Factory(dict)
+    """The volume or folder at each path to which it can write; "" for an unnamed volume."""
+
+
+@frozen(kw_only=True)
+class Sight:
+    """An agent's answer."""
+
+    containers: tuple[OldContainer, ...] = ()
+    looks: Mapping[str, PathLook] = Factory(dict)
+    """The content of each volume in the question, and of each folder that the containers write."""
+    users: Mapping[str, Mapping[str, str]] = Factory(dict)
+    """For each volume, the containers besides tasks that mount it, each with its project or ""."""
+    services: tuple[str, ...] = ()
+    """The stack's services of which the node has a container."""
+
+
+@frozen(kw_only=True)
+class Handover:
+    """The containers of a project. Those of one wave start together, before the next wave."""
+
+    project: str
+    waves: tuple[tuple[OldContainer, ...], ...]

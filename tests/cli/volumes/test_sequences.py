@@ -1,0 +1,188 @@
+"""Test sequences of Compose's commands against the real controllers, with ideal agents."""
+
+import pytest
+from attrs import evolve
+
+from meshswarm.actions.stacks.project import load_stack
+from meshswarm.features.compose_projects.messages import OldContainer, Sight
+from meshswarm.model.host_data import Content, PathLook
+from meshswarm.model.task import TaskState
+from meshswarm.store.commands import SetGrace
+from tests.cli.volumes.standby_cluster import DB, PLAIN
+
+CONFLICT = 6
+CHAIN = {
+    "z": "image: db, restart: 'no'",
+    "m": "image: m, command: [finish], restart: 'no', depends_on: [z]",
+    "a": "image: web, depends_on: {m: {condition: service_completed_successfully}}",
+}
+"""The app needs its database only through a migration, and the names sort the other way round."""
+
+
+def with_data(host, **more):
+    return Sight(looks={"t_data": PathLook(content=Content.DATA, identity=host)}, **more)
+
+
+def running(cluster):
+    tasks = (x for x in cluster.view.tasks.values() if x.status.state is TaskState.RUNNING)
+    return {one.service_name: cluster.view.nodes[one.node_id].name for one in tasks}
+
+
+def stages(cluster):
+    """Return the different sets of running services during the next seconds."""
+    seen = []
+    for _ in range(8):
+        cluster.settle(1)
+        seen.append(tuple(sorted(running(cluster))))
+    return list(dict.fromkeys(seen))
+
+
+@pytest.mark.parametrize("line", ["stop -d -p t", "stack rm -d t"])
+def test_the_database_outlives_the_app_behind_a_migration(cluster, line):
+    assert 0 == cluster.deploy(**CHAIN), cluster.err
+    cluster.on_change = lambda view: view
+    assert 0 == cluster.run(line), cluster.err
+    assert [("t_z",), ()] == stages(cluster)
+
+
+def test_stop_keeps_the_tasks_for_their_logs_and_start_keeps_the_order(cluster):
+    assert 0 == cluster.deploy(**CHAIN), cluster.err
+    tasks = set(cluster.view.tasks)
+    assert 0 == cluster.run("stop -t 3 -p t"), cluster.err
+    cluster.settle()
+    assert (tasks, {}) == (set(cluster.view.tasks), running(cluster))
+    assert {3, None} == {one.grace_s for one in cluster.view.tasks.values()}
+    cluster.on_change = lambda view: view
+    assert 0 == cluster.run("start -d -p t a"), cluster.err
+    assert [("t_z",), ("t_a", "t_z")] == stages(cluster)
+
+
+@pytest.mark.parametrize("line", ["restart -p t", "up -d --force-recreate -p t z a --pull never"])
+def test_new_tasks_start_in_the_order_of_dependencies(cluster, line, monkeypatch):
+    monkeypatch.chdir(cluster.folder)
+    assert 0 == cluster.deploy(**CHAIN), cluster.err
+    cluster.started.clear()
+    assert 0 == cluster.run(line), cluster.err
+    assert ["t_z", "t_a"] == [name for name, *_ in cluster.started]
+
+
+def test_down_of_a_service_takes_its_dependents_and_can_be_repeated(cluster, monkeypatch):
+    monkeypatch.chdir(cluster.folder)
+    assert 0 == cluster.deploy(**CHAIN), cluster.err
+    assert [0, 0, 5] == [cluster.run(f"down -p t {name}") for name in ("m", "m", "typo")]
+    assert {"t_z"} == set(cluster.view.service_ids)
+
+
+def test_a_pause_by_hand_does_not_fail_a_later_deploy(cluster):
+    web = "image: 'web:{}', deploy: {{replicas: 9}}"
+    assert 0 == cluster.deploy(web=web.format(1))
+    assert 0 == cluster.deploy("deploy -d", web=web.format(2))
+    assert 0 == cluster.run("service pause t_web"), cluster.err
+    assert 0 == cluster.deploy(web=web.format(2), other="image: other"), cluster.err
+    assert "t_web is paused by hand" in cluster.err
+    assert "runs as the file says" not in cluster.err
+
+
+def test_data_rolls_back_after_a_release_has_added_a_volume(guarded):
+    assert 0 == guarded.deploy(db=DB.replace("'data:/data'", "'data:/data', 'more:/m'"))
+    guarded.settle()
+    epoch = guarded.set.epoch
+    assert 0 == guarded.run("stack rollback t --with-data --yes"), guarded.err
+    assert "t_more came later, and will be empty" in guarded.err
+    assert (epoch + 1, {"t_db": "n1"}) == (guarded.set.epoch, running(guarded))
+
+
+def test_a_volume_is_listed_once_after_its_service_is_renamed(cluster):
+    assert 0 == cluster.deploy(db=PLAIN, web="image: web")
+    assert 0 == cluster.deploy(store=PLAIN, web="image: web"), cluster.err
+    cluster.settle()
+    assert ["t_store.1"] == [one["name"] for one in cluster.rows("volume ls")]
+
+
+@pytest.mark.parametrize("db", [PLAIN, DB])
+def test_a_service_starts_where_a_volume_of_its_name_has_data(cluster, db):
+    cluster.sights["n3"] = with_data("n3")
+    assert 0 == cluster.deploy(db=db), cluster.err
+    assert {"t_db": "n3"} == running(cluster)
+
+
+def test_a_service_that_cannot_get_that_data_is_refused(cluster):
+    pinned = PLAIN + ", deploy: {{placement: {{constraints: [node.hostname=={}]}}}}"
+    cluster.sights = {name: with_data(name) for name in ("n2", "n3")}
+    assert CONFLICT == cluster.deploy(db=PLAIN)
+    assert "t_data on n2 and n3" in cluster.err
+    assert CONFLICT == cluster.deploy(db=pinned.format("n1"))
+    assert "that volume begins empty" in cluster.err
+    assert 0 == cluster.deploy(db=pinned.format("n2")), cluster.err
+
+
+@pytest.mark.parametrize("command", ["plan", "deploy"])
+def test_a_container_in_the_way_of_a_standby_is_found_before_anything_stops(cluster, command):
+    assert 0 == cluster.deploy(db=PLAIN)
+    cluster.settle()
+    cluster.sights["n1"] = with_data("n1", users={"t_data": {"t-db-1": "t"}})
+    assert CONFLICT == cluster.deploy(command, db=DB)
+    assert "docker rm t-db-1" in cluster.err
+    assert 1 == len(cluster.view.tasks)
+
+
+@pytest.mark.parametrize(
+    ("written", "beside", "code", "said"),
+    [
+        ("t_data", "db", 3, "the stack replaces t-db-1 and t-x-1, and takes over t_data"),
+        ("", "db", CONFLICT, "has an unnamed volume at /data, but the file has t_data"),
+        ("t_old", "db", CONFLICT, "has t_old at /data"),
+        ("t_data", "admin", CONFLICT, "this deploy lacks admin"),
+    ],
+)
+def test_moving_in_asks_and_leaves_nothing_behind(cluster, written, beside, code, said):
+    old = OldContainer(
+        id="1", name="t-db-1", service="db", is_running=True, written={"/data": written}
+    )
+    other = evolve(old, id="2", name="t-x-1", service=beside, number=2, written={})
+    cluster.sights["n3"] = with_data("n3", containers=(old, other))
+    assert code == cluster.deploy("up -d", db=PLAIN)
+    assert said in cluster.err
+    assert not cluster.proposed
+
+
+def test_names_that_compose_accepts_are_deployed(cluster):
+    names = ("_tools", "'3.1'", "a" * 80)
+    assert 0 == cluster.deploy(**dict.fromkeys(names, "image: app")), cluster.err
+    assert 3 == len(running(cluster))
+
+
+def test_services_that_end_alike_build_different_images(tmp_path):
+    (tmp_path / "Dockerfile").write_text("FROM scratch")
+    (tmp_path / "compose.yml").write_text("services: {'3.1': {build: .}, '4.1': {build: .}}")
+    assert ["m-3.1", "m-4.1"] == [x.task.image for x in load_stack(tmp_path, "m").spec.services]
+
+
+def test_only_up_takes_the_data_of_a_running_project(cluster, monkeypatch):
+    monkeypatch.chdir(cluster.folder)
+    old = OldContainer(id="1", name="t-db-1", service="db", is_running=True, written={"/data": ""})
+    cluster.sights["n3"] = Sight(containers=(old,))
+    assert (CONFLICT, CONFLICT) == (
+        cluster.deploy(db="image: db"),
+        cluster.run("compose -p t run db"),
+    )
+    assert "moves it in" in cluster.err
+    cluster.sights["n3"] = Sight(containers=(evolve(old, is_running=False),))
+    assert 0 == cluster.deploy(db="image: db"), cluster.err
+    assert {"t_db": "n3"} == running(cluster)
+
+
+def test_a_migration_that_was_stopped_by_name_is_awaited_again(cluster):
+    assert 0 == cluster.deploy(**CHAIN)
+    assert 0 == cluster.run("stop -p t m a"), cluster.err
+    cluster.on_change = lambda view: view
+    assert 0 == cluster.run("start -d -p t"), cluster.err
+    assert [("t_m", "t_z")] == stages(cluster)
+
+
+def test_a_time_to_stop_does_not_outlive_its_command(cluster):
+    assert 0 == cluster.deploy(db=PLAIN)
+    cluster.apply(SetGrace(service_id=cluster.view.find_service("t_db").id, grace_s=0))
+    cluster.view = evolve(cluster.view, clock_ms=cluster.view.clock_ms + 3_600_000)
+    assert 0 == cluster.run("stop -p t"), cluster.err
+    assert [None] == [one.grace_s for one in cluster.view.tasks.values()]
