@@ -181,6 +181,11 @@ def chaos(arguments: Sequence[str]) -> int:
     return run("-m", "tools.chaos", *arguments)
 
 
+def walk(arguments: Sequence[str]) -> int:
+    """Live through random lives of an app, beside Compose; `walk -h` has the options."""
+    return run("-m", "tools.walk", *arguments)
+
+
 def servers(arguments: Sequence[str]) -> int:
     """Raise servers with systemd, and open a shell beside them; `servers -h` has the options."""
     os.execv(PYTHON, [str(PYTHON), "-m", "tools.rig.servers", *arguments])
@@ -208,6 +213,7 @@ JOBS: dict[str, Callable[[Sequence[str]], int]] = {
         bench,
         sim,
         chaos,
+        walk,
         servers,
         fuzz,
     )

@@ -8,6 +8,7 @@ from xdist.scheduler import LoadScopeScheduling
 LONGEST = (
     "tests/rig/test_plug.py",
     "tests/docker/",
+    "tests/rig/test_walk.py",
     "tests/rig/test_services.py",
     "tests/chaos/test_scenarios.py",
     "tests/rig/test_hosts.py",

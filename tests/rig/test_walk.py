@@ -1,0 +1,112 @@
+"""Walk fixed lives beside Compose, and test what the walker cannot draw: clients that die or
+fail."""
+
+import json
+from contextlib import chdir
+
+import pytest
+from attrs import evolve
+
+from tests.support.dev import eventually
+from tests.support.forked import Forked
+from tools.walk.life import Life
+from tools.walk.steps import Step
+from tools.walk.walker import Tally, drawn, live
+from tools.walk.world import world
+
+pytestmark = pytest.mark.engines
+
+PLAIN = evolve(
+    drawn(1, 1)[0],
+    has_migration=False,
+    has_worker=False,
+    has_health_check=False,
+    has_standby=False,
+    has_named_volume=True,
+    restart="always",
+)
+FOUND = {
+    "run uses the folder": "run --rm -T {web} facts; edit version; edit secret; build; "
+    "run --rm -T {web} facts 7; stop; logs {db}; run --rm -T {db} facts; down -v {db}",
+    "data returns": "edit has_standby; move-in; backup run; edit has_second_volume; up -d; "
+    "rollback --with-data; down -v; backup ls {db}",
+    "unnamed data stays": "edit has_named_volume; move-in; stop; start; restart",
+}
+
+
+@pytest.fixture(scope="module")
+def hosts():
+    with world() as raised:
+        yield raised
+
+
+@pytest.fixture
+def life(hosts):
+    made = Life(hosts, PLAIN)
+    yield made
+    made.end()
+
+
+@pytest.mark.parametrize("seed", [1, *(pytest.param(x, marks=pytest.mark.long) for x in (2, 3))])
+def test_a_random_life_has_no_fault(hosts, seed):
+    assert [] == list(map(str, live(hosts, *drawn(seed, 25), Tally())))
+
+
+@pytest.mark.parametrize("name", FOUND)
+def test_a_life_that_once_failed_has_no_fault(hosts, name):
+    steps = list(map(Step, FOUND[name].split("; ")))
+    assert [] == list(map(str, live(hosts, PLAIN, steps, Tally())))
+
+
+def begun(life, *words):
+    log = life.folder.with_suffix(".log")
+    with chdir(life.folder):
+        return Forked(words, life.ours.environment, log, log), log
+
+
+def under_compose(life):
+    old = life.compose_on_node()
+    old.run("up", "-d").check_returncode()
+    old.write(old.running(), 1)
+    return old
+
+
+def assert_runs_as_before(old):
+    eventually(lambda: ["1,", ""] == [one.facts["rows"] for one in old.running()])
+    described = old.engines[0].inspected(*(one.id for one in old.running()))
+    assert {"always"} == {one["HostConfig"]["RestartPolicy"]["Name"] for one in described}
+
+
+def test_the_old_containers_run_again_if_the_stack_does_not(life):
+    old = under_compose(life)
+    override = {"services": {PLAIN.names["web"]: {"command": ["false"], "restart": "no"}}}
+    (life.folder / "compose.override.yml").write_text(json.dumps(override))
+    done = life.ours.run("up", "-d", "--yes")
+    assert (1, True) == (done.returncode, "Compose run again" in done.stderr), done.stderr
+    assert_runs_as_before(old)
+    assert [] == life.ours.running()
+
+
+def test_the_old_containers_run_again_if_the_client_dies(life):
+    deaf = {"stop_signal": "SIGWINCH", "stop_grace_period": "4s"}
+    override = {"services": {PLAIN.names["db"]: deaf}}
+    (life.folder / "compose.override.yml").write_text(json.dumps(override))
+    old = under_compose(life)
+    client, _ = begun(life, "up", "-d", "--yes")
+    eventually(lambda: ("kill", "web") in old.events(since_s=1))
+    client.kill()
+    client.wait()
+    eventually(lambda: ("die", "web") in old.events(since_s=1))
+    assert_runs_as_before(old)
+
+
+def test_a_task_of_run_ends_with_its_client_and_says_why_it_cannot_start(life):
+    run = ("run", "--no-deps", PLAIN.names["web"])
+    done = life.ours.run(*run, "absent")
+    assert (True, True) == (done.returncode > 0, "absent" in done.stderr), done.stderr
+    assert ["", ""] == [life.ours.run(x, "ls", "-o", "name").stdout for x in ("secret", "stack")]
+    client, log = begun(life, *run, "sh", "-c", "echo began; sleep 999")
+    eventually(lambda: "began" in log.read_text())
+    client.kill()
+    client.wait()
+    eventually(lambda: not life.world.hosts.running(f"{life.project.name}_{run[-1]}-run-1"))

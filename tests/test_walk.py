@@ -1,0 +1,62 @@
+"""Test the walker's pure parts: its seeds, its shrinker, and that its judges object."""
+
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tools.walk import oracle, promises
+from tools.walk.sides import Container
+from tools.walk.steps import Step
+from tools.walk.walker import Finding, drawn, shrunk
+
+PROJECT = drawn(1, 1)[0]
+FACTS = dict.fromkeys(("token", "version", "variable", "file", "secret"), "1") | {"rows": "1,"}
+DB = Container(role="db", id="1", host="a", address="", facts=FACTS)
+
+
+def outcome(code=0, after=(), events=()):
+    done = subprocess.CompletedProcess((), code, "", "")
+    return oracle.Outcome(done=done, before=[DB], after=after, events=events, tokens={})
+
+
+def test_a_seed_always_gives_the_same_life():
+    assert drawn(7, 30) == drawn(7, 30) != drawn(8, 30)
+
+
+def test_a_failure_shrinks_to_the_steps_that_matter():
+    needed = [Step("up"), Step("build"), Step("run")]
+
+    def attempt(steps):
+        fails = needed == [one for one in steps if one in needed]
+        return [Finding(fault="output: old", steps=steps, script=(), output="")] * fails
+
+    steps = [step for one in needed for step in (*[Step("ps")] * 6, one)]
+    assert needed == shrunk(attempt(steps)[0], attempt).steps
+
+
+@pytest.mark.parametrize(
+    ("line", "seen", "rows", "kind"),
+    [
+        ("ps", outcome(after=[DB]), "1,2,", "data"),
+        ("stop", outcome(after=[DB]), "1,", "untrue success"),
+        ("restart", outcome(after=[DB]), "1,", "untrue success"),
+        ("up -d", outcome(code=6), "1,", "refusal"),
+    ],
+)
+def test_a_broken_promise_is_a_fault(line, seen, rows, kind):
+    faults = promises.unkept(Step(line), PROJECT, seen, rows)
+    assert [kind] == [one.partition(":")[0] for one in faults]
+
+
+def test_another_order_than_that_of_compose_is_a_fault():
+    events = [("die", "web"), ("kill", "db")]
+    sides = (outcome(events=events[::-1]), outcome(events=events))
+    (fault,) = oracle.disagreements(Step("stop"), PROJECT, *sides)
+    assert "web ends before db" in fault
+
+
+def test_the_manual_has_each_difference_that_the_walker_excuses():
+    source = "".join(one.read_text() for one in Path(oracle.__file__).parent.glob("*.py"))
+    assert {True} == set(map(oracle.intended, re.findall(r'intended\("(.+?)"\)', source)))

@@ -1,0 +1,53 @@
+"""Live through random lives of an app on real engines, beside the official Compose binary."""
+
+import argparse
+import secrets
+import sys
+from collections.abc import Sequence
+
+from tests.support.forked import start_server
+from tools.rig.engine import engine_obstacle
+from tools.walk.project import Project
+from tools.walk.steps import Step
+from tools.walk.walker import Finding, Tally, drawn, live, shrunk
+from tools.walk.world import World, world
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Walk, and return 1 if a fault was found."""
+    parser = argparse.ArgumentParser(prog="python3 tools/run.py walk", description=__doc__)
+    parser.add_argument(
+        "--seed", type=int, help="The seed of the first life; by default a new one."
+    )
+    parser.add_argument("--lives", type=int, default=5, help="How many seeds to walk.")
+    parser.add_argument("--steps", type=int, default=50, help="How many steps a life has.")
+    parser.add_argument("--no-shrink", action="store_true", help="Only print the faults.")
+    parser.add_argument("lines", nargs="*", help="Take these steps, such as 'stop {db}', instead.")
+    given = parser.parse_args(arguments)
+    if obstacle := engine_obstacle():
+        parser.error(obstacle)
+    first = secrets.randbelow(10**9) if given.seed is None else given.seed
+    tally = Tally()
+    start_server()
+    with world() as hosts:
+        for seed in range(first, first + (1 if given.lines else given.lives)):
+            project, steps = drawn(seed, given.steps)
+            print(f"seed {seed}: {project}", flush=True)
+            found = []
+            for finding in live(hosts, project, [*map(Step, given.lines)] or steps, tally):
+                print(f"FAULT of seed {seed} at {finding}", flush=True)
+                found.append(finding)
+            if found and not given.no_shrink:
+                print_shrunk(hosts, project, found[0])
+            print(f"walk: {tally}", flush=True)
+    return int(tally.faulty > 0)
+
+
+def print_shrunk(hosts: World, project: Project, finding: Finding) -> None:
+    """Print the shortest script that was found to show the fault."""
+    least = shrunk(finding, lambda steps: list(live(hosts, project, steps, Tally())))
+    print("To repeat it, in an empty folder:", *least.script, f"# {least.fault}", sep="\n    ")
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

@@ -1,0 +1,53 @@
+"""The image of the walker's app, which tells over HTTP what it sees, and stores rows."""
+
+from contextlib import closing
+from http.client import HTTPConnection, HTTPException
+
+from tools.rig.image import Image, Layer
+
+IMAGE = "walk-app:1"
+
+PROGRAMS = {
+    # Each start has a token, which the logs must show. A stop takes a moment, so its order shows.
+    "/bin/app": """
+        trap 'sleep 0.2; exit 0' TERM
+        echo began $(tee /tmp/token < /proc/sys/kernel/random/uuid)
+        grep -qs bad /version && exit 3
+        httpd -f -p 80 -h /www & wait
+    """,
+    "/bin/facts": """
+        exec 2> /dev/null
+        echo version=$(cat /version) variable=$VARIABLE
+        echo file=$(cat /etc/settings) secret=$(cat /run/secrets/word)
+        echo rows=$(cat /data/rows)
+        exit ${1:-0}
+    """,
+    "/www/cgi-bin/facts": "echo; facts; echo token=$(cat /tmp/token)",
+    "/www/cgi-bin/write": "echo; printf $QUERY_STRING, >> /data/rows && echo is=written",
+    "/www/cgi-bin/db": "echo; timeout 2 wget -qO- http://$DB/cgi-bin/facts",
+}
+
+
+def saved_image() -> bytes:
+    """Return the image as an archive for `docker load`."""
+    layer = Layer()
+    layer.copy_busybox()
+    layer.file("/etc/passwd", "root:x:0:0::/:/bin/sh\n")
+    for path, script in PROGRAMS.items():
+        layer.file(path, f"#!/bin/sh\n{script}\n", mode=0o755)
+    return Image(layer=layer.close(), variables={"PATH": "/bin"}, command=("app",)).saved(IMAGE)
+
+
+def facts_in(text: str) -> dict[str, str]:
+    """Return the `NAME=VALUE` words of the app's output."""
+    return dict(word.split("=", 1) for word in text.split() if "=" in word)
+
+
+def ask(address: str, port: int, page: str) -> dict[str, str]:
+    """Return the app's answer, which is empty if the app cannot be reached."""
+    try:
+        with closing(HTTPConnection(address, port, timeout=5)) as connection:
+            connection.request("GET", f"/cgi-bin/{page}")
+            return facts_in(connection.getresponse().read().decode())
+    except (OSError, HTTPException):
+        return {}

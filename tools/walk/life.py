@@ -1,0 +1,384 @@
+"""Take the steps of one life on both sides, and show each to the judges."""
+
+import json
+import shlex
+import subprocess
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import chdir, contextmanager
+
+from attrs import evolve
+
+from tests.support.forked import Forked
+from tools.walk import promises
+from tools.walk.app import ask
+from tools.walk.oracle import ABSENT, Outcome, disagreements, intended
+from tools.walk.project import BAD, PORT, Project
+from tools.walk.sides import Container, Done, Ours, Side
+from tools.walk.steps import RELEASE, Step
+from tools.walk.world import AILMENTS, World
+
+REPORT_S, HEAL_S = 15.0, 120.0
+"""How long reports may lag behind the hosts, and how long the app may take to return."""
+
+LOSS_S = 15.0
+"""A standby may lack the rows of this many seconds before its owner fails."""
+
+ONLY_OURS = ("move-in", "bad-release", "rollback", "commit", "drain", "backup", *AILMENTS)
+REPEATABLE = ("up", "stop", "start", "down", "scale")
+NOT_FOUND = 5
+
+NOTHING: Done = subprocess.CompletedProcess((), 0, "", "")
+
+
+def lasting(faults: Callable[[], Iterable[str]], limit_s: float) -> list[str]:
+    """Return the faults that have not gone away within the time."""
+    until_s = time.monotonic() + limit_s
+    while (found := list(faults())) and time.monotonic() < until_s:
+        time.sleep(0.5)
+    return found
+
+
+class Life:
+    """One project in one folder, which both sides run."""
+
+    def __init__(self, world: World, project: Project) -> None:
+        self.world = world
+        self.project = project = evolve(project, name=f"{project.name}{next(world.numbers)}")
+        self.folder = world.rig.scratch / project.name
+        self.ours = Ours(world.rig, list(world.hosts.engines.values()), self.folder, project)
+        self.theirs = Side(world.rig, [world.twin], self.folder, project)
+        self.theirs.environment["PUBLISHED"] = ""  # replicas on one host cannot share a port
+        self.script = ["mkdir -p src"]
+        """The life so far, as lines of shell."""
+        self.last = NOTHING
+        self.compared = 0
+        """How many steps Compose has judged."""
+        self._is_apart = False
+        """Whether the sides differ for a known reason. Compose then rests until a `RELEASE`."""
+        self._faults: list[str] = []
+        self._written_s: list[float] = []
+        """When each row was offered to the database. A row is its index here."""
+        self._saved: str | None = None
+        """The rows in the last backup."""
+        self._tokens: dict[Side, dict[str, str]] = {self.ours: {}, self.theirs: {}}
+        self._save(project)
+        if faults := lasting(self._unready, HEAL_S):
+            raise RuntimeError(faults[0])
+
+    def end(self) -> None:
+        """Remove the project from both sides."""
+        self.ours.run("down", "-v", "--yes", "-p", self.project.name)
+        for side in (self.theirs, self.compose_on_node()):
+            if side.containers():
+                side.run("--profile", "tools", "down", "-v", "--remove-orphans", "-t", "0")
+
+    def take(self, step: Step) -> list[str]:
+        """Take a step, and return its faults, each as `KIND: DETAIL`."""
+        faults: list[str] = []
+        self._faults = faults
+        if step.kind == "edit":
+            value = getattr(self.project, key := step.words[1])
+            changed = {key: not value if isinstance(value, bool) else str(int(value) + 1)}
+            self._save(evolve(self.project, **changed))  # type: ignore[arg-type]
+            return faults
+        is_planned = step.kind == "up" and {*step.words[2:]} <= {"--wait", "--remove-orphans"}
+        plan = self.ours.run("plan", "-o", "json") if is_planned else None
+        with self._following(step):
+            outcome = self._watched(self.ours, step, self._act)
+        self.last = outcome.done
+        faults += promises.unkept(step, self.project, outcome, self.ours.rows)
+        if plan is not None:
+            faults += promises.unforetold(plan, self.project, outcome)
+        self._compare(step, outcome)
+        self._follow_up(step, outcome)
+        if outcome.events or outcome.done.returncode == 1:
+            faults += lasting(self._misreported, REPORT_S)
+        self._write_row()
+        return faults
+
+    # --- acting -----------------------------------------------------------------------------------
+
+    def _save(self, project: Project) -> None:
+        self.project = project
+        for name, text in project.files().items():
+            file = self.folder / name
+            if not file.exists() or file.read_text() != text:
+                file.parent.mkdir(parents=True, exist_ok=True)
+                file.write_text(text)
+                self.script.append(f"echo {shlex.quote(text)} > {name}")
+
+    def _words(self, step: Step) -> list[str]:
+        return [word.format_map(self.project.names) for word in step.words]
+
+    def _type(self, *words: str) -> Done:
+        self.script.append(shlex.join(("meshswarm", *words)))
+        return self.ours.run(*words)
+
+    def _must(self, *words: str) -> Done:
+        if (done := self._type(*words)).returncode:
+            self._faults.append(f"failure: {shlex.join(words)}: {done.stderr[-400:]}")
+        return done
+
+    def _watched(self, side: Side, step: Step, act: Callable[[Step], Done]) -> Outcome:
+        before, since_s = side.running(), time.time_ns() / 1e9
+        done = act(step)
+        present, tokens = side.containers(), self._tokens[side]
+        after = [one for one in present if one.facts]
+        tokens |= {one.role: one.facts["token"] for one in after}
+        if step.kind == "down" and not done.returncode and step.roles in ([], ["db"]):
+            is_gone = f"{self.project.name}_data" not in side.volumes()
+            if is_gone and (step.has("-v") or not self.project.has_named_volume):
+                side.rows = ""
+        events = side.events(since_s)
+        return Outcome(done=done, before=before, after=after, events=events, tokens=dict(tokens))
+
+    def _act(self, step: Step) -> Done:
+        if step.kind in (*AILMENTS, "drain"):
+            return self._disturb(step)
+        own = {
+            "move-in": self._move_in,
+            "bad-release": self._release_badly,
+            "rollback": self._roll_back,
+            "commit": self._commit,
+            "backup": self._back_up,
+        }
+        if step.words[0] in own:
+            return own[step.words[0]](step)
+        consent = ["--yes"] if step.kind == "down" and intended("Deleting data") else []
+        return self._type("compose", *self._words(step), *consent)
+
+    def compose_on_node(self) -> Side:
+        """Return Compose on the engine of the last node."""
+        return Side(self.world.rig, self.ours.engines[-1:], self.folder, self.project)
+
+    def _move_in(self, _: Step) -> Done:
+        old = self.compose_on_node()
+        self.script.append("docker compose up -d  # on the host c")
+        for side in (old, self.theirs):
+            side.run("up", "-d").check_returncode()
+        old.write(old.running(), 0)
+        self._written_s.append(time.monotonic())
+        self.ours.rows = old.rows
+        done = self._must("up", "-d", "--yes")
+        if old.running():
+            self._faults.append("untrue success: the containers of Compose still run")
+        return done
+
+    def _release_badly(self, _: Step) -> Done:
+        good, self._is_apart = self.project, True
+        self._save(evolve(good, version=BAD))
+        if not (done := self._type("up", "-d", "--build")).returncode:
+            self._faults.append("untrue success: the release ends at once")
+        self._save(good)
+        return done
+
+    def _roll_back(self, step: Step) -> Done:
+        done = self._type(*self._words(step), "--yes")
+        self._is_apart |= done.returncode not in promises.REFUSALS
+        if step.has("--with-data") and done.returncode not in promises.REFUSALS:
+            self.ours.rows = self._rows_on_disk()
+        return done
+
+    def _rows_on_disk(self) -> str:
+        self._must("start", self.project.names["db"])
+        return "".join(one.facts["rows"] for one in self.ours.running() if one.role == "db")
+
+    def _commit(self, step: Step) -> Done:
+        """Let the cluster follow the folder's repository for one or two commits."""
+        good, self._is_apart = self.project, True
+        url = self.world.commit(self.folder)
+        self.script.append("git add -A; git commit -m Change; git push")
+        done = self._must("git", "add", url, "--name=source", f"--path={good.name}=.", "--poll=1d")
+        if step.has("without-mount") and good.has_named_volume and not done.returncode:
+            self._save(evolve(good, has_named_volume=False))
+            self.world.commit(self.folder)
+            self.script.append("git commit -am Change; git push")
+            self._type("git", "sync")  # the judge of data says whether the rows have stayed
+            self._save(good)
+        self._must("git", "rm", "source")
+        return done
+
+    def _back_up(self, step: Step) -> Done:
+        if not self.project.has_named_volume:
+            return NOTHING
+        if step.kind == "backup run":
+            if not self.world.has_backups:
+                folder = str(self.world.rig.scratch / "backups")
+                self._must("backup", "enable", folder, "--schedule=off", "--drill=off")
+                self.world.has_backups = True
+            if not any(one.role == "db" for one in self.ours.running()):
+                return NOTHING
+            self._saved = self.ours.rows
+            return self._must("backup", "run", "--accept-sizes")
+        if step.kind == "backup ls":
+            return (self._type if self._saved is None else self._must)(*self._words(step))
+        runs = self._saved is not None and any(one.role == "db" for one in self.ours.running())
+        done = (self._must if runs else self._type)(*self._words(step), "--yes")
+        if not done.returncode:
+            self.ours.rows = self._saved or ""
+        return done
+
+    def _disturb(self, step: Step) -> Done:
+        """Drain or sicken the host of a role. All that ran must then run again, by itself."""
+        before, since_s = self.ours.running(), time.monotonic()
+        host = next((one.host for one in before if one.role in step.roles), "a")
+        if step.kind == "drain":
+            if not self._type("node", "drain", host, "--timeout=30s").returncode:
+                left = (one for one in self.ours.running() if one.host == host)
+                self._faults += (f"untrue success: {one.role} is still there" for one in left)
+            self._must("node", "activate", host)
+        else:
+            self.script.append(f"# {step.kind} on the host {host}")
+            self.world.ail(step.kind, host)
+        self._faults += lasting(lambda: self._unhealed(before), HEAL_S)
+        for one in (one for one in self.ours.running() if one.role == "db"):
+            kept = one.facts["rows"]
+            if step.kind != "drain" and self._may_lose(kept, since_s):
+                self.ours.rows = kept
+        return NOTHING
+
+    def _may_lose(self, kept: str, since_s: float) -> bool:
+        """Return whether the file agrees that only these rows survive a host."""
+        if not self.project.has_named_volume:
+            return intended("Unnamed volumes")
+        if kept == self.ours.rows or not self.ours.rows.startswith(kept):
+            return False
+        first = int(self.ours.rows.removeprefix(kept).partition(",")[0])
+        is_told = "took" in self.ours.run("why", self.project.names["db"]).stdout
+        return is_told and self._written_s[first] > since_s - LOSS_S
+
+    def _write_row(self) -> None:
+        for side in (self.ours,) if self._is_apart else (self.ours, self.theirs):
+            running = side.running()
+            for one in (one for one in running if one.role == "db" and self._faults):
+                side.rows = one.facts["rows"]  # one loss is one fault
+            side.write(running, len(self._written_s))
+        self._written_s.append(time.monotonic())
+
+    # --- judging ----------------------------------------------------------------------------------
+
+    def _compare(self, step: Step, ours: Outcome) -> None:
+        """Take the step with Compose too, if the manual does not say that it differs."""
+        if self._is_apart and step.line == RELEASE:
+            self._catch_up(ours)
+            return
+        is_absent = step.kind in ABSENT and intended("Missing commands")
+        is_unknown = ours.done.returncode == NOT_FOUND and step.kind not in ("up", "run", "down")
+        if is_unknown and not {*(step.roles or ["db"])} <= {
+            x.role for x in self.theirs.containers()
+        }:
+            is_absent = intended("Nothing deployed")
+        if self._is_apart or is_absent or step.words[0] in ONLY_OURS:
+            return
+        theirs = self._watched(self.theirs, step, self._act_as_compose)
+        if self._differs_on_purpose(step, ours, theirs):
+            self._is_apart = True
+            return
+        found = list(disagreements(step, self.project, ours, theirs))
+        if bool(self.ours.volumes()) > bool(self.theirs.volumes()):
+            found.append("data: only Compose has deleted the volumes")
+        self.compared += 1
+        self._faults += found
+        self._is_apart = bool(found and (ours.events or theirs.events or step.kind == "build"))
+
+    def _act_as_compose(self, step: Step) -> Done:
+        side = self.compose_on_node() if step.kind == "config" else self.theirs  # with the port
+        words = [word for word in self._words(step) if word != "--wait"]
+        if step.kind in ("stop", "start", "restart", "down", "logs") and intended("Whole project"):
+            words = ["--profile", "tools", *words]
+        return side.run(
+            *words, *(["--remove-orphans"] if step.kind == "down" and not step.roles else [])
+        )
+
+    def _differs_on_purpose(self, step: Step, ours: Outcome, theirs: Outcome) -> bool:
+        ran, present = {x.role for x in theirs.before}, {x.role for x in self.theirs.containers()}
+        is_edited = (present ^ self.project.needs.keys()) - {"admin", ""}
+        topics = {
+            "Whole project": is_edited and step.kind not in ("up", "run", "build", "config"),
+            "Inactive profiles": step.kind == "up"
+            and step.has("--remove-orphans")
+            and "admin" in present,
+            "Dependencies of `run`": step.kind == "run" and theirs.renewed & ran,
+            "Scale": step.kind == "scale",
+        }
+        differs = any(disagreements(step, self.project, ours, theirs))
+        return any(applies and intended(topic) for topic, applies in topics.items()) and (
+            differs or bool(topics["Inactive profiles"])
+        )
+
+    def _catch_up(self, ours: Outcome) -> None:
+        if ours.done.returncode:
+            self._faults.append("failure: a good release does not mend the app")
+            return
+        self.theirs.run("--profile", "tools", "down", "--remove-orphans", "-t", "0")
+        self._watched(self.theirs, Step(RELEASE), self._act_as_compose).done.check_returncode()
+        self._is_apart = False
+
+    def _follow_up(self, step: Step, outcome: Outcome) -> None:
+        """Repeat a step that has worked, or follow the hint of a refusal."""
+        code = outcome.done.returncode
+        if not code and step.kind == "down":
+            left = {one.role for one in self.ours.containers()} & {
+                *(step.roles or self.project.names)
+            }
+            self._faults += (f"untrue success: a host has a container of {x}" for x in left)
+        if not code and step.kind in REPEATABLE and not step.has("--force-recreate"):
+            again = self._watched(self.ours, step, self._act)
+            if again.done.returncode or not again.is_unchanged:
+                self._faults.append(f"repetition: it is not idle: {again.done.stderr[-400:]}")
+            else:
+                self.script.pop()
+        if code in promises.REFUSALS and (words := promises.hinted(outcome.done)):
+            hint = self._watched(self.ours, Step("hint"), lambda _: self._type(*words))
+            if hint.done.returncode in promises.REFUSALS:
+                self._faults.append(f"hint: it is refused too: {hint.done.stderr[-400:]}")
+            self._is_apart |= bool(hint.events)
+
+    @contextmanager
+    def _following(self, step: Step) -> Iterator[None]:
+        """Run `logs -f` during a step that starts tasks. It must print the first line of each."""
+        if step.kind not in ("up", "start", "restart", "scale") or not self.ours.running():
+            yield
+            return
+        file = self.world.rig.scratch / "followed.log"
+        file.write_text("")
+
+        def missed() -> Iterator[str]:
+            for one in self.ours.running():
+                if one.facts["token"] not in (text := file.read_text()):
+                    yield f"logs: `logs -f` has missed a task of {one.role}: {text[-300:]}"
+
+        with chdir(self.folder):
+            follower = Forked(("logs", "-f"), self.ours.environment, file, file)
+        try:
+            yield
+            self._faults += lasting(missed, REPORT_S)
+        finally:
+            follower.kill()
+            follower.wait()
+
+    def _misreported(self) -> Iterator[str]:
+        name, run = self.project.name, self.ours.run
+        reports = (run("ps", name, "-o", "json"), run("why", name, "-o", "json"))
+        running = self.ours.running()
+        yield from promises.misreported(
+            self.project, running, *reports, run("status"), run("doctor")
+        )
+        if {"web", "db"} <= {one.role for one in running}:
+            for host in self.world.hosts.names:
+                if not ask(self.world.rig.address(host), PORT, "db"):
+                    yield f"client: web and db run, but a request to {host} does not reach both"
+
+    def _unready(self) -> Iterator[str]:
+        nodes = json.loads(self.ours.run("node", "ls", "-o", "json").stdout or "[]")
+        if [one["state"] for one in nodes] != ["ready"] * len(self.world.hosts.names):
+            yield "healing: not all nodes are ready"
+
+    def _unhealed(self, before: Iterable[Container]) -> Iterator[str]:
+        had, has = (Counter(one.role for one in some) for some in (before, self.ours.running()))
+        if had != has:
+            yield f"healing: {dict(had)} ran before, and {dict(has)} run now"
+        else:
+            yield from list(self._unready()) or self._misreported()

@@ -1,0 +1,90 @@
+"""The steps of an app's life, and how they are drawn. Pure.
+
+A step is a line of words. `{db}` stands for the name of a role's service, so a step means the same
+in any project and after any other steps. That lets the shrinker leave steps out.
+"""
+
+import re
+from random import Random
+
+from attrs import frozen
+
+RELEASE = "up -d --build --remove-orphans"
+"""After this step, the cluster must run what the folder says, whatever happened before."""
+
+_ANY, _SOME = "[{db}|{web}|{web}|{worker}|{admin}]", "[|||{db}|{web}|{worker}|{web} {db}]"
+
+WEIGHTS = {
+    # Compose's commands. `[a|b]` is a choice.
+    "up -d [||--build|--build] [||--remove-orphans|--wait|--force-recreate|--pull missing]": 10,
+    f"up -d [|--build|--no-deps|--force-recreate] {_ANY}": 4,
+    "up -d --scale {web}=2": 1,
+    "--profile tools up -d": 1,
+    "build [|-q|--no-cache] [|{web}]": 4,
+    f"run --rm -T [||--no-deps|--build|-e VARIABLE=given] {_ANY} facts [0|0|7]": 8,
+    f"exec -T [||--index 1|-e VARIABLE=given|-u root -w /tmp] {_ANY} facts [0|7]": 4,
+    f"stop [||-t 5] {_SOME}": 5,
+    f"start {_SOME}": 5,
+    f"restart [||-t 5] {_SOME}": 4,
+    "down [||-v|--remove-orphans|-t 5] [||{web}|{worker}|{db}]": 3,
+    "scale {web}=[1|2|3]": 2,
+    f"logs [||--no-log-prefix|--no-color|--tail 5|-t|--since 1h] {_SOME}": 6,
+    "config [--format json|--services|--volumes|--profiles|--images|-q]": 3,
+    "ps [|-a|-q|--services|--format json|{web} {db}|--services --status running]": 4,
+    "[ls|ls -q|top|port {web} 80|cp {web}:/version ./copied|version]": 3,
+    "[kill|pause|rm -f|create|images|attach] {web}": 1,
+    # Changes in the folder.
+    "edit [version|version|variable|variable|file|secret]": 14,
+    "edit [has_worker|has_migration|has_standby|has_second_volume|has_health_check]": 5,
+    # Steps that Compose lacks.
+    "bad-release": 2,
+    "rollback [||{web}|{web}|--with-data]": 3,
+    "backup run": 1,
+    "backup [ls|restore] {db}": 2,
+    "commit [|without-mount]": 1,
+    "drain [{db}|{web}]": 1,
+    "[reboot|stop-engine|freeze-node|unplug] [{db}|{web}]": 1,
+}
+
+_UNLIKE_COMPOSE = ("bad-release", "rollback", "commit", "down")
+
+
+@frozen
+class Step:
+    """One thing that happens to the app."""
+
+    line: str
+
+    @property
+    def words(self) -> list[str]:
+        """The words, with the roles in braces."""
+        return self.line.split()
+
+    @property
+    def kind(self) -> str:
+        """The command or event, without its options."""
+        words = self.words[2:] if self.has("--profile") else self.words
+        return " ".join(words[:2]) if words[0] == "backup" else words[0]
+
+    @property
+    def roles(self) -> list[str]:
+        """The roles that the step names as services."""
+        return [] if self.has("--scale") else re.findall(r"\{(\w+)\}", self.line)
+
+    def has(self, word: str) -> bool:
+        """Return whether the step has this word."""
+        return word in self.words
+
+
+def drawn_steps(random: Random, count: int) -> list[Step]:
+    """Return a life's steps. A release soon follows those after which little can be compared."""
+    steps = [Step(random.choice(("up -d", "up -d", "move-in", "run --rm -T {web} facts")))]
+    wants_release = steps[0].kind == "run"
+    while len(steps) < count:
+        (pattern,) = random.choices(list(WEIGHTS), list(WEIGHTS.values()))
+        if random.random() < (0.25 if wants_release else 0.03):
+            pattern, wants_release = RELEASE, False
+        line = re.sub(r"\[(.*?)\]", lambda found: random.choice(found[1].split("|")), pattern)
+        steps.append(Step(" ".join(line.split())))
+        wants_release |= steps[-1].kind in _UNLIKE_COMPOSE
+    return steps

@@ -1,0 +1,72 @@
+"""The hosts of a walk: three nodes, an engine for Compose, a git server, and their mishaps."""
+
+import signal
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import count
+from pathlib import Path
+
+from tools.rig.engine import Engine
+from tools.rig.fleet import CLIENTS, Fleet, fleet
+from tools.walk.app import saved_image
+
+AILMENTS = ("reboot", "stop-engine", "freeze-node", "unplug")
+
+AILING_S = 18.0
+"""How long an ailment lasts. That is enough for the cluster to replace the host."""
+
+SETTINGS = {"MESHSWARM_LIVENESS_SUSPECT_MS": "6000", "MESHSWARM_LIVENESS_DOWN_MS": "12000"}
+"""A busy machine must not look like a lost host."""
+
+
+class World:
+    """Hosts on which many lives follow each other."""
+
+    def __init__(self, hosts: Fleet) -> None:
+        self.hosts, self.rig = hosts, hosts.rig
+        self.numbers = count(1)
+        """Each life takes one for its name, so it finds no image or backup of another life."""
+        self.has_backups = False
+        self.twin = Engine(self.rig, CLIENTS)
+        self.twin.boot()
+        saved = saved_image()
+        for engine in (self.twin, *hosts.engines.values()):
+            engine.load(saved)
+        server = ("git", "daemon", "--export-all", f"--base-path={hosts.folder}")
+        self.rig.spawn(CLIENTS, server, subprocess.DEVNULL)
+
+    def commit(self, folder: Path) -> str:
+        """Commit all files of the folder, and return the URL of its repository."""
+        git = ("git", "-C", str(folder), "-c", "user.name=walk", "-c", "user.email=walk@test")
+        for words in ("init -qb main", "add -A", "commit -q --allow-empty -m Change"):
+            subprocess.run([*git, *words.split()], check=True)
+        return f"git://{self.rig.address(CLIENTS)}/{folder.name}"
+
+    def ail(self, ailment: str, host: str) -> None:
+        """Let the host suffer one of the `AILMENTS`, and recover."""
+        hosts, engine = self.hosts, self.hosts.engines[host]
+        match ailment:
+            case "reboot":
+                hosts.crash(host)
+                hosts.boot(host)
+            case "stop-engine":
+                engine.stop()
+                time.sleep(AILING_S)
+                engine.start()
+            case "freeze-node":
+                hosts.signal_node(host, signal.SIGSTOP)
+                time.sleep(AILING_S)
+                hosts.signal_node(host, signal.SIGCONT)
+            case "unplug":
+                self.rig.unplug(host)
+                time.sleep(AILING_S)
+                self.rig.plug(host)
+
+
+@contextmanager
+def world() -> Iterator[World]:
+    """Raise the hosts, and remove them afterwards."""
+    with fleet("a", "b", "c", environment=SETTINGS, has_pools=True) as hosts:
+        yield World(hosts)
