@@ -182,7 +182,7 @@ def chaos(arguments: Sequence[str]) -> int:
 
 
 def walk(arguments: Sequence[str]) -> int:
-    """Live through random lives of an app, beside Compose; `walk -h` has the options."""
+    """Compare random sequences of commands with Compose; `walk -h` has the options."""
     return run("-m", "tools.walk", *arguments)
 
 

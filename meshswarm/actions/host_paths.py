@@ -71,10 +71,10 @@ async def locate(
     return Located(specs=tuple(specs), commands=tuple(found.commands))
 
 
-async def of_compose(client: Client, view: View, stack: StackSpec) -> list[BindPaths]:
-    """Return the commands that lead a new stack to the data of its stopped project of Compose.
+async def bindings_from_compose(client: Client, view: View, stack: StackSpec) -> list[BindPaths]:
+    """Return the commands that bind a new stack to the data of its stopped Compose project.
 
-    :raises Conflict: if Compose still runs the project, and that has data.
+    :raises Conflict: if Compose still runs the project, and the project has data.
     """
     if names_in(view, stack.name):
         return []
@@ -84,7 +84,8 @@ async def of_compose(client: Client, view: View, stack: StackSpec) -> list[BindP
     if old.is_running and any(one.written for one in old.sight.containers):
         raise Conflict(
             f"Docker Compose runs {stack.name} on {old.node.name}, and has its data",
-            hint="`meshswarm up -d` in its folder moves it in; another name gives a new stack",
+            hint="`meshswarm up -d` in its folder moves it in; for a separate stack, choose "
+            "another name",
         )
     return [one for one in old.bindings() if one.has_unnamed]
 

@@ -192,7 +192,7 @@ class Task:
     """Whether to replace the task on another node, for a better use of the nodes or because its own
     no longer meets the constraints."""
     grace_s: float | None = None
-    """The time to stop that a user has given this task, in place of its spec's."""
+    """The grace period that a user has set with `-t`. It replaces the spec's."""
     grace_until_ms: int = 0
     """A stop that begins after this log time has another cause, and drops `grace_s`."""
     status: TaskStatus = TaskStatus()

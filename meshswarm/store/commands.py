@@ -137,7 +137,7 @@ class RetryService:
 
 @frozen(kw_only=True)
 class SetGrace:
-    """Give the service's present tasks another time to stop."""
+    """Give the service's present tasks `grace_s` seconds to stop."""
 
     service_id: ServiceId
     grace_s: float

@@ -151,6 +151,21 @@ pre_start:
     assert ["one", "two", "three", "four"] == found
 
 
+async def test_a_log_that_is_followed_before_the_start_has_the_first_line(ground) -> None:
+    async with ground.running() as runtime, asyncio.timeout(PATIENCE_S):
+        await runtime.prepare(assignment(runs=_runs(ground, "echo first", "pre_start: []")))
+
+        async def follow():
+            groups = runtime.logs(T1, follow=True, tail=None, since_ms=0)
+            return [line.text async for lines in groups for line in lines]
+
+        async with asyncio.TaskGroup() as group:
+            following = group.create_task(follow(), name="follow")
+            await asyncio.wait([following], timeout=0.5)
+            await runtime.start(T1)
+    assert ["first"] == following.result()
+
+
 async def test_a_stop_ends_them_within_the_grace_period(ground: DockerGround) -> None:
     steps = f"stop_grace_period: 1s\npre_start: [{{command: [sh, -c, '{SLEEP}']}}]"
     async with ground.running() as runtime:

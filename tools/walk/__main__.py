@@ -1,4 +1,4 @@
-"""Live through random lives of an app on real engines, beside the official Compose binary."""
+"""Run random sequences of steps ("lives") on real engines, and compare with Docker Compose."""
 
 import argparse
 import secrets

@@ -56,7 +56,7 @@ class Life:
         self.compared = 0
         """How many steps Compose has judged."""
         self._is_apart = False
-        """Whether the sides differ for a known reason. Compose then rests until a `RELEASE`."""
+        """Whether the sides differ for a known reason. Comparisons pause until a `RELEASE`."""
         self._faults: list[str] = []
         self._written_s: list[float] = []
         """When each row was offered to the database. A row is its index here."""
@@ -221,7 +221,7 @@ class Life:
         return done
 
     def _disturb(self, step: Step) -> Done:
-        """Drain or sicken the host of a role. All that ran must then run again, by itself."""
+        """Drain or break the host of a role. Its services must then recover without help."""
         before, since_s = self.ours.running(), time.monotonic()
         host = next((one.host for one in before if one.role in step.roles), "a")
         if step.kind == "drain":
@@ -240,7 +240,7 @@ class Life:
         return NOTHING
 
     def _may_lose(self, kept: str, since_s: float) -> bool:
-        """Return whether the file agrees that only these rows survive a host."""
+        """Return whether it is acceptable that only the rows in `kept` survived a host failure."""
         if not self.project.has_named_volume:
             return intended("Unnamed volumes")
         if kept == self.ours.rows or not self.ours.rows.startswith(kept):

@@ -46,7 +46,7 @@ class Outcome:
 
 @cache
 def intended(topic: str) -> bool:
-    """Return whether the manual's table of differences has this row. Only its rows excuse one."""
+    """Return whether the manual's table of differences has a row for this topic."""
     table = MANUAL.read_text().partition("## Differences")[2].partition("\n## ")[0]
     return f"\n| {topic} |" in table
 

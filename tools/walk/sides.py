@@ -1,4 +1,4 @@
-"""Run a command line in a project's folder, and look at its engines without asking it."""
+"""Run meshswarm or Compose in a project's folder, and inspect the engines directly."""
 
 import os
 import re

@@ -77,7 +77,7 @@ class Step:
 
 
 def drawn_steps(random: Random, count: int) -> list[Step]:
-    """Return a life's steps. A release soon follows those after which little can be compared."""
+    """Return a life's steps. A `RELEASE` is more likely after a step that hinders comparison."""
     steps = [Step(random.choice(("up -d", "up -d", "move-in", "run --rm -T {web} facts")))]
     wants_release = steps[0].kind == "run"
     while len(steps) < count:

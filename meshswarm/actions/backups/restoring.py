@@ -164,7 +164,7 @@ def _ways_without_dump(view: View, failed: Sequence[Restore]) -> Iterator[str]:
     for row in (one for one in failed if one.imports and one.backup in view.backups):
         saved = {one.name for one in view.backups[row.backup].parts if one.snapshot}
         for name in sorted(saved.intersection(row.empties)):
-            yield f"`meshswarm backup restore {name} --at {row.backup}` takes its saved files"
+            yield f"`meshswarm backup restore {name} --at {row.backup}` restores its saved files"
 
 
 def planned_drills(view: View) -> list[Restore]:

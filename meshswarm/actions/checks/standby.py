@@ -251,8 +251,8 @@ def tell_of_protection(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> 
             tell(
                 warning(
                     f"{spec.name} writes to shared storage at {listed(shared)}: a host that was "
-                    "cut off can deliver old writes after another host has taken over; power it "
-                    "off before you reconnect it (`meshswarm help volumes`)"
+                    "cut off can deliver old writes after another host has taken over; power the "
+                    "old host off before you reconnect it (`meshswarm help volumes`)"
                 )
             )
     lasting = (one for one in specs if not (one.mode.is_global or one.mode.is_job or one.standby))

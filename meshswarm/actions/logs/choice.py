@@ -22,7 +22,7 @@ def services_of(view: View, target: str) -> list[str]:
     if view.service_named(target) is not None:
         return [target]
     if target in view.stacks:
-        return logging_in(view, target)
+        return services_with_logs(view, target)
     job = view.job_named(target)
     runs = () if job is None else view.runs_of(job.id)
     return [view.services[runs[-1].service_id].spec.name] if runs else [target]
@@ -42,14 +42,17 @@ def chosen_tasks(view: View, targets: Sequence[str]) -> list[Task]:
 def later_tasks(view: View, targets: Sequence[str], stacks: Sequence[str]) -> list[Task]:
     """Return the tasks to follow in a later view, in which services may have come and gone."""
     found: dict[TaskId, Task] = {}
-    for target in {*targets, *(name for stack in stacks for name in logging_in(view, stack))}:
+    for target in {
+        *targets,
+        *(name for stack in stacks for name in services_with_logs(view, stack)),
+    }:
         with suppress(NotFound):
             found |= {task.id: task for task in _meant(view, target)}
     return sorted(found.values(), key=lambda task: task.created_at_ms)
 
 
-def logging_in(view: View, stack: str) -> list[str]:
-    """Return the stack's services. The output of `run` goes only to its client."""
+def services_with_logs(view: View, stack: str) -> list[str]:
+    """Return the stack's services, except those of `run`, whose output only their client gets."""
     return [one.spec.name for one in view.services_of(stack) if not one.spec.task.is_one_off]
 
 

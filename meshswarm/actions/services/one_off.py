@@ -1,6 +1,6 @@
-"""Find or make the task in which `run` carries out a command, as the project's folder says.
+"""Find or create the task in which `run` carries out a command.
 
-If a task runs as the folder says, its node copies that container. Otherwise the command gets a
+If a running task has the wanted spec, its node copies the container. Otherwise the command gets a
 service of its own, so it is placed, connected and fenced like any task. The stack stays as it is.
 """
 
@@ -15,7 +15,7 @@ from attrs import evolve
 from meshswarm.actions.checks.ties import groups_with
 from meshswarm.actions.events import Tell, ignore, info
 from meshswarm.actions.files import put, with_templates
-from meshswarm.actions.host_paths import locate, of_compose
+from meshswarm.actions.host_paths import bindings_from_compose, locate
 from meshswarm.actions.registries.deploying import resolved_stack
 from meshswarm.actions.services import stopping
 from meshswarm.actions.stacks.changes import completed, with_kept_replicas
@@ -66,7 +66,7 @@ _OF_SERVICE = ("hostname", "mac_address", "pre_start", "post_start", "pre_stop")
 
 
 async def start_needed(client: Client, loaded: Loaded, choices: Choices, tell: Tell) -> None:
-    """Start those of `choices.only` that are stopped or not deployed, and replace none."""
+    """Start the services in `choices.only` that are stopped or not deployed. Replace no task."""
     view = await client.read(Table.SERVICES)
     present = filter(None, map(view.service_named, choices.only))
     missing = set(choices.only) - view.service_ids.keys()
@@ -84,10 +84,10 @@ async def spec_in_folder(
 ) -> ServiceSpec:
     """Return the only service of `choices.only` as `up` would deploy it, with its newest build.
 
-    A registry's image keeps its deployed digest, so no newer program meets the present data.
+    A registry's image keeps its deployed digest, so a newer version cannot convert the data.
     """
     view = await state_for(client, loaded)
-    await of_compose(client, view, loaded.spec)  # refuses a second writer beside Compose
+    await bindings_from_compose(client, view, loaded.spec)  # refuses a second writer beside Compose
     built = await with_images(client, loaded, choices, tell)
     part = part_of(with_kept_replicas(view, built), choices.only)
     await check_folders(view, built, part, ignore)
@@ -113,7 +113,7 @@ async def task_like(client: Client, view: View, loaded: Loaded, spec: ServiceSpe
 
 
 def one_off_spec(view: View, spec: ServiceSpec, request: PipeRequest) -> ServiceSpec:
-    """Return the service that runs the command once. No traffic finds it. Pure.
+    """Return the service that runs the command once. It gets no traffic. Pure.
 
     :raises Conflict: if the command could harm the service's data, or cannot have its namespaces.
     """
@@ -183,7 +183,7 @@ def _check(view: View, spec: ServiceSpec, request: PipeRequest) -> None:
 
 
 def _may_run(view: View, spec: ServiceSpec) -> bool:
-    """Return whether the service's own command runs, or can start at any time."""
+    """Return whether the service's own command runs or can start, or another `run` exists."""
     if any(name.startswith(f"{spec.name}-run-") for name in view.service_ids):
         return True
     present = view.service_named(spec.name)
@@ -194,7 +194,7 @@ def _may_run(view: View, spec: ServiceSpec) -> bool:
 
 
 def _place(view: View, spec: ServiceSpec) -> tuple[Constraint, ...]:
-    """Return a constraint to the node of the service's data or group, or else its own ones."""
+    """Return a constraint to the node with the service's data or group, or else the spec's."""
     held, data = view.held_volumes.get(f"{spec.name}.1"), data_for(spec, spec.task, "1")
     nodes = [on for name, on in (places_of(held) if held else {}).items() if data.get(name)]
     groups = (one for one in groups_with(view, [spec], ()) if spec.name in one.names)

@@ -31,12 +31,12 @@ def unnamed_loss(view: View, names: Collection[str]) -> str:
 
 
 def loss_by_stop(view: View, names: Collection[str]) -> str:
-    """Return the `unnamed_loss` if an earlier release may lead, whose `stop` removes containers."""
+    """Return the `unnamed_loss` if a manager is older than 0.5: its `stop` removes containers."""
     return "" if managers_know(view, WITH_COMPOSE_HABITS) else unnamed_loss(view, names)
 
 
 async def set_grace(client: Client, names: Iterable[str], grace_s: float, *, tell: Tell) -> None:
-    """Give the present tasks of these services another time to stop."""
+    """Give the present tasks of these services `grace_s` seconds to stop."""
     view = await client.read(*TABLES)
     for service in map(view.find_service, names):
         await client.propose(SetGrace(service_id=service.id, grace_s=grace_s))

@@ -52,7 +52,7 @@ Key = tuple[MountKind, str]
 
 
 async def check_folders(
-    view: View, loaded: Loaded, stack: StackSpec, tell: Tell, *, are_still: bool = False
+    view: View, loaded: Loaded, stack: StackSpec, tell: Tell, *, writers_stop: bool = False
 ) -> None:
     """Say where the data of each folder lies. Raise `Conflict` if a folder cannot be taken."""
     warn(tell, warnings_of_parts(view, loaded))
@@ -64,7 +64,7 @@ async def check_folders(
             f"{late.name} still runs",
             hint=f"upgrade {late.name}, then deploy again",
         )
-    if not are_still and (new := new_volumes(view, loaded, stack)):
+    if not writers_stop and (new := new_volumes(view, loaded, stack)):
         await asyncio.to_thread(_refuse_written, loaded.directory, new.values())
     for (kind, _), archive in due.items():
         total = await asyncio.to_thread(archive.size)

@@ -1,7 +1,7 @@
-"""Replace a project that Compose runs on a node by its stack, or else let it run again.
+"""Replace a Compose project on a node by a stack. If the stack fails, restart the project.
 
-A volume enters a node's pool only once no other container has it, and the old containers are the
-way back. So the stack first runs without its standby, and gets it after their removal.
+A volume enters a node's pool only once no other container mounts it. But the old containers must
+stay until the stack runs. So the stack starts without standbys, and a second deploy adds them.
 """
 
 import asyncio
@@ -82,7 +82,7 @@ async def find_old(
     )
     if found := list(dict.fromkeys((*obstacles(view, old, sent), *earlier))):
         if not (old.needs_consent or old.has_unnamed):
-            return None  # stopped containers of another time; a deploy finds named volumes anyway
+            return None  # leftover stopped containers; a deploy finds named volumes anyway
         other_way = (
             "-p NAME deploys a new stack" if old.is_running else "`docker compose rm` drops it"
         )
@@ -103,7 +103,7 @@ async def move_in(
     choices = evolve(choices, rebuild=None, build_on=None, with_logins=False)
     choices = evolve(choices, moves_in=True, with_snapshots=False)
     async with _halted(client, old, tell):
-        if loaded.writable and choices.project is not None:  # they have written until now
+        if loaded.writable and choices.project is not None:  # reread the changed folders
             counts = [
                 (x.name, x.replicas)
                 for x in loaded.spec.services
@@ -113,7 +113,7 @@ async def move_in(
         for command in old.bindings():
             await client.propose(command)
         plain = with_services(loaded.spec, lambda spec: evolve(spec, standby=None))
-        first = tell if plain == loaded.spec else partial(_without_notes, tell)
+        first = tell if plain == loaded.spec else partial(_without_notices, tell)
         await deploy(client, evolve(loaded, spec=plain), choices, wait_s=wait_s, tell=first)
     if plain != loaded.spec:
         await deploy(client, loaded, choices, wait_s=wait_s, tell=tell)
@@ -121,7 +121,10 @@ async def move_in(
 
 @asynccontextmanager
 async def _halted(client: Client, old: OldProject, tell: Tell) -> AsyncIterator[None]:
-    """Keep the old containers stopped during the block. Then remove them, or else start them."""
+    """Keep the old containers stopped during the block, and restart them if the block fails.
+
+    After a success, remove them if `old.needs_consent`.
+    """
 
     async def watch() -> None:
         await anext(chunks, None)  # without its client, the node starts the containers again
@@ -157,9 +160,8 @@ async def _prepare(
     await fetch_images(client, stack.name, stack.services, wait_s, tell, everywhere=True)
 
 
-def _without_notes(tell: Tell, event: Event) -> None:
-    """Leave out the notices of the deploy without a standby. The second deploy has the true
-    ones."""
+def _without_notices(tell: Tell, event: Event) -> None:
+    """Drop the notices of the deploy without standbys. The second deploy gives the right ones."""
     if not isinstance(event, Notice):
         tell(event)
 

@@ -15,7 +15,7 @@ from meshswarm.actions.checks.standby import check_standby
 from meshswarm.actions.checks.ties import names_in
 from meshswarm.actions.events import Tell, ignore, note
 from meshswarm.actions.files import with_templates
-from meshswarm.actions.host_paths import locate, of_compose, with_bindings
+from meshswarm.actions.host_paths import bindings_from_compose, locate, with_bindings
 from meshswarm.actions.images.engine_check import check_engines
 from meshswarm.actions.registries.deploying import resolved_stack
 from meshswarm.actions.stacks.changes import removed_by, with_kept_replicas
@@ -112,9 +112,9 @@ async def prepare(
         stack = checked_stack(view, loaded, choices, tell)
     if not choices.git_attempt:
         check_by_hand(view, [PutStack(spec=stack)], tell)
-    inherited = [] if choices.moves_in else await of_compose(client, view, stack)
+    inherited = [] if choices.moves_in else await bindings_from_compose(client, view, stack)
     view = with_bindings(view, inherited)
-    await check_folders(view, loaded, stack, tell, are_still=choices.moves_in)
+    await check_folders(view, loaded, stack, tell, writers_stop=choices.moves_in)
     await warn_of_kept_files(client, loaded, stack.services, tell)
     located = await locate(client, view, specs_of(stack), names_in(view, stack.name), tell)
     if located.commands:  # the node with the data must be able to keep a standby

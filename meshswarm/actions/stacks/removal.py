@@ -67,8 +67,7 @@ async def remove_with_volumes(
     only: Sequence[str] | None = None,
     tell: Tell,
 ) -> None:
-    """Remove the stack or `only` these services, then the volumes, and report all effects as one
-    list."""
+    """Remove the stack or the services in `only`, then the volumes. Report one list of effects."""
     done: list[tuple[str, str]] = []
 
     def gather(event: Event) -> None:

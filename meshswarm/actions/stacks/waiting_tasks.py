@@ -62,7 +62,7 @@ async def try_again(
 
 
 async def start_ended(client: Client, names: Collection[str], tell: Tell) -> None:
-    """Run those of these services again whose tasks have all ended by themselves."""
+    """Restart each of these services if all its tasks have ended by themselves."""
     view = await client.read(*_TABLES)
     for service in filter(None, map(view.service_named, sorted(names))):
         is_idle = not any(task.is_live for task in view.tasks_of(service.id))

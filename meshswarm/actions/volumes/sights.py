@@ -1,4 +1,4 @@
-"""Ask the nodes what their engines have of a project, or of some volumes."""
+"""Ask the nodes about a project's containers, or about the content and users of volumes."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable

@@ -133,7 +133,7 @@ async def forget(
 
 
 def _refills(view: View, volumes: Sequence[str]) -> list[str]:
-    """Return a sentence for each volume whose successor does not start empty."""
+    """Return a warning for each volume that would be filled from a project's folder again."""
     mounts = (one for service in view.services.values() for one in service.spec.task.mounts)
     return sorted(
         {

@@ -78,10 +78,10 @@ class Goal:
     any_revision: bool = False
     """Whether slots with an older revision count too, as after scaling."""
     paused: frozenset[ServiceId] = frozenset()
-    """The services whose rollout a user had paused before. That pause counts as done."""
+    """The services whose rollout was paused before the wait. A pause by hand counts as done."""
 
     def accepts_pause(self, rollout: Rollout) -> bool:
-        """Return whether the rollout rests because a user wants it to."""
+        """Return whether the rollout is paused on purpose, so the wait is over."""
         is_by_hand = rollout.phase.is_paused and rollout.reason is RolloutReason.BY_HAND
         is_known = is_by_hand and rollout.service_id in self.paused
         return is_known or (self.is_step and is_step_done(rollout))

@@ -17,7 +17,7 @@ AGAIN_S = 1.0
 """The pause before a stream that broke is opened again."""
 
 CONFIRM_ROUNDS = 4
-"""How often a stopping task asks for the confirmation. A busy host's proxy needs more than one."""
+"""How many rounds of `CONFIRM_S` a stopping task waits. A busy host's proxy needs several."""
 
 
 class RouteStream:
@@ -63,7 +63,7 @@ class RouteStream:
             self._reported = routes
 
     async def confirm(self, index: int, rounds: int = CONFIRM_ROUNDS) -> None:
-        """Wait until all live nodes have the routes of this log index, for `CONFIRM_S` a round."""
+        """Wait until all live nodes have the routes of this log index, at most `rounds` times."""
         async with self._asking:
             if index <= self._confirmed or self._link is None or self.routes is None:
                 return

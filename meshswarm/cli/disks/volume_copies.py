@@ -96,7 +96,7 @@ class Copies:
             nodes = filter(None, (held.node_id, *sorted(set(held.elsewhere.values()))))
             names = {one: sorted(names_on(held, one)) for one in nodes}
             rows += [
-                self.row(held, *one) for one in names.items() if not self._has_heirs(held, *one)
+                self.row(held, *one) for one in names.items() if not self._is_superseded(held, *one)
             ]
         loose = self._sorted(copy for copy in self._copies.values() if not copy.slots)
         rows += [self.row(None, copy.node_id, [copy.name]) for copy in loose]
@@ -115,7 +115,7 @@ class Copies:
             rows=rows,
         )
 
-    def _has_heirs(self, held: HeldVolumes, node_id: NodeId, names: list[str]) -> bool:
+    def _is_superseded(self, held: HeldVolumes, node_id: NodeId, names: list[str]) -> bool:
         """Return whether the slot's service is gone, and present ones have all these volumes."""
         is_gone = (
             held.service not in self._view.service_ids and held.service not in self._view.job_ids

@@ -5,7 +5,7 @@ from typing import Annotated
 import typer
 from attrs import evolve
 
-from meshswarm.actions.logs.choice import logging_in, services_of
+from meshswarm.actions.logs.choice import services_of, services_with_logs
 from meshswarm.actions.services.names import full_name
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.logs.stream import (
@@ -63,7 +63,7 @@ def logs(
         names = [name for target in meant for name in services_of(view, target)]
         stacks = [one for one in meant if one in view.stacks and one not in view.service_ids]
         if folder is not None:
-            names, stacks = logging_in(view, stack_of(view, folder)), [folder.stack]
+            names, stacks = services_with_logs(view, stack_of(view, folder)), [folder.stack]
         request = request_of(names, follow, tail, since, until, timestamps, grep)
         await print_logs(client, options, evolve(request, stacks=stacks, has_prefix=not no_prefix))
 

@@ -47,7 +47,7 @@ def down(
 
     Services that depend on the named ones go too. Named volumes stay unless you add `-v`. The
     command asks before it deletes data, and if you have not deployed the stack from this folder. It
-    refuses a stack that you deployed from another one.
+    refuses a stack that you deployed from another folder.
 
     Example: `meshswarm down`, `meshswarm down -v -p shop`
     """
@@ -82,7 +82,11 @@ def down(
         ),
     )
     was_there = names if services else stack in view.stacks
-    say(f"{what} removed" if was_there else f"{what} does not run")
+    say(
+        f"{what} removed"
+        if was_there
+        else f"{what} {'do' if (services or [])[1:] else 'does'} not run"
+    )
 
 
 def _meant(view: View, stack: str, name: str) -> str:

@@ -50,7 +50,9 @@ def stop(
     project: Project = None,
     yes: Annotated[
         bool,
-        typer.Option("--yes", "-y", help="Let managers of release 0.4 delete unnamed volumes."),
+        typer.Option(
+            "--yes", "-y", help="Do not ask if a manager on 0.4 would delete unnamed volumes."
+        ),
     ] = False,
     detach: Detach = False,
     timeout: Timeout = WAIT_S,
@@ -59,8 +61,8 @@ def stop(
 ) -> None:
     """Stop services, and remember their replicas.
 
-    `start`, `up` and `deploy` bring them back. Their volumes and logs stay. A service stops after
-    those that depend on it.
+    `start`, `up` and `deploy` bring them back. Their volumes and logs stay. If you stop several
+    services, each stops before the services that it depends on.
 
     Example: `meshswarm stop web`
     """

@@ -83,7 +83,7 @@ Scale = Annotated[
 ]
 PullPolicy = Annotated[
     Literal["always", "missing", "never"] | None,
-    typer.Option("--pull", help="Compose's words for --resolve-image always, changed and never."),
+    typer.Option("--pull", help="The same as --resolve-image; `missing` means `changed`."),
 ]
 MoveIn = Annotated[
     bool,
@@ -125,7 +125,7 @@ def up(
 
     Stopped and ended services start again. If you name services, only these and their dependencies
     change. Ctrl-C ends the logs, and the services keep running. The exit code is 9 if the new
-    version failed and was rolled back. If Compose runs the project on a node, `up` moves it in.
+    version failed and was rolled back. If Compose runs the project on a node, `up` takes it over.
 
     Example: `meshswarm up -d`, `meshswarm up -d --build web`
     """

@@ -203,9 +203,9 @@ def run(
 ) -> None:
     """Run a command once, in a new container of a service.
 
-    With a short name in a project's folder, the container is as the folder says, with the newest
-    build. With a full name, it is like the deployed service. It gets no traffic. The command gets
-    your input and terminal, and its exit code is that of `run`. The container is removed when the
+    A short name such as `web` uses this folder's Compose file and the newest build. A full name
+    such as `shop_web` uses the deployed version. The container gets no traffic. The command gets
+    your input and terminal, and `run` returns its exit code. The container is removed when the
     command or your connection ends.
 
     Example: `meshswarm run --rm web ./manage.py migrate`

@@ -58,15 +58,15 @@ def ps(
     output: Output = None,
     more: Annotated[
         list[str] | None,
-        typer.Argument(metavar="[MORE]...", help="Further names.", show_default=False),
+        typer.Argument(metavar="[MORE]...", help="More names to list.", show_default=False),
     ] = None,
     quiet: Annotated[
         bool,
-        typer.Option("--quiet", "-q", help="Print only the ids of the project's running tasks."),
+        typer.Option("--quiet", "-q", help="Print only the ids of running tasks."),
     ] = False,
     services: Annotated[
         bool,
-        typer.Option("--services", help="Print only the names of the project's running services."),
+        typer.Option("--services", help="Print only the names of running services."),
     ] = False,
     status: Annotated[
         Literal["running", "exited"] | None, typer.Option(help="List only tasks in this state.")

@@ -64,7 +64,7 @@ async def task_for_run(
 
 
 def _in_folder(view: View, target: str) -> tuple[Project, Loaded] | None:
-    """Return the folder's project, if the target is the short name of one of its containers."""
+    """Return the folder's project, if the target is the short name of one of its services."""
     is_full = target in view.service_ids or target.rpartition(".")[0] in view.service_ids
     if is_full or target in view.tasks or (folder := find_folder()) is None:
         return None
@@ -87,7 +87,7 @@ def _in_folder(view: View, target: str) -> tuple[Project, Loaded] | None:
 
 
 def _deployed(view: View, name: str) -> Task | None:
-    """Return the running task that the name means; None for a service of containers without one."""
+    """Return the task whose container `run` copies, or None if `run` needs its own task."""
     if name in view.job_ids:
         raise Conflict(f"{name} is a job, not a service", hint=f"meshswarm job run {name}")
     try:

@@ -106,7 +106,8 @@ def full_name(text: str) -> str:
     """Return the name, if it is a valid name in the cluster."""
     if not NAME.fullmatch(text):
         raise NotRunnable(
-            f"`{text:.80}` is not a valid name: letters, digits and ._- after the first, up to 200"
+            f"`{text:.80}` is not a valid name: letters, digits and ._- after the first, "
+            "up to 200 characters"
         )
     return text
 

@@ -60,7 +60,7 @@ _NO_TEST = (("NONE",), "NONE", ("CMD-SHELL", "NONE"))
 """The tests that disable the image's health check. No shell has a command of that name."""
 
 MAX_NAME = 200
-"""The longest full name of a service, `STACK_SERVICE`. It is a part of some names of files."""
+"""The longest full name of a service, `STACK_SERVICE`. Some file names contain it."""
 
 
 @frozen(kw_only=True)

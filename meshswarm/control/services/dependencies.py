@@ -216,7 +216,7 @@ def is_still_needed(state: PassState, service_id: ServiceId, name: str) -> bool:
     if state.leaving is None:
         state.leaving = _leaving(view)
     others = [one for one in state.leaving.get(name, ()) if one != service_id]
-    for other in others:  # the list grows by the services behind a completed migration
+    for other in others:  # the list grows by the dependents of a completed migration
         for task in (view.tasks[one] for one in view.tasks_by_service.get(other, ())):
             if not task.status.state.is_terminal:
                 return True

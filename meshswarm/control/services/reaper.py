@@ -17,7 +17,7 @@ def reap(state: PassState, service_id: ServiceId) -> None:
         return
     service = state.view.services.get(service_id)
     if service is None and is_still_needed(state, service_id, slots[0].tasks[0].service_name):
-        return  # the rows of a migration keep its database running for the services behind it
+        return  # a migration's rows keep the database up until the migration's dependents stop
     keep = 0 if service is None else history_of(service.spec.task.restart, HISTORY)
     forgotten: list[ForgetTask] = []
     for slot in slots:

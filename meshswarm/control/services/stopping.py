@@ -42,7 +42,7 @@ def halt(state: PassState, service: Service) -> None:
             if task.desired <= DesiredState.RUNNING and (task.is_live or task is slot.latest)
         ]
     )
-    # A task that was told to stop earlier cannot get the mark, and may never get a successor.
+    # A task that was shut down earlier cannot get `Reason.STOPPED`, so it might never restart.
     policy, marked = service.spec.task.restart, state.slots_of(service.id).everyone()
     bare = (one for one in marked if not one.tasks[-1].status.has_unnamed_volumes)
     ended = (one for one in bare if one.tasks[-1].desired is DesiredState.SHUTDOWN)

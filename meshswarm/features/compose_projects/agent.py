@@ -11,7 +11,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from meshswarm.agent.runtimes.bounded_threads import Calls
-from meshswarm.errors import Conflict, MeshswarmError, first_of
+from meshswarm.errors import Conflict, MeshswarmError, Unavailable, first_of
 from meshswarm.features.compose_projects.engine import ProjectEngine
 from meshswarm.features.compose_projects.messages import (
     HALT,
@@ -66,7 +66,7 @@ class Projects:
         serve_call(endpoint, REMOVE, self._remove)
 
     async def run(self) -> None:
-        """Until cancelled, start the containers again whose client has gone before its deploy."""
+        """Until cancelled, restart each halted project whose client left before deploying."""
         with closing(self._engine):
             while True:
                 handover = await self._abandoned.get()
@@ -100,7 +100,9 @@ class Projects:
 
     async def _halt(self, request: Request) -> AsyncIterator[Chunk]:
         handover = await self._checked(request)
-        if handover.project in self._halted or len(self._halted) >= MAX_HANDOVERS:
+        if len(self._halted) >= MAX_HANDOVERS:
+            raise Unavailable(f"{MAX_HANDOVERS} projects are moving in", hint="try again later")
+        if handover.project in self._halted:
             raise Conflict(f"another `up` is moving {handover.project} in", hint="wait for its end")
         self._halted[handover.project] = handover
         try:

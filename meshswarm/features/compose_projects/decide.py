@@ -37,7 +37,7 @@ class OldProject:
 
     @property
     def has_unnamed(self) -> bool:
-        """Whether it has data that only its containers lead to."""
+        """Whether it has unnamed volumes, which can only be found through its containers."""
         return any("" in one.written.values() for one, _ in self.pairs())
 
     @property
@@ -66,7 +66,7 @@ class OldProject:
         return Handover(project=self.stack.name, waves=tuple(tuple(some) for _, some in waves))
 
     def bindings(self) -> list[BindPaths]:
-        """Return the commands that lead each slot to the data of its container."""
+        """Return the commands that bind each slot to the data of its container."""
         found = []
         for one, spec in self.pairs():
             kept = sorted(data_for(spec, spec.task, str(one.number)).keys() & one.written.values())
@@ -129,7 +129,7 @@ def obstacles(
 ) -> Iterator[str]:
     """Yield each reason why a service or some data would not arrive in the cluster.
 
-    `sent` has the client's files that the deploy copies, by the service and the path in it.
+    `sent` has the client's files that the deploy copies, by service name and mount target.
     """
     paired = {one.id for one, _ in old.pairs()}
     for one in (x for x in old.sight.containers if x.is_running and x.id not in paired):
@@ -160,7 +160,7 @@ def other_data(volume: str, node: str) -> str:
 
 
 def _unlike(view: View, old: OldProject) -> Iterator[str]:
-    """Yield the containers whose data would get no successor, or one with a newer program."""
+    """Yield an obstacle for each container whose data would get no task, or a newer image."""
     for one, spec in old.pairs():
         if one.number > spec.replicas and "" in one.written.values():
             yield f"{one.name} has an unnamed volume: add --scale {one.service}={one.number}"

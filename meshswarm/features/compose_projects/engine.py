@@ -49,7 +49,7 @@ class ProjectEngine(Engine):
         )
 
     def _look(self, path: str, identity: str) -> PathLook:
-        """Return what lies in a folder of the engine. One that this agent cannot see has data."""
+        """Return what lies in a folder of the engine. Assume data if the agent cannot see it."""
         with suppress(Unavailable):
             if (found := self._look_at(Path(path))).content is not Content.NOTHING:
                 return found
@@ -66,7 +66,7 @@ class ProjectEngine(Engine):
         return sorted(found, key=lambda one: one.name)
 
     def halt(self, container: OldContainer) -> None:
-        """Stop the container, and keep the engine from starting it at its own next start."""
+        """Stop the container, and turn its restart policy off so that it stays stopped."""
         with self._changes(Reason.STOP_FAILED) as client:
             client.update_container(container.id, restart_policy=cast(Any, {"Name": "no"}))
             stop_s = client.inspect_container(container.id)["Config"].get("StopTimeout")

@@ -56,7 +56,7 @@ class Sight:
     looks: Mapping[str, PathLook] = Factory(dict)
     """The content of each volume in the question, and of each folder that the containers write."""
     users: Mapping[str, Mapping[str, str]] = Factory(dict)
-    """For each volume, the containers besides tasks that mount it, each with its project or ""."""
+    """For each existing volume, the foreign containers that mount it, with their project or ""."""
     services: tuple[str, ...] = ()
     """The stack's services of which the node has a container."""
 

@@ -36,7 +36,7 @@ MAX_DRAIN_S = 30 * 86_400
 """The longest deadline of a drain, in seconds."""
 
 GRACE_MS = 600_000
-"""How long after `SetGrace` the stop of a task may begin."""
+"""How long a `SetGrace` is valid. A stop that begins later uses the spec's grace period."""
 
 MAX_REPLICAS = 100_000
 """How many replicas a service may have."""
@@ -137,7 +137,7 @@ def retry_service(transaction: Transaction, command: RetryService) -> Effects:
 
 
 def set_grace(transaction: Transaction, command: SetGrace) -> Effects:
-    """Note the time to stop in each task of the service that has not ended."""
+    """Set the grace period of each task of the service that has not ended."""
     view, service = transaction.view, service_with(transaction, command.service_id)
     if not 0 <= command.grace_s <= MAX_DRAIN_S:
         raise Invalid(f"a task stops within 0 to {MAX_DRAIN_S} s, not {command.grace_s:g} s")

@@ -1,14 +1,22 @@
 """Test sequences of Compose's commands against the real controllers, with ideal agents."""
 
+import re
+
 import pytest
 from attrs import evolve
 
+from meshswarm.actions.backups import restoring
+from meshswarm.actions.logs.choice import later_tasks
 from meshswarm.actions.stacks.project import load_stack
+from meshswarm.cli.git import rows as git_rows
+from meshswarm.errors import MeshswarmError
 from meshswarm.features.compose_projects.messages import OldContainer, Sight
+from meshswarm.model.backup import Backup, Import, Part, PartKind, Restore
 from meshswarm.model.host_data import Content, PathLook
 from meshswarm.model.task import TaskState
 from meshswarm.store.commands import SetGrace
 from tests.cli.volumes.standby_cluster import DB, PLAIN
+from tests.support.git_world import GitWorld
 
 CONFLICT = 6
 CHAIN = {
@@ -186,3 +194,40 @@ def test_a_time_to_stop_does_not_outlive_its_command(cluster):
     cluster.view = evolve(cluster.view, clock_ms=cluster.view.clock_ms + 3_600_000)
     assert 0 == cluster.run("stop -p t"), cluster.err
     assert [None] == [one.grace_s for one in cluster.view.tasks.values()]
+
+
+def test_followed_logs_take_new_services_and_outlast_removed_ones(cluster):
+    assert 0 == cluster.deploy(web="image: web", old="image: old")
+    assert 0 == cluster.deploy(web="image: web", new="image: new")
+    tasks = later_tasks(cluster.view, ["t_web", "t_old"], ["t"])
+    assert ["t_web", "t_new"] == [one.service_name for one in tasks]
+
+
+async def test_a_failed_import_names_the_saved_files(cluster, monkeypatch):
+    part = Part(kind=PartKind.DATA, name="t_data", snapshot="s")
+    saved = cluster.view.backups.set("b1", Backup(id="b1", started_at_ms=1, parts=(part,)))
+    cluster.view = evolve(cluster.view, backups=saved)
+    row = Restore(id="r", title="t_db", backup="b1", node_id="idn1", empties=("t_data", "t_new"))
+    row = evolve(row, imports=(Import(service="t_db", command=("psql",)),), failure="no such role")
+
+    async def carried_out(*_):
+        return [row]
+
+    monkeypatch.setattr(restoring, "carried_out", carried_out)
+    with pytest.raises(MeshswarmError) as raised:
+        await restoring.restore(cluster, [row])
+    assert ["t_data"] == re.findall(r"backup restore (\w+) --at b1", raised.value.hint)
+
+
+def test_git_ls_drops_old_warnings_and_names_a_service_that_is_down():
+    def message(view, now_ms):
+        listing = git_rows.stacks(view, view.git_sources.values(), now_ms)
+        return listing.columns[-1].value(listing.rows[0])
+
+    world = GitWorld("one")
+    row = evolve(world.row, warnings=("a was slow",))
+    view = evolve(world.view, git_stacks=world.view.git_stacks.set("shop", row))
+    assert ["warning: a was slow", ""] == [message(view, world.now_ms + x) for x in (0, 10**7)]
+    world.kill(world.view.find_node("a"))
+    world.run(60)
+    assert "no task of shop_web runs" in message(world.view, world.now_ms)

@@ -189,7 +189,7 @@ def config_of(
         config["Healthcheck"] = _health_config(spec.healthcheck)
     config["ExposedPorts"] |= {key: {} for port in spec.exposed for key in _exposed(port)}
     add_options(config, spec.options)
-    if spec.is_one_off:  # the client's input ends the container's, and only the client gets output
+    if spec.is_one_off:  # stdin closes with the client's, and only the client gets output
         config["StdinOnce"], host["LogConfig"] = True, {"Type": "none"}
     host |= _shared_modes(assignment.task, spec)
     _place_mac_address(config, traits.api_version)

@@ -43,7 +43,8 @@ NEVER = "0001-"
 
 
 _STANDS_FOR = f"{container_spec.PREFIX}stands_for"
-"""The label of an empty volume that gives a slot one of Compose's, whose labels cannot change."""
+"""The label by which an empty marker volume names a volume adopted from Compose. The marker
+carries the slot's labels, because the labels of an existing volume cannot change."""
 
 _PUT_BACK = "Put the folder back, or mount its disk"
 
