@@ -236,6 +236,7 @@ class Cluster:
         """Copy what lies on small disks, which vanish with the rig, beside the logs."""
         for manager in self.managers.values():
             if manager.data.is_symlink():
+                manager.kill()  # it would write into the copy
                 there = manager.data.readlink()
                 manager.data.unlink()
                 shutil.copytree(

@@ -285,8 +285,8 @@ async def rot(chance: Chance) -> Begun | None:
 
 
 def _journal_of(arena: Arena, name: str) -> Iterator[Path]:
-    folder = arena.cluster.managers[name].data / "raft"
-    files = (path for path in folder.iterdir() if path.is_file() and path.name != "lock")
+    folder = arena.cluster.managers[name].data / "raft"  # missing until a wiped manager has started
+    files = (path for path in folder.glob("*") if path.is_file() and path.name != "lock")
     return (path for path in files if not path.name.startswith("spare-"))
 
 
