@@ -20,14 +20,16 @@ def remove_containers(host: str, cluster_id: ClusterId, node_id: NodeId) -> None
     """
     from docker.errors import DockerException
 
-    from meshswarm.agent.runtimes.docker.containers.spec import own_filter
+    from meshswarm.agent.runtimes.docker.containers.spec import helper_labels, own_filter
     from meshswarm.agent.runtimes.docker.engine.clients import clients_of
 
     ours = own_filter(cluster_id, node_id)
+    helpers = [f"{key}={value}" for key, value in helper_labels(cluster_id, node_id).items()]
     try:
         with closing(clients_of(host, 1, _ENGINE_S, _ENGINE_S)) as clients:
             api = clients.changes
-            for container in api.containers(all=True, filters={**ours}):
+            tasks = api.containers(all=True, filters={**ours})
+            for container in tasks + api.containers(all=True, filters={"label": helpers}):
                 api.stop(container["Id"])
                 api.remove_container(container["Id"], force=True)
             api.prune_networks(filters=ours)  # type: ignore[no-untyped-call]  # no stub

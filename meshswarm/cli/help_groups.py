@@ -17,6 +17,9 @@ OTHER_NAMES = {
     **{f"{group} ps": "ps" for group in ("service", "stack", "node")},
     **{f"{group} logs": "logs" for group in ("service", "stack")},
     **{f"{group} rollback": "rollback" for group in ("service", "stack")},
+    "volume aside": "backup ls",
+    "volume backups": "backup ls",
+    "volume restore": "backup restore",
 }
 """The hidden commands, each with the command that the manual teaches in its place."""
 

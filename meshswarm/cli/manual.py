@@ -36,6 +36,7 @@ PARTS = {
         "secrets",
         "volumes",
         "standby",
+        "postgres",
         "volume-moves",
         "rollouts",
         "revisions",
@@ -54,6 +55,8 @@ PARTS = {
         "alerts",
         "metrics",
         "backup",
+        "databases",
+        "restore",
         "backup-files",
         "upgrade",
         "disks",
@@ -162,7 +165,7 @@ def _no_such_topic(topic: str, pages: Mapping[str, str], *, is_command: bool) ->
     if is_command:
         near.append(f"meshswarm {topic.lower()} --help")
     return NotFound(
-        f"the manual has no page {topic!r}", hint="; ".join(near) or "meshswarm help lists them"
+        f"the manual has no page {topic!r}", hint="; ".join(near) or "`meshswarm help` lists them"
     )
 
 

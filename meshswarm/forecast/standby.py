@@ -10,12 +10,13 @@ from attrs import evolve
 
 from meshswarm.control.explain.standby import set_changes, under_way
 from meshswarm.control.explain.standby_losses import switched
-from meshswarm.features.standby.agent.promises import BINDING_MS
+from meshswarm.features.standby.agent.promises import binding_of
+from meshswarm.features.standby.agent.streams.owner import STALL_MS
 from meshswarm.forecast.ideal import IdealManagers
 from meshswarm.forecast.outage_log import Meter, OutageLog
 from meshswarm.formats.wording import seconds, span
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import LEASE_S, CopyState, Standby, VolumeSet, snapshot_name
+from meshswarm.model.standby import CopyState, Standby, VolumeSet, snapshot_name
 from meshswarm.model.task import TaskState
 from meshswarm.store.apply import Applied
 from meshswarm.store.assignments import SetAssignment
@@ -27,6 +28,7 @@ from meshswarm.store.topics.standby import (
     ReportFenced,
     ReportOwner,
     ReportStandby,
+    ReportSync,
     SetReport,
 )
 from meshswarm.store.view import View
@@ -119,6 +121,17 @@ class SimulatedSets:
             yield report
         for one in row.standbys:
             yield from self._of_standby(row, one, last)
+        if row.policy.streams and row.is_ready and not takeover:
+            yield from self._of_stream(row)
+
+    def _of_stream(self, row: VolumeSet) -> Iterator[ReportSync]:
+        """Name the synchronous standby. A complete copy is assumed to catch up at once."""
+        stream = row.stream
+        fit = (x for x in row.standbys if x.state is not CopyState.COPYING and not x.obstacle)
+        able = [one.node_id for one in fit if not row.obstacle] + [stream.sync]
+        best = (one for one in (stream.heir, stream.sync, *able) if one in able)
+        if (sync := next((one for one in best if one and one in self._up), None)) != stream.sync:
+            yield ReportSync(id=row.id, node_id=row.owner, round=stream.round, sync=sync)
 
     def _of_standby(self, row: VolumeSet, one: Standby, last: str) -> Iterator[ReportStandby]:
         takeover, now_ms = row.takeover, self._ideal.log_time_ms()
@@ -133,13 +146,15 @@ class SimulatedSets:
             if (row.id, one.node_id) in self._lags and lag_ms is not None:
                 lag_ms -= max(0, self._began_ms - takeover.last_seen_ms)  # it has grown since
             age_ms = None if lag_ms is None else silent_ms + lag_ms
-            if silent_ms >= BINDING_MS:
+            if silent_ms >= binding_of(row):
                 report = evolve(report, age_ms=age_ms, silent_ms=silent_ms, obstacle=one.obstacle)
                 yield evolve(report, takeover=takeover.number, snapshot=last)
         elif one.obstacle or row.owner not in self._up or not row.is_ready:
             return
         elif takeover and takeover.target == one.node_id and takeover.snapshot and not one.offer:
             yield evolve(report, takeover=takeover.number, snapshot=takeover.snapshot)
+        elif row.policy.streams and one.state is CopyState.BEHIND:
+            return
         elif one.state is not CopyState.WHOLE and now_ms >= whole_ms:
             yield evolve(report, state=CopyState.WHOLE)
 
@@ -152,8 +167,9 @@ class SimulatedSets:
             if not has_leader and row.owner not in self._up:
                 yield f"no standby takes {row.title} over without a majority of the managers"
             elif not has_leader and dead:
+                lease = seconds(row.policy.lease_s)
                 yield (
-                    f"the tasks with {row.title} stop after {seconds(LEASE_S)}, which the table "
+                    f"the tasks with {row.title} stop after {lease}, which the table "
                     f"does not show: they need a leader, or their standby {name_of(view, dead[0])}"
                 )
             elif row.takeover is not None:
@@ -162,3 +178,8 @@ class SimulatedSets:
                 is_back = meter.short.since_ms is None and meter.short.longest_ms > 0
                 back = f"; the service is back after about {span(meter.short.longest_ms)}"
                 yield switched(view, row, switch) + (back if is_back else "")
+            elif known and known.stream.sync and known.stream.sync not in self._up:
+                yield (
+                    f"commits to {row.title} pause for about {span(STALL_MS)}; then only one disk "
+                    "has them, until a new copy is synchronous"
+                )

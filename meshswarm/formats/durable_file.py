@@ -5,14 +5,15 @@ import os
 from pathlib import Path
 
 
-def replace_file(path: Path, data: bytes) -> None:
-    """Replace the file, which only its owner can read. The new content is durable on return.
+def replace_file(path: Path, data: bytes, mode: int = 0o600) -> None:
+    """Replace the file, by default for its owner alone. The content is durable on return.
 
     One process at a time may do this. Raises `OSError`, and then the old content is still there.
     """
     aside = path.with_name(f"{path.name}.new")
     descriptor = os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
     with open(descriptor, "wb") as file:
+        os.fchmod(descriptor, mode)
         file.write(data)
         file.flush()
         os.fsync(descriptor)

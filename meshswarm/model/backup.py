@@ -8,9 +8,10 @@ from datetime import UTC, datetime
 from enum import Enum
 
 from attrs import Factory, field, frozen
-from attrs.validators import and_, ge, le
+from attrs.validators import and_, ge, le, matches_re
 
 from meshswarm.ids import NodeId, Version
+from meshswarm.model.postgres import Goal, Recovery
 
 PLAN = "plan"
 """The key of the only plan."""
@@ -19,7 +20,8 @@ SEALED_REPOSITORY = "meshswarm backup repository"
 """The name under which the repository's credentials are sealed. No secret can have it."""
 
 EXCLUDE = "meshswarm.backup.exclude"
-"""The label of a service that lists, with commas, its volumes and paths that get no backup."""
+"""The label of a service that lists, with commas, its volumes and paths that get no backup.
+`VOLUME/FOLDER` stands for the content of a folder, and `:/PATH` for an unnamed volume."""
 
 DRILL = "meshswarm.backup.drill"
 """The label that says whether a drill starts the service: `true` or `false`."""
@@ -29,6 +31,12 @@ TRIAL = "meshswarm.backup.trial"
 
 MAX_KEEP = 100
 """How many backups each rule of a `Keep` may ask for."""
+
+REPLACED_DAYS = 30
+"""How long a node keeps data that a restore or a takeover has replaced."""
+
+OPEN_MS = 60_000
+"""How long a copy stays open after its client last renewed it."""
 
 _AMOUNT = and_(ge(0), le(MAX_KEEP))
 
@@ -105,6 +113,10 @@ class Part:
     is_torn: bool = False
     """Whether files changed while they were read, so that they may not fit together."""
     failure: str = ""
+    target: str = ""
+    """For an unnamed volume, its path in the container."""
+    recovery: Recovery | None = None
+    """For a streamed database, how its WAL turns the snapshot into this backup's data."""
 
     @property
     def title(self) -> str:
@@ -163,6 +175,47 @@ class Import:
     command: tuple[str, ...]
 
 
+class OriginKind(Enum):
+    """A place on a node where a copy lies. Each member says what the key of such a copy is."""
+
+    SNAPSHOT = "snapshot"
+    """A kept snapshot in the pool: `SET/NAME`."""
+    ASIDE = "aside"
+    """Replaced data in the pool: the id of the aside."""
+    REPLACED = "replaced"
+    """Replaced data beside its volume or path: the id of the transfer."""
+    FILE = "file"
+    """A backup file that the node keeps: its name."""
+    UPLOAD = "upload"
+    """A file that a client has sent: the id of the upload."""
+
+
+@frozen(kw_only=True)
+class Origin:
+    """A copy of data that is not in the repository."""
+
+    kind: OriginKind
+    node_id: NodeId
+    key: str = field(validator=matches_re(r"\w[\w.-]{0,254}(/\w[\w.-]{0,254})?"))
+    at_ms: int
+    """The time of the data; 0 if it is not known."""
+
+
+@frozen(kw_only=True)
+class Opening:
+    """The use of staged data by a client. The data is removed afterwards."""
+
+    stack: str = ""
+    """The stack whose keys may enter the trial."""
+    is_idle: bool = False
+    """Whether the trial only waits, instead of running the service's program."""
+    until_ms: int = 0
+    """When the copy is closed, unless its client renews it."""
+    is_ready: bool = False
+    remark: str = ""
+    """What the user must know about the trial."""
+
+
 class RestorePhase(Enum):
     """How far a restore is. A new leader takes an open restore back to `FETCHING`."""
 
@@ -184,12 +237,13 @@ class RestorePhase(Enum):
 
 @frozen(kw_only=True)
 class Restore:
-    """The way of some data from a backup onto a node. A drill removes the data again."""
+    """The transfer of data from a copy to a node. A drill or an opening then discards the data."""
 
     id: str
     title: str
     """The services or the data, for people."""
     backup: str
+    """The name of the copy."""
     node_id: NodeId
     is_drill: bool = False
     parts: tuple[Part, ...] = ()
@@ -209,6 +263,17 @@ class Restore:
     failure: str = ""
     started_at_ms: int = 0
     ended_at_ms: int = 0
+    origin: Origin | None = None
+    """None for a backup in the repository."""
+    sources: Mapping[str, str] = Factory(dict)
+    """The name that a part has in the copy, where that differs."""
+    paths: Mapping[str, tuple[str, ...]] = Factory(dict)
+    """The only files and folders of a part that are restored, relative to its volume."""
+    opening: Opening | None = None
+    is_joint: bool = False
+    """Whether the trials run together, in their order, on an internal network."""
+    goal: Goal | None = None
+    """How far the WAL of streamed databases is replayed; None for the end of the backup."""
     version: Version = field(default=Version(0))
 
     @property
@@ -220,6 +285,25 @@ class Restore:
     def staging(self) -> str:
         """Return the id of this attempt's data, which is also the id of its transfer."""
         return f"{self.id}-{self.attempt}"
+
+    @property
+    def swaps(self) -> bool:
+        """Return whether the data replaces live data."""
+        return not self.is_drill and self.opening is None
+
+    @property
+    def is_opened(self) -> bool:
+        """Return whether the staged data is ready for its client."""
+        return self.phase.is_open and self.opening is not None and self.opening.is_ready
+
+    @property
+    def work(self) -> str:
+        """Return the noun for this kind of work."""
+        return "drill" if self.is_drill else "opening" if self.opening else "restore"
+
+    def source_of(self, name: str) -> str:
+        """Return the name that a part has in the copy."""
+        return self.sources.get(name, name)
 
     @property
     def is_over(self) -> bool:
@@ -235,3 +319,9 @@ def backup_id(started_at_ms: int) -> str:
 def trial_name(slot: str, restore_id: str) -> str:
     """Return the name of the temporary service that stands in for a slot."""
     return f"{slot.rpartition('.')[0][-45:].lstrip('_.-')}-trial-{restore_id}"
+
+
+def is_inner_path(path: str) -> bool:
+    """Return whether the path is relative, normalised, and stays below its folder."""
+    is_text = len(path) <= 4_096 and "\0" not in path
+    return is_text and all(one not in ("", ".", "..") for one in path.split("/"))

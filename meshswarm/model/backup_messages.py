@@ -4,13 +4,24 @@ from collections.abc import Mapping
 
 from attrs import Factory, field, frozen
 
-from meshswarm.ids import TaskId
+from meshswarm.ids import ServiceId, TaskId
 from meshswarm.model.backup import Part, Restore
+from meshswarm.model.registry import NeededImage
 
 OPEN, CHECK, UNLOCK = "repository.open", "repository.check", "repository.unlock"
 SAVE, FETCH = "repository.save", "repository.fetch"
 EXECUTE, DISCARD = "repository.execute", "repository.discard"
 """The methods of agents. Each is a stream, so that its work ends when its caller is gone."""
+
+SHIP = "repository.ship"
+"""Such a stream, with a `ShipOrder`."""
+
+READ_COPY, READ_OPENED = "copy.read", "copy.read_opened"
+"""Streams with a `ReadOrder`. The first sends a copy to the node that stages it, and the second
+sends staged data to a client. The last chunk has the length of the archive as its body."""
+
+LIST_REPLACED, REMOVE_REPLACED = "copy.list_replaced", "copy.remove_replaced"
+"""A client's calls. The first answers with a list of `Replaced`, and the second takes one."""
 
 
 @frozen(kw_only=True)
@@ -80,6 +91,24 @@ class SaveOrder:
     """The data that a dump replaces, so that its files need not fit together."""
     images: tuple[str, ...] = ()
     """The digests for the part with the images."""
+    skipped: Mapping[str, tuple[str, ...]] = Factory(dict)
+    """The folders of each part whose content is left out, relative to its volume."""
+    unnamed_of: ServiceId | None = None
+    """If set, this service's unnamed volumes are saved, each as a part. The order's only part is
+    then a placeholder, and `skipped` has paths in the container."""
+    streamed: Mapping[str, Part | None] = Factory(dict)
+    """The volumes that PostgreSQL streams, each with the newest part whose base it could share."""
+
+
+@frozen(kw_only=True)
+class ShipOrder:
+    """The request to send the new WAL of a streamed volume to the repository."""
+
+    repository: Repository
+    tags: tuple[str, ...]
+    volume: str
+    is_forced: bool = False
+    """Whether the archive must reach the present time, even if nothing was committed."""
 
 
 @frozen(kw_only=True)
@@ -88,3 +117,27 @@ class FetchOrder:
 
     repository: Repository
     restore: Restore
+    image: NeededImage | None = None
+    """The image that replays WAL if that of the backup is gone."""
+
+
+@frozen(kw_only=True)
+class ReadOrder:
+    """The request for the tar archive of one part of a restore."""
+
+    restore: Restore
+    name: str
+
+
+@frozen(kw_only=True)
+class Replaced:
+    """A volume or path as it was before a restore. Its node keeps it under `aside_name`."""
+
+    name: str
+    transfer: str
+    at_ms: int = 0
+    size_bytes: int = 0
+    paths: tuple[str, ...] = ()
+    """The only files and folders that it has; empty if it is whole."""
+    expires: bool = False
+    """False for data that release 0.4 has replaced."""

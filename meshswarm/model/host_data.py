@@ -1,7 +1,8 @@
 """Tell which mounts of a service hold data on one host, and which hold data that hosts share."""
 
 import posixpath
-from collections.abc import Mapping
+import re
+from collections.abc import Iterable, Mapping
 from enum import Enum
 
 from attrs import evolve, frozen
@@ -79,6 +80,17 @@ def is_path(name: str) -> bool:
 def is_within(path: str, folder: str) -> bool:
     """Return whether the path is the folder itself, or lies below it."""
     return path == folder or path.startswith(folder.rstrip("/") + "/")
+
+
+def below(folder: str, paths: Iterable[str]) -> tuple[str, ...]:
+    """Return those of the paths that lie below the folder, relative to it and sorted."""
+    start = folder.rstrip("/") + "/"
+    return tuple(sorted(one.removeprefix(start) for one in paths if one.startswith(start)))
+
+
+def literal(path: object) -> str:
+    """Return the pattern with which `find` and restic match exactly this path."""
+    return re.sub(r"([*?\[\\])", r"\\\1", str(path))
 
 
 def is_of_host(path: str) -> bool:

@@ -16,6 +16,9 @@ LEASE_S = 10.0
 """How long a task with a volume set runs on when neither the leader nor its standbys hear its node.
 It outlasts an election."""
 
+STREAM_LEASE_S = 6.0
+"""The lease of a set that PostgreSQL streams. It can be shorter, since a takeover loses nothing."""
+
 MAX_COPIES = 4
 """How many standbys a service may ask for."""
 
@@ -43,6 +46,17 @@ class StandbyPolicy:
     """How many other nodes keep a copy."""
     max_loss_s: float = field(default=60.0, validator=gt(0))
     """A copy that lacks more seconds of writes takes over only after a user has accepted that."""
+    streams: bool = False
+    """Whether PostgreSQL streams its WAL to the copy, in place of snapshots of btrfs."""
+
+    @property
+    def lease_s(self) -> float:
+        """Return the lease of the set's tasks."""
+        return STREAM_LEASE_S if self.streams else LEASE_S
+
+    def bears(self, lacks_ms: int | None) -> bool:
+        """Return whether a copy that lacks these writes may take over without a user's word."""
+        return lacks_ms is not None and lacks_ms <= (0 if self.streams else 1_000 * self.max_loss_s)
 
 
 @frozen(kw_only=True)
@@ -53,6 +67,8 @@ class PoolFacts:
     """Why the node cannot keep volume sets, and what helps; empty if it can."""
     low_space: str = ""
     """How full the pool is, as a sentence; empty while it has enough room."""
+    stream_obstacle: str = ""
+    """Like `obstacle`, for the sets that PostgreSQL streams. Those lie in plain folders."""
 
 
 class Change(Enum):
@@ -79,7 +95,8 @@ class CopyState(Enum):
     """The standby has no snapshot from which tasks could start."""
     WHOLE = "whole"
     BEHIND = "behind"
-    """The copy is complete, but has not been renewed for a while, or lacks the room to run."""
+    """The copy is complete, but has not been renewed for a while, or lacks the room to run.
+    In a streamed set, this is a complete copy that is not synchronous."""
 
 
 @frozen(kw_only=True)
@@ -175,6 +192,9 @@ class KeptSnapshot:
     """The volumes that it contains."""
     at_ms: int = 0
     is_taken: bool = False
+    backup: str = ""
+    position: int = 0
+    """In a streamed set, the snapshot is `backup` with the WAL up to this position."""
 
 
 @frozen(kw_only=True)
@@ -184,6 +204,48 @@ class SetPeer:
     public_key: bytes
     address: str
     """The node's address in the overlay."""
+
+
+@frozen(kw_only=True)
+class Archive:
+    """How much of a database's WAL the repository has."""
+
+    line: str = ""
+    """Names one history without a gap. A restore or a lost write begins another line."""
+    system: int = 0
+    """The identifier that `initdb` gave the database."""
+    timeline: int = 0
+    position: int = 0
+    until_ms: int = 0
+    """The time at `position`, by the database's clock."""
+    gap_ms: int = 0
+    """When the former line ended, if it ended because WAL was missing."""
+    failure: str = ""
+    """Why the last attempt to send WAL has failed."""
+
+
+@frozen(kw_only=True)
+class Stream:
+    """The state of a set that PostgreSQL streams. See `docs/internals/postgres.md`."""
+
+    service: str = ""
+    """The service that runs PostgreSQL."""
+    sync: NodeId | None = None
+    """The standby that has every confirmed commit."""
+    round: int = 0
+    """Grows with each decision about `sync`, so that a late report changes nothing."""
+    alone_ms: int = 0
+    """When the set last had a synchronous standby, or else when it was created."""
+    heir: NodeId | None = None
+    """The standby that the leader wants as `sync`."""
+    network: str = ""
+    addresses: Mapping[NodeId, str] = Factory(dict)
+    """The address of each standby's server in `network`."""
+    held_ms: int = 0
+    """Since when new connections wait for the end of a move; 0 if they do not."""
+    remarks: tuple[str, ...] = ()
+    """Warnings about data that no copy protects, such as unlogged tables."""
+    archive: Archive = Archive()
 
 
 @frozen(kw_only=True)
@@ -232,6 +294,7 @@ class VolumeSet:
     way_back: int = 0
     """The epoch that was lost with its owner, as long as the tasks have not worked since."""
     kept: tuple[KeptSnapshot, ...] = ()
+    stream: Stream = Stream()
     version: Version = field(default=Version(0))
 
     @property
@@ -268,6 +331,11 @@ class VolumeSet:
     def standby(self, node_id: NodeId | None) -> Standby | None:
         """Return the standby on this node; None if the node is not a standby."""
         return next((one for one in self.standbys if one.node_id == node_id), None)
+
+    def state_in_words(self, standby: Standby) -> str:
+        """Return the state of a copy as people read it."""
+        is_synchronous = self.policy.streams and standby.state is CopyState.WHOLE
+        return "synchronous" if is_synchronous else standby.state.value
 
     def concerns(self, node_id: NodeId) -> bool:
         """Return whether the node has work with this set."""

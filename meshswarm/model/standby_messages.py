@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from attrs import frozen
+from attrs import Factory, field, frozen
 
 from meshswarm.ids import NodeId
 
@@ -11,6 +11,9 @@ POLL, SEND, STATUS = "standby.poll", "standby.send", "standby.status"
 
 ASIDES = "standby.asides"
 """A client's call without a body. The answer is a list of `Aside`, the newest first."""
+
+SNAPSHOT_SIZES = "standby.snapshot_sizes"
+"""A client's call without a body. The answer has the bytes of each volume, by `SET/SNAPSHOT`."""
 
 READ_ASIDE = "standby.read_aside"
 """A client's stream with an `AsideOrder`. Each chunk has a piece of the volume's tar archive as its
@@ -74,7 +77,7 @@ Statuses = Mapping[tuple[str, NodeId], CopyStatus]
 
 @frozen(kw_only=True)
 class Aside:
-    """A former owner's last data of a set. The node keeps it until a user removes it."""
+    """A former owner's last data of a set."""
 
     id: str
     """Identifies it on its node."""
@@ -86,6 +89,10 @@ class Aside:
     size_bytes: int | None = None
     written_ms: int | None = None
     """The time of its last write. Both figures are None if it has too many files to look at."""
+    sizes: Mapping[str, int] = field(default=Factory(dict), hash=False)
+    """The share of each volume in `size_bytes`."""
+    expires: bool = False
+    """Whether the node deletes it after `REPLACED_DAYS`. Release 0.4 promised to keep it."""
 
 
 @frozen(kw_only=True)

@@ -86,6 +86,8 @@ class VolumeTransfer:
     """In a restore, the path on the host of each name whose data lies outside the engine."""
     keeps_aside: bool = False
     """Whether a restore keeps the data that it replaces (`aside_name`)."""
+    paths: Mapping[str, tuple[str, ...]] = field(default=Factory(dict), hash=False)
+    """In a restore, the only files and folders of a volume that are replaced."""
     version: Version = field(default=Version(0))
 
     @property

@@ -93,12 +93,14 @@ def vxlans_of(outlook: Outlook) -> Iterator[Vxlan]:
 
 
 def _entries(outlook: Outlook, network: Network) -> Iterator[Entry]:
-    for one in outlook.members[network.name]:
-        peer = outlook.peers.get(one.node_id)
-        if peer is None or one.standing is Standing.LOST:
-            continue
-        if outlook.is_encrypted(peer) or not network.encrypted:
-            mac, way = mac_of(one.addresses[network.name]), outlook.way_to(peer)
+    tasks = (one for one in outlook.members[network.name] if one.standing is not Standing.LOST)
+    places = [(one.node_id, one.addresses[network.name]) for one in tasks]
+    for stream in outlook.routes.volume_sets.values():
+        places += stream.addresses.items() if stream.network == network.name else ()
+    for node_id, address in places:
+        peer = outlook.peers.get(node_id)
+        if peer is not None and (outlook.is_encrypted(peer) or not network.encrypted):
+            mac, way = mac_of(address), outlook.way_to(peer)
             yield from ((mac, way), (mac, ""), (EVERYBODY, way))
 
 

@@ -31,6 +31,8 @@ class Ingress:
     node. So a task that leaves still gets them, until the other nodes know."""
     forward: Forward | None = None
     """The netserver's targets; None if a task listens on this port of the node."""
+    waits: bool = False
+    """Whether new connections wait, because the service moves."""
 
 
 def ingresses_of(outlook: Outlook) -> tuple[Ingress, ...]:
@@ -102,6 +104,7 @@ def _ingress(outlook: Outlook, key: PortKey, service_id: ServiceId, *, is_held: 
         targets=tuple(_here(outlook, near, key, host)) or tuple(_elsewhere(outlook, wired, key)),
         arriving=tuple(_here(outlook, own, key, host)),
         forward=None if is_held else forward,
+        waits=service_id in outlook.held and protocol is Protocol.TCP,
     )
 
 

@@ -59,8 +59,10 @@ class Outlook:
 
     @cached_property
     def networks(self) -> Sequence[Network]:
-        """Return the networks in which tasks of this node have addresses, by name."""
+        """Return the networks in which tasks or standbys of this node have addresses, by name."""
         names = {name for one in self.own for name in one.addresses if self.me.number}
+        streams = self.routes.volume_sets.values() if self.me.number else ()
+        names |= {one.network for one in streams if self.me.id in one.addresses}
         return [
             self.routes.networks[name] for name in sorted(names) if name in self.routes.networks
         ]
@@ -81,6 +83,13 @@ class Outlook:
         nodes = sorted(self.routes.nodes.values(), key=lambda node: node.number)
         others = (node for node in nodes if node.number and node.id != self.me.id)
         return {node.id: node for node in others} if self.me.number else {}
+
+    @cached_property
+    def held(self) -> frozenset[ServiceId]:
+        """Return the services whose new connections wait for the end of a move."""
+        names = {one.held for one in self.routes.volume_sets.values() if one.held}
+        services = self.routes.services.values() if names else ()
+        return frozenset(one.id for one in services if one.name in names)
 
     def in_network(self, service_id: ServiceId, network: Network) -> list[Endpoint]:
         """Return the service's endpoints that have an address in the network."""

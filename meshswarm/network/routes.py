@@ -17,6 +17,7 @@ from meshswarm.model.entry import HttpEntry
 from meshswarm.model.network import EndpointMode, Network, Port, Wire
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.service import Service
+from meshswarm.model.standby import Stream
 from meshswarm.network.endpoints import Endpoint, endpoint_of
 from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.lookups.ports import open_ports
@@ -98,7 +99,19 @@ class CertificateRoute:
     digest: str
 
 
-Route = NodeRoute | Network | ServiceRoute | Endpoint | AccountRoute | CertificateRoute
+@frozen(kw_only=True)
+class StreamRoute:
+    """The standbys of a set that PostgreSQL streams. They are in a network, but are not tasks."""
+
+    network: str
+    addresses: Mapping[NodeId, str]
+    held: str = ""
+    """The name of the service whose new connections wait, because the set moves."""
+
+
+Route = (
+    NodeRoute | Network | ServiceRoute | Endpoint | AccountRoute | CertificateRoute | StreamRoute
+)
 
 KINDS: Mapping[Table, type[Route]] = {
     Table.NODES: NodeRoute,
@@ -107,6 +120,7 @@ KINDS: Mapping[Table, type[Route]] = {
     Table.TASKS: Endpoint,
     Table.HTTP_ENTRIES: AccountRoute,
     Table.CERTIFICATES: CertificateRoute,
+    Table.VOLUME_SETS: StreamRoute,
 }
 """The tables from which routes follow. The fields of `Routes` have their names."""
 
@@ -122,6 +136,7 @@ class Routes:
     tasks: Map[TaskId, Endpoint] = Map()
     http_entries: Map[str, AccountRoute] = Map()
     certificates: Map[str, CertificateRoute] = Map()
+    volume_sets: Map[str, StreamRoute] = Map()
 
     def changed(self, index: Index, changes: Iterable[tuple[Key, Route | None]]) -> "Routes":
         """Return the routes after these changes. None removes a route."""
@@ -158,6 +173,8 @@ def route_of(view: View, key: Key) -> Route | None:
         return None if is_held(view) else _entry_route(entry)
     if table is Table.CERTIFICATES and (row := view.certificates.get(name)) and row.issued:
         return CertificateRoute(digest=digest_id("chain", row.issued.chain))
+    if table is Table.VOLUME_SETS and name in view.volume_sets:
+        return _stream_route(view.volume_sets[name].stream)
     return view.networks.get(name) if table is Table.NETWORKS else None
 
 
@@ -173,6 +190,12 @@ def _node_route(node: Node) -> NodeRoute:
         is_sick=node.is_sick,
         interfaces=facts.interfaces if (facts := node.description.floating) else (),
     )
+
+
+def _stream_route(stream: Stream) -> StreamRoute | None:
+    held = stream.service if stream.held_ms else ""
+    route = StreamRoute(network=stream.network, addresses=stream.addresses, held=held)
+    return route if stream.network else None
 
 
 def _entry_route(entry: HttpEntry) -> AccountRoute | None:

@@ -48,12 +48,15 @@ class Balancing:
     """The addresses of the tasks behind each virtual address."""
     lost: tuple[str, ...] = ()
     """The addresses of tasks that were lost with their nodes."""
+    held: tuple[str, ...] = ()
+    """The virtual addresses whose new connections wait."""
 
 
 def balancing_of(outlook: Outlook, networks: Iterable[str]) -> Balancing:
     """Return the virtual addresses for a container in these networks."""
     targets: dict[str, tuple[str, ...]] = {}
     lost: list[str] = []
+    held: list[str] = []
     for name in sorted(outlook.members.keys() & set(networks)):
         network = outlook.routes.networks[name]
         lost += [t.addresses[name] for t in outlook.members[name] if t.standing is Standing.LOST]
@@ -61,7 +64,8 @@ def balancing_of(outlook: Outlook, networks: Iterable[str]) -> Balancing:
             if virtual:
                 tasks = chosen(outlook.in_network(service_id, network))
                 targets[virtual] = tuple(one.addresses[name] for one in tasks)
-    return Balancing(targets=targets, lost=tuple(lost))
+                held += [virtual] if service_id in outlook.held else []
+    return Balancing(targets=targets, lost=tuple(lost), held=tuple(held))
 
 
 def container_rules(balancing: Balancing) -> str:
@@ -77,11 +81,13 @@ def container_rules(balancing: Balancing) -> str:
         _set("refused", "ipv4_addr", refused),
         _chain("balance", _hook("nat", "output", _BEFORE_ENGINE), *spread),
         _chain("refuse", _hook("filter", "output", 0), *_refuse("ip daddr @refused")),
+        *_holding("ip daddr", balancing.held, "output"),
     )
 
 
 def host_rules(outlook: Outlook, ingresses: Sequence[Ingress], sources: Sources = ()) -> str:
     """Return the rules of a host that publishes these ports."""
+    waiting = [one.port for one in ingresses if one.waits]
     return _table(
         *_sets(outlook, ingresses),
         *_ports(outlook, ingresses, sources),
@@ -89,7 +95,15 @@ def host_rules(outlook: Outlook, ingresses: Sequence[Ingress], sources: Sources 
         *_return_path(),
         *_guards(outlook),
         *_untracked(),
+        *_holding("fib daddr type local tcp dport", waiting, "prerouting", "output"),
     )
+
+
+def _holding(match: str, values: Sequence[object], *hooks: str) -> Iterator[str]:
+    """Yield the chains that drop the first packet of new connections. Their clients repeat it."""
+    for hook in hooks if values else ():
+        rule = f"{match} {_listed(values)} tcp flags & (syn | ack) == syn drop"
+        yield _chain(f"hold_{hook}", _hook("filter", hook, -300), rule)
 
 
 def _sets(outlook: Outlook, ingresses: Sequence[Ingress]) -> Iterator[str]:

@@ -1,8 +1,11 @@
 """Create the features' parts on a node's agent."""
 
 import asyncio
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
 from functools import partial
-from typing import TYPE_CHECKING
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
 
 from attrs import evolve
 
@@ -10,7 +13,11 @@ from meshswarm.agent.agent import Agent
 from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.entry.traffic import ANSWERING
 from meshswarm.features.autoscale.agent import LoadServer
+from meshswarm.features.backup.agent.archiving import Archiver
+from meshswarm.features.backup.agent.copies import Copies, InPool
+from meshswarm.features.backup.agent.databases import Databases
 from meshswarm.features.backup.agent.fetching import Fetcher
+from meshswarm.features.backup.agent.replaced import ReplacedData
 from meshswarm.features.backup.agent.saving import Saver
 from meshswarm.features.backup.agent.server import serve_repository
 from meshswarm.features.backup.restic import FOLDER
@@ -34,7 +41,14 @@ from meshswarm.node import systemd
 
 if TYPE_CHECKING:
     from meshswarm.features.images.agent.service import ImageService
-    from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
+
+
+class _Standby(NamedTuple):
+    """What backups need of the feature `standby`."""
+
+    snapshot_of: Callable[[str], AbstractAsyncContextManager[Path]]
+    copies: InPool
+    databases: Databases
 
 
 def add_agent_features(agent: Agent, keys: KeyPair) -> None:
@@ -47,8 +61,7 @@ def add_agent_features(agent: Agent, keys: KeyPair) -> None:
     images = _add_images(agent)
     fetch = _add_prefetching(agent)
     data = _add_volumes(agent, fetch)
-    pool = _add_standby(agent, keys, fetch)
-    _add_backups(agent, data, pool, images)
+    _add_backups(agent, data, _add_standby(agent, keys, fetch), images)
     _add_entry(agent)
 
 
@@ -121,11 +134,10 @@ def _add_prefetching(agent: Agent) -> Fetch | None:
 
 
 def _add_volumes(agent: Agent, fetch: Fetch | None) -> VolumeData:
-    """Add the backups and the transfers of volumes."""
+    """Add the transfers of volumes."""
     me, space = agent.identity, agent.space
     engine = agent.settings.docker_host if RuntimeKind.DOCKER in agent.runtimes else None
     data = VolumeData(engine, me.cluster_id, me.node_id, me.name)
-    BackupServer(agent.endpoint, data, space, agent.data_dir, agent.runtime_of, agent.reach)
     transfers = Transfers(
         agent.endpoint,
         data,
@@ -138,18 +150,30 @@ def _add_volumes(agent: Agent, fetch: Fetch | None) -> VolumeData:
     return data
 
 
-def _add_standby(agent: Agent, keys: KeyPair, fetch: Fetch | None) -> "BtrfsPool | None":
+def _add_standby(agent: Agent, keys: KeyPair, fetch: Fetch | None) -> _Standby | None:
     """Let the node keep volume sets. Without `fetch`, it has no engine."""
     if fetch is None:
         agent.describers.append(_without_pool)
         return None
+    from meshswarm.features.standby.agent.btrfs.pool_copies import PoolCopies
     from meshswarm.features.standby.agent.btrfs.wiring import add_pool
+    from meshswarm.features.standby.agent.postgres.archive import PostgresDatabases
+    from meshswarm.features.standby.agent.postgres.containers import Containers
+    from meshswarm.features.standby.agent.postgres.folders import Folders
+    from meshswarm.features.standby.agent.postgres.servers import PostgresServers
+    from meshswarm.features.standby.agent.postgres.wiring import add_servers
 
     deputy.dismiss(agent.data_dir)
     need_overlay = agent.traffic.need_overlay if agent.traffic else lambda is_needed: None
     datagrams = OverlayDatagrams(keys, agent.data_dir / "standby" / "peers", need_overlay)
-    pool = add_pool(agent)
-    keeper = SetKeeper(agent, pool, datagrams, fetch, is_supervised=systemd.is_supervised())
+    containers = Containers(agent)
+    folders = Folders(agent.settings, agent.identity, containers)
+    pool = add_pool(agent, folders)
+    servers = PostgresServers(agent, containers, folders, pool)
+    keeper = SetKeeper(
+        agent, pool, datagrams, fetch, is_supervised=systemd.is_supervised(), servers=servers
+    )
+    add_servers(agent, servers, keeper.rows)
     keeper.on_sets = datagrams.take
     agent.parts["datagrams"] = datagrams.run
     agent.supervisor.volume_sets = keeper
@@ -161,24 +185,51 @@ def _add_standby(agent: Agent, keys: KeyPair, fetch: Fetch | None) -> "BtrfsPool
             await asyncio.to_thread(deputy.appoint, agent.data_dir, keeper.charge(), keys)
 
     agent.before_absence.append(leave_deputy)
-    return pool
+    databases = PostgresDatabases(agent, servers, keeper.rows)
+    return _Standby(pool.frozen, PoolCopies(pool, folders), databases)
 
 
 def _add_backups(
-    agent: Agent, data: VolumeData, pool: "BtrfsPool | None", images: "ImageService | None"
+    agent: Agent, data: VolumeData, standby: _Standby | None, images: "ImageService | None"
 ) -> None:
     saver = Saver(
+        archiver=Archiver(standby.databases) if standby else None,
         data=data,
         runtime_of=agent.runtime_of,
-        snapshot_of=pool.frozen if pool else None,
+        snapshot_of=standby.snapshot_of if standby else None,
         blobs_of=images.held if images else None,
     )
-    fetcher = Fetcher(data=data, space=agent.space, adopt_blobs=images.adopt if images else None)
+    files = BackupServer(
+        agent.endpoint, data, agent.space, agent.data_dir, agent.runtime_of, agent.reach
+    )
+    fetcher = Fetcher(
+        data=data,
+        space=agent.space,
+        adopt_blobs=images.adopt if images else None,
+        copies=_add_copies(agent, data, standby.copies, files) if standby else None,
+        databases=standby.databases if standby else None,
+    )
     serve_repository(agent.endpoint, agent.data_dir / FOLDER, saver, fetcher, agent.runtime_of)
 
 
+def _add_copies(agent: Agent, data: VolumeData, pool: InPool, files: BackupServer) -> Copies:
+
+    copies = Copies(
+        data=data,
+        space=agent.space,
+        pool=pool,
+        replaced=ReplacedData(data, agent.data_dir / "replaced"),
+        archive_of_file=files.archive_of,
+        reach=agent.reach,
+    )
+    copies.serve(agent.endpoint)
+    agent.parts["replaced data"] = copies.run
+    return copies
+
+
 async def _without_pool(facts: NodeDescription) -> NodeDescription:
-    return evolve(facts, volume_pool=PoolFacts(obstacle="the node runs no containers"))
+    why = "the node runs no containers"
+    return evolve(facts, volume_pool=PoolFacts(obstacle=why, stream_obstacle=why))
 
 
 def _add_entry(agent: Agent) -> None:

@@ -14,8 +14,7 @@ def backup_events(before: View | None, view: View) -> Iterator[dict[str, Any]]:
             yield _end("backup", key, key, backup.ended_at_ms, backup.summary)
     for key, row in view.restores.items():
         if row.ended_at_ms and not (before and _has_ended(before.restores.get(key))):
-            work = "drill" if row.is_drill else "restore"
-            yield _end(work, key, row.title, row.ended_at_ms, row.failure)
+            yield _end(row.work, key, row.title, row.ended_at_ms, row.failure)
 
 
 def _has_ended(row: Backup | Restore | None) -> bool:

@@ -4,6 +4,7 @@ This module finds the objects that a command touches. `lookups.owners` knows the
 `guards` says what else a spec may ask for.
 """
 
+import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from attrs import evolve, frozen
@@ -13,6 +14,7 @@ from meshswarm.errors import Denied
 from meshswarm.ids import JobId, NodeId, ServiceId
 from meshswarm.model.access import Access, AccessRole, Need, check_role
 from meshswarm.model.autoscale import Metric
+from meshswarm.model.backup import Restore
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.job import JobSpec
 from meshswarm.model.service import ServiceSpec
@@ -22,9 +24,11 @@ from meshswarm.store.command_registry import REGISTRY
 from meshswarm.store.command_text import in_words
 from meshswarm.store.commands import Batch, Command, Group, Simple
 from meshswarm.store.guards.folders import stacks_in_manifest, stacks_in_mounts
+from meshswarm.store.guards.restores import check_restore, stack_of_trial, used_by_restore
 from meshswarm.store.guards.specs import SpecGuard
 from meshswarm.store.handlers.files import services_using
 from meshswarm.store.handlers.volumes import bound_by
+from meshswarm.store.lookups.backups import spec_named
 from meshswarm.store.lookups.owners import NETWORK, STACK_LABEL, VOLUME, Owners, uses_of
 from meshswarm.store.lookups.stack_revisions import (
     last_succeeded,
@@ -39,6 +43,7 @@ from meshswarm.store.topics import jobs as job_commands
 from meshswarm.store.topics import registries as registry_commands
 from meshswarm.store.topics import volume_transfers as transfer_commands
 from meshswarm.store.topics import volumes as volume_commands
+from meshswarm.store.topics.backups import BeginRestores, CloseRestore, RenewOpening
 from meshswarm.store.topics.git import PauseSource, SyncSource
 from meshswarm.store.topics.stack_revisions import RollBackStack
 from meshswarm.store.topics.standby import UserSetCommand
@@ -46,6 +51,8 @@ from meshswarm.store.view import View
 
 _OF_ENTRY = ("service", "job", "config", NETWORK)
 """The kinds of objects that have the name `ENTRY`."""
+
+_OF_RESTORE = re.compile(r"(.+)\.(before|restore)-[a-z0-9]+-[0-9]+")
 
 
 @frozen
@@ -66,6 +73,8 @@ def check_command(command: Command, client: str, access: Access, view: View) -> 
         if access.role is AccessRole.ADMIN:
             continue
         _check_queries(one, client, access, view)
+        for row in one.restores if isinstance(one, BeginRestores) else ():
+            check_restore(view, row, client, is_limited=bool(access.stacks))
         touched = [*touched_by(one, view), *_by_label(one)]
         if isinstance(one, SyncSource) and not one.forced:  # any one stack allows a poll
             touched = [each for each in touched if each.stack in access.stacks] or touched
@@ -184,7 +193,7 @@ def _check_touched(touched: Iterable[Touched], client: str, access: Access, owne
                 need = Need(AccessRole.ADMIN, f"changing or entering the HTTP entry's {one.kind}")
                 check_role(client, access, need)
             continue
-        stack = owners.of(one.kind, one.name) if one.stack is None else one.stack
+        stack = _owner(one, owners)
         if stack not in access.stacks:
             owner = f"belongs to stack {stack}" if stack else "belongs to no stack"
             limit = f"{client} may only change {', '.join(access.stacks)}"
@@ -194,6 +203,37 @@ def _check_touched(touched: Iterable[Touched], client: str, access: Access, owne
                 else f"{one.kind} {one.name} {owner}, and {limit}",
                 hint=f"an admin of the cluster can give {client} further stacks",
             )
+
+
+def _owner(one: Touched, owners: Owners) -> str:
+    """Return an object's stack. Trials and replaced data follow their originals."""
+    if one.stack is not None:
+        return one.stack
+    if one.kind == "service" and (stack := stack_of_trial(owners.view, one.name)) is not None:
+        return stack
+    copy = _OF_RESTORE.fullmatch(one.name) if one.kind == VOLUME else None
+    if copy and copy[2] == "restore":
+        return ""  # the node relies on staged data staying as it is
+    return owners.of(one.kind, copy[1] if copy else one.name)
+
+
+def touched_by_restore(row: Restore, view: View) -> Iterator[Touched]:
+    """Yield the objects that a restore touches."""
+    if row.is_drill or not row.names:
+        raise Denied("drills and restores of images need the role admin")
+    for kind, name in used_by_restore(view, row):
+        spec = spec_named(view, name) if kind == "service" else None
+        yield Touched(kind, name, name if kind == "stack" else spec.stack if spec else None)
+
+
+def _of_restores(
+    command: BeginRestores | RenewOpening | CloseRestore, view: View
+) -> Iterator[Touched]:
+    rows = (
+        command.restores if isinstance(command, BeginRestores) else [view.restores.get(command.id)]
+    )
+    for row in filter(None, rows):
+        yield from touched_by_restore(row, view)
 
 
 def stack_of(name: str, stacks: Collection[str], view: View) -> str | None:
@@ -255,13 +295,12 @@ def touched_by(command: Simple, view: View) -> Iterator[Touched]:  # noqa: C901,
             yield from _job_by_id(job_id, view)
         case transfer_commands.BeginTransfer() | transfer_commands.CancelTransfer():
             yield from _of_transfer(command, view)
+        case BeginRestores() | RenewOpening() | CloseRestore():
+            yield from _of_restores(command, view)
         case _ if isinstance(command, UserSetCommand):
             yield from _of_set(command.id, view)
-        case SyncSource(forced=forced) if forced:
-            yield from (Touched("stack", one, one) for one in forced)
-        case PauseSource(name=name) | SyncSource(name=name):
-            folders = view.git_sources[name].spec.folders if name in view.git_sources else ()
-            yield from (Touched("stack", one.stack, one.stack) for one in folders)
+        case PauseSource() | SyncSource():
+            yield from (Touched("stack", one, one) for one in _stacks_of_source(command, view))
         case volume_commands.BindPaths(service=name, volumes=volumes):
             yield service_named(name, view)
             yield from (Touched("volume", one) for one in volumes)
@@ -275,6 +314,13 @@ def service_named(name: str, view: View) -> Touched:
     """Return a service as a touched object. If it exists, its stack is known."""
     present = view.service_named(name)
     return Touched("service", name, present.spec.stack if present else None)
+
+
+def _stacks_of_source(command: PauseSource | SyncSource, view: View) -> Iterable[str]:
+    if isinstance(command, SyncSource) and command.forced:
+        return command.forced
+    source = view.git_sources.get(command.name)
+    return [one.stack for one in source.spec.folders] if source else []
 
 
 def _each(command: Command) -> Iterator[Simple]:

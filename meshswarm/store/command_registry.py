@@ -44,7 +44,7 @@ from meshswarm.store.handlers import (
 from meshswarm.store.handlers import services as users
 from meshswarm.store.handlers import volume_transfers as transfers
 from meshswarm.store.handlers.git import sources
-from meshswarm.store.handlers.standby import takeovers, volume_sets
+from meshswarm.store.handlers.standby import streams, takeovers, volume_sets
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics import alerts as alert_commands
 from meshswarm.store.topics import autoscale as autoscale_commands
@@ -296,6 +296,9 @@ REGISTRY: Mapping[type, Row] = {
     set_commands.ReportLastWrite: Row(
         takeovers.report_last_write, "{node_id} reports its last write to {set}"
     ),
+    set_commands.ReportSync: Row(streams.report_sync, "{node_id} ends round {round} of {set}"),
+    set_commands.ReportServer: Row(streams.report_server, "{node_id} serves {set}"),
+    set_commands.ReportArchive: Row(streams.report_archive, "{node_id} archives {set}"),
     set_commands.ReportDropped: Row(
         volume_sets.report_dropped, "{node_id} has removed its copy of {set}"
     ),
@@ -320,9 +323,15 @@ REGISTRY: Mapping[type, Row] = {
         backups.forget_backups, lambda c, _: f"forget {count(len(c.ids), 'backup')}"
     ),
     backup_commands.BeginRestores: Row(
-        backups.begin_restores, lambda c, _: f"begin {count(len(c.restores), 'restore')}"
+        backups.begin_restores,
+        lambda c, _: f"begin {count(len(c.restores), 'restore')}",
+        needs=DEPLOY,
     ),
     backup_commands.AdvanceRestore: Row(backups.advance_restore, "restore {id} is {phase}"),
+    backup_commands.MarkOpened: Row(backups.mark_opened, "the copy of restore {id} is open"),
+    backup_commands.RenewOpening: Row(backups.renew, "keep restore {id} open", needs=DEPLOY),
+    backup_commands.CloseRestore: Row(backups.close, "end restore {id}", needs=DEPLOY),
+    backup_commands.EndHold: Row(backups.end_hold, "end the hold"),
     # Git
     git_commands.PutSource: Row(sources.put_source, lambda c, _: f"put git source {c.spec.name}"),
     git_commands.RemoveSource: Row(sources.remove_source, "remove git source {name}"),
@@ -386,6 +395,8 @@ REGISTRY: Mapping[type, Row] = {
         volume_sets.set_standbys,
         lambda c, view: f"{say.Phrases(c, view)['set']} has {count(len(c.node_ids), 'standby')}",
     ),
+    set_commands.GuideStream: Row(streams.guide, "guide the stream of {set}"),
+    set_commands.DoubtStreams: Row(streams.doubt_all, "doubt all synchronous standbys"),
     set_commands.BeginTakeover: Row(takeovers.begin, "begin a takeover of {set}: {kind}"),
     set_commands.NoteStopped: Row(takeovers.note_stopped, "the tasks of {set} have ended"),
     set_commands.CancelTakeover: Row(takeovers.cancel, "cancel the takeover of {set}{message}"),

@@ -56,6 +56,8 @@ class PutStack:
     the contents that another one has stored at the same time."""
     git_attempt: int = 0
     """If a git source deploys the stack, the attempt that must still be due. It needs a note."""
+    recreated: tuple[str, ...] = ()
+    """The services that get new tasks even if they are unchanged."""
 
 
 @frozen(kw_only=True)

@@ -87,6 +87,12 @@ WITH_AILMENTS = (0, 5)
 WITH_COMPOSE_HABITS = (0, 5)
 """The first release in which `stop` keeps containers, `run` has tasks, and projects move in."""
 
+WITH_COPIES = (0, 5)
+"""The first release that opens and restores any copy, and saves unnamed volumes."""
+
+WITH_STREAMS = (0, 5)
+"""The first release with `standby: postgres`."""
+
 
 @cache
 def news_since(release: Version) -> News:

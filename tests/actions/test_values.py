@@ -103,6 +103,12 @@ async def test_another_project_with_the_same_name_is_refused(client, shop, actio
         await action(client, shop("web: {image: web}", ""))
 
 
+async def test_a_stack_that_runs_only_a_service_with_a_profile_is_the_same_project(client, shop):
+    with_profile = DATABASE.removesuffix("}") + ", profiles: [tools]}, web: {image: web}"
+    await deploy(client, shop(with_profile), Choices(keeps_orphans=True), wait_s=None)
+    assert {"shop_db", "shop_web"} == {*client.view.service_ids}
+
+
 async def test_a_deploy_removes_only_what_was_agreed_to(client, shop):
     await deploy(client, shop(DATABASE + ", web: {image: web}"))
     with pytest.raises(Conflict, match="would also remove shop_web"):

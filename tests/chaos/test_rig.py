@@ -5,6 +5,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -135,10 +136,12 @@ def test_what_a_killed_run_has_left_is_removed_by_the_next_and_nothing_else() ->
             assert driver.stdout is not None
             name, sleeper, scratch = driver.stdout.readline().split()
             assert is_alive(name)
-            assert [] == sweep(), "a living run is left alone"
+            assert name not in sweep(), "a living run is left alone"
             driver.kill()
         assert not is_alive(name)
-        assert [name] == sweep()
+        with ThreadPoolExecutor() as threads:
+            swept = [threads.submit(sweep) for _ in range(4)]
+        assert sum(name in one.result() for one in swept) <= 1  # another test may have been first
         assert name not in runs()
         assert [] == list(NAMESPACES.glob(f"*{name}*"))
         assert not (RUNS / name).exists()

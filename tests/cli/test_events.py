@@ -332,7 +332,7 @@ def test_on_a_terminal_events_fit_and_name_only_what_is_needed(
 
 @pytest.mark.parametrize(
     "arguments",
-    [["--since", "yesterday"], ["--filter", "size=1"], ["--filter", "kind"], ["-n", "-1"]],
+    [["--since", "lately"], ["--filter", "size=1"], ["--filter", "kind"], ["-n", "-1"]],
 )
 def test_what_cannot_be_meant_is_a_usage_error(client: FakeClient, arguments: list[str]) -> None:
     assert main(["events", *arguments], client.connect) == 2

@@ -215,7 +215,7 @@ def test_help_shows_a_link_as_the_command_that_follows_it(
     [
         ("upgrades", "meshswarm help upgrade"),
         ("deploy", "meshswarm deploy --help"),
-        ("zebra", "meshswarm help lists them"),
+        ("zebra", "`meshswarm help` lists them"),
     ],
 )
 def test_an_unknown_topic_names_the_closest(

@@ -214,7 +214,7 @@ def test_only_yes_agrees(monkeypatch: pytest.MonkeyPatch) -> None:
         pruning._confirm([])
 
 
-def test_unnamed_volumes_that_went_with_their_service_are_missing() -> None:
+def test_unnamed_volumes_that_went_with_their_service_are_not_listed() -> None:
     view = two_nodes()
     hold = HoldVolumes(
         service="gone",
@@ -225,8 +225,8 @@ def test_unnamed_volumes_that_went_with_their_service_are_missing() -> None:
         unnamed_of=ServiceId("s"),
     )
     view, kept = then(view, hold), evolve(volume("unnamed"), slot="s.1")
-    for stored, use in (({}, "unused"), ({N1: [kept]}, "unused"), ({N1: []}, "missing")):
-        assert [use] == [row["use"] for row in Copies(view, stored).listing().rows]
+    for stored, use in (({}, ["unused"]), ({N1: [kept]}, ["unused"]), ({N1: []}, [])):
+        assert use == [row["use"] for row in Copies(view, stored).listing().rows]
 
 
 def test_the_original_of_a_deployed_image_stays_though_it_has_another_id() -> None:

@@ -161,5 +161,15 @@ def test_a_slot_that_lost_its_place_before_a_rollout_does_not_pause_it() -> None
     life.teardown()
 
 
+def test_a_mass_outage_ends_in_the_pass_that_gives_its_last_node_up() -> None:
+    life = ControllersSettle()
+    for place in range(3):
+        life.kill(place)
+    for _ in range(3):
+        life.wait(400_000)
+        life.controllers_rest()
+    assert {0} == {one.held_since_ms for one in life.world.view.nodes.values()}
+
+
 TestControllersSettle = ControllersSettle.TestCase
 TestControllersSettle.settings = settings(stateful_step_count=30)

@@ -113,7 +113,7 @@ async def test_a_network_comes_with_the_first_task_and_goes_with_the_last(
         made = of("t1", "db", ground.spec(SLEEP, networks=(SHOP, second)))
         await runtime.prepare(made)
         assert ["demo_back", "demo_default"] == ground.networks()
-        await runtime._networks.sweep()  # as it does now and then
+        await runtime.networks.sweep()  # as it does now and then
         assert 2 == len(ground.networks()), "a container that is to start needs them"
         await runtime.start(TaskId("t1"))
         back = ground.client.networks.get("demo_back")
@@ -123,7 +123,7 @@ async def test_a_network_comes_with_the_first_task_and_goes_with_the_last(
         )
         await runtime.stop(TaskId("t1"), kill=True)
         await ended(runtime)
-        await runtime._networks.sweep()
+        await runtime.networks.sweep()
         assert [] == ground.networks()
 
 
@@ -143,7 +143,7 @@ async def test_a_network_that_the_user_named_is_used_if_the_engine_has_it(
             assert [name] == networks_of(ground, held.runtime_id)
             await runtime.stop(TaskId("t1"), kill=True)
             await ended(runtime)
-            await runtime._networks.sweep()
+            await runtime.networks.sweep()
             foreign.reload()
     finally:
         ground.close_containers()
@@ -265,12 +265,12 @@ async def test_nodes_that_share_an_engine_share_a_network_until_none_needs_it(
         assert ["db"] == await output(second, web)
         await first.stop(db.task.id, kill=True)
         await ended(first)
-        async with second._networks.promised(web):  # as while it pulls an image
+        async with second.networks.promised(web):  # as while it pulls an image
             await first.remove(db.task.id)
             await second.remove(web.task.id)
-            await first._networks.sweep()
+            await first.networks.sweep()
             assert [name] == ground.networks()
-        await first._networks.sweep()
+        await first.networks.sweep()
         assert [] == ground.networks()
 
 
@@ -305,10 +305,10 @@ async def test_a_network_stays_for_a_task_that_will_start_again(ground: NetworkG
         task = made.task
         runtime.board.places = lambda: {(task.service_id, task.slot): {task.id}}
         await output(runtime, made)
-        await runtime._networks.sweep()
+        await runtime.networks.sweep()
         assert ["demo_default"] == ground.networks()
         runtime.board.places = lambda: {(task.service_id, task.slot): set()}
-        await runtime._networks.sweep()
+        await runtime.networks.sweep()
         assert [] == ground.networks()
 
 

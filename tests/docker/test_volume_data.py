@@ -66,6 +66,14 @@ async def test_a_copy_keeps_every_kind_of_file(pair: Pair) -> None:
     pair.assert_equal()
 
 
+async def test_the_usual_engine_lists_the_volumes_that_restores_keep_aside(pair):
+    await pair.data.create_own(name := f"{pair.old}.before-x-1")
+    try:
+        assert [name] == await pair.data.own_names()
+    finally:
+        await pair.data.remove(name)
+
+
 async def test_each_way_reads_the_archives_of_the_other(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from meshswarm.agent.runtimes.process import runtime
-from tests.support.dev import Dev, eventually, process_service
+from tests.support.dev import PATIENTLY, Dev, eventually, process_service
 from tests.support.forked import Forked
 from tests.support.hosts import free_ports
 
@@ -143,7 +143,7 @@ def test_a_survivor_goes_on_and_the_old_majority_gives_way(tmp_path: Path) -> No
         for name in ("n2", "n3"):
             assert "starting again without the outdated data" in nodes.log(name)
             assert (tmp_path / name / "data" / "raft.outdated-1").is_dir()
-        nodes.client("n1").run("service", "scale", "t_web=5", "--timeout", "40")
+        nodes.client("n1").run("service", "scale", "t_web=5", PATIENTLY)
 
 
 def test_workers_obey_no_manager_from_before_the_recovery(tmp_path: Path) -> None:

@@ -17,12 +17,12 @@ from tests.support.samples import sample
 LOWEST_ROLE = {
     AccessRole.VIEW: (
         "backup.list disk.list image.inventory registry.copies standby.asides standby.status "
-        "project.look"
+        "project.look copy.list_replaced standby.snapshot_sizes"
     ),
     AccessRole.DEPLOY: (
         "backup.make backup.read backup.remove build.put build.run disk.remove image.export "
         "image.fetch image.put paths.look project.halt project.remove project.resume "
-        "registry.check "
+        "registry.check copy.read_opened copy.remove_replaced standby.examine "
         "restore.discard restore.put restore.stage standby.read_aside standby.remove_aside"
     ),
     AccessRole.ADMIN: "image.tidy overlay.try repository.check repository.open",
@@ -30,13 +30,13 @@ LOWEST_ROLE = {
         "backup.keep entry.answering entry.counts image.offer image.read load.command load.usage "
         "repository.discard repository.execute repository.fetch repository.save repository.unlock "
         "image.keep registry.digest registry.prefetch standby.poll standby.send "
-        "transfer.describe transfer.send transfer.work"
+        "transfer.describe transfer.send transfer.work copy.read standby.follow repository.ship"
     ),
 }
 """The methods by the lowest role that may use them. Those under None are for no client."""
 
 FOR_WORKERS = {"backup.make", "image.offer", "image.read", "transfer.describe", "transfer.send"}
-FOR_WORKERS |= {"standby.poll", "standby.send"}
+FOR_WORKERS |= {"standby.poll", "standby.send", "standby.follow", "copy.read"}
 
 
 def callers():

@@ -57,6 +57,9 @@ class Site:
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout + done.stderr
 
+    def backups(self):
+        return self.dev.rows("backup", "ls", "--filter=kind=backup")
+
     def task(self, service):
         (task,) = self.hosts.running(f"t_{service}")
         return task
@@ -111,7 +114,7 @@ def test_a_restore_in_place_asks_first_and_keeps_the_old_data_aside(site):
     said = site.must("restore", "t_files", "--yes")
     assert (site.inside("files", LOOK), site.inside("files", "ls /cache")) == (saved, "warm")
     (aside,) = [one for one in site.volumes("a") if "." in one]
-    assert aside in said
+    assert site.dev.rows("backup", "ls")[0]["name"] in said
     read = ("run", "--rm", "--network=none", f"--volume={aside}:/old", IMAGE, "cat", "/old/big")
     assert site.hosts.engines["a"].docker(*read).strip() == "two"
     assert [(one / "note").read_text() for one in site.path.parent.glob("bound.*")] == ["two\n"]
@@ -136,11 +139,11 @@ def test_a_drill_starts_the_services_aside_and_leaves_nothing(site):
 
 
 def test_an_emptied_volume_pushes_no_good_backup_out(site):
-    saved, (good,) = site.inside("files", LOOK), site.dev.rows("backup", "ls")
+    saved, (good,) = site.inside("files", LOOK), site.backups()
     site.inside("files", "rm /data/big")
     for _ in range(2):
         assert "t_uploads on a has lost most of its size" in site.must("run")
-    assert [one["name"] for one in site.dev.rows("backup", "ls")][1:] == [good["name"]]
+    assert [one["name"] for one in site.backups()][1:] == [good["name"]]
     assert site.restic("snapshots", "--json").count("data=t_uploads") == 2
     assert good["name"] in site.backup("restore", "t_files", "--yes").stderr
     site.must("restore", "t_files", "--yes", "--at", good["name"])

@@ -131,9 +131,9 @@ def test_what_a_killed_driver_left_of_its_engines_is_removed_by_the_next_run() -
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, text=True) as driver:
         assert driver.stdout is not None
         name, first, scratch = driver.stdout.readline().split()
+        assert Path(scratch).exists()
         driver.kill()
     eventually(lambda: not is_alive(first))
-    assert Path(scratch).exists()
-    assert name in sweep()
+    sweep()
     assert not Path(scratch).exists()
     assert [] == list(CONTROL_GROUPS.glob(f"*/meshswarm-rig-{name}"))

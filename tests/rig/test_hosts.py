@@ -17,7 +17,7 @@ import pytest
 from meshswarm.cli.contexts.connection import connect
 from meshswarm.model.node import Availability
 from meshswarm.store.commands import UpdateNode
-from tests.support.dev import Dev, eventually
+from tests.support.dev import PATIENTLY, Dev, eventually
 from tests.support.docker_engine import IMAGE
 from tools.rig.engine import SUITE_VARIABLE
 from tools.rig.fleet import Fleet, Running, fleet
@@ -188,7 +188,7 @@ def test_one_replica_loses_no_request_in_good_and_bad_releases(hosts: Fleet, dev
 
     def refused(text: str, *more: str) -> int:
         file.write_text(text)
-        return dev.try_("deploy", str(file), "--name", "t", "--timeout", "40", *more).returncode
+        return dev.try_("deploy", str(file), "--name", "t", PATIENTLY, *more).returncode
 
     addresses = [hosts.rig.address(name) for name in NAMES]
     dev.deploy(web(1, "one", published))
@@ -243,7 +243,7 @@ def test_an_engine_may_restart_under_its_containers(hosts: Fleet, dev: Dev) -> N
     hosts.engines["a"].start()
     hosts.engines["b"].stop()
     hosts.engines["b"].start()
-    dev.run("service", "scale", f"{SERVICE}=6", "--timeout", "40")
+    dev.run("service", "scale", f"{SERVICE}=6", PATIENTLY)
     eventually(lambda: is_settled(hosts, dev, 6))
     assert before == [one for one in hosts.running(SERVICE) if one in before]
 
@@ -270,7 +270,7 @@ def test_a_drained_node_runs_nothing_until_it_is_active_again(hosts: Fleet, dev:
     eventually(lambda: "b" not in {one.host for one in hosts.running(SERVICE)})
     eventually(lambda: is_settled(hosts, dev, 3))
     set_availability(hosts, "b", Availability.ACTIVE)
-    dev.run("service", "scale", f"{SERVICE}=6", "--timeout", "40")
+    dev.run("service", "scale", f"{SERVICE}=6", PATIENTLY)
     eventually(lambda: is_settled(hosts, dev, 6))
     assert "b" in {one.host for one in hosts.running(SERVICE)}
 
@@ -316,7 +316,7 @@ def test_a_crashed_host_is_replaced_and_comes_back_clean(hosts: Fleet, dev: Dev)
     assert [one for one in before if one.host != victim] == [
         one for one in hosts.running(SERVICE) if one in before
     ]
-    dev.run("service", "scale", f"{SERVICE}=6", "--timeout", "40")
+    dev.run("service", "scale", f"{SERVICE}=6", PATIENTLY)
     assert victim in {one.host for one in hosts.running(SERVICE)}
 
 

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from tests.support.dev import Dev, eventually
+from tests.support.dev import PATIENTLY, Dev, eventually
 from tests.support.docker_engine import IMAGE
 from tools.rig import postgres, s3
 from tools.rig.fleet import CLIENTS, fleet
@@ -91,7 +91,7 @@ class Shop:
         return self.hosts.spawn(host, (*command, *self.place(host), *more), subprocess.PIPE, own)
 
     def restore(self, host, *more, **changes):
-        process = self.begin(host, "--timeout=60", *more, **changes)
+        process = self.begin(host, PATIENTLY, *more, **changes)
         said = b"".join(process.communicate(timeout=300)).decode()
         sys.stderr.write(said)
         return process.returncode, said

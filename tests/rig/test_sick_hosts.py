@@ -94,7 +94,15 @@ MOVING = {
     "node stopped": Row("systemctl stop meshswarm", "systemctl start meshswarm"),
     "overlay cut": Row(dropping(f"udp dport {VXLAN_PORT}"), PASSING, moves_web=True),
     "pool with I/O errors": Row(
-        f"loop=$(losetup -nO NAME -j {POOL}.img); truncate -s 1M {POOL}.img; losetup -c $loop",
+        # A write between the two commands extends the file again, and the disk then half works.
+        f"loop=$(losetup -nO NAME -j {POOL}.img); "
+        "until [ $(blockdev --getsize64 $loop) = 1048576 ]; "
+        f"do truncate -s 1M {POOL}.img; losetup -c $loop; done",
+        REBOOT,
+        loses=True,
+    ),
+    "pool that half works": Row(
+        f"truncate -s 1M {POOL}.img; sleep 0.4; losetup -c $(losetup -nO NAME -j {POOL}.img)",
         REBOOT,
         loses=True,
     ),
@@ -133,7 +141,7 @@ STAYING = {
     "live-restore": Row(
         LIVE_RESTORE.format('s/^{/{"live-restore":true,/')
         + "; systemctl stop docker docker.socket; sleep 35",
-        f"{START_ENGINE}; " + LIVE_RESTORE.format('s/"live-restore":true/"live-restore":false/'),
+        START_ENGINE,
     ),
     "restart fails": Row(
         "echo typo >> /etc/meshswarm/node.toml; ! systemctl restart meshswarm; sleep 80",
@@ -227,7 +235,8 @@ def are_connected(lines, since_s):
 
 
 def lost_writes(server, writer):
-    kept_rows = set(map(int, postgres.query(server.address, "table writes").split()))
+    command = postgres.client("psql", server.address, "-XAtc", "table writes")
+    kept_rows = set(map(int, subprocess.check_output(command, timeout=60).split()))
     return [one for one in writer.confirmed if one.number not in kept_rows]
 
 
@@ -269,6 +278,12 @@ def test_the_database_stays_and_loses_nothing(site, name):
     assert (sick, []) == (owner(site), lost_writes(well, writer))
     if name in ("live-restore", "restart fails"):
         assert 1 == len({one.server for one in writer.confirmed})
+    if name == "live-restore":  # Docker 20.10 has miscounted the volume's mounts
+        site.meshswarm("volume", "snapshot", "create", "t_data")
+        (snapshot,) = site.rows("volume", "snapshot", "ls", "t_data")
+        site.meshswarm("volume", "snapshot", "restore", "t_data", snapshot["name"], "--yes")
+        assert [] == lost_writes(well, writer)
+        sick.run(LIVE_RESTORE.format('s/"live-restore":true/"live-restore":false/'))
 
 
 def test_the_database_serves_on_while_all_nodes_are_stopped(site):

@@ -230,11 +230,13 @@ def test_a_reboot_of_the_databases_server_loses_no_visit(reader: Reader) -> None
 
 def test_the_backup_brings_everything_back_on_new_servers(reader: Reader) -> None:
     site = reader.site
+    rows = reader.rows()
+    site.meshswarm("backup", "drill")  # like each restore, it first sends the newest WAL
     site.replace(**{name: disks.with_docker(release) for name, release in RELEASES.items()})
-    reader.follow("Restore on new hosts", "backup")
-    assert reader.saved_rows == reader.rows()
+    reader.follow("All hosts are lost", "restore")
+    assert rows == reader.rows()
     eventually(lambda: all(map(reader.certificate, NAMES)))
-    assert "Visit number 2\n" in reader.follow("Visit the app")
+    assert f"Visit number {len(rows) + 1}\n" in reader.follow("Visit the app")
     eventually(partial(has_whole_copy, site))
     certificates = set(map(reader.certificate, NAMES))
     assert ({reader.first_certificate}, 1) == (certificates, reader.pebble.issued)

@@ -25,6 +25,7 @@ from meshswarm.store.commands import Batch, Group, PutConfig, PutService, PutSta
 from meshswarm.store.topics import jobs as job_commands
 from meshswarm.store.topics import standby as sets
 from meshswarm.store.topics import volumes as volume_commands
+from meshswarm.store.topics.backups import BeginRestores, CloseRestore, RenewOpening
 from meshswarm.store.topics.docker_objects import (
     DeclareNetwork,
     PostService,
@@ -145,6 +146,7 @@ def test_each_command_for_deployers_has_an_example_here() -> None:
     for_deployers -= {PutRegistryLogin, RemoveRegistryLogin}  # they belong to no stack
     for_deployers -= {PutImage, NameImage, RemoveImage}  # see test_images.py
     for_deployers -= {PauseSource, SyncSource}  # see test_git.py
+    for_deployers -= {BeginRestores, RenewOpening, CloseRestore}  # see test_copies.py
     assert for_deployers == {type(command) for command in about("shop")}
 
 

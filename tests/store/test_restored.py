@@ -9,6 +9,8 @@ from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.model.node_pool import PoolSpec
 from meshswarm.store.commands import Command, PutSecretsKey
+from meshswarm.store.lookups.backups import is_held, plan_of
+from meshswarm.store.topics.backups import EndHold
 from meshswarm.store.topics.git import PutSource
 from meshswarm.store.topics.locks import LockCluster
 from meshswarm.store.topics.members import (
@@ -89,3 +91,8 @@ def test_pools_stay_behind_with_their_hosts() -> None:
 def test_a_restored_cluster_deploys_no_commit_unasked() -> None:
     following = after(OLD, PutSource(spec=source_spec("shop")))
     assert after(following, BeginAnew(manager=FIRST)).git_sources["repo"].is_paused
+
+
+def test_a_cluster_without_a_repository_is_on_hold_too() -> None:
+    held = after(OLD, BeginAnew(manager=FIRST, always_holds=True))
+    assert (True, None, False) == (is_held(held), plan_of(held), is_held(after(held, EndHold())))

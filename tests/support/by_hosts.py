@@ -7,6 +7,7 @@ from xdist.scheduler import LoadScopeScheduling
 
 LONGEST = (
     "tests/rig/test_plug.py",
+    "tests/rig/test_postgres.py",
     "tests/docker/",
     "tests/rig/test_walk.py",
     "tests/rig/test_services.py",
@@ -18,7 +19,9 @@ LONGEST = (
 )
 """These start after the files with the marker `servers`. CI's table of files shows the order."""
 
-ON_SERVERS = tuple(f"tests/rig/test_{name}.py" for name in ("over_ssh", "upgrade", "sick_hosts"))
+ON_SERVERS = tuple(
+    f"tests/rig/test_{name}.py" for name in ("over_ssh", "upgrade", "sick_hosts", "sick_postgres")
+)
 """They run one after the other, beside the tutorial. Each file's servers take 5 GB of memory."""
 
 

@@ -17,6 +17,12 @@ from tests.support.forked import run_forked
 from tests.support.patience import PATIENCE_S
 from tools.bench.lab import Lab, seen
 
+PATIENTLY = f"--timeout={PATIENCE_S:.0f}"
+"""For a command that waits for what must happen."""
+
+COMMAND_S = PATIENCE_S + 30
+"""When a command is killed. Its own timeout comes first, since it then says what it waited for."""
+
 
 class Dev:
     """One dev cluster, spoken to as a user does."""
@@ -30,7 +36,9 @@ class Dev:
     def context(self) -> Path:
         return self.directory / "client.toml"
 
-    def try_(self, *arguments: str, timeout_s: float = 60.0) -> "subprocess.CompletedProcess[str]":
+    def try_(
+        self, *arguments: str, timeout_s: float = COMMAND_S
+    ) -> "subprocess.CompletedProcess[str]":
         """`meshswarm ARGUMENTS` against this cluster, whatever its exit code."""
         environment = {
             **os.environ,
@@ -40,7 +48,7 @@ class Dev:
         }
         return run_forked(arguments, environment, timeout_s)
 
-    def run(self, *arguments: str, timeout_s: float = 60.0) -> str:
+    def run(self, *arguments: str, timeout_s: float = COMMAND_S) -> str:
         """What the command prints; it must succeed."""
         done = self.try_(*arguments, timeout_s=timeout_s)
         assert done.returncode == 0, f"{arguments}: {done.returncode}\n{done.stdout}\n{done.stderr}"
@@ -50,7 +58,7 @@ class Dev:
         """What the command prints as JSON."""
         return json.loads(self.run(*arguments, "-o", "json"))
 
-    def dev(self, *arguments: str, timeout_s: float = 60.0) -> str:
+    def dev(self, *arguments: str, timeout_s: float = COMMAND_S) -> str:
         return self.run("dev", *arguments, "--data-dir", str(self.directory), timeout_s=timeout_s)
 
     def nodes(self) -> dict[str, Any]:
@@ -78,7 +86,7 @@ class Dev:
         is_shared = self.directory.parent == Path(tempfile.gettempdir())
         file = (self.directory if is_shared else self.directory.parent) / "compose.yml"
         file.write_text(text)
-        return self.run("deploy", str(file), "--name", name, "--timeout", "40", *arguments)
+        return self.run("deploy", str(file), "--name", name, PATIENTLY, *arguments)
 
 
 @contextmanager

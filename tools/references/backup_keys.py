@@ -12,12 +12,23 @@ SECTIONS = (
         keys_of(rows.backup_row),
         {
             **_SIZES,
-            "name": "The time of its start, as `--at` takes it",
+            "name": "The name that `--at` takes; for a backup, the time of its start",
             "started_at": "When the backup started",
             "ended_at": "When it ended; null while it runs",
             "state": "`running`, `whole`, `partial` or `failed`",
             "message": "The first failures and warnings",
             "parts": "Its parts",
+        },
+    ),
+    (
+        "Copy",
+        "`backup ls`, together with the keys of a backup",
+        keys_of(rows.copy_row),
+        {
+            "kind": "`backup`, `snapshot`, `replaced` or `file`",
+            "place": "`repository`, or the node that has it",
+            "reason": "Why it exists",
+            "expires_at": "When its node deletes replaced data; null for other copies",
         },
     ),
     (
@@ -64,6 +75,7 @@ SECTIONS = (
             "last_backup": "The newest backup",
             "drills": "The drills of the last round",
             "restores": "The recent restores",
+            "opened": "The copies that are open, each like a restore",
             "unsaved": "Volumes and paths that no backup has",
             "excluded": "Volumes and paths that a service excludes",
             "troubles": "A sentence for each failed or old backup, and each failed drill",

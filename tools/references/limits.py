@@ -64,7 +64,7 @@ from meshswarm.store.handlers import (
 )
 from meshswarm.store.handlers import services as users
 from meshswarm.store.handlers import volume_transfers as transfers
-from meshswarm.store.handlers.backups import MAX_BACKUPS, MAX_PARTS
+from meshswarm.store.handlers.backups import MAX_BACKUPS, MAX_OPENED, MAX_PARTS, MAX_PATHS
 from meshswarm.store.handlers.git import sources, tracking
 from meshswarm.store.handlers.standby import volume_sets
 
@@ -116,6 +116,8 @@ LIMITS = {
             "The oldest is dropped",
         ),
         Limit("Volumes and paths in a backup", _number(MAX_PARTS), "The backup is not whole"),
+        Limit("Open copies of one stack's data", _number(MAX_OPENED), "Refused"),
+        Limit("Single paths of a volume in one restore", _number(MAX_PATHS), "Refused"),
         Limit("Listed backups", _number(MAX_BACKUPS), "The oldest stay only in the repository"),
         Limit("Kept backups of one volume", _number(MAX_KEPT_BACKUPS), FAULT),
         Limit("Backups that jobs make at once", _number(MAX_AT_ONCE), "Further runs wait"),

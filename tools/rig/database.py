@@ -42,9 +42,9 @@ class Database:
         self.dark: set[str] = set()
         """The hosts without power."""
 
-    def deploy(self) -> None:
+    def deploy(self, compose: str = COMPOSE) -> None:
         """Deploy the service, and wait until it answers and has a whole copy."""
-        self.cli.deploy(COMPOSE)
+        self.cli.deploy(compose)
         self.rows()
         self.protected()
 

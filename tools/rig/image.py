@@ -88,9 +88,10 @@ class Layer:
         """Add a file or folder of this machine, by default under the path that it has here."""
         self._tar.add(path, name or str(path))
 
-    def copy_libraries(self, programs: Iterable[Path]) -> None:
-        """Add the shared libraries that these programs load."""
-        linked = subprocess.check_output(["ldd", *programs], text=True)
+    def copy_libraries(self, programs: Iterable[Path], search_path: str = "") -> None:
+        """Add the shared libraries that these programs load, with this `LD_LIBRARY_PATH`."""
+        environment = {**os.environ, "LD_LIBRARY_PATH": search_path} if search_path else None
+        linked = subprocess.check_output(["ldd", *programs], text=True, env=environment)
         for path in sorted({os.path.normpath(one) for one in re.findall(r"(/\S+) \(0x", linked)}):
             self.copy(Path(path))
 

@@ -22,7 +22,11 @@ from attrs import frozen
 from tools.rig.engine import Engine
 from tools.rig.image import Image, Layer
 
-PACKAGE = "postgresql=17.10"
+RELEASES = {14: "14.23", 17: "17.10", 18: "18.6"}
+"""The oldest major version that can have `standby: postgres`, the usual one, and the newest."""
+
+USUAL = 17
+PACKAGE = f"postgresql={RELEASES[USUAL]}"
 HOME = Path(__file__).resolve().parents[2] / ".venv" / "postgres"
 ENTRYPOINT = Path(__file__).with_name("postgres-entrypoint.sh")
 DATA = "/var/lib/postgresql/data"
@@ -35,7 +39,11 @@ PROGRAMS = (
     "bin/psql",
     "bin/pg_ctl",
     "bin/pg_dump",
+    "bin/pg_dumpall",
     "bin/pg_isready",
+    "bin/pg_basebackup",
+    "bin/pg_waldump",
+    "lib/libpqwalreceiver.so",
     "lib/plpgsql.so",
     "lib/dict_snowball.so",
 )
@@ -53,12 +61,25 @@ WRITES = "create table writes (number bigint primary key)"
 AGAIN_S = 0.25
 
 
-def install() -> str | None:
+def home_of(major: int) -> Path:
+    """Return the folder with the programs of this major version."""
+    return HOME if major == USUAL else HOME.with_name(f"postgres-{major}")
+
+
+def volume_of(major: int) -> str:
+    """Return where the official image of this major version expects its volume."""
+    return DATA if major < 18 else "/var/lib/postgresql"
+
+
+def install(major: int = USUAL) -> str | None:
     """Install PostgreSQL unless it is there. Return what prevents that, or None."""
-    if not (HOME / "bin/postgres").exists() and shutil.which("micromamba"):
+    home, package = home_of(major), f"postgresql={RELEASES[major]}"
+    for _ in range(3):  # a download can fail
+        if (home / "bin/postgres").exists() or not shutil.which("micromamba"):
+            break
         create = ["micromamba", "create", "--yes", "--quiet", "--channel", "conda-forge"]
-        subprocess.run([*create, "--prefix", HOME, PACKAGE], check=False)
-    return None if (HOME / "bin/postgres").exists() else f"micromamba has not installed {PACKAGE}"
+        subprocess.run([*create, "--prefix", home, package], check=False)
+    return None if (home / "bin/postgres").exists() else f"micromamba has not installed {package}"
 
 
 def put_image(*engines: Engine) -> None:
@@ -73,24 +94,27 @@ def saved_image() -> bytes:
     return official_image(WRITES, POSTGRES_HOST_AUTH_METHOD="trust").saved(IMAGE)
 
 
-def official_image(first_statement: str = "", **variables: str) -> Image:
-    """Return the stand-in for `postgres:17`, with further variables and a script in `initdb.d`."""
+def official_image(first_statement: str = "", major: int = USUAL, **variables: str) -> Image:
+    """Return the stand-in for `postgres:MAJOR`, with more variables and a script in `initdb.d`."""
+    data = DATA if major < 18 else f"/var/lib/postgresql/{major}/docker"
     return Image(
-        layer=_layer(first_statement),
-        variables={"PATH": f"/usr/local/bin:{HOME}/bin:/bin", "PGDATA": DATA, "TZ": "UTC"}
+        layer=layer_of(first_statement, major).close(),
+        variables={"PATH": f"/usr/local/bin:{home_of(major)}/bin:/bin", "PGDATA": data, "TZ": "UTC"}
         | variables,
         entrypoint=("docker-entrypoint.sh",),
         command=("postgres",),
-        volumes=(DATA,),
+        volumes=(volume_of(major),),
         ports=(PORT,),
         stop_signal="SIGINT",
     )
 
 
-def _layer(first_statement: str) -> bytes:
-    programs, setpriv = [HOME / name for name in PROGRAMS], Path(shutil.which("setpriv") or "")
-    shared = [one for name in SHARED + SHARED_FOR_ENGLISH for one in HOME.glob(f"share/{name}")]
-    sample = HOME / "share/postgresql.conf.sample"
+def layer_of(first_statement: str, major: int) -> Layer:
+    """Return the files of the image."""
+    home = home_of(major)
+    programs, setpriv = [home / name for name in PROGRAMS], Path(shutil.which("setpriv") or "")
+    shared = [one for name in SHARED + SHARED_FOR_ENGLISH for one in home.glob(f"share/{name}")]
+    sample = home / "share/postgresql.conf.sample"
     layer = Layer()
     layer.copy_busybox()
     layer.copy_libraries([*programs, setpriv])
@@ -102,12 +126,12 @@ def _layer(first_statement: str) -> bytes:
     user = f"postgres:x:{USER_ID}:{USER_ID}::/var/lib/postgresql:/bin/sh"
     layer.file("/etc/passwd", f"root:x:0:0::/:/bin/sh\n{user}\n")
     layer.file("/etc/group", f"root:x:0:\npostgres:x:{USER_ID}:\n")
-    layer.folder(DATA, mode=0o1777, owner=USER_ID)
+    layer.folder(volume_of(major), mode=0o1777, owner=USER_ID)
     layer.folder("/var/run/postgresql", mode=0o3777, owner=USER_ID)
     layer.folder("/docker-entrypoint-initdb.d")
     if first_statement:
         layer.file("/docker-entrypoint-initdb.d/first.sql", first_statement)
-    return layer.close()
+    return layer
 
 
 def client(program: str, address: str, *arguments: str, port: int = PORT) -> list[str]:
@@ -156,13 +180,17 @@ class Writer:
     _numbers = itertools.count(1)
 
     def __init__(
-        self, addresses: Sequence[str], answer_s: float = 1.0, pause_s: float = 0.05
+        self,
+        addresses: Sequence[str],
+        answer_s: float = 1.0,
+        pause_s: float = 0.05,
+        port: int = PORT,
     ) -> None:
         self.confirmed: list[Write] = []
         self.in_doubt: set[int] = set()
         """The rows that were sent without an answer. The database may have them."""
         self._addresses, self._answer_s, self._pause_s = addresses, answer_s, pause_s
-        self._is_over = threading.Event()
+        self._port, self._is_over = port, threading.Event()
 
     @contextmanager
     def writing(self) -> Iterator["Writer"]:
@@ -179,7 +207,8 @@ class Writer:
     def _keep_writing(self) -> None:
         for address in itertools.cycle(self._addresses):
             pipe, nowhere = subprocess.PIPE, subprocess.DEVNULL
-            with subprocess.Popen(_psql(address), 0, None, pipe, pipe, nowhere) as psql:
+            command = _psql(address, port=self._port)
+            with subprocess.Popen(command, 0, None, pipe, pipe, nowhere) as psql:
                 while self._write(psql) and not self._is_over.wait(self._pause_s):
                     pass
                 psql.kill()

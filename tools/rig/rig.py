@@ -13,6 +13,7 @@ container engines look for.
 """
 
 import ctypes
+import fcntl
 import itertools
 import json
 import os
@@ -299,9 +300,11 @@ def is_alive(run: str) -> bool:
 
 def sweep() -> list[str]:
     """Remove what dead runs have left; their names. Those alive are left alone."""
-    dead = [run for run in runs() if not is_alive(run)]
-    for run in dead:
-        remove(run)
+    with RUNS.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # several test processes sweep at the same time
+        dead = [run for run in runs() if not is_alive(run)]
+        for run in dead:
+            remove(run)
     return dead
 
 

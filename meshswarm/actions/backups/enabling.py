@@ -15,9 +15,9 @@ from meshswarm.formats import codec, cron
 from meshswarm.model.backup import SEALED_REPOSITORY, BackupPlan
 from meshswarm.model.backup_messages import CHECK, OPEN, Credentials, Opened, OpenOrder, Repository
 from meshswarm.model.node import Node, NodeRole
-from meshswarm.store.lookups.backups import TABLES, find_plan, plan_of
+from meshswarm.store.lookups.backups import TABLES, find_plan, is_held, plan_of
 from meshswarm.store.lookups.volume_backups import is_lost
-from meshswarm.store.topics.backups import PutBackupPlan
+from meshswarm.store.topics.backups import EndHold, PutBackupPlan
 from meshswarm.store.versions import WITH_REPOSITORY, is_earlier
 from meshswarm.store.view import View
 
@@ -33,7 +33,12 @@ async def enable(
     """
     view, url = await client.read(*TABLES), shown(repository.url)
     blank = BackupPlan(
-        repository=url, repository_id="", series=secrets.token_hex(8), sealed=b"", key_id=""
+        repository=url,
+        repository_id="",
+        series=secrets.token_hex(8),
+        sealed=b"",
+        key_id="",
+        is_held=is_held(view),
     )
     plan = _changed(plan_of(view) or blank, {**settings, "is_enabled": True})
     check_passphrase(repository.password)
@@ -77,6 +82,15 @@ async def change(client: Client, **settings: Any) -> None:
     """Change these attributes of the plan, and keep its repository."""
     plan = find_plan(await client.read(*TABLES))
     await client.propose(PutBackupPlan(plan=_changed(plan, settings)))
+
+
+async def resume(client: Client) -> bool:
+    """End the hold of a restored cluster. Return whether the cluster has a repository."""
+    if plan_of(await client.read(*TABLES)) is None:
+        await client.propose(EndHold())
+        return False
+    await change(client, is_held=False)
+    return True
 
 
 def _changed(plan: BackupPlan, settings: dict[str, Any]) -> BackupPlan:

@@ -40,11 +40,13 @@ async def rebuild(
     backup: str,
     *,
     accepts_sizes: bool = False,
+    replays: bool = True,
     timeout_s: float = WAIT_S,
     tell: Tell = ignore,
 ) -> list[Restore]:
     """Restore all that is missing since the cluster began with the state of this backup. Then wait
-    up to `timeout_s` until the services run, and return the restores.
+    up to `timeout_s` until the services run, and return the restores. Streamed databases get all
+    their archived WAL if it `replays`, and else stay as in the backup.
 
     :raises MeshswarmError: with the data that needs a user, once all other data is back.
     """
@@ -60,7 +62,8 @@ async def rebuild(
     for command in plan.empties:
         tell(info(f"starting empty, since no backup was wanted: {listed(command.names)}"))
         await client.propose(command)
-    ended += await _carried_out(client, view, plan.restores, tell)
+    rows = [row if replays else evolve(row, goal=None) for row in plan.restores]
+    ended += await _carried_out(client, view, rows, tell)
     for sentence in plan.warnings:
         tell(warning(sentence))
     await _remove_old_nodes(client, tell)
@@ -104,7 +107,7 @@ async def _connect(client: Client, repository: Repository, timeout_s: float) -> 
 
 
 def _under_way(view: View) -> list[str]:
-    return [row.title for row in restores_under_way(view) if not row.is_drill]
+    return [row.title for row in restores_under_way(view) if row.swaps]
 
 
 async def _until(client: Client, holds: Callable[[View], bool]) -> View:

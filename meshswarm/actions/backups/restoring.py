@@ -3,17 +3,24 @@
 from collections.abc import Iterator, Sequence
 from contextlib import aclosing
 
+from attrs import evolve
+
+from meshswarm.actions.backups.opening import state_of
 from meshswarm.actions.backups.running import views_from
-from meshswarm.actions.events import Tell, ignore, info, note
+from meshswarm.actions.events import Event, Notice, Tell, ignore, info
 from meshswarm.actions.services.names import in_project
+from meshswarm.actions.standby import snapshots
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import WAIT_S, wait
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, MeshswarmError, NotFound
 from meshswarm.features.backup.decide import restores
+from meshswarm.features.backup.decide.copies import all_copies, sources_named
+from meshswarm.features.backup.decide.uses import Choice, plan_swaps
 from meshswarm.formats.wording import listed, size
-from meshswarm.model.backup import Restore, RestorePhase
-from meshswarm.model.volume_transfer import aside_name
+from meshswarm.model.backup import OriginKind, Part, Restore, RestorePhase
+from meshswarm.model.host_data import is_within
+from meshswarm.model.standby import VolumeSet
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.standby import sets_by_volume
 from meshswarm.store.lookups.volume_transfers import name_of
@@ -29,21 +36,24 @@ _TRY_AGAIN = "try again, or choose an earlier backup with --at: meshswarm backup
 def planned(
     view: View, name: str, *, until_ms: int | None = None, node: str | None = None
 ) -> list[Restore]:
-    """Return the restores that bring back the data of this service, volume or stack."""
+    """Return the restores that bring a service, volume or stack back from the repository."""
     backups.find_plan(view)
-    rows, target = list[Restore](), view.find_node(node) if node else None
-    groups = restores.groups_of(view, restores.data_named(view, data_meant(view, name)))
-    saved = [group for group in groups if not all(one.is_excluded for one in group)]
-    if not saved:
-        raise NotFound(
-            f"no backup has data of {name} that a node can take", hint="meshswarm backup status"
-        )
-    for group in saved:
-        rows.append(
-            restores.plan_restore(view, group, until_ms=until_ms, node=target, planned=rows)
-        )
-        if until_ms is None:
-            _refuse_shrunk(view, rows[-1], group)
+    name, copies = (
+        data_meant(view, name),
+        [x for x in all_copies(view, {}, {}, {}, {}) if not x.origin],
+    )
+    choice = Choice(name=name, sources=sources_named(view, copies, name), copies=copies)
+    return planned_for(
+        view, evolve(choice, until_ms=until_ms, node=view.find_node(node) if node else None)
+    )
+
+
+def planned_for(view: View, choice: Choice, into: str | None = None) -> list[Restore]:
+    """Return the restores that put the chosen data back in place, or into the target `into`."""
+    rows = plan_swaps(view, choice, into)
+    if choice.until_ms is None and choice.copy is None:
+        for row in rows:
+            _refuse_shrunk(view, row)
     return rows
 
 
@@ -53,9 +63,13 @@ def data_meant(view: View, text: str) -> str:
     return in_project(view, text, {*stacks, *view.service_ids, *restores.saved_names(view)})
 
 
-def _refuse_shrunk(view: View, row: Restore, group: Sequence[backups.Data]) -> None:
+def _refuse_shrunk(view: View, row: Restore) -> None:
     """Let the user choose if the newest backup may have been made after the data was lost."""
-    for data in (one for one in group if one.services):
+    saved = () if row.origin else view.backups[row.backup].parts
+    unused = {one.name for one in backups.data_in(view) if not one.services}
+    names = {row.source_of(name) for name in row.names} - unused
+    slots = {slot for part in row.parts for slot in part.slots}
+    for data in (backups.data_of(x) for x in saved if x.name in names and slots & {*x.slots}):
         parts = {one.id: backups.part_for(one, data) for one in backups.newest_first(view)}
         good = next((key for key, part in parts.items() if part and not part.has_shrunk), None)
         if (newest := parts[row.backup]) and newest.has_shrunk and good:
@@ -68,15 +82,21 @@ def _refuse_shrunk(view: View, row: Restore, group: Sequence[backups.Data]) -> N
 
 def described(view: View, row: Restore) -> Iterator[str]:
     """Yield the lines that say what a restore will do."""
-    when = backups.time_of(view, view.backups[row.backup].started_at_ms)
     lost = f", since {name_of(view, row.replaces)} is down" if row.replaces else ""
-    yield f"{row.title}: the backup of {when} goes onto {name_of(view, row.node_id)}{lost}"
+    yield f"{row.title}: {copy_in_words(view, row)} goes onto {name_of(view, row.node_id)}{lost}"
     dumps = filter(None, (job.spec.service.backup for job in view.jobs.values()))
     rebuilt = {name for dump in dumps for name in dump.rebuilds}
     for part in row.parts:
-        is_live = part.is_torn or (part.name in rebuilt and part.name not in sets_by_volume(view))
+        source = row.source_of(part.name)
+        is_live = part.is_torn or (
+            not row.origin and source in rebuilt - sets_by_volume(view).keys()
+        )
         torn = "; its files were saved while in use, and may not fit together" if is_live else ""
-        yield f"  {part.name}: {size(part.size_bytes)}{torn}"
+        yield f"  {part.name}: {_amount(row, part)}{torn}"
+        dump = backups.dump_of(view, part.name)
+        if dump and dump.restore and not (row.imports or row.paths):
+            yield f"  the dump in {part.name} is not imported"
+    yield from _left_out(view, row)
     for name in row.empties:
         is_filled = row.imports and name in rebuilt
         why = "`restore` imports the dump" if is_filled else "the backup does not have it"
@@ -85,12 +105,46 @@ def described(view: View, row: Restore) -> Iterator[str]:
         one for one in view.restores.values() if (one.backup, one.title) == (row.backup, row.title)
     )
     last = max((one for one in same if one.id != row.id), key=lambda one: one.version, default=None)
-    if last is not None and last.failure:
-        work = "drill" if last.is_drill else "restore"
-        yield f"  the last {work} of this backup failed: {last.failure}"
+    if last is not None and last.failure and last.paths == row.paths:
+        yield f"  the last {last.work} of this backup failed: {last.failure}"
     sets = filter(None, map(sets_by_volume(view).get, row.names if row.replaces else ()))
     for node in sorted({name_of(view, copy.node_id) for one in sets for copy in one.standbys}):
         yield f"  the standby's copy on {node} is given up"
+
+
+def copy_in_words(view: View, row: Restore) -> str:
+    """Return the restore's copy as the subject of a sentence."""
+    at_ms = backups.time_of_copy(view, row)
+    if row.goal is not None and (backup := view.backups.get(row.backup)) is not None:
+        end = backups.time_of(view, at_ms, with_seconds=True) if at_ms else "the archive's end"
+        return f"the backup of {backups.time_of(view, backup.started_at_ms)} with WAL up to {end}"
+    name = row.backup if row.origin else "the backup"
+    return f"{name} of {backups.time_of(view, at_ms)}" if at_ms else name
+
+
+def _amount(row: Restore, part: Part) -> str:
+    amount = size(part.size_bytes) if part.size_bytes or not row.origin else "all files"
+    if part.name in row.paths:
+        amount = f"only {listed(row.paths[part.name], most=5)}"
+    is_other = part.name in row.sources and not (
+        row.origin and row.origin.kind is OriginKind.UPLOAD
+    )
+    return f"{amount} of {row.sources[part.name]}" if is_other else amount
+
+
+def _left_out(view: View, row: Restore) -> Iterator[str]:
+    """Yield a line for each piece of the services' data that does not come from the copy."""
+    sources = {row.source_of(one.name): one.name for one in row.parts}
+    for data in (one for one in backups.data_in(view) if one.services):
+        if data.name not in row.names and {*data.slots} & {*row.slots} and not row.paths:
+            yield f"  {data.name} keeps its present data"
+        for folder in data.skipped if data.name in sources and not row.origin else ():
+            name = sources[data.name]
+            if any(is_within(folder, one) for one in row.paths.get(name, [folder])):
+                yield f"  {name}/{folder} is excluded from backups, and may start empty"
+    for held in filter(None, map(view.held_volumes.get, row.slots)):
+        if held.unnamed_of in view.services and not (row.replaces or row.paths):
+            yield f"  the unnamed volumes of {held.service} keep their present data"
 
 
 async def carried_out(
@@ -114,44 +168,32 @@ async def carried_out(
     return list(latest.values())
 
 
-def state_of(view: View, row: Restore) -> str:
-    """Return how far a restore or drill is, or how it has ended."""
-    transfer = view.volume_transfers.get(row.staging)
-    obstacle = f" ({transfer.obstacle})" if transfer and transfer.obstacle else ""
-    imports = ", and importing the dump" if row.imports else ""
-    started = listed(sorted(slot.rpartition(".")[0] for slot in row.trials))
-    proof = f"{started} ran on the restored data" if started else "all data was read and checked"
-    success = f"passed: {proof}" if row.is_drill else "restored"
-    return {
-        RestorePhase.FETCHING: "reading the backup" if row.attempt else "waiting for its turn",
-        RestorePhase.TRYING: f"starting on the restored data without a network{imports}",
-        RestorePhase.SWAPPING: f"putting the data in place{obstacle}",
-        RestorePhase.CLEANING: "; ".join(filter(None, (row.failure, "cleaning up"))),
-    }.get(row.phase, f"failed: {row.failure}" if row.failure else success)
-
-
 async def begin(client: Client, rows: Sequence[Restore]) -> None:
     """Begin planned restores, which the cluster completes on its own."""
-    await client.propose(BeginRestores(restores=tuple(rows)))
+    view = await client.read(*TABLES)
+    if staged := tuple(row for row in rows if _whole_snapshot(view, row) is None):
+        await client.propose(BeginRestores(restores=staged))
+    for row in (one for one in rows if one not in staged):
+        await _return_to_snapshot(client, row, None, ignore)
 
 
 async def restore(
     client: Client, rows: Sequence[Restore], *, timeout_s: float = WAIT_S, tell: Tell = ignore
 ) -> list[Restore]:
     """Carry out planned restores. Then wait up to `timeout_s` until their services run."""
-    ended, view = await carried_out(client, rows, tell), await client.read(*TABLES)
-    for row in (one for one in ended if one.names and not one.failure):
-        asides = listed(
-            [aside_name(row.folders.get(name, name), row.staging) for name in row.names]
-        )
-        if row.replaces is None:
-            tell(note(f"{name_of(view, row.node_id)} keeps any data that was replaced as {asides}"))
+    view = await client.read(*TABLES)
+    staged = [row for row in rows if _whole_snapshot(view, row) is None]
+    ended = await carried_out(client, staged, tell) if staged else []
+    view = await client.read(*TABLES)
     if failed := [row for row in ended if row.failure]:
         raise MeshswarmError(
             f"the data of {listed([row.title for row in failed])} was not restored",
             details=[row.failure for row in failed],
             hint="; ".join((*_ways_without_dump(view, failed), _TRY_AGAIN)),
         )
+    for row in (one for one in rows if one not in staged):
+        await _return_to_snapshot(client, row, timeout_s, tell)
+        ended.append(evolve(row, phase=RestorePhase.OVER))
     names = {slot.rpartition(".")[0] for row in ended for slot in row.slots}
     services = filter(None, map(view.service_named, names))
     if whole := frozenset(one.spec.name for one in services if not one.spec.mode.is_job):
@@ -159,12 +201,37 @@ async def restore(
     return ended
 
 
+def _whole_snapshot(view: View, row: Restore) -> tuple[VolumeSet, str] | None:
+    """Return the set that this restore takes back to one of its snapshots, with that snapshot.
+
+    The set can do that at once, and needs no room for it.
+    """
+    if row.origin is None or row.origin.kind is not OriginKind.SNAPSHOT or row.sources or row.paths:
+        return None
+    set_id, _, name = row.origin.key.partition("/")
+    own = view.volume_sets.get(set_id)
+    return (own, name) if own and {*own.names} == {*row.names} else None
+
+
+async def _return_to_snapshot(
+    client: Client, row: Restore, wait_s: float | None, tell: Tell
+) -> None:
+    def tell_notice(event: Event) -> None:
+        if isinstance(event, Notice):
+            tell(event)
+
+    if (found := _whole_snapshot(await client.read(*TABLES), row)) is None:
+        raise Conflict(f"the volumes of {row.title} have changed meanwhile", hint="try again")
+    await snapshots.restore(client, *found, wait_s=wait_s, tell=tell_notice)
+
+
 def _ways_without_dump(view: View, failed: Sequence[Restore]) -> Iterator[str]:
     """Yield the commands that bring back the saved files of volumes whose dump did not import."""
     for row in (one for one in failed if one.imports and one.backup in view.backups):
         saved = {one.name for one in view.backups[row.backup].parts if one.snapshot}
-        for name in sorted(saved.intersection(row.empties)):
-            yield f"`meshswarm backup restore {name} --at {row.backup}` restores its saved files"
+        for name in (one for one in row.empties if row.source_of(one) in saved):
+            what = f"{row.sources[name]} --into {name}" if name in row.sources else name
+            yield f"`meshswarm backup restore {what} --at {row.backup}` restores its saved files"
 
 
 def planned_drills(view: View) -> list[Restore]:

@@ -5,15 +5,17 @@ from contextlib import aclosing
 
 from meshswarm.actions.events import Effects, Notice, Tell, ignore, info, warning
 from meshswarm.client import Client
-from meshswarm.errors import Conflict, MeshswarmError
+from meshswarm.errors import Conflict, Denied, MeshswarmError
 from meshswarm.formats.wording import size
 from meshswarm.ids import Index
 from meshswarm.model.backup import Backup, Part, RestorePhase
+from meshswarm.store.commands import Command
+from meshswarm.store.handlers.backups import CANCELLED
 from meshswarm.store.lookups.backups import backup_under_way, restores_under_way
-from meshswarm.store.topics.backups import AdvanceRestore, BeginBackup, EndBackup
+from meshswarm.store.outcome import Outcome
+from meshswarm.store.topics.backups import AdvanceRestore, BeginBackup, CloseRestore, EndBackup
+from meshswarm.store.versions import WITH_COPIES, is_earlier
 from meshswarm.store.view import Table, View
-
-CANCELLED = "it was cancelled"
 
 
 async def views_from(client: Client, index: Index, *tables: Table) -> AsyncGenerator[View, None]:
@@ -28,7 +30,7 @@ async def run(
     client: Client, *, accepts_sizes: bool = False, detach: bool = False, tell: Tell = ignore
 ) -> Backup:
     """Make a backup, and return it once it has ended, whole or not."""
-    outcome = await client.propose(BeginBackup(accepts_sizes=accepts_sizes))
+    outcome = await _begin(client, BeginBackup(accepts_sizes=accepts_sizes), tell)
     key, seen = outcome.effects[0][0], set[Part]()
     async with aclosing(views_from(client, outcome.index, Table.BACKUPS)) as views:
         while (row := (await anext(views)).backups.get(key)) is not None:
@@ -43,12 +45,28 @@ async def run(
     raise Conflict(f"the backup {key} is no longer listed", hint="meshswarm backup ls")
 
 
+async def _begin(client: Client, command: BeginBackup, tell: Tell) -> Outcome:
+    """Begin a backup. The cluster may just be making a base of PostgreSQL, which ends first."""
+    try:
+        return await client.propose(command)
+    except Conflict:
+        view = await client.read(Table.BACKUPS, Table.VOLUME_SETS)
+        if not any(row.policy.streams for row in view.volume_sets.values()):
+            raise
+    if other := backup_under_way(view):
+        tell(info(f"waiting for the backup {other.id}"))
+    async with aclosing(views_from(client, view.index, Table.BACKUPS)) as views:
+        while backup_under_way(view):
+            view = await anext(views)
+    return await client.propose(command)
+
+
 def _notices(part: Part) -> list[Notice]:
     name = part.title
     found = [info(f"saved {name}: {size(part.size_bytes)}, {size(part.added_bytes)} new")]
     if part.is_torn:
         text = "changed while it was read; a database needs `before` or a standby"
-        found.append(warning(f"{name} {text}: meshswarm help backup"))
+        found.append(warning(f"{name} {text}: meshswarm help databases"))
     if part.has_shrunk:
         text = "has lost most of its size, so its earlier backups are kept; if that is intended"
         found.append(warning(f"{name} {text}: meshswarm backup run --accept-sizes"))
@@ -67,15 +85,26 @@ def check_whole(backup: Backup) -> None:
 
 
 async def cancel(client: Client) -> Effects:
-    """End the backup that is under way, and the restores that have replaced nothing yet."""
-    view, ended = await client.read(Table.BACKUPS, Table.RESTORES), []
+    """End the backup, the open copies and the restores that have replaced nothing yet.
+
+    Work that the client may not end goes on. Raises `Denied` if there is only such work.
+    """
+    view = await client.read(Table.BACKUPS, Table.RESTORES, Table.NODES)
+    ends: list[tuple[str, Command]] = []
     if (backup := backup_under_way(view)) is not None:
-        await client.propose(EndBackup(id=backup.id, failure=CANCELLED))
-        ended.append(backup.id)
+        ends.append((backup.id, EndBackup(id=backup.id, failure=CANCELLED)))
+    is_mixed = any(is_earlier(node, WITH_COPIES) for node in view.nodes.values())
     for row in reversed([one for one in restores_under_way(view) if one.phase.is_open]):
         phase = RestorePhase.CLEANING
-        await client.propose(
-            AdvanceRestore(id=row.id, attempt=row.attempt, phase=phase, failure=CANCELLED)
-        )
-        ended.append(row.title)
-    return tuple((name, "cancelled") for name in ended)
+        of_admin = AdvanceRestore(id=row.id, attempt=row.attempt, phase=phase, failure=CANCELLED)
+        ends.append((row.title, of_admin if is_mixed else CloseRestore(id=row.id)))
+    ended, refusals = [], []
+    for name, command in ends:
+        try:
+            await client.propose(command)
+            ended.append((name, "cancelled"))
+        except Denied as error:
+            refusals.append(error)
+    if refusals and not ended:
+        raise refusals[0]
+    return tuple(ended)

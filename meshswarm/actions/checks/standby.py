@@ -11,11 +11,14 @@ from meshswarm.control.scheduling.loads import Load
 from meshswarm.control.standby.standbys import can_run
 from meshswarm.control.standby.wanted import Wanted, volumes_in, wishes_of
 from meshswarm.control.ties.finding import Group, groups_of, most_replicas
-from meshswarm.control.ties.groups import specs_in
+from meshswarm.control.ties.groups import specs_in, tasks_named
 from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.errors import Conflict
+from meshswarm.features.standby.launch import faults_of
 from meshswarm.formats.wording import count, listed
 from meshswarm.ids import NodeId
+from meshswarm.model import postgres
+from meshswarm.model.databases import POSTGRES, database_of
 from meshswarm.model.host_data import data_paths, fenced, is_shared_data
 from meshswarm.model.network import NetworkMode
 from meshswarm.model.node import Node
@@ -26,6 +29,7 @@ from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
 from meshswarm.store.lookups.disks import can_mean
 from meshswarm.store.lookups.standby import sets_by_volume, sorted_sets
 from meshswarm.store.lookups.standby_prospects import copies_in_words
+from meshswarm.store.lookups.streams import can_keep, streamed, why_no_sets
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import name_for, places_of
 from meshswarm.store.view import View
@@ -66,6 +70,7 @@ class _Layout:
                 who = spec.name if spec.standby else f"{spec.name}, which moves with {asker},"
                 for text, hint in _faults_of_member(spec):
                     yield own, Conflict(f"{who} {text}", hint=hint)
+            yield from ((own, one) for one in _faults_of_stream(wanted))
             yield from ((own, one) for one in self._faults_of_set(wanted, asker))
 
     def _faults_of_set(self, wanted: Wanted, asker: str) -> Iterator[Conflict]:
@@ -83,7 +88,7 @@ class _Layout:
                 "standbys",
                 hint="first deploy without `standby` for one of them, which deletes its snapshots",
             )
-        yield from self._faults_of_data(wanted, has_set=bool(rows))
+        yield from self._faults_of_data(wanted, has_set=any(_is_alike(row, wanted) for row in rows))
         if len(wanted.names.union(*(row.volumes for row in rows))) > MAX_VOLUMES:
             yield Conflict(f"{asker} moves with more than {MAX_VOLUMES} volumes, the limit")
         new = (one for one in self.wishes.sets if sets_by_volume(view).keys().isdisjoint(one.names))
@@ -109,20 +114,22 @@ class _Layout:
             )
         elif places and not has_set:
             node = self.view.nodes.get(places[0][1])
-            if node is None or not node.description.keeps_sets:
+            if node is None or not can_keep(node, wanted.members):
                 yield Conflict(
                     f"{said[0]} cannot get a standby there",
-                    details=[why_unfit(node, []) if node else "that node has left the cluster"],
+                    details=[
+                        why_unfit(node, wanted.members)
+                        if node
+                        else "that node has left the cluster"
+                    ],
                     hint=f"correct that, or first: meshswarm volume move {places[0][0]} --to NODE",
                 )
 
 
 def why_unfit(node: Node, members: Sequence[ServiceSpec]) -> str:
     """Return why the node cannot own a set of these services; "" if it can."""
-    if (pool := node.description.volume_pool) is None:
-        return f"{node.name} has no volume pool, which needs Docker and meshswarm 0.4"
-    if pool.obstacle:
-        return f"{node.name} has no volume pool: {pool.obstacle}"
+    if lack := why_no_sets(node, streams=bool(streamed(members))):
+        return lack
     for spec in members:
         checks = (offers_runtime, *(check for check, matters in BY_NODE if matters(spec.task)))
         if against := first_refusal(checks, node, spec.task, Load(), spec.name):
@@ -140,6 +147,30 @@ def _fault_of_asker(spec: ServiceSpec) -> tuple[str, str] | None:
             "keep its data in a volume such as `data:/var/lib/data`, without `driver_opts`"
         )
     return None
+
+
+def _is_alike(row: VolumeSet, wanted: Wanted) -> bool:
+    return row.policy.streams == wanted.policy.streams
+
+
+def _faults_of_stream(wanted: Wanted) -> Iterator[Conflict]:
+    """Yield why a set cannot have `standby: postgres`, as far as the specs show it."""
+    for spec in streamed(wanted.members):
+        said = f"{spec.name} cannot run with `standby: postgres`"
+        if len(wanted.names) > 1:
+            yield Conflict(
+                f"{said}: it moves with {listed(sorted(wanted.names))}, but only the database's "
+                "volume is copied",
+                hint="mount folders of the project with `:ro`, and remove other volumes; "
+                "`standby: true` copies several volumes",
+            )
+        if others := [one.name for one in wanted.members if one.standby and one is not spec]:
+            yield Conflict(f"{said}: {others[0]} asks for a standby of the same volume")
+        if all(use.why_local for use in spec.task.networks):
+            yield Conflict(f"{said}: it needs a network across hosts", hint=postgres.HELP)
+        if spec.mode.is_job:
+            yield Conflict(f"{said}: it is a job")
+        yield from (Conflict(f"{said}: {x}", hint=postgres.HELP) for x in faults_of(spec.task))
 
 
 def _faults_of_member(spec: ServiceSpec) -> Iterator[tuple[str, str]]:
@@ -195,6 +226,11 @@ def check_standby(
     for text in dict.fromkeys(own):
         tell(warning("; ".join(text)))
     _tell_of_joining(old, new, tell)
+    for wanted in (one for one in new.wishes.sets if one not in old.wishes.sets):
+        for row in (one for one in new.rows_of(wanted) if not _is_alike(one, wanted)):
+            lost = copies_in_words(view, row)
+            said = f"{row.title} gets another kind of standby: its tasks will be restarted once"
+            tell(warning(f"{said}, and keep the data{lost and f'; this deletes {lost}'}"))
     for row in sorted_sets(view):
         if leaving := sorted(new.wishes.plain.intersection(row.names) - old.wishes.plain):
             lost = copies_in_words(view, row) if len(leaving) == len(row.names) else ""
@@ -210,7 +246,9 @@ def volumes_changing(view: View, specs: Sequence[ServiceSpec], gone: Collection[
     replaced, pooled = {*gone, *(spec.name for spec in specs)}, sets_by_volume(view).keys()
     wishes = _Layout(view, [*(x for x in specs_in(view) if x.name not in replaced), *specs]).wishes
     own = (one for one in wishes.sets if any(spec.name in replaced for spec in one.members))
-    return sorted(({name for one in own for name in one.names} - pooled) | (wishes.plain & pooled))
+    rows = ((one, name, sets_by_volume(view).get(name)) for one in own for name in one.names)
+    joining = {name for one, name, row in rows if row is None or not _is_alike(row, one)}
+    return sorted(joining | (wishes.plain & pooled))
 
 
 def _tell_of_joining(old: _Layout, new: _Layout, tell: Tell) -> None:
@@ -227,6 +265,9 @@ def _tell_of_joining(old: _Layout, new: _Layout, tell: Tell) -> None:
         pause = "and stay stopped while the data is copied into the node's volume pool"
         tell(note(f"{listed(sorted(users))} will be restarted once, {pause}"))
     for spec in members.values():
+        if spec.standby and not spec.standby.streams and database_of(spec.task) == POSTGRES:
+            better = "with `standby: postgres`, it loses no commit and writes faster"
+            tell(note(f"{spec.name} runs PostgreSQL: {better}; see `{postgres.HELP}`"))
         unnamed = (one for one in spec.task.mounts if one.kind is MountKind.VOLUME)
         if paths := [one.target for one in unnamed if not one.source]:
             said = f"{spec.name} has an unnamed volume at {listed(paths)}"
@@ -238,12 +279,19 @@ def tell_of_protection(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> 
     names = {spec.name for spec in specs}
     rows = [row for row in sorted_sets(view) if not names.isdisjoint(row.services)]
     bare = [row.title for row in rows if all(s.state is CopyState.COPYING for s in row.standbys)]
+    bare += (
+        x.title for x in rows if x.policy.streams and not x.stream.sync and x.title not in bare
+    )
     if bare:
         said = f"the standby copy of {listed(bare, most=MOST_NAMED)} is not whole yet"
         tell(note(f"{said}, so no node can take over; `meshswarm volume ls` shows its state"))
     for text in (text for row in rows for text in weaknesses(view, row)):
         tell(warning(text))
     covered = {name for row in rows for name in row.services}
+    tasks = (task for name in covered & names for task in tasks_named(view, name) if task.is_live)
+    if unnamed := sorted({one.service_name for one in tasks if one.status.has_unnamed_volumes}):
+        said = f"the unnamed volumes of {listed(unnamed)} are empty after a takeover"
+        tell(warning(f"{said}; mount a named volume at each `VOLUME` of the image that has data"))
     for spec in specs:
         is_replaced = spec.name in covered or fenced(spec, spec.task).stop_after_s is not None
         shared = [one.target for one in spec.task.mounts if is_shared_data(spec, one)]

@@ -8,8 +8,10 @@ from meshswarm.control.explain.ways_out import ways_out
 from meshswarm.control.explain.why import is_down
 from meshswarm.formats.wording import listed
 from meshswarm.model.alert import ON_HOLD
+from meshswarm.model.databases import database_of
 from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.store.lookups import backups
+from meshswarm.store.lookups.standby import sets_by_volume
 from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.view import View
 
@@ -46,6 +48,7 @@ def check_backups(view: View, now_ms: int) -> Iterator[Finding]:
         yield warning("backup", "backups are disabled, so no new ones are made", hint=ENABLE)
     for one in backups.troubles(view, now_ms):
         yield warning("backup", one.text, hint=one.command)
+    yield from _check_databases(view) if plan else ()
     hint, bare = "meshswarm backup run" if plan else ENABLE, unsaved
     for job in sorted(view.jobs.values(), key=lambda one: one.spec.name):
         spec = job.spec.service.backup
@@ -61,6 +64,26 @@ def check_backups(view: View, now_ms: int) -> Iterator[Finding]:
     if last := next((row for row in backups.newest_first(view) if row.is_whole), None):
         at = backups.time_of(view, last.started_at_ms)
         yield ok("backup", f"the last whole backup is that of {at}")
+
+
+def _check_databases(view: View) -> Iterator[Finding]:
+    """Name the databases whose files are saved while they change, without a snapshot or a dump."""
+    dumps = filter(None, (job.spec.service.backup for job in view.jobs.values()))
+    dumped = {one.service for one in dumps if one.before}
+    data = [one for one in backups.data_in(view) if not one.is_excluded]
+    live = {name for one in data if one.name not in sets_by_volume(view) for name in one.services}
+    parts = [one for row in backups.newest_first(view)[:1] for one in row.parts]
+    torn = {slot.rpartition(".")[0] for one in parts if one.is_torn for slot in one.slots}
+    live |= {one.slots[0].rpartition(".")[0] for one in parts if one.target and one.size_bytes}
+    for service in filter(None, map(view.service_named, sorted(live - dumped))):
+        name, kind = service.spec.name, database_of(service.spec.task)
+        if kind and not service.spec.mode.is_job and not service.spec.standby:
+            what = f"{name} runs {kind} without a standby or a dump, so its backup may not start"
+        elif name in torn:
+            what = f"{name} wrote files during the last backup; a database in them may not start"
+        else:
+            continue
+        yield warning("backup", what, hint="meshswarm help databases")
 
 
 def _check_keeper(

@@ -8,13 +8,15 @@ from meshswarm.actions.standby.takeovers import await_arrival
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import WAIT_S, wait
 from meshswarm.client import Client
-from meshswarm.errors import first_of
+from meshswarm.errors import Conflict, first_of
+from meshswarm.formats.wording import listed
 from meshswarm.ids import TaskId
 from meshswarm.model.node import Availability
+from meshswarm.model.standby import VolumeSet
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.commands import MoveTasks, UpdateNode
 from meshswarm.store.lookups.standby import sorted_sets
-from meshswarm.store.view import Table
+from meshswarm.store.view import Table, View
 
 
 async def set_availability(
@@ -23,12 +25,19 @@ async def set_availability(
     availability: Availability,
     *,
     drain_s: float,
+    force: bool = False,
     wait_s: float | None = WAIT_S,
     tell: Tell = ignore,
 ) -> Result:
-    """Set the nodes' availability. Unless `wait_s` is None, wait until drained nodes are empty."""
+    """Set the nodes' availability. Unless `wait_s` is None, wait until drained nodes are empty.
+
+    :raises Conflict: if a drain would leave unnamed volumes behind, unless `force` is set.
+    """
     record, view = Recorder(tell), await client.read(Table.NODES, Table.VOLUME_SETS)
     nodes = [view.find_node(name) for name in names]
+    leaving = [row for row in sorted_sets(view) if any(row.owner == node.id for node in nodes)]
+    if leaving and availability is Availability.DRAIN and not force:
+        _refuse_unnamed(await client.read(Table.SERVICES, Table.HELD_VOLUMES), leaving)
     commands = [
         UpdateNode(node_id=node.id, availability=availability, drain_s=drain_s) for node in nodes
     ]
@@ -50,6 +59,16 @@ async def set_availability(
         for row in (one for one in sorted_sets(view) if one.owner in empty):
             await await_arrival(client, row, wait_s, record)
     return record.result
+
+
+def _refuse_unnamed(view: View, sets: Sequence[VolumeSet]) -> None:
+    moving = {(name, row.owner) for row in sets for name in row.services}
+    slots = (one for one in view.held_volumes.values() if (one.service, one.node_id) in moving)
+    if unnamed := sorted(one.key for one in slots if one.unnamed_of in view.services):
+        raise Conflict(
+            f"{listed(unnamed)} would move to a standby without the data of unnamed volumes",
+            hint="give these volumes names, or accept that: meshswarm node drain NODE --force",
+        )
 
 
 async def relabel(

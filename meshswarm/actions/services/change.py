@@ -16,6 +16,7 @@ from meshswarm.actions.checks.effect import unnamed_deleted
 from meshswarm.actions.checks.git import check_by_hand
 from meshswarm.actions.events import Accepted, Proposing, Recorder, Result, Tell, ignore, info, warn
 from meshswarm.actions.host_paths import locate
+from meshswarm.actions.standby.examination import examine_databases
 from meshswarm.actions.standby.snapshots import before_update
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
@@ -106,6 +107,7 @@ async def _submit(
     for binding in (await locate(client, view, _new_specs(view, commands), (), tell)).commands:
         await client.propose(binding)
     updates = [one.spec for one in commands if isinstance(one, PutService | PostService)]
+    await examine_databases(client, view, _new_specs(view, commands))
     await before_update(client, view, updates, tell)
     tell(Proposing())
     outcomes = [await client.propose(command) for command in commands]

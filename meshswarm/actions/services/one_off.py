@@ -53,6 +53,7 @@ from meshswarm.model.service import (
 from meshswarm.model.task import Task, TaskState
 from meshswarm.store.commands import PutService, RemoveConfig, RemoveSecret, RemoveService
 from meshswarm.store.handlers.files import is_as_asked
+from meshswarm.store.lookups.standby import sets_by_volume
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.lookups.volumes import name_for, places_of
 from meshswarm.store.versions import WITH_COMPOSE_HABITS, behind
@@ -196,6 +197,8 @@ def _may_run(view: View, spec: ServiceSpec) -> bool:
 def _place(view: View, spec: ServiceSpec) -> tuple[Constraint, ...]:
     """Return a constraint to the node with the service's data or group, or else the spec's."""
     held, data = view.held_volumes.get(f"{spec.name}.1"), data_for(spec, spec.task, "1")
+    if not data.keys().isdisjoint(sets_by_volume(view)):
+        return spec.task.constraints  # the task follows the set, also through a takeover
     nodes = [on for name, on in (places_of(held) if held else {}).items() if data.get(name)]
     groups = (one for one in groups_with(view, [spec], ()) if spec.name in one.names)
     tasks = (task for one in groups for name in one.names for task in tasks_named(view, name))

@@ -213,7 +213,7 @@ def _going_back(name: str, to: int | None, view: View) -> RollBackService:
     if to is None:
         raise Conflict(
             f"service {name} has no earlier revision that differs and has worked",
-            hint=f"name one with --to; meshswarm service inspect {name} lists them",
+            hint=f"name one with --to; `meshswarm service inspect {name}` lists them",
         )
     return evolve(command, revision=to)
 

@@ -1,6 +1,6 @@
 """Describe what a deploy changes in a stack, before or during the deploy. Pure."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 
 from attrs import evolve
 
@@ -131,11 +131,14 @@ def _has_completed(slot: Slot) -> bool:
     return slot.latest is not None and slot.latest.status.state is TaskState.COMPLETE
 
 
-def removed_by(view: View, spec: StackSpec, *, replace: bool = False) -> list[str]:
+def removed_by(
+    view: View, spec: StackSpec, *, replace: bool = False, left_out: Collection[str] = ()
+) -> list[str]:
     """Return the services and jobs of the stack that this spec no longer has.
 
-    :raises Conflict: if the spec has none of them, because then it is another project with the same
-        name. With `replace`, that project is removed instead.
+    :raises Conflict: if neither the spec nor the profiles that are `left_out` have any of them,
+        because then it is another project with the same name.
+        With `replace`, that project is removed instead.
     """
 
     present = {one.spec.name for one in view.services_of(spec.name) if not is_of_job(view, one)}
@@ -148,7 +151,7 @@ def removed_by(view: View, spec: StackSpec, *, replace: bool = False) -> list[st
             hint="choose services that have `profiles` with --profile NAME, "
             f"or remove the stack: meshswarm stack rm {spec.name}",
         )
-    if present and not present & wanted and not replace:
+    if present and not present & {*wanted, *left_out} and not replace:
         raise Conflict(
             f"a stack {spec.name} runs already, and this file has none of its services",
             details=[f"it runs {_listed(present)}", f"the file has {_listed(wanted)}"],

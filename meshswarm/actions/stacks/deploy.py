@@ -40,6 +40,7 @@ from meshswarm.actions.stacks.prepare import USUAL, Choices, in_part, prepare, s
 from meshswarm.actions.stacks.report import APPLIED_TABLES, DeployRecorder, DeployReport
 from meshswarm.actions.stacks.selection import builds_for, part_of, with_rest
 from meshswarm.actions.stacks.waiting_tasks import try_again, with_same_tasks
+from meshswarm.actions.standby.examination import examine_databases
 from meshswarm.actions.standby.snapshots import before_deploy
 from meshswarm.actions.waiting.slots import Goal, is_step_done
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
@@ -54,6 +55,7 @@ from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.model.stack_revision import StackRevision
 from meshswarm.store.commands import RestartService, ScaleService
 from meshswarm.store.lookups.stopped import is_stopped
+from meshswarm.store.versions import WITH_COMPOSE_HABITS, managers_know
 from meshswarm.store.view import Table, View
 
 
@@ -116,7 +118,8 @@ async def with_images(client: Client, loaded: Loaded, choices: Choices, tell: Te
     view = await client.read(
         Table.SERVICES, Table.JOBS, Table.RUNS, Table.NODES, Table.IMAGES, Table.MEMBERS
     )
-    removed_by(view, loaded.spec, replace=choices.replace)  # another project must keep its images
+    # Another project must keep its images.
+    removed_by(view, loaded.spec, replace=choices.replace, left_out=loaded.left_out)
     if not (wanted := await chosen_builds(view, loaded, choices.rebuild, tell, choices.only)):
         return loaded
     from meshswarm.actions.builds.deploying import build_and_push  # loads Docker's library
@@ -137,6 +140,7 @@ async def submit(
     part = await with_contents(client, before, loaded, part, tell, sends=True)
     spec = with_rest(before, part, choices.only)
     await prefetch_images(client, before, spec, fetch_s, tell)
+    await examine_databases(client, before, spec.services)
     for line in _removals(effect_of(before, specs_of(spec), spec.name).removed, loaded.left_out):
         tell(info(line))
     put = await revisions.put_command(client, before, loaded, spec, choices, tell)
@@ -145,6 +149,9 @@ async def submit(
         await before_deploy(client, before, spec, versions, tell)
     for command in bindings:
         await client.propose(command)
+    if managers_know(before, WITH_COMPOSE_HABITS):
+        recreated = (one.name for one in part.services if one.name in choices.recreated)
+        put = evolve(put, recreated=tuple(recreated))
     tell(Proposing())
     effects = (await client.propose(put)).effects
     with change_accepted():
@@ -164,7 +171,7 @@ async def submit(
         warn(tell, sorted(set(left_behind(before, spec.name, versions))))
         unchanged = {name for name, effect in effects if effect == "unchanged"}
         same = with_same_tasks(before, part.services, unchanged)
-        for name in dependencies_first(after, same.intersection(choices.recreated)):
+        for name in dependencies_first(after, same & ({*choices.recreated} - {*put.recreated})):
             await client.propose(RestartService(service_id=after.find_service(name).id))
         same -= set(choices.recreated)
         await try_again(client, same, tell, starts_ended=choices.starts_ended)

@@ -12,10 +12,11 @@ from pathlib import Path
 
 from attrs import evolve
 
+from meshswarm.actions.builds.choice import changed_builds
 from meshswarm.actions.checks import before
 from meshswarm.actions.checks.before import check_rights
 from meshswarm.actions.checks.ties import names_in
-from meshswarm.actions.events import Event, Notice, Tell, ignore, info, note
+from meshswarm.actions.events import Event, Notice, Tell, ignore, info, note, warning
 from meshswarm.actions.host_paths import with_bindings
 from meshswarm.actions.registries.deploying import resolved_stack, take_logins
 from meshswarm.actions.services import verbs
@@ -24,7 +25,8 @@ from meshswarm.actions.stacks.folder_volumes import folder_volumes
 from meshswarm.actions.stacks.prefetch import fetch_images
 from meshswarm.actions.stacks.prepare import Choices, checked_stack
 from meshswarm.actions.stacks.project import load_with
-from meshswarm.actions.stacks.selection import part_of, scaled
+from meshswarm.actions.stacks.selection import builds_for, part_of, scaled
+from meshswarm.actions.standby.examination import examine_databases
 from meshswarm.actions.volumes.sights import sights_of
 from meshswarm.client import Client
 from meshswarm.compose.convert.shared_folders import with_services
@@ -35,6 +37,7 @@ from meshswarm.features.compose_projects.decide import (
     obstacles,
     old_project,
     other_data,
+    way_to_clear,
 )
 from meshswarm.features.compose_projects.messages import HALT, REMOVE, RESUME, Question
 from meshswarm.features.host_paths.agent import look_at
@@ -42,8 +45,10 @@ from meshswarm.formats import codec
 from meshswarm.formats.wording import listed
 from meshswarm.model.stack import specs_of
 from meshswarm.store.commands import PutStack
+from meshswarm.store.lookups.volume_backups import holders
+from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.topics.volumes import ForgetVolumes
-from meshswarm.store.view import Table
+from meshswarm.store.view import Table, View
 
 CALL_S = 120.0
 """How long a node may take to start or remove the old containers."""
@@ -102,7 +107,7 @@ async def move_in(
     await _prepare(client, old, loaded, choices, wait_s, tell)
     choices = evolve(choices, rebuild=None, build_on=None, with_logins=False)
     choices = evolve(choices, moves_in=True, with_snapshots=False)
-    async with _halted(client, old, tell):
+    async with _told_if_interrupted(old, tell), _halted(client, old, loaded, tell):
         if loaded.writable and choices.project is not None:  # reread the changed folders
             counts = [
                 (x.name, x.replicas)
@@ -120,7 +125,23 @@ async def move_in(
 
 
 @asynccontextmanager
-async def _halted(client: Client, old: OldProject, tell: Tell) -> AsyncIterator[None]:
+async def _told_if_interrupted(old: OldProject, tell: Tell) -> AsyncIterator[None]:
+    try:
+        yield
+    except asyncio.CancelledError:
+        ways = (
+            "the move is not finished. If `meshswarm ps` shows the stack, finish it with `docker "
+            "compose rm` and `meshswarm up -d`, or go back with `meshswarm down` and `docker "
+            f"compose start`. If not, {old.node.name} restarts the containers that it has stopped"
+        )
+        tell(warning(ways))
+        raise
+
+
+@asynccontextmanager
+async def _halted(
+    client: Client, old: OldProject, loaded: Loaded, tell: Tell
+) -> AsyncIterator[None]:
     """Keep the old containers stopped during the block, and restart them if the block fails.
 
     After a success, remove them if `old.needs_consent`.
@@ -143,6 +164,7 @@ async def _halted(client: Client, old: OldProject, tell: Tell) -> AsyncIterator[
         except ExceptionGroup as errors:
             if isinstance(error := first_of(errors), MeshswarmError) and old.is_running:
                 await _give_back(client, old, error, tell)
+                await _name_copies(client, loaded, error)
             raise error from errors
         if old.needs_consent:
             await _call(client, old, REMOVE)
@@ -153,11 +175,15 @@ async def _prepare(
     client: Client, old: OldProject, loaded: Loaded, choices: Choices, wait_s: float, tell: Tell
 ) -> None:
     await check_rights(client, PutStack(spec=old.stack), *old.bindings())
+    images, builds = await client.read(Table.IMAGES), builds_for(loaded, choices.only)
+    if choices.rebuild is None and await changed_builds(images, loaded, builds, ignore):
+        choices = evolve(choices, rebuild=True)  # the source changed since the last build
     built = await with_images(client, loaded, choices, tell)
     if choices.with_logins:
         await take_logins(client, specs_of(loaded.spec), tell)
     stack = await resolved_stack(client, part_of(built.spec, choices.only), choices.resolve, ignore)
     await fetch_images(client, stack.name, stack.services, wait_s, tell, everywhere=True)
+    await examine_databases(client, View(), stack.services)
 
 
 def _without_notices(tell: Tell, event: Event) -> None:
@@ -173,6 +199,7 @@ async def _give_back(client: Client, old: OldProject, error: MeshswarmError, tel
     try:
         with suppress(NotFound):
             await verbs.remove_stacks(client, [name])
+        error.message = error.message.partition("; the cluster ")[0]  # the rollout has ended
         await _call(client, old, RESUME)
     except MeshswarmError as second:
         error.details += (f"the containers of Compose do not run either: {second.message}",)
@@ -184,6 +211,18 @@ async def _give_back(client: Client, old: OldProject, error: MeshswarmError, tel
     if slots := tuple(f"{x.service}.{x.slot}" for x in old.bindings() if x.has_unnamed):
         with suppress(NotFound):  # the failure came before their binding
             await client.propose(ForgetVolumes(node_id=old.node.id, names=slots))
+
+
+async def _name_copies(client: Client, loaded: Loaded, error: MeshswarmError) -> None:
+    """Add to the error the volumes with writes that the project's folders lack."""
+    with suppress(Unavailable):  # the next attempt names them too
+        view = await client.read(Table.NODES, Table.HELD_VOLUMES)
+        for volume, folder in folder_volumes(loaded, loaded.spec).items():
+            for node in (name_of(view, one) for one in holders(view, volume)):
+                error.details += (
+                    f"{folder} lacks what the stack wrote meanwhile. Those writes are in a volume "
+                    f"that you must delete before the next attempt: {way_to_clear(volume, node)}",
+                )
 
 
 async def _call(client: Client, old: OldProject, method: str) -> None:

@@ -93,7 +93,7 @@ def checked_stack(view: View, loaded: Loaded, choices: Choices, tell: Tell) -> S
         tell(note(text))
     stack = with_kept_replicas(view, loaded)
     before.check_stack(view, stack, tell)
-    removed = removed_by(view, stack, replace=choices.replace)
+    removed = removed_by(view, stack, replace=choices.replace, left_out=loaded.left_out)
     allowed = removed if choices.may_remove is None else choices.may_remove
     if unseen := sorted(set(removed) - set(allowed)):
         raise Conflict(
@@ -139,7 +139,7 @@ async def in_part(
 ) -> tuple[Loaded, Choices]:
     """Return the project and the choices of a deploy that leaves some services as they are."""
     view = await client.read(Table.STACKS, Table.SERVICES, Table.JOBS, Table.RUNS)
-    orphans = removed_by(view, loaded.spec, replace=choices.replace)
+    orphans = removed_by(view, loaded.spec, replace=choices.replace, left_out=loaded.left_out)
     if orphans and not choices.only:
         tell(note(f"without --remove-orphans, these stay as they are: {', '.join(orphans)}"))
         choices = evolve(choices, only={one.name for one in specs_of(loaded.spec)})

@@ -17,7 +17,8 @@ from meshswarm.errors import Conflict, Unavailable
 from meshswarm.features.compose_projects.messages import Question
 from meshswarm.model.disk_use import Item, ItemKind
 from meshswarm.model.node import Node
-from meshswarm.model.volume_transfer import ASIDE
+from meshswarm.model.volume_transfer import ASIDE, staged_name
+from meshswarm.store.lookups.backups import restores_under_way
 from meshswarm.store.lookups.disks import TABLES, can_mean, held_on
 from meshswarm.store.lookups.owners import VOLUME, Owners
 from meshswarm.store.lookups.volumes import places_of
@@ -42,13 +43,19 @@ async def volumes_to_delete(client: Client, view: View, stack: str, tell: Tell) 
                     f"the volume {name} is on {node.name}, which does not answer",
                     hint="nothing was changed; leave -v out, or try again when the node is back",
                 )
+    opened = [row for row in restores_under_way(view) if row.opening]
+    staged = {staged_name(name, row.staging): row for row in opened for name in row.names}
     found: Volumes = []
     for node in view.sorted_nodes():
         for item in answers.items.get(node.id, ()):
             if item.slot or owners.of(VOLUME, item.id) != stack:
                 continue
             is_adopted = item.project == stack and held_on(view, node.id, item.id)
-            if (item.is_own or is_adopted) and item.is_local and owners.is_private(item.id, stack):
+            if item.id in staged:
+                tell(info(f"{staged[item.id].backup} stays open until its command ends"))
+            elif (
+                (item.is_own or is_adopted) and item.is_local and owners.is_private(item.id, stack)
+            ):
                 found.append((node, item))
             else:
                 tell(

@@ -25,7 +25,13 @@ from meshswarm.actions.stacks.revisions import (
     runs_again,
     secrets_in_words,
 )
-from meshswarm.actions.standby.snapshots import loss_in_words, newer_volumes, snapshots_for
+from meshswarm.actions.standby.examination import examine_databases
+from meshswarm.actions.standby.snapshots import (
+    loss_in_words,
+    newer_volumes,
+    replayed,
+    snapshots_for,
+)
 from meshswarm.actions.standby.takeovers import follow, switched
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
 from meshswarm.client import Client
@@ -157,8 +163,11 @@ async def roll_back(
         record(warning(secrets_in_words(plan.secrets)))
     view = await client.read(*before.TABLES)
     await fetch_for_rollback(client, changed_specs(view, plan.spec), wait_s, record)
-    record(Proposing())
-    effects = (await client.propose(plan.command)).effects
+    if not plan.sets:
+        await examine_databases(client, view, plan.spec.services)
+    async with replayed(client, [(x, plan.command.snapshots[x.id]) for x in plan.sets], record):
+        record(Proposing())
+        effects = (await client.propose(plan.command)).effects
     record(Accepted(effects))
     if all(effect == "unchanged" for _, effect in effects):
         record(note(f"the services are already as in stack revision {number}"))

@@ -8,6 +8,7 @@ from meshswarm.compose.convert.build_specs import Build
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import Invalid, NotFound
 from meshswarm.model.file import FileKind
+from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.store.handlers.jobs import jobs_of
 from meshswarm.store.handlers.services import is_of_job
@@ -71,13 +72,21 @@ def with_rest(view: View, stack: StackSpec, only: Collection[str]) -> StackSpec:
     if not only:
         return stack
     part = part_of(stack, only)
+    chosen = (_without_absent(one, {*only, *view.service_ids}) for one in part.services)
     services = (one.spec for one in view.services_of(stack.name) if not is_of_job(view, one))
     jobs = (one.spec for one in jobs_of(view, stack.name))
     return evolve(
         stack,
-        services=(*part.services, *(one for one in services if one.name not in only)),
+        services=(*chosen, *(one for one in services if one.name not in only)),
         jobs=(*part.jobs, *(one for one in jobs if one.name not in only)),
     )
+
+
+def _without_absent(spec: ServiceSpec, present: Collection[str]) -> ServiceSpec:
+    """Drop the dependencies that `--no-deps` leaves undeployed. The next whole deploy adds them."""
+    needed = {*present, spec.task.anchor_service}
+    kept = (one for one in spec.depends_on if one.service in needed or not one.is_required)
+    return evolve(spec, depends_on=tuple(kept))
 
 
 def narrowed(view: View, loaded: Loaded, only: Collection[str]) -> Loaded:

@@ -96,6 +96,8 @@ def _values(part: Any, path: Path, paths: Mapping[str, str]) -> dict[Path, objec
         return {}
     if path == ("task", "image_digest"):
         return {path: short(part) or None}
+    if path == ("standby",) and part is not None and part.streams:
+        return {path: "postgres", (*path, "copies"): part.copies}
     if path == ("task", "files"):
         return {(FILES, name): uses for name, uses in _named_files(part, paths).items()}
     if path == ("task", "mounts"):

@@ -9,11 +9,13 @@ from meshswarm.actions.stacks.spec_changes import Change, changes_of
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.rollouts.turns import order_for, with_order
 from meshswarm.control.services.slots import slots_of
+from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.forecast.forecast import ServiceForecast
 from meshswarm.formats.wording import count
 from meshswarm.model.rollout import UpdateOrder
 from meshswarm.model.service import Service
 from meshswarm.store.handlers.files import is_reload
+from meshswarm.store.lookups.standby import sets_by_volume
 from meshswarm.store.view import View
 
 ACTIONS = {"created": "create", "removed": "remove"}
@@ -145,10 +147,17 @@ def _order(after: View, service: Service) -> UpdateOrder:
 def _replaced(before: View, old: Service, new: Service, is_rebuilt: bool) -> int:
     """Return how many live tasks have an older revision and would be replaced."""
     is_kept = new.revision == old.revision or is_reload(old.spec.task, new.spec.task)
-    if is_kept and not is_rebuilt:
+    if is_kept and not (is_rebuilt or _changes_pool(before, old, new)):
         return 0
     live = len({task.slot or task.node_id for task in before.tasks_of(old.id) if task.is_live})
     return live if new.spec.mode.is_global else min(live, new.spec.replicas)
+
+
+def _changes_pool(before: View, old: Service, new: Service) -> bool:
+    """Return whether the service restarts because its volumes enter or leave the volume pool."""
+    is_in_pool = any(name in sets_by_volume(before) for name in volumes_in(old.spec, 1))
+    was, now = (one.spec.standby and one.spec.standby.streams for one in (old, new))
+    return (was is not None) == is_in_pool and was != now
 
 
 def _tasks(forecast: ServiceForecast) -> tuple[PlannedTask, ...]:

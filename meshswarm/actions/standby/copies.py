@@ -20,6 +20,7 @@ from meshswarm.model.standby_messages import (
     CopyStatus,
     Statuses,
 )
+from meshswarm.store.lookups.streams import has_pool
 from meshswarm.store.view import View
 
 T = TypeVar("T")
@@ -38,14 +39,14 @@ async def copy_statuses(client: Client, view: View, limit_s: float | None = None
     """
     ids = {one.node_id for row in view.volume_sets.values() for one in row.standbys}
     nodes = (view.nodes[one] for one in ids if one in view.nodes)
-    answers, _ = await _ask(client, nodes, STATUS, dict[str, CopyStatus], limit_s)
+    answers, _ = await ask_nodes(client, nodes, STATUS, dict[str, CopyStatus], limit_s)
     return {(key, on): one for on, found in answers.items() for key, one in found.items()}
 
 
 async def asides(client: Client, view: View) -> tuple[list[tuple[Node, Aside]], dict[str, str]]:
     """Return the data that nodes keep aside, the newest first, and why others gave no answer."""
-    nodes = (node for node in view.nodes.values() if node.description.keeps_sets)
-    answers, silent = await _ask(client, nodes, ASIDES, list[Aside])
+    nodes = (node for node in view.nodes.values() if has_pool(node))
+    answers, silent = await ask_nodes(client, nodes, ASIDES, list[Aside])
     found = [(view.nodes[on], one) for on, own in answers.items() for one in own]
     return sorted(found, key=lambda pair: (-pair[1].at_ms, pair[0].name)), silent
 
@@ -71,7 +72,7 @@ async def remove_aside(client: Client, node: Node, aside: Aside) -> None:
     await (await client.reach(node.id)).call(REMOVE_ASIDE, order, timeout_s=REMOVE_S)
 
 
-async def _ask(
+async def ask_nodes(
     client: Client, nodes: Iterable[Node], method: str, kind: type[T], limit_s: float | None = None
 ) -> tuple[dict[NodeId, T], dict[str, str]]:
     """Ask all nodes at once. Return the answers, and by their names why the others gave none."""
@@ -83,7 +84,10 @@ async def _ask(
         try:
             async with asyncio.timeout(limit_s):
                 reply = await (await client.reach(node.id)).call(method, None, timeout_s=limit_s)
-            answers[node.id] = codec.structure(reply.body, kind, lenient=True)
+            if reply.payloads:
+                answers[node.id] = codec.decode(whole_of(reply), kind, lenient=True)
+            else:
+                answers[node.id] = codec.structure(reply.body, kind, lenient=True)
         except TimeoutError:
             silent[node.name] = f"it took more than {limit_s:g} s"
         except MeshswarmError as error:

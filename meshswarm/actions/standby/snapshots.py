@@ -1,10 +1,12 @@
 """Keep snapshots of volume sets, by hand and before each release, and return to them."""
 
 import math
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
 
 from attrs import evolve
 
+from meshswarm.actions.backups.opening import opened
 from meshswarm.actions.events import Tell, ignore, info, warning
 from meshswarm.actions.standby.takeovers import accepted, follow, follow_switch, set_with
 from meshswarm.actions.waiting.wait import WAIT_S
@@ -12,9 +14,12 @@ from meshswarm.client import Client
 from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.errors import Conflict, Denied, NotFound, WaitTimedOut
+from meshswarm.features.backup.decide.copies import snapshot_name
 from meshswarm.formats.wording import listed, seconds
 from meshswarm.ids import Version
+from meshswarm.model.backup import Opening, Restore
 from meshswarm.model.file import pin_key
+from meshswarm.model.postgres import Goal
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.standby import KeptSnapshot, VolumeSet
@@ -23,6 +28,7 @@ from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.handlers.standby.volume_sets import find_kept
 from meshswarm.store.lookups.stack_revisions import latest_revision, revisions_of
 from meshswarm.store.lookups.standby import members_of, sorted_sets
+from meshswarm.store.lookups.streams import streamed
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.topics.standby import DropSnapshot, KeepSnapshot, RestoreSnapshot
@@ -78,12 +84,39 @@ def loss_in_words(row: VolumeSet, kept: KeptSnapshot) -> str:
     )
 
 
+@asynccontextmanager
+async def replayed(
+    client: Client, snapshots: Iterable[tuple[VolumeSet, str]], tell: Tell
+) -> AsyncIterator[None]:
+    """Let the owners of streamed sets have these snapshots ready during the block."""
+    async with AsyncExitStack() as stack:
+        for row, name in (one for one in snapshots if one[0].policy.streams):
+            view, kept = await client.read(Table.BACKUPS, Table.SERVICES), find_kept(row, name)
+            saved = view.backups[kept.backup].parts if kept.backup in view.backups else ()
+            if not (parts := tuple(one for one in saved if one.name in row.names and one.snapshot)):
+                raise Conflict(f"the backup for this snapshot of {row.title} is gone")
+            service = view.service_named(row.stream.service)
+            plan = Restore(
+                id="",
+                title=row.title,
+                backup=kept.backup,
+                node_id=row.owner,
+                parts=parts,
+                slots=parts[0].slots,
+                opening=Opening(stack=(service.spec.stack if service else kept.stack) or ""),
+                goal=Goal(at_ms=kept.at_ms, position=kept.position, snapshot=name),
+            )
+            await stack.enter_async_context(opened(client, plan, tell))
+        yield
+
+
 async def restore(
     client: Client, row: VolumeSet, name: str, *, wait_s: float | None = WAIT_S, tell: Tell = ignore
 ) -> None:
     """Stop the set's tasks, and start them with the data of a snapshot."""
     has_newer = bool(newer_volumes(row, find_kept(row, name)))
-    await client.propose(RestoreSnapshot(id=row.id, name=name, empties_newer=has_newer))
+    async with replayed(client, [(row, name)], tell):
+        await client.propose(RestoreSnapshot(id=row.id, name=name, empties_newer=has_newer))
     if wait_s is None:
         tell(accepted(row, "restoring"))
     else:
@@ -112,7 +145,8 @@ def is_release(view: View, spec: ServiceSpec, versions: Mapping[str, Version]) -
 def keeps_standby(row: VolumeSet, specs: Iterable[ServiceSpec]) -> bool:
     """Return whether the set remains, with its snapshots, once its stack has these specs."""
     own = [spec for spec in specs if spec.name in row.services]
-    return any(one.standby for one in own) or not any(volumes_in(one, 1) for one in own)
+    is_alike = any(one.standby for one in own) and bool(streamed(own)) == row.policy.streams
+    return is_alike or not any(volumes_in(one, 1) for one in own)
 
 
 async def before_deploy(
@@ -132,6 +166,9 @@ async def before_deploy(
             if keeps_standby(row, [*stack.services, *(job.service for job in stack.jobs)]):
                 await _before_release(client, view, row, stack.name, BEFORE_DEPLOY, tell)
         except (Conflict, Denied, NotFound) as error:
+            if row.policy.streams:  # it needs backups and a server, which this deploy may repair
+                tell(warning(f"{row.title} gets no snapshot before this deploy: {error.sentence}"))
+                continue
             raise NoSnapshot(
                 f"no service was changed, since {row.title} gets no snapshot to return to",
                 details=[error.message, *error.details],
@@ -171,7 +208,8 @@ async def _before_release(
         members = (one for one in members_of(view, row) if one.name in recorded)
         if all(is_as_asked(recorded[one.name], one.task) for one in members):
             command = evolve(command, stack=stack, stack_revision=revision.number)
-    tell(info(f"took the snapshot {await keep(client, view, row, command)} of {row.title}"))
+    name = snapshot_name(row, await keep(client, view, row, command))
+    tell(info(f"took a snapshot of {row.title}: {name}"))
 
 
 def snapshots_for(
@@ -204,7 +242,7 @@ def snapshots_for(
             raise Conflict(
                 f"{row.title} has no snapshot from the end of stack revision {number}",
                 details=_revisions_in_words(own),
-                hint="meshswarm volume snapshot ls",
+                hint="meshswarm backup ls",
             )
         found.append((row, own[number]))
     if not found:

@@ -15,7 +15,7 @@ from meshswarm.client import Client
 from meshswarm.control.explain import standby_losses
 from meshswarm.control.explain.standby import is_deputised
 from meshswarm.control.explain.standby_losses import lack_of, return_in_words, writes_in_words
-from meshswarm.control.standby.standbys import is_open
+from meshswarm.control.standby.standbys import can_own, is_open
 from meshswarm.control.standby.takeovers import best_offer, takers_of
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.errors import Conflict, MeshswarmError, NotFound, WaitTimedOut
@@ -23,7 +23,7 @@ from meshswarm.formats.wording import listed, seconds
 from meshswarm.ids import NodeId
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import Node
-from meshswarm.model.standby import CopyState, Takeover, TakeoverKind, VolumeSet
+from meshswarm.model.standby import CopyState, Offer, Takeover, TakeoverKind, VolumeSet
 from meshswarm.store.handlers.volumes import bound_by
 from meshswarm.store.lookups.names import meant
 from meshswarm.store.lookups.standby import (
@@ -34,7 +34,7 @@ from meshswarm.store.lookups.standby import (
     way_back_of,
 )
 from meshswarm.store.lookups.standby_prospects import doubt_of_fence, prospect_of
-from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
 from meshswarm.store.lookups.volumes import refuse_slot
 from meshswarm.store.topics.standby import AcceptLoss, MoveSet, ReturnSet, SeizeSet
 from meshswarm.store.versions import WITH_AILMENTS, is_earlier
@@ -82,8 +82,10 @@ def switched(row: VolumeSet) -> Step:
 
     def step(view: View, now: VolumeSet) -> str:
         if now.epoch > row.epoch:
-            if now.last_switch and now.last_switch.kind is TakeoverKind.LOST and not row.is_lost:
-                said = standby_losses.switched(view, now, now.last_switch)
+            last = now.last_switch
+            is_safe = row.is_lost or (row.policy.streams and last and last.lost_ms == 0)
+            if last and last.kind is TakeoverKind.LOST and not is_safe:
+                said = standby_losses.switched(view, now, last)
                 raise MeshswarmError(f"the last writes could not be sent: {said}")
             if row.moves_to not in (None, now.owner) and not row.is_lost:
                 where = name_of(view, now.owner)
@@ -172,6 +174,8 @@ def _check_move(view: View, row: VolumeSet, target: Node, *, force: bool) -> Non
         raise Conflict(f"{row.title} is being moved away from {target.name}", hint=hint)
     if against := why_unfit(target, members_of(view, row)):
         raise Conflict(f"{cannot}: {against}")
+    if row.policy.streams and target.id != row.stream.sync:
+        _check_streaming(view, row, target, cannot)
     if not is_open(target):
         raise Conflict(f"{cannot}, which takes no tasks now", hint="meshswarm node ls")
     if bound_by(view, target.id, row.volumes):
@@ -182,6 +186,13 @@ def _check_move(view: View, row: VolumeSet, target: Node, *, force: bool) -> Non
             f"the unnamed volumes of {listed(unnamed)} cannot move",
             hint="with --force their data is deleted, and the tasks start with new ones",
         )
+
+
+def _check_streaming(view: View, row: VolumeSet, target: Node, cannot: str) -> None:
+    if not can_own(view, row)(target):
+        raise Conflict(f"{cannot}, which has another architecture or is outside the overlay")
+    if not tasks_using(view, row.owner, row.names):
+        raise Conflict(f"{cannot}: only a running PostgreSQL can be copied", hint="start it first")
 
 
 async def cancel_move(client: Client, row: VolumeSet, tell: Tell = ignore) -> None:
@@ -246,7 +257,10 @@ async def _best_copy(client: Client, view: View, row: VolumeSet) -> tuple[NodeId
         way = prospect_of(view, row)
         raise Conflict(f"no standby is ready to take {row.title} over yet", details=[str(way)])
     after_ms, node_id = max(copies)
-    return node_id, writes_in_words(None, after_ms)
+    if row.stream.sync in {one for _, one in copies}:
+        node_id = row.stream.sync
+    offer = Offer(snapshot="", lacks_ms=0 if node_id == row.stream.sync else None)
+    return node_id, lack_of(row, offer) if row.policy.streams else writes_in_words(None, after_ms)
 
 
 async def plan_return(client: Client, volume: str) -> PlannedTakeover:
@@ -261,7 +275,7 @@ async def plan_return(client: Client, volume: str) -> PlannedTakeover:
         raise Conflict(
             f"{row.title} has no takeover to undo: the lost node must be back, and the service "
             "must not have worked since the takeover",
-            hint="meshswarm volume aside ls",
+            hint="meshswarm backup ls",
         )
     kept, _ = await asides(client, view)
     if (lost.source, row.id, lost.epoch) not in {
@@ -269,7 +283,7 @@ async def plan_return(client: Client, volume: str) -> PlannedTakeover:
     }:
         raise Conflict(
             f"{name_of(view, lost.source)} no longer has its data of {row.title}",
-            hint="meshswarm volume aside ls",
+            hint="meshswarm backup ls",
         )
     command = ReturnSet(id=row.id, epoch=lost.epoch)
     return PlannedTakeover(row=row, command=command, loss=return_in_words(view, row, lost))

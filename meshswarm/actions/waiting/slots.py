@@ -368,8 +368,8 @@ def _slot(view: View, goal: Goal, service: Service, name: str, slot: Slot) -> Sl
     The slot is done once no other task runs there.
     """
     newest, live = slot.latest, slot.live
-    is_old = newest is not None and newest.revision != service.revision
-    if live is not None and (is_old or live.revision == service.revision) and not slot.surplus:
+    takes_old = goal.any_revision or (newest is not None and newest.revision != service.revision)
+    if live is not None and (takes_old or live.revision == service.revision) and not slot.surplus:
         newest = live  # the task that was tried beside it has failed, and is no longer wanted
     assert newest is not None, f"slot {name} is held by a task"
     rollout = view.rollouts.get(service.id)

@@ -8,6 +8,7 @@ from meshswarm.model.service import Service
 from meshswarm.model.standby import VolumeSet
 from meshswarm.store.lookups.standby import set_of, sets_by_volume, sorted_sets
 from meshswarm.store.lookups.standby_prospects import prospect_of
+from meshswarm.store.lookups.streams import can_keep
 from meshswarm.store.view import View
 
 
@@ -25,10 +26,12 @@ def work_on_sets(view: View, service: Service) -> str:
         if row is not None and row.takeover is not None and not row.is_lost:
             return f"the takeover of {row.title} is under way"
         own = set(volumes_in(service.spec, task.slot))
-        is_able = node is not None and node.description.keeps_sets
+        is_able = node is not None and can_keep(node, [service.spec])
         changing = (own & wanted) - sets.keys() if is_able else set()
         if row is not None:
             changing |= own & (row.changes.keys() | wishes.plain.intersection(row.names))
+            unlike = (x for x in wishes.sets if x.policy.streams != row.policy.streams)
+            changing |= own & {name for one in unlike for name in one.names}
         if changing:
             obstacle = f": {row.obstacle}" if row and row.obstacle else ""
             does = "takes {} out of" if min(changing) in wishes.plain else "puts {} into"

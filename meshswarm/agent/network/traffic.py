@@ -130,6 +130,16 @@ class Traffic:
         is_asked = self._host.is_connected and node_id in self._echoes.links
         return is_asked and node_id not in self._silent
 
+    async def is_cut_off(self) -> bool:
+        """Return whether several other nodes are up, and none of them answers over the overlay."""
+        outlook = self._outlook
+        if outlook is None or sum(not one.is_down for one in outlook.peers.values()) < 2:
+            return False
+        try:
+            return not await asyncio.to_thread(answering, outlook)
+        except OSError:  # the device is missing
+            return True
+
     async def try_overlay(self, _: Request) -> Reply:
         """Join the overlay for `HOLD_S` even if nothing needs it, and ping the other nodes."""
         self._trial_ends_s = asyncio.get_running_loop().time() + HOLD_S
@@ -191,6 +201,8 @@ class Traffic:
         if assignment is None or assignment.task.desired <= DesiredState.RUNNING:
             return
         task, spec = assignment.task, assignment.spec
+        if assignment.volume_set:
+            await self._await_hold(assignment)
         if not (task.addresses or spec.ports) or spec.stop_after_s is not None:
             return
         await self._until(lambda: self._is_out(task.id) or not self.stream.is_offered)
@@ -203,6 +215,16 @@ class Traffic:
         if endpoint and (is_held or any(one.standing is not Standing.LEAVING for one in others)):
             await self.stream.confirm(outlook.routes.index)
             await self._await_answers(endpoint)
+
+    async def _await_hold(self, assignment: Assignment) -> None:
+        """Give all nodes a moment to hold back new connections, if a streamed set moves."""
+        if self._outlook is None or assignment.volume_set not in self._outlook.routes.volume_sets:
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LOOK_S):
+                await self._until(lambda: self._is_out(assignment.task.id))
+                if assignment.task.service_id in self._outlook.held:
+                    await self.stream.confirm(self._outlook.routes.index)
 
     async def drain_host(self) -> None:
         """Wait until all nodes know that this host shuts down, and until its tasks that others have

@@ -9,7 +9,7 @@ import os
 import shutil
 import socket
 import tarfile
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterator, Mapping
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
@@ -21,8 +21,8 @@ from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.volumes import folders, host_folders
 from meshswarm.errors import Conflict, Invalid, NotFound, Unavailable
-from meshswarm.ids import ClusterId, NodeId
-from meshswarm.model.host_data import device_path
+from meshswarm.ids import ClusterId, NodeId, ServiceId
+from meshswarm.model.host_data import device_path, is_path
 from meshswarm.model.task import Reason
 
 if TYPE_CHECKING:
@@ -63,6 +63,26 @@ class VolumeData:
         found = await self._inspect(name)
         bound = device_path(found.get("Options") or {}) if found["Driver"] == "local" else ""
         return Path(bound) if bound and self._root else await self._folder(name)
+
+    async def folder_of(self, name: str) -> Path:
+        """Return the folder with the data of a volume or path. Raises `Conflict` without one."""
+        if (folder := Path(name) if is_path(name) else await self.place_of(name)) is None:
+            raise self._unreachable()
+        return folder
+
+    def _unreachable(self) -> Conflict:
+        return Conflict(
+            f"{self.node_name} cannot reach its engine's folders",
+            hint="restore onto a node that runs as root beside its engine",
+        )
+
+    async def own_names(self) -> list[str]:
+        """Return the volumes that this node has created; none if it has no engine."""
+        return [] if self._host is None else await self._call((await self._engine()).own_volumes)
+
+    async def unnamed_of(self, service_id: ServiceId) -> dict[str, str]:
+        """Return the unnamed volumes of the service's first slot, by their mount targets."""
+        return await self._call((await self._engine()).unnamed_of, service_id)
 
     async def labels(self, name: str) -> dict[str, str] | None:
         """Return the volume's labels; None if there is no such volume."""
@@ -144,14 +164,19 @@ class VolumeData:
 
     @asynccontextmanager
     async def reading(
-        self, name: str, *, is_still: bool = False
+        self, name: str | Path, *, is_still: bool = False, paths: Sequence[str] = ()
     ) -> AsyncIterator[AsyncIterator[bytes]]:
         """Yield the pieces of the volume's archive. They end with an error unless it is whole.
 
-        With `is_still`, a file that is seen to change is an error too.
+        With `is_still`, a file that is seen to change is an error too. A `Path` names a folder
+        in place of a volume. With `paths`, the archive has only these files and folders.
         """
         engine, folder = await self._engine(), await self._folder(name)
-        pack = partial(folders.pack, folder, is_still) if folder else partial(engine.pack, name)
+        pack = partial(engine.pack, str(name))
+        if folder is not None:
+            pack = partial(folders.pack, folder, is_still, paths=paths)
+        elif paths:
+            raise self._unreachable()
 
         async def pieces() -> AsyncIterator[bytes]:
             tail = b""
@@ -165,7 +190,7 @@ class VolumeData:
         async with self._stream(pack, f"cannot read {name}") as (ours, packed):
             yield pieces()
 
-    async def write(self, name: str, pieces: AsyncIterable[bytes]) -> None:
+    async def write(self, name: str | Path, pieces: AsyncIterable[bytes]) -> None:
         """Unpack an archive into an empty volume, and wait until the data is on the disk."""
         engine, folder = await self._engine(), await self._folder(name)
 
@@ -173,7 +198,7 @@ class VolumeData:
             if folder is not None:
                 folders.unpack(folder, source)
             else:
-                engine.unpack(name, source)
+                engine.unpack(str(name), source)
                 os.sync()
             while source.recv(PIECE_BYTES):  # the padding after the archive's end
                 pass
@@ -216,6 +241,12 @@ class VolumeData:
         self._warn_readers(name)
         await self._call(host_folders.swap, folder, transfer_id)
 
+    async def graft(self, name: str, source: str, paths: Sequence[str]) -> None:
+        """Copy `paths` from `source` into an unused volume or path. Skip missing paths."""
+        self._warn_readers(name)
+        places = await self.folder_of(name), await self.folder_of(source)
+        await self._call(folders.graft, *places, paths)
+
     @asynccontextmanager
     async def _stream(
         self, work: Callable[[socket.socket], None], failure: str
@@ -253,7 +284,9 @@ class VolumeData:
             raise NotFound(f"{self.node_name} has no volume {name}", hint="meshswarm volume ls")
         return found
 
-    async def _folder(self, name: str) -> Path | None:
+    async def _folder(self, name: str | Path) -> Path | None:
+        if isinstance(name, Path):
+            return name
         found = await self._inspect(name)
         is_reachable = self._root and folders.is_plain(found)
         return Path(found["Mountpoint"]) if is_reachable else folders.in_set(found)

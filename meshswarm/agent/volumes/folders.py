@@ -11,7 +11,7 @@ import re
 import shutil
 import socket
 import subprocess
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -59,18 +59,94 @@ def is_possible() -> bool:
     return b"GNU tar" in subprocess.run(["tar", "--version"], capture_output=True).stdout
 
 
-def pack(folder: Path, is_still: bool, output: socket.socket) -> None:
+def pack(folder: Path, is_still: bool, output: socket.socket, paths: Sequence[str] = ()) -> None:
     """Write the folder's archive to `output`. If it `is_still`, no file may change meanwhile.
 
     :raises Unavailable: if a file shrinks while it is read, since tar fills it up with zeros.
     """
-    _run(*packing(folder), stdout=output.fileno(), fine=0 if is_still else FILES_CHANGED)
+    require_paths(folder, paths)
+    _run(*packing(folder, paths), stdout=output.fileno(), fine=0 if is_still else FILES_CHANGED)
 
 
-def packing(folder: Path) -> tuple[str, ...]:
-    """Return the command that prints the folder's archive."""
+def packing(folder: Path, paths: Sequence[str] = ()) -> tuple[str, ...]:
+    """Return the command that prints the archive of the folder, or of these paths in it."""
     options = ("--create", "--format=posix", "--sparse", "--warning=no-file-ignored")
-    return (*_TAR, *options, f"--directory={folder}", ".")
+    parents = sorted({f"./{one}" for path in paths for one in Path(path).parents[:-1]})
+    some = ("--no-unquote", "--no-recursion", *parents, "--recursion", *(f"./{x}" for x in paths))
+    return (*_TAR, *options, f"--directory={folder}", *(some if paths else ["."]))
+
+
+def existing(folder: Path, paths: Sequence[str]) -> list[str]:
+    """Return those of the paths that the folder has.
+
+    :raises Conflict: if one leads through a link, which a task could have aimed at the host.
+    """
+    for parent in (one for path in paths for one in reversed(Path(path).parents[:-1])):
+        place = folder / parent
+        if place.is_symlink() or (place.exists() and not place.is_dir()):
+            raise Conflict(f"{parent} is a link or a file, so nothing below it is restored")
+    return [path for path in paths if os.path.lexists(folder / path)]
+
+
+def require_paths(folder: Path, paths: Sequence[str]) -> None:
+    """Raise `Conflict` unless the folder of a copy has all these paths."""
+    if missing := set(paths) - set(existing(folder, paths)):
+        raise Conflict(f"this copy has no file or folder {min(missing)}")
+
+
+def room_to_graft(folder: Path, source: Path, paths: Sequence[str]) -> int:
+    """Return the bytes for the new and the old files. Raises `Conflict` if the new don't fit."""
+    new, old = (sum(_usage(str(top / one)) for one in paths) for top in (source, folder))
+    if new > shutil.disk_usage(folder).free:
+        raise Conflict(f"{folder} has no room for the restored files")
+    return new + old
+
+
+def mark(path: Path) -> None:
+    """Create a durable marker at this path. It is a folder, because `mkdir` follows no link."""
+    path.mkdir(exist_ok=True)
+    sync(path.parent)
+
+
+def graft(folder: Path, source: Path, paths: Sequence[str]) -> None:
+    """Copy `paths` from `source` into the unused folder, idempotently. Skip missing paths."""
+    with _locked(folder) as lock:
+        for path in existing(source, paths):
+            existing(folder, [path])
+            for parent in reversed(Path(path).parents):
+                if not (folder / parent).exists():
+                    make_like(folder / parent, source / parent)
+            _graft_one(folder, folder / path, source / path, lock)
+            sync(folder)
+
+
+def _graft_one(folder: Path, place: Path, new: Path, lock: int) -> None:
+    """Replace one file or folder. In a set that is one step, so no snapshot has half of it."""
+    is_in_set, scratch = _IN_SET.fullmatch(str(folder)), place.with_name(".meshswarm-restore")
+    if is_in_set:
+        scratch = folder.parents[1] / "scratch" / folder.name
+    _run("rm", "-rf", str(scratch), stdin=lock)
+    copy(new, scratch, lock)
+    if is_in_set and os.path.lexists(place):
+        _exchange(scratch, place)
+        _run("rm", "-rf", str(scratch), stdin=lock)
+    else:
+        _run("rm", "-rf", "--one-file-system", str(place), stdin=lock)
+        scratch.rename(place)
+
+
+def make_like(folder: Path, model: Path) -> None:
+    """Create an empty folder with the owner and mode of `model`, if `model` exists."""
+    folder.mkdir(parents=True, exist_ok=True)
+    if model.is_dir():
+        os.chown(folder, model.stat().st_uid, model.stat().st_gid)
+        shutil.copymode(model, folder)
+
+
+def copy(source: Path, target: Path, lock: int = subprocess.DEVNULL) -> None:
+    """Copy a file or folder with all its attributes, and wait until it is on the disk."""
+    _run("cp", "-aT", "--reflink=auto", str(source), str(target), stdin=lock)
+    sync(target.parent)
 
 
 def unpack(folder: Path, source: socket.socket) -> None:
@@ -102,12 +178,16 @@ def replace_in_set(folder: Path, staged: Path) -> None:
         try:
             _run("cp", "-aT", "--preserve=xattr", str(staged), str(scratch), stdin=lock)
             sync(scratch)
-            rename = ctypes.CDLL(None, use_errno=True).renameat2
-            if rename(_AT_FDCWD, bytes(scratch), _AT_FDCWD, bytes(folder), _RENAME_EXCHANGE):
-                raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+            _exchange(scratch, folder)
         finally:
             _run("rm", "-rf", str(scratch), stdin=lock)
     sync(folder)
+
+
+def _exchange(one: Path, other: Path) -> None:
+    rename = ctypes.CDLL(None, use_errno=True).renameat2
+    if rename(_AT_FDCWD, bytes(one), _AT_FDCWD, bytes(other), _RENAME_EXCHANGE):
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
 def empty(folder: Path) -> None:
@@ -150,7 +230,11 @@ def sync(folder: Path) -> None:
 
 def size_of(folder: Path) -> int:
     """Return how many bytes of the disk the folder takes. Files may vanish meanwhile."""
-    said = subprocess.run(["du", "-sk", f"{folder}/"], capture_output=True).stdout.split()
+    return _usage(f"{folder}/")
+
+
+def _usage(path: str) -> int:
+    said = subprocess.run(["du", "-sk", path], capture_output=True).stdout.split()
     return 1024 * int(said[0]) if said else 0
 
 

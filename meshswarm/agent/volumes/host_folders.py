@@ -6,10 +6,13 @@ The new data waits beside the path, and the old data ends up there.
 import os
 import shutil
 import subprocess
+from collections.abc import Sequence
 from pathlib import Path
 
 from meshswarm.agent.volumes import folders
 from meshswarm.errors import Conflict
+from meshswarm.formats.wording import size
+from meshswarm.model.host_data import literal
 from meshswarm.model.volume_transfer import aside_name, staged_name
 
 
@@ -20,11 +23,7 @@ def scratch_of(path: Path) -> Path:
 
 def stage_empty(path: Path, transfer_id: str) -> None:
     """Stage an empty folder, with the owner and mode of the present one."""
-    staged = Path(staged_name(str(path), transfer_id))
-    staged.mkdir(parents=True, exist_ok=True)
-    if path.is_dir():
-        os.chown(staged, path.stat().st_uid, path.stat().st_gid)
-        shutil.copymode(path, staged)
+    folders.make_like(Path(staged_name(str(path), transfer_id)), path)
 
 
 def check(path: Path, transfer_id: str) -> None:
@@ -90,9 +89,18 @@ def delete(path: Path) -> None:
         path.unlink(missing_ok=True)
 
 
-def has_changed(path: Path, since_ns: int) -> bool:
+def has_changed(path: Path, since_ns: int, skipped: Sequence[str] = ()) -> bool:
     """Return whether a file at or below the path was written, added or removed since that time."""
     since = f"@{since_ns // 10**9}.{since_ns % 10**9:09}"
-    argv = ["find", str(path), "-newerct", since, "-print", "-quit"]
+    pruned = (word for one in skipped for word in ("-path", literal(path / one), "-prune", "-o"))
+    argv = ["find", str(path), *pruned, "-newerct", since, "-print", "-quit"]
     found = subprocess.run(argv, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
     return bool(found.stdout or found.returncode)  # it fails if a file vanishes
+
+
+def require_room(folder: Path, what: str, size_bytes: int) -> None:
+    """Raise `Conflict` unless the bytes fit into the folder, and leave some room there."""
+    folder.mkdir(parents=True, exist_ok=True)
+    disk = shutil.disk_usage(folder)
+    if disk.free - size_bytes < min(disk.total // 20, 1 << 30):
+        raise Conflict(f"{what} needs {size(size_bytes)}, and {folder} has {size(disk.free)} free")

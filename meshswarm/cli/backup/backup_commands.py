@@ -1,27 +1,30 @@
 """`meshswarm backup`: enable backups to a repository, make them, list them and try them."""
 
+from functools import partial
 from typing import Annotated, Any
 
 import typer
 from attrs import evolve, fields_dict
 
-from meshswarm.actions.backups import enabling, restoring, running
-from meshswarm.actions.backups.restoring import data_meant
+from meshswarm.actions.backups import copies, enabling, restoring, running
 from meshswarm.actions.events import Tell
 from meshswarm.cli.backup import rows
-from meshswarm.cli.backup.backup_restore import STATUS, restore
+from meshswarm.cli.backup.backup_open import open_
+from meshswarm.cli.backup.backup_restore import restore
+from meshswarm.cli.backup.data_restore import STATUS
 from meshswarm.cli.backup.login import CaCertificate, EnvFile, SshKey, repository_of
 from meshswarm.cli.backup.secret import PassphraseFile
 from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.tasks.execute import CommandAtEnd
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
-from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.messages import confirm, say, say_notice
 from meshswarm.cli.terminal.options import Detach, Format, Options, Output, options_of
 from meshswarm.cli.terminal.output import Listing, show, show_document
 from meshswarm.cli.terminal.progress import act, printing
 from meshswarm.cli.terminal.rows import effects
 from meshswarm.client import Client
 from meshswarm.errors import MeshswarmError
-from meshswarm.features.backup.decide.restores import saved_as
+from meshswarm.features.backup.decide.copies import Copy
 from meshswarm.formats.wording import listed
 from meshswarm.model.backup import MAX_KEEP, Keep
 from meshswarm.pacing import wall_clock
@@ -146,27 +149,31 @@ def ls(
     ctx: typer.Context,
     name: Annotated[
         str | None,
-        typer.Argument(metavar="[NAME]", help="Show only the data of this service or volume."),
+        typer.Argument(
+            metavar="[NAME]", help="List only the copies of this service, volume or stack."
+        ),
     ] = None,
     filters: Filters = None,
     watch: Watch = False,
     output: Output = None,
 ) -> None:
-    """List the backups with their age and contents, the newest first.
+    """List every copy of the data, the newest first.
+
+    These are backups, snapshots, kept files, and data that a restore or a takeover has replaced.
 
     Example: `meshswarm backup ls shop_db`
     """
 
-    async def make(_: Client, view: View) -> Listing:
-        backups.find_plan(view)
-        found = backups.newest_first(view)
+    async def make(client: Client, view: View) -> Listing:
+        found = await copies.gathered(client, view, say_notice, with_sizes=True)
         if name is not None:
-            names = saved_as(view, data_meant(view, name))
-            found = [evolve(b, parts=tuple(p for p in b.parts if p.name in names)) for b in found]
-            found = [one for one in found if one.parts]
-        return rows.backup_listing(found, wall_clock.now_ms())
+            names = {one.name for one in copies.choice_of(view, found, name).sources}
+            found = [own for one in found if (own := one.only(names)).content.parts]
+        return rows.copy_listing(view, found)
 
-    show_list(options_of(ctx, output), backups.TABLES, make, filters=filters, watch=watch)
+    show_list(
+        options_of(ctx, output), (*backups.TABLES, Table.STACKS), make, filters=filters, watch=watch
+    )
 
 
 @app.command("status")
@@ -183,12 +190,42 @@ def _show_status(options: Options) -> View:
     if options.format in (Format.JSON, Format.YAML):
         show_document(options, rows.status_document(view, wall_clock.now_ms()))
     else:
-        lines = rows.status_lines(view, wall_clock.now_ms())
+        now_ms = wall_clock.now_ms()
+        work = [] if backups.plan_of(view) else list(rows.work_lines(view, now_ms))
+        lines = [("repository", "none"), *work] if work else rows.status_lines(view, now_ms)
         print("\n".join(f"{heading:15}{text}" for heading, text in lines if text))
     return view
 
 
 app.command("restore")(restore)
+app.command("open", cls=CommandAtEnd)(open_)
+
+
+@app.command("rm")
+def remove(
+    ctx: typer.Context,
+    names: Annotated[list[str], typer.Argument(metavar="COPY...", help="Names from `backup ls`.")],
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask first.")] = False,
+    output: Output = None,
+) -> None:
+    """Delete snapshots, kept files or replaced data.
+
+    Example: `meshswarm backup rm replaced-k3f9xq`
+    """
+
+    async def find(client: Client) -> list[Copy]:
+        known = await copies.gathered(client, await client.read(*backups.TABLES), say_notice)
+        return [copies.find_copy(known, name) for name in dict.fromkeys(names)]
+
+    options = options_of(ctx, output)
+    found = ask(options, find)
+    for copy in found:
+        copies.check_removable(copy)
+    data = listed(sorted({part.name for one in found for part in one.content.parts}), most=5)
+    confirm(f"this deletes {listed(names)}, with earlier data of {data}", "Delete?", yes=yes)
+    for copy in found:
+        ask(options, partial(copies.remove, copy=copy))
+    show(options, effects([(one.name, "removed") for one in found]))
 
 
 @app.command("drill")
@@ -215,7 +252,7 @@ def drill(ctx: typer.Context, output: Output = None) -> None:
 
 @app.command("cancel")
 def cancel(ctx: typer.Context, output: Output = None) -> None:
-    """End the backup, drills and restores that are under way. No data is changed.
+    """Cancel backups, drills and restores; close copies. No data is changed.
 
     Example: `meshswarm backup cancel`
     """
@@ -244,5 +281,5 @@ def resume(ctx: typer.Context, output: Output = None) -> None:
     Example: `meshswarm backup resume`
     """
     options = options_of(ctx, output)
-    ask(options, lambda client: enabling.change(client, is_held=False))
-    _show_status(options)
+    if ask(options, enabling.resume):
+        _show_status(options)

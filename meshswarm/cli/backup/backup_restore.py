@@ -1,29 +1,18 @@
-"""`meshswarm backup restore`: bring data back from the repository."""
+"""`meshswarm backup restore`: bring data back from any copy, or a cluster from the repository."""
 
-import re
+from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from meshswarm.actions.backups import restoring
-from meshswarm.actions.events import Tell
+from meshswarm.cli.backup.choosing import Asked, At, until_of
+from meshswarm.cli.backup.data_restore import export, restore_data
 from meshswarm.cli.backup.login import CaCertificate, EnvFile, SshKey, repository_of
-from meshswarm.cli.backup.rows import restore_listing
 from meshswarm.cli.backup.secret import PassphraseFile
-from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.hosts.dialogue import Addresses, Docker, Managers, SshConfig, WheelFolder
 from meshswarm.cli.nodes.new_node import Config, DataDir, NodeName, Runtimes
-from meshswarm.cli.terminal.messages import confirm, say
-from meshswarm.cli.terminal.options import WAIT_S, Detach, Options, Output, Timeout, options_of
-from meshswarm.cli.terminal.output import show
-from meshswarm.cli.terminal.progress import act
-from meshswarm.cli.terminal.timestamps import instant_of
-from meshswarm.client import Client
-from meshswarm.formats.wording import listed, span
+from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Timeout, options_of
 from meshswarm.pacing import wall_clock
-from meshswarm.store.view import Table
-
-STATUS = "meshswarm backup status"
 
 _OF_CLUSTER = ("passphrase_file", "env_file", "ssh_key", "cacert", "address", "runtime")
 _OF_THIS_HOST = ("name", "config", "data_dir")
@@ -32,14 +21,17 @@ _OF_SSH = ("managers", "docker", "wheels", "ssh_config")
 Names = Annotated[
     list[str] | None,
     typer.Argument(
-        metavar="NAME",
-        help="The service, or a volume, path or whole stack. With --cluster: the new hosts as "
-        "USER@HOST, or none for this host.",
+        metavar="NAME [COPY]",
+        help="The service, or a volume, path or whole stack; then a name from `backup ls`, a tar "
+        "file, or - for standard input. With --cluster: the new hosts as USER@HOST, or none for "
+        "this host.",
     ),
 ]
 Target = Annotated[
     str | None,
-    typer.Option("--node", metavar="NODE", help="The node that takes a lost node's place."),
+    typer.Option(
+        "--node", metavar="NODE", help="Put a new volume, or a lost node's data, on this node."
+    ),
 ]
 Cluster = Annotated[
     str | None,
@@ -49,14 +41,24 @@ Cluster = Annotated[
         help="Bring back the whole cluster on empty hosts. The options before --yes need it.",
     ),
 ]
-At = Annotated[
+Into = Annotated[
     str | None,
     typer.Option(
-        "--at",
-        metavar="TIME",
-        help="Take the newest backup up to this time: a name from `backup ls`, a date with its "
-        "time, or an age such as 36h.",
-        show_default="now",
+        "--into", metavar="NAME", help="Restore into this volume, service or stack instead."
+    ),
+]
+Paths = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--path",
+        metavar="PATH",
+        help="Restore only this file or folder, by its path in the container. Repeat it for more.",
+    ),
+]
+To = Annotated[
+    Path | None,
+    typer.Option(
+        "--to", metavar="FILE", help="Write a tar file, and change no data; - is standard output."
     ),
 ]
 
@@ -84,20 +86,29 @@ def restore(
     detach: Detach = False,
     timeout: Timeout = WAIT_S,
     output: Output = None,
+    into: Into = None,
+    path: Paths = None,
+    to: To = None,
 ) -> None:
     """Bring back a service's data, or the whole cluster.
 
     If the service's node is down, the data goes to another node. Data that is replaced is kept
     aside. The command ends when the services run. With --cluster, run it again to continue.
 
-    Example: `meshswarm backup restore shop_db --at 2030-01-31T12:00`
+    Example: `meshswarm backup restore shop_db --at 'yesterday 14:00'`
     """
-    options, until_ms = options_of(ctx, output), until_of(at, wall_clock.now_ms())
+    options = options_of(ctx, output)
     _check_options(ctx)
     if cluster is None:
-        if not names or len(names) > 1:
+        if not names or len(names) > 2:
             raise typer.BadParameter("name one service, or use --cluster", param_hint="NAME")
-        _restore_data(options, names[0], until_ms, node, yes=yes, detach=detach, timeout=timeout)
+        asked = Asked(
+            name=names[0], copy=next(iter(names[1:]), None), at=at, paths=path or (), node=node
+        )
+        if to is not None:
+            export(options, asked, to)
+        else:
+            restore_data(options, asked, into, yes=yes, wait_s=None if detach else timeout)
         return
     from meshswarm.cli.backup.backup_restore_cluster import Rebuilder
     from meshswarm.cli.hosts.over_ssh import Choices
@@ -113,6 +124,7 @@ def restore(
         runtimes=checked_runtimes(runtime),
         addresses=address or (),
     )
+    until_ms = until_of(at, wall_clock.now_ms())
     repository = repository_of(cluster, passphrase_file, env_file, ssh_key, cacert, is_new=False)
     rebuilder = Rebuilder(options, repository, until_ms, chosen)
     if names:
@@ -125,8 +137,12 @@ def _check_options(ctx: typer.Context) -> None:
     """Refuse the options that belong to another form of the command."""
     if ctx.params["cluster"] is None:
         _refuse(ctx, (*_OF_CLUSTER, *_OF_THIS_HOST, *_OF_SSH), "needs --cluster")
+        if ctx.params["to"]:
+            _refuse(ctx, ("into", "detach"), "does not go with --to")
+        if len(ctx.params["names"] or ()) > 1:
+            _refuse(ctx, ("at",), "does not go with the name of a copy")
         return
-    _refuse(ctx, ("node", "detach"), "does not go with --cluster")
+    _refuse(ctx, ("node", "detach", "into", "path", "to"), "does not go with --cluster")
     if ctx.params["names"]:
         _refuse(ctx, _OF_THIS_HOST, "is only for a restore on this host")
         return
@@ -138,43 +154,3 @@ def _check_options(ctx: typer.Context) -> None:
 def _refuse(ctx: typer.Context, parameters: tuple[str, ...], why: str) -> None:
     if given := [one.replace("_", "-") for one in parameters if ctx.params[one]]:
         raise typer.BadParameter(f"this option {why}", param_hint=f"--{given[0]}")
-
-
-def _restore_data(
-    options: Options,
-    name: str,
-    until_ms: int | None,
-    node: str | None,
-    *,
-    yes: bool,
-    detach: bool,
-    timeout: float,
-) -> None:
-    now_ms = wall_clock.now_ms()
-    view = ask(options, lambda client: client.read(*{*restoring.TABLES, Table.STACKS}))
-    rows = restoring.planned(view, name, until_ms=until_ms, node=node)
-    for line in (line for row in rows for line in restoring.described(view, row)):
-        say(line)
-    age = span(max(0, now_ms - min(view.backups[row.backup].started_at_ms for row in rows)))
-    titles = listed(sorted({row.title for row in rows}))
-    confirm(f"{titles} will run without the writes of the last {age}", "Restore?", yes=yes)
-
-    async def work(client: Client, *, tell: Tell) -> None:
-        if detach:
-            await restoring.begin(client, rows)
-        ended = (
-            rows if detach else await restoring.restore(client, rows, timeout_s=timeout, tell=tell)
-        )
-        show(options, restore_listing(view, ended))
-
-    act(options, work, STATUS)
-
-
-def until_of(at: str | None, now_ms: int) -> int | None:
-    """Return the last millisecond of the day, minute or second that `--at` names."""
-    at_ms = instant_of(at, now_ms, "--at")
-    if at is None or at_ms is None:
-        return None
-    if re.fullmatch(r"\d{4}-\d\d-\d\d", at):
-        return at_ms + 24 * 3_600_000 - 1
-    return at_ms + (59_999 if re.fullmatch(r".{11}\d\d:\d\d(Z|[+-].+)?", at) else 999)

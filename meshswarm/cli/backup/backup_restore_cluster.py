@@ -96,9 +96,11 @@ class Rebuilder:
     def _summary(self) -> str:
         view = self._view
         at_ms = view.backups[self._backup].started_at_ms
+        has_wal = not self._is_dated and any(x.recovery for x in view.backups[self._backup].parts)
         return (
             f"the cluster {self._name} with {count(len(view.services), 'service')} comes back as "
             f"it was at {time_of(view, at_ms)}, {span(max(0, wall_clock.now_ms() - at_ms))} ago"
+            + ("; PostgreSQL also gets its later WAL" if has_wal else "")
         )
 
     def _context_for(self, first: Host) -> str:
@@ -125,7 +127,7 @@ class Rebuilder:
             raise Conflict(
                 f"this cluster has begun with the backup {backup}, not {self._backup}",
                 where=where,
-                hint="leave out --at to continue, or use an empty host",
+                hint=f"continue with --at {backup}, or use an empty host",
             )
         self._backup = backup
         say(f"continuing the restore of the backup {backup}")
@@ -140,6 +142,7 @@ class Rebuilder:
                     repository=self._saved.repository,
                     backup=self._backup,
                     accepts_sizes=self._is_dated,
+                    replays=not self._is_dated and self._backup == self._saved.backup,
                     timeout_s=self._chosen.timeout_s,
                     tell=tell,
                 )

@@ -28,8 +28,9 @@ from meshswarm.cli.nodes.start_node import start_here
 from meshswarm.cli.terminal.messages import say
 from meshswarm.errors import Conflict
 from meshswarm.formats.wording import count
+from meshswarm.model.alert import ON_HOLD
 from meshswarm.settings import Settings, load_settings
-from meshswarm.store.lookups.backups import plan_of
+from meshswarm.store.lookups.backups import RESUME, plan_of
 from meshswarm.store.view import View
 
 if TYPE_CHECKING:
@@ -65,6 +66,7 @@ def restore(
         reader, slices, view = read(data, passphrase_file, key_file)
     address = address_of(address, must_be_free=not no_start)
     begin_with(place, address, reader, slices, view)
+    say(f"note: {ON_HOLD}; {RESUME}")
     start_here(place.config, no_start=no_start)
 
 

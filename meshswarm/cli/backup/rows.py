@@ -1,15 +1,17 @@
 """Describe backups, restores and their plan, for programs and for people."""
 
 from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
 
 from attrs import asdict
 
-from meshswarm.actions.backups.restoring import state_of
+from meshswarm.actions.backups.opening import state_of
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.cli.terminal.rows import instant
-from meshswarm.features.backup.decide.orders import next_backup_ms, next_drill_ms
+from meshswarm.features.backup.decide.copies import Copy
+from meshswarm.features.backup.decide.orders import next_backup_ms, next_drill_ms, with_unnamed
 from meshswarm.formats.wording import age, first_few, listed, size
-from meshswarm.model.backup import Backup, Part, Restore
+from meshswarm.model.backup import Backup, Part, Restore, trial_name
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
@@ -69,6 +71,51 @@ def backup_listing(rows: Sequence[Backup], now_ms: int) -> Listing:
     return Listing(columns=columns, rows=[backup_row(one) for one in rows], if_empty=empty)
 
 
+def copy_row(view: View, copy: Copy) -> Row:
+    """Return the keys that a copy of any kind has besides those of a backup."""
+    return {
+        "kind": copy.kind,
+        "place": name_of(view, copy.origin.node_id) if copy.origin else "repository",
+        "reason": copy.reason,
+        "expires_at": instant(copy.expires_ms) if copy.expires_ms else None,
+    }
+
+
+def copy_listing(view: View, copies: Sequence[Copy]) -> Listing:
+    """Return a table of copies, with their times by this machine's clock, as `--at` reads them."""
+    by_name = {one.name: one for one in copies}
+
+    def local(at_ms: int) -> datetime:
+        return datetime.fromtimestamp(at_ms // 1_000, UTC).astimezone()
+
+    def time(row: Row) -> str:
+        return f"{local(by_name[str(row['name'])].content.started_at_ms):%Y-%m-%d %H:%M}"
+
+    def contents(row: Row) -> str:
+        saved = [one.name for one in by_name[str(row["name"])].content.parts if one.snapshot]
+        return first_few(list(dict.fromkeys(saved)), 3)
+
+    def why(row: Row) -> str:
+        copy = by_name[str(row["name"])]
+        state = "" if row["state"] == "whole" else row["state"]
+        end = copy.expires_ms and f"kept until {local(copy.expires_ms):%Y-%m-%d}"
+        return "; ".join(map(str, filter(None, (state or copy.reason, row["message"], end))))
+
+    columns = (
+        Column("NAME", "name", is_kept=True),
+        Column("TIME", time, is_kept=True),
+        Column("SIZE", lambda row: size(row["size_bytes"]) if row["size_bytes"] else None),
+        Column("NEW", lambda row: size(row["added_bytes"]), is_wide=True),
+        Column("PLACE", "place", is_kept=True),
+        Column("CONTENTS", contents),
+        Column("WHY", why, is_note=True),
+    )
+    way = "backup run" if backups.plan_of(view) else "backup enable REPOSITORY"
+    empty = f"there is no backup yet, and no other copy; begin with `meshswarm {way}`"
+    rows = [{**backup_row(one.content), **copy_row(view, one)} for one in copies]
+    return Listing(columns=columns, rows=rows, if_empty=empty)
+
+
 def restore_row(view: View, row: Restore) -> Row:
     """Return a restore or a drill."""
     return {
@@ -107,7 +154,8 @@ def status_document(view: View, now_ms: int) -> Row:
         "next_drill_at": instant(drill_ms) if drill_ms else None,
         "last_backup": next(map(backup_row, backups.newest_first(view)), None),
         "drills": [restore_row(view, one) for one in rows if one.is_drill],
-        "restores": [restore_row(view, one) for one in rows if not one.is_drill],
+        "restores": [restore_row(view, one) for one in rows if one.swaps],
+        "opened": [restore_row(view, one) for one in rows if one.opening and not one.is_over],
         "unsaved": sorted({one.name for one in backups.unsaved(view)}),
         "excluded": _excluded(view),
         "troubles": [f"{one.text}: {one.command}" for one in backups.troubles(view, now_ms)],
@@ -135,17 +183,29 @@ def status_lines(view: View, now_ms: int) -> Iterator[tuple[str, str]]:
     rules = asdict(plan.keep).items() if plan.keep else ()
     yield "keep", ",".join(f"{rule}={amount}" for rule, amount in rules if amount) or "all"
     unnamed = {one.service for one in view.held_volumes.values() if one.unnamed_of in view.services}
+    unnamed -= {
+        *with_unnamed(view),
+        *(trial_name(x, row.id) for row in _by_time(view) for x in row.trials),
+    }
     yield "not saved yet", ", ".join(sorted({one.name for one in backups.unsaved(view)}))
     yield "excluded", ", ".join(_excluded(view))
     yield "never saved", f"the unnamed volumes of {listed(sorted(unnamed))}" if unnamed else ""
+    yield from work_lines(view, now_ms)
+
+
+def work_lines(view: View, now_ms: int) -> Iterator[tuple[str, str]]:
+    """Yield the last drills, the restores of the last day, and the open copies."""
     for row in _by_time(view):
-        if row.is_drill or not row.is_over or now_ms - row.ended_at_ms < 24 * 3_600_000:
+        is_recent = row.swaps and now_ms - row.ended_at_ms < 24 * 3_600_000
+        if row.is_drill or not row.is_over or is_recent:
             text = f"{row.title}, {age(row.started_at_ms, now_ms)} ago, {state_of(view, row)}"
-            yield "drill" if row.is_drill else "restore", text
+            yield row.work, text
 
 
 def _excluded(view: View) -> list[str]:
-    return sorted({one.name for one in backups.data_in(view) if one.is_excluded})
+    data = backups.data_in(view)
+    folders = {f"{one.name}/{folder}" for one in data for folder in one.skipped}
+    return sorted(folders | {one.name for one in data if one.is_excluded})
 
 
 def _by_time(view: View) -> list[Restore]:

@@ -120,7 +120,9 @@ class Copies:
         is_gone = (
             held.service not in self._view.service_ids and held.service not in self._view.job_ids
         )
-        return is_gone and bool(names) and all((name, node_id) in self._in_use for name in names)
+        if is_gone and not names:  # its unnamed volumes went with it
+            return self._unnamed(held, node_id)[1] == "missing"
+        return is_gone and all((name, node_id) in self._in_use for name in names)
 
     @cached_property
     def _in_use(self) -> set[tuple[str, NodeId]]:

@@ -178,6 +178,12 @@ def drain(
     detach: NoWait = False,
     timeout: Timeout = DRAIN_WAIT_S,
     output: Output = None,
+    force: Annotated[
+        bool,
+        typer.Option(
+            "--force", help="Move services with a standby even if they lose unnamed volumes."
+        ),
+    ] = False,
 ) -> None:
     """Move all tasks off nodes, and wait until the nodes are empty.
 
@@ -193,7 +199,7 @@ def drain(
     limit_s = (
         0.0 if deadline is None else spec_edits.parsed(parse_text.duration, deadline, "--deadline")
     )
-    _set(ctx, nodes, "drain", limit_s, detach, timeout, output)
+    _set(ctx, nodes, "drain", limit_s, detach, timeout, output, force=force)
 
 
 @app.command("pause")
@@ -232,6 +238,8 @@ def _set(
     detach: bool,
     timeout_s: float,
     output: Format | None,
+    *,
+    force: bool = False,
 ) -> None:
     from meshswarm.actions.nodes.availability import set_availability
     from meshswarm.cli.terminal.progress import act
@@ -240,7 +248,7 @@ def _set(
         set_availability, names=nodes, availability=Availability(word), drain_s=drain_s
     )
     wait_s = None if detach else timeout_s
-    act(options_of(ctx, output), partial(action, wait_s=wait_s), "meshswarm node ls")
+    act(options_of(ctx, output), partial(action, wait_s=wait_s, force=force), "meshswarm node ls")
 
 
 async def nodes_and_managers(client: Client) -> tuple[View, list[Answer]]:

@@ -93,7 +93,7 @@ def cp(
 
     TASK is the id of a task, SERVICE.SLOT or SERVICE. For a plain process, paths are those of its
     host, and files are read and written as the user of the process. Copies do not keep the owner.
-    Links are copied as links.
+    Links are copied as links. `DIRECTORY/.` copies the content of a directory.
 
     Example: `meshswarm cp shop_web.1:/etc/nginx ./nginx`
     """
@@ -106,7 +106,8 @@ def cp(
     if there.target is not None:
         target = Path(here.path)
         what = "directory" if target.is_dir() else "file"
-        parent, name = landing(here.path, what, PurePosixPath(there.path).name or "root")
+        name = "." if there.path.endswith("/.") else PurePosixPath(there.path).name or "root"
+        parent, name = landing(here.path, what, name)
         if not Path(parent).is_dir():
             raise NotFound(f"there is no directory {parent}", hint=f"mkdir -p {parent}")
         count = ask(options, lambda client: _fetch(client, there, Path(parent), name))
@@ -116,6 +117,8 @@ def cp(
         if not os.path.lexists(local):
             raise NotFound(f"there is no file or directory {local}")
         name = local.name if local.is_symlink() else local.resolve().name
+        if there.path.endswith("/."):
+            local, name = local.resolve(), "."
         count, path = ask(options, lambda client: _bring(client, local, name, here))
         say(f"{counted(count, 'file')} copied to {here.target}:{path}")
 

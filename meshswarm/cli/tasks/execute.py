@@ -170,7 +170,7 @@ def exec_(
         task = running_task(view, name)
         if view.service_named(name) is not None and len(view.tasks_of(task.service_id)) > 1:
             say(f"in {label(view, task)}, task {task.id}")
-        return await _attach(client, view, task, request)
+        return await attach(client, view, task, request)
 
     raise typer.Exit(ask(options_of(ctx), work))
 
@@ -224,9 +224,17 @@ def run(
 
     async def work(client: Client) -> int:
         async with task_for_run(client, target, request, no_deps=no_deps, build=build) as found:
-            return await _attach(client, *found, request)
+            return await attach(client, *found, request)
 
     raise typer.Exit(ask(options_of(ctx), work))
+
+
+def command_request(
+    argv: tuple[str, ...], flags: str, user: str, variables: list[str] | None, workdir: str
+) -> PipeRequest:
+    """Return the request for a command in a task. Without `flags`, those of Compose apply."""
+    changes = _changes(user, variables, workdir)
+    return _request(flags or _usual_flags(), kind=PipeKind.RUN, argv=argv, **changes)
 
 
 def _usual_flags() -> str:
@@ -265,7 +273,8 @@ def _request(flags: str, **fields: Any) -> PipeRequest:
         raise typer.BadParameter(str(error)) from error
 
 
-async def _attach(client: Client, view: View, task: Task, request: PipeRequest) -> int:
+async def attach(client: Client, view: View, task: Task, request: PipeRequest) -> int:
+    """Run the command in the task, with this terminal. Return its exit code."""
     has_input, has_terminal = request.has_input, request.window is not None
     async with pipe_to(client, view, task, request) as pipe:
         with ExitStack() as stack:

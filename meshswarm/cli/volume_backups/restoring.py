@@ -1,15 +1,17 @@
 """Upload a backup to a staging volume, and let the cluster put it in place of the volume."""
 
 import asyncio
+import io
 import secrets
 import sys
+import tarfile
 from collections.abc import AsyncGenerator, Iterator
-from contextlib import ExitStack, aclosing, contextmanager
+from contextlib import ExitStack, aclosing, contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
 import typer
-from attrs import evolve
+from attrs import evolve, frozen
 
 from meshswarm.actions.services.names import volume_name
 from meshswarm.actions.volumes.transfers import begin_restore, follow, target_of
@@ -19,8 +21,15 @@ from meshswarm.cli.terminal.rows import instant
 from meshswarm.cli.volume_backups.kept import ANSWER_S, keepers, streamed
 from meshswarm.cli.volume_backups.saving import TABLES, progress
 from meshswarm.client import Client
-from meshswarm.errors import Conflict, Denied, Invalid, NotFound
-from meshswarm.features.volume_backups.file import PIECE_BYTES, Note, Unpacker
+from meshswarm.errors import Conflict, Denied, Invalid, MeshswarmError, NotFound
+from meshswarm.features.volume_backups.file import (
+    HEAD_BYTES,
+    NOTE,
+    PIECE_BYTES,
+    Note,
+    Packer,
+    Unpacker,
+)
 from meshswarm.formats import codec
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
@@ -31,28 +40,107 @@ from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import names_on
 from meshswarm.store.view import View
 
+STATE_MAGIC = b"meshbak"
+"""Begins the files of `cluster backup`, whose module is slow to import."""
+
+
+@frozen
+class Archive:
+    """An open file with the data of a volume: a backup with its checksum, or a plain tar."""
+
+    file: BinaryIO
+    head: bytes
+    """The bytes that were read already."""
+    name: str = "the input"
+
+    @property
+    def is_plain(self) -> bool:
+        """Return whether the file lacks the note and the checksum."""
+        return not self.head.startswith(NOTE.encode())
+
+    @property
+    def note(self) -> Note:
+        """Return the file's origin. A plain tar has neither a volume nor a time."""
+        if self.is_plain:
+            return Note(volume="", created_at_ms=0)
+        return Unpacker(self.name).note_in(self.head[:HEAD_BYTES])
+
+    async def pieces(self) -> AsyncGenerator[bytes, None]:
+        """Yield the file in the backup format. Add a note and a checksum to a plain tar."""
+        packer = Packer(self.note)
+        pack = packer.pack if self.is_plain else bytes
+        try:
+            yield (packer.head if self.is_plain else b"") + pack(self.head)
+            async with aclosing(_pieces_of(self.file)) as pieces:
+                async for piece in pieces:
+                    if packed := pack(piece):
+                        yield packed
+            if self.is_plain:
+                yield packer.tail()
+        except Invalid:
+            raise
+        except MeshswarmError as error:
+            raise Invalid(f"{self.name} is damaged: the archive breaks off") from error
+
+
+def _archive_in(file: BinaryIO, name: str, *, may_be_part: bool = False) -> Archive:
+    """Read the beginning of a file. Raises `Invalid` unless it has the data of a volume."""
+    head = b""
+    while len(head) < 8 * HEAD_BYTES and (more := file.read(PIECE_BYTES)):
+        head += more
+    archive, first = Archive(file, head, name), None
+    if not archive.is_plain:
+        return archive
+    if head.startswith(STATE_MAGIC):
+        raise Invalid(f"{name} has the state of a cluster", hint="meshswarm cluster restore FILE")
+    with suppress(tarfile.TarError), tarfile.open(fileobj=io.BytesIO(head), mode="r|") as members:
+        first = members.next()
+    if first is None or not (may_be_part or (first.isdir() and first.name == ".")):
+        way = "for single files of a tar, use `meshswarm backup restore NAME FILE --path PATH`"
+        raise Invalid(
+            f"{name} is not a backup of a {'whole ' if first else ''}volume",
+            hint=way if first else "name a tar file; decompress a compressed one first",
+        )
+    return archive
+
+
+@contextmanager
+def archive_at(source: str, *, may_be_part: bool = False) -> Iterator[Archive]:
+    """Yield this file, or standard input. With `may_be_part`, it need not have a whole volume."""
+    with _checked(source, may_be_part=may_be_part) as file:
+        with _reading(source):
+            name = "the input" if source == "-" else source
+            archive = _archive_in(file, name, may_be_part=may_be_part)
+        yield archive
+
 
 @contextmanager
 def opened(source: str) -> Iterator[BinaryIO | str]:
-    """Yield the file that the user means, or the name of a kept backup.
-
-    A file that can be read twice is checked here, which saves the upload of a damaged one.
-    """
-    if source == "-" and sys.stdin.isatty():
-        raise typer.BadParameter("name a file, or redirect the input", param_hint="BACKUP")
+    """Yield the file that the user means, or the name of a kept backup."""
     if backups.BACKUP_NAME.fullmatch(source) and not Path(source).exists():
         yield source
-        return
+    else:
+        with _checked(source) as file:
+            yield file
+
+
+@contextmanager
+def _checked(source: str, *, may_be_part: bool = False) -> Iterator[BinaryIO]:
+    """Open a file. If it can be read twice, check it first to avoid uploading a damaged file."""
+    if source == "-" and sys.stdin.isatty():
+        raise typer.BadParameter("name a file, or redirect the input", param_hint="BACKUP")
     with ExitStack() as stack:
         with _reading(source):
             file = stack.enter_context(
                 open(0 if source == "-" else source, "rb", buffering=0, closefd=source != "-")
             )
             if source != "-" and file.seekable():
-                check = Unpacker(source)
-                while piece := file.read(PIECE_BYTES):
-                    check.unpack(piece)
-                check.finish()
+                if not (archive := _archive_in(file, source, may_be_part=may_be_part)).is_plain:
+                    check = Unpacker(source)
+                    check.unpack(archive.head)
+                    while piece := file.read(PIECE_BYTES):
+                        check.unpack(piece)
+                    check.finish()
                 file.seek(0)
         yield file
 
@@ -66,11 +154,15 @@ async def restore_from(
     if isinstance(source, str):
         pieces = streamed(client, (await keepers(client, [source]))[source], backups.READ, source)
     else:
-        pieces = _pieces_of(source)
+        with _reading("the backup"):
+            pieces = (
+                await Calls("read the backup", 1).run(_archive_in, source, "the input")
+            ).pieces()
     link = await client.reach(target)
     upload = Upload(id=secrets.token_hex(6), volume=volume, force=force)
-    note = await _stage(link, upload, pieces)
-    say(f"checked the backup of {note.volume} from {instant(note.created_at_ms)}")
+    note = await stage(link, upload, pieces)
+    if note.volume:
+        say(f"checked the backup of {note.volume} from {instant(note.created_at_ms)}")
     try:
         lost = await begin_restore(client, upload, target)
     except (Conflict, Denied, Invalid):
@@ -95,7 +187,7 @@ def left_on(view: View, node_id: NodeId, volume: str) -> list[str]:
     return sorted({name for names in slots if volume in names for name in names} - {volume})
 
 
-async def _stage(link: NodeLink, upload: Upload, pieces: AsyncGenerator[bytes, None]) -> Note:
+async def stage(link: NodeLink, upload: Upload, pieces: AsyncGenerator[bytes, None]) -> Note:
     """Send the backup, and return its note once the node has checked and stored all of it."""
     async with link.stream(backups.STAGE, codec.unstructure(upload)) as answers:
         await anext(answers)
@@ -136,7 +228,7 @@ def _reading(name: str) -> Iterator[None]:
         yield
     except FileNotFoundError as error:
         raise NotFound(
-            f"there is no file or kept backup {name!r}", hint="meshswarm volume backups ls"
+            f"there is no file or kept backup {name!r}", hint="meshswarm backup ls"
         ) from error
     except OSError as error:
         raise Invalid(f"cannot read {name}: {error.strerror}") from error

@@ -10,13 +10,14 @@ from meshswarm.actions.standby import snapshots, takeovers
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.project.choice import volume_meant
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
-from meshswarm.cli.terminal.messages import confirm
+from meshswarm.cli.terminal.messages import confirm, say
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Timeout, options_of
 from meshswarm.cli.terminal.output import Column, Listing, Row, show
 from meshswarm.cli.terminal.progress import act
 from meshswarm.cli.terminal.rows import effects, instant
 from meshswarm.cli.volume_transfers.commands import Volume
 from meshswarm.client import Client
+from meshswarm.features.backup.decide.copies import snapshot_name
 from meshswarm.model.standby import KeptSnapshot
 from meshswarm.store.handlers.standby.volume_sets import find_kept
 from meshswarm.store.lookups.standby import sorted_sets
@@ -87,7 +88,9 @@ def create(
     async def work(client: Client) -> str:
         view = await client.read(*TABLES)
         row = takeovers.set_with(view, volume_name(view, volume))
-        return await snapshots.keep(client, view, row, KeepSnapshot(id=row.id, label=message))
+        name = await snapshots.keep(client, view, row, KeepSnapshot(id=row.id, label=message))
+        say(f"`meshswarm backup ls` lists it as {snapshot_name(row, name)}")
+        return name
 
     options = options_of(ctx, output)
     show(options, effects([(ask(options, work), "created")]))

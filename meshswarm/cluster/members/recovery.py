@@ -34,7 +34,7 @@ from meshswarm.store.log_entry import LogEntry
 from meshswarm.store.lookups.standby import sorted_sets
 from meshswarm.store.topics.members import SetMemberAddress
 from meshswarm.store.topics.nodes import RecordNodeEvent
-from meshswarm.store.topics.standby import CancelTakeover
+from meshswarm.store.topics.standby import CancelTakeover, DoubtStreams
 from meshswarm.store.versions import WITH_AILMENTS, is_earlier
 from meshswarm.store.view import View
 
@@ -150,7 +150,8 @@ def _entries(survivor: Survivor, identity: Identity, address: str, now_us: int) 
 def leaving_out(view: View, lost: Sequence[NodeId]) -> Iterator[Command]:
     """Yield the commands that make takeovers from the other one of two managers wait for a person.
 
-    Such a manager renews its leases itself. If it is only cut off, its tasks still serve.
+    Such a manager renews its leases itself. If it is only cut off, its tasks still serve. The
+    lost managers may also have decided that a standby is no longer synchronous.
     """
     owned = [row for row in sorted_sets(view) if [row.owner] == list(lost)]
     if owned and lost[0] in view.nodes and not is_earlier(view.nodes[lost[0]], WITH_AILMENTS):
@@ -158,3 +159,5 @@ def leaving_out(view: View, lost: Sequence[NodeId]) -> Iterator[Command]:
         for row in owned:
             if row.takeover is not None:
                 yield CancelTakeover(id=row.id, takeover=row.takeover.number)
+    if any(row.policy.streams for row in view.volume_sets.values()):
+        yield DoubtStreams()

@@ -6,17 +6,22 @@ from meshswarm.compose.attributes.value_types import duration, flag, whole
 from meshswarm.compose.diagnostics import Unfit
 from meshswarm.model.standby import MAX_COPIES, StandbyPolicy
 
+POSTGRES = "postgres"
+
 MIN_LOSS_S = 5.0
 """The smallest `max_loss`. A healthy copy lacks a few seconds, so less would never take over."""
 
 
-def _copies(cursor: Cursor) -> int:
-    """Read the number of copies: true is 1, and false is 0."""
+def _copies(cursor: Cursor) -> int | str:
+    """Read `postgres`, or the number of copies: true is 1, and false is 0."""
+    if cursor.scalar() == POSTGRES:
+        return POSTGRES
     try:
         return int(flag(cursor))
     except Unfit:
         if not str(cursor.scalar()).lstrip("-").isdecimal():
-            raise Unfit(f"must be true, false or a number of copies up to {MAX_COPIES}") from None
+            most = f"a number of copies up to {MAX_COPIES}"
+            raise Unfit(f"must be true, false, {POSTGRES} or {most}") from None
     return int(whole(0, MAX_COPIES, outside=Unfit)(cursor))
 
 
@@ -31,7 +36,7 @@ ATTRIBUTES: Rows = (
         "volumes.standby",
         _copies,
         f"true, or a number up to {MAX_COPIES}: other nodes keep copies of the named volumes, "
-        "and take over when the node is lost",
+        "and take over when the node is lost. With `postgres`, no confirmed commit is lost",
     ),
     yes(
         "volumes.max_loss",
@@ -49,5 +54,9 @@ def standby_of(volumes: Section | None) -> StandbyPolicy | None:
         volumes.at("max_loss").fault("has no effect without copies; add `standby: true`")
     if not (copies := volumes.get("standby")):
         return None
+    if copies == POSTGRES:
+        if "max_loss" in volumes.places:
+            volumes.at("max_loss").fault("has no effect, since `standby: postgres` allows no loss")
+        return StandbyPolicy(streams=True)
     loss_s = volumes.get("max_loss", StandbyPolicy().max_loss_s)
     return StandbyPolicy(copies=copies, max_loss_s=loss_s)

@@ -3,6 +3,7 @@
 That of a volume becomes a job named `STACK_VOLUME-backup`, and that of a service becomes labels.
 """
 
+import posixpath
 from collections.abc import Iterator, Mapping
 
 from attrs import evolve
@@ -12,7 +13,7 @@ from meshswarm.compose.attributes.located_value import Section
 from meshswarm.compose.attributes.notation import Rows, yes
 from meshswarm.formats import cron
 from meshswarm.model.backup import DRILL, EXCLUDE
-from meshswarm.model.host_data import data_paths, is_shared, path_of
+from meshswarm.model.host_data import below, data_paths, is_shared, is_within, path_of
 from meshswarm.model.job import JobSpec, Schedule
 from meshswarm.model.service import Mode, ServiceSpec, TaskSpec
 from meshswarm.model.stack import StackSpec
@@ -24,7 +25,7 @@ ATTRIBUTES: Rows = (
     yes(
         "backup.exclude",
         value_types.list_of(value_types.text),
-        "Data that gets no backup: volumes, paths of the host, or their paths in the container",
+        "Data that gets no backup: volumes, paths of the host or the container, or parts of them",
     ),
     yes("backup.drill", value_types.flag, "Whether drills start the service on its restored data"),
 )
@@ -69,6 +70,8 @@ def _data_listed(backup: Section, key: str, spec: ServiceSpec, root: Section) ->
             for one in spec.task.mounts
             if one.source and name in (one.source, path_of(one), one.target)
         }
+        if key == "exclude" and not names:
+            names = _folder_named(given, spec, volumes)
         if not names or any("," in one for one in names):
             backup.at(key).cannot_run(
                 f"`{given:.80}` is not a named volume of {spec.name}, or one of its mounted "
@@ -76,6 +79,19 @@ def _data_listed(backup: Section, key: str, spec: ServiceSpec, root: Section) ->
             )
         found |= names
     return tuple(sorted(found))
+
+
+def _folder_named(given: str, spec: ServiceSpec, volumes: Mapping[str, Section]) -> set[str]:
+    """Return the entry for an unnamed volume, or for a folder inside some data of the service."""
+    path, kinds = posixpath.normpath(given), (MountKind.VOLUME, MountKind.BIND)
+    mounts = [one for one in spec.task.mounts if one.kind in kinds]
+    if around := [one for one in mounts if is_within(path, one.target)]:
+        mount = max(around, key=lambda one: len(one.target))
+        source = path_of(mount) or mount.source or f":{mount.target}"
+        return {"/".join(filter(None, (source, mount.subpath, *below(mount.target, [path]))))}
+    key, _, inner = path.partition("/")
+    path = f"{_name_of(key, volumes[key], spec.stack)}/{inner}" if key in volumes else path
+    return {path for one in mounts if one.source and is_within(path, path_of(one) or one.source)}
 
 
 def _jobs(root: Section, stack: StackSpec) -> Iterator[JobSpec]:

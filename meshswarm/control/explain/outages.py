@@ -82,7 +82,7 @@ def outage_of(view: View, service: Service) -> Outage | None:
     is_restoring = any(
         first.node_id == (row.replaces or row.node_id) and {*row.names} & {*first.data}
         for row in backups.restores_under_way(view)
-        if not (row.is_drill or row.failure)
+        if row.swaps and not row.failure
     )
     return evolve(first, missing=len(found), desired=len(slots), is_restoring=is_restoring)
 

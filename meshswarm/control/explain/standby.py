@@ -27,6 +27,7 @@ from meshswarm.control.standby.takeovers import (
 from meshswarm.control.standby.wanted import Wanted, wishes_in
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import listed, seconds, size, span
+from meshswarm.model import postgres
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.alert import AlertKind
 from meshswarm.model.node import Availability, NodeRole
@@ -44,7 +45,8 @@ from meshswarm.model.standby_messages import CopyStatus, Statuses
 from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
 from meshswarm.store.lookups.standby import can_start_sets, sets_by_volume, sorted_sets
 from meshswarm.store.lookups.standby_prospects import doubt_of_fence, prospect_of
-from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.lookups.streams import can_keep
+from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
 from meshswarm.store.lookups.volumes import owner_of, places_of
 from meshswarm.store.view import Table, View
 
@@ -55,6 +57,9 @@ TABLES = (
 
 CATCH_UP_MS = 60_000
 """How long a copy may be behind without an alert. A restart of its owner's node takes less."""
+
+ALONE_MS = 15_000
+"""How long a streamed set may lack a synchronous copy without an alert. A move takes less."""
 
 LEAST_LOSS_S = LEASE_S + 10
 """The loss that a takeover after a power cut must allow for: the lease, and a copy's usual lag."""
@@ -127,7 +132,7 @@ def _of_set(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
     if row.failure and now_ms < row.failed_ms + LOSS_TOLD_MS:
         yield SetFinding(volume, _failure(view, row))
     if not is_lost(view, row.owner):
-        yield from _of_copies(view, row, now_ms)
+        yield from (_of_stream if row.policy.streams else _of_copies)(view, row, now_ms)
         yield from (SetFinding(volume, text, HELP) for text in weaknesses(view, row))
 
 
@@ -138,7 +143,7 @@ def _of_loss(view: View, row: VolumeSet, last: Switch, now_ms: int) -> SetFindin
     elif last.source in view.nodes and not can_start_sets(view, last.source):
         text += f"; once {source} works again, it corrects that figure and keeps the writes aside"
     is_new = now_ms < last.at_ms + LOSS_ALERT_MS
-    alert, command = AlertKind.WRITES_LOST if is_new else None, "meshswarm volume aside ls"
+    alert, command = AlertKind.WRITES_LOST if is_new else None, "meshswarm backup ls"
     return SetFinding(min(row.volumes), text, command, alert, last.at_ms, is_new, is_loss=True)
 
 
@@ -149,7 +154,8 @@ def _of_sick_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:
         return
     said = f"{row.title} is still on {owner.name}, although {owner.sickness}"
     if takers := _takers(view, row):
-        text = f"{said}; the copy on {takers} can take over, but may lack writes"
+        risk = "" if row.stream.sync else ", but may lack writes"
+        text = f"{said}; the copy on {takers} can take over{risk}"
         yield SetFinding(volume, text, f"meshswarm volume takeover {volume}")
     else:
         yield SetFinding(volume, f"{said}: no node that could run it has a whole copy")
@@ -163,7 +169,8 @@ def weaknesses(view: View, row: VolumeSet) -> Iterator[str]:
             f"have served for {seconds(LEASE_S)}; set `max_loss` to {seconds(LEAST_LOSS_S)} or more"
         )
     managers = [one for one in view.sorted_nodes() if one.role is NodeRole.MANAGER]
-    if len(managers) < 3 and all(one.id != row.owner for one in managers):
+    # Without a majority, the owner of a streamed set cannot stop waiting for its standby.
+    if len(managers) < 3 and (row.policy.streams or all(one.id != row.owner for one in managers)):
         for node in (one for one in managers if row.standby(one.id)):
             yield (
                 f"the tasks with {row.title} stop while {node.name} is down, since it has both "
@@ -175,6 +182,8 @@ def is_deputised(view: View, row: VolumeSet) -> bool:
     """Return whether the owner's node stays stopped, while its standbys still hear its deputy."""
     owner, takers = view.nodes.get(row.owner), takers_of(view, row)
     if owner is None or not owner.restart_ms or owner.is_shutting_down or not takers:
+        return False
+    if row.stream.sync is not None:
         return False
     is_open = row.takeover is not None and row.is_lost and not row.takeover.is_accepted
     return is_open and not row.is_seized and all(one.offer is None for one in takers)
@@ -190,7 +199,8 @@ def under_way(view: View, row: VolumeSet, takeover: Takeover) -> SetFinding:
         return SetFinding(volume, f"{row.title} {does} once {step}", is_trouble=False)
     if row.is_seized:
         text = f"{owner} cuts off the tasks with {row.title}, since {takeover.cause}"
-        return SetFinding(volume, f"{text}; {_takers(view, row)} takes over in {seconds(LEASE_S)}")
+        lease = seconds(row.policy.lease_s)
+        return SetFinding(volume, f"{text}; {_takers(view, row)} takes over in {lease}")
     if is_deputised(view, row):
         text = (
             f"the node on {owner} is stopped, so nothing of {row.title} is copied while its tasks "
@@ -202,14 +212,17 @@ def under_way(view: View, row: VolumeSet, takeover: Takeover) -> SetFinding:
     waits = AlertKind.TAKEOVER_WAITS
     doubt = doubt_of_fence(view, row)
     if best and not (takeover.is_accepted or doubt) and not is_bearable(row, best[1]):
+        limit = (
+            "" if row.policy.streams else f", and `max_loss` is {seconds(row.policy.max_loss_s)}"
+        )
         text = (
-            f"{said}; the copy on {name_of(view, best[0])} may lack {lack_of(row, best[1])}, "
-            f"and `max_loss` is {seconds(row.policy.max_loss_s)}; bring {owner} back, or accept "
-            "the loss"
+            f"{said}; the copy on {name_of(view, best[0])} may lack {lack_of(row, best[1])}"
+            f"{limit}; bring {owner} back, or accept the loss"
         )
         command = f"meshswarm volume takeover {volume}"
         return SetFinding(volume, text, command, waits, takeover.began_ms)
-    if not (takers := _takers(view, row)) or doubt:
+    is_alone = row.policy.streams and not (takeover.is_accepted or _has_sync(view, row))
+    if not (takers := _takers(view, row)) or doubt or is_alone:
         way = prospect_of(view, row)
         return SetFinding(volume, f"{said}, and {way.text}", way.command, waits, takeover.began_ms)
     silence = span(round(patience_ms(view, row, LivenessPolicy()), -3))
@@ -226,6 +239,8 @@ def if_silent(view: View, row: VolumeSet) -> str:
         return "it keeps running while its node is stopped"
     if is_lost(view, row.owner):
         return str(prospect_of(view, row))
+    if row.policy.streams and not _has_sync(view, row):
+        return f"it waits for that node, because no copy of {row.title} that is up is synchronous"
     if takers := _takers(view, row):
         return f"if it stays silent, the standby on {takers} takes over"
     return f"it waits for that node, because no other that is up has a whole copy of {row.title}"
@@ -233,6 +248,10 @@ def if_silent(view: View, row: VolumeSet) -> str:
 
 def _takers(view: View, row: VolumeSet) -> str:
     return listed(sorted(name_of(view, one.node_id) for one in takers_of(view, row)), " or ")
+
+
+def _has_sync(view: View, row: VolumeSet) -> bool:
+    return any(one.node_id == row.stream.sync for one in takers_of(view, row))
 
 
 def _failure(view: View, row: VolumeSet) -> str:
@@ -264,22 +283,44 @@ def _of_copies(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
         yield SetFinding(volume, text, HELP, AlertKind.STANDBY_MISSING)
 
 
+def _of_stream(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
+    """Yield the findings about the copies of a streamed set."""
+    volume, stream = min(row.volumes), row.stream
+    last = row.last_switch
+    is_told = last and last.kind is TakeoverKind.LOST and now_ms < last.at_ms + LOSS_TOLD_MS
+    if last and is_told and last.lost_ms == 0:
+        yield SetFinding(volume, switched(view, row, last), is_trouble=False)
+    for remark in stream.remarks:
+        yield SetFinding(volume, f"in {row.title}, {remark}", postgres.HELP)
+    sync, found = row.standby(stream.sync), list(_of_copies(view, row, now_ms))
+    if sync is not None and sync.state is not CopyState.COPYING:
+        yield from found
+        return
+    said = f"only the disk of {name_of(view, row.owner)} has the newest commits of {row.title}"
+    why = [one.text for one in found]
+    if not tasks_using(view, row.owner, row.names):
+        why = ["a copy becomes synchronous only while PostgreSQL runs"]
+    is_late = now_ms >= stream.alone_ms + ALONE_MS and bool(row.services)
+    alert, text = AlertKind.STANDBY_MISSING if is_late else None, "; ".join((said, *why))
+    yield SetFinding(volume, text, "meshswarm volume ls", alert, stream.alone_ms, is_late)
+
+
 def _copy(view: View, row: VolumeSet, one: Standby) -> str:
     state = "is under way, and cannot take over yet"
     if one.obstacle:
         state = f"is stuck: {one.obstacle}"
     elif one.state is not CopyState.COPYING:
-        state = f"is {one.state.value}"
+        state = f"is {row.state_in_words(one)}"
     return f"the copy of {row.title} on {name_of(view, one.node_id)} {state}"
 
 
 def copies_in_lines(view: View, row: VolumeSet, statuses: Statuses) -> list[str]:
     """Return the node, the state and the lag of each copy."""
-    lines = [_line(view, one, statuses.get((row.id, one.node_id))) for one in row.standbys]
+    lines = [_line(view, row, one, statuses.get((row.id, one.node_id))) for one in row.standbys]
     return lines or ["no copy"]
 
 
-def _line(view: View, one: Standby, status: CopyStatus | None) -> str:
+def _line(view: View, row: VolumeSet, one: Standby, status: CopyStatus | None) -> str:
     more = "lag unknown"
     if one.node_id in view.nodes and (sickness := view.nodes[one.node_id].sickness):
         return f"{name_of(view, one.node_id)} sick: {sickness}"
@@ -289,7 +330,8 @@ def _line(view: View, one: Standby, status: CopyStatus | None) -> str:
         more = f"{size(status.received_bytes)} received"
     elif status.lag_ms is not None:
         more = f"lag {span(status.lag_ms)}"
-    said = f"{name_of(view, one.node_id)} {one.state.value}, {more}"
+    said = f"{name_of(view, one.node_id)} {row.state_in_words(one)}"
+    said += "" if row.policy.streams and more.startswith("lag") else f", {more}"
     return f"{said}, {one.obstacle}" if one.obstacle else said
 
 
@@ -304,9 +346,12 @@ def _unformed(view: View, wanted: Wanted) -> Iterator[SetFinding]:
     node = view.nodes.get(min(nodes)) if nodes else None
     if len(nodes) > 1:
         why = f"the data that must move together is on {where}"
-    elif node is not None and not node.description.keeps_sets:
+    elif node is not None and not can_keep(node, wanted.members):
         pool = node.description.volume_pool
-        why = f"{where} has no volume pool" + (f" ({pool.obstacle})" if pool else "")
+        lack = pool and (pool.stream_obstacle if wanted.policy.streams else pool.obstacle)
+        why = f"{where} has no volume pool" + (f" ({lack})" if lack else "")
+    elif wanted.policy.streams and len(wanted.names) > 1:
+        why = "`standby: postgres` copies only one volume"
     elif len(wanted.names) > MAX_VOLUMES or len(view.volume_sets) >= MAX_SETS:
         why = f"the limits are {MAX_SETS} sets of {MAX_VOLUMES} volumes"
     if why:
@@ -340,7 +385,7 @@ def _copy_changes(view: View, known: VolumeSet, row: VolumeSet) -> Iterator[tupl
     for one in (one for one in row.standbys if not is_lost(view, one.node_id)):
         was = known.standby(one.node_id)
         if was is None or (was.state, was.obstacle) != (one.state, one.obstacle):
-            word = "begun" if one.state is CopyState.COPYING else one.state.value
+            word = "begun" if one.state is CopyState.COPYING else row.state_in_words(one)
             at_ms = view.clock_ms if was and was.state is one.state else one.since_ms
             yield at_ms, f"copy {'stuck' if one.obstacle else word}", _copy(view, row, one)
 

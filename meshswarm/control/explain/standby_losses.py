@@ -26,6 +26,11 @@ def writes_in_words(lost_ms: int | None, after_ms: int = 0) -> str:
 
 def lack_of(row: VolumeSet, offer: Offer) -> str:
     """Return the writes that an offered copy may lack."""
+    if row.policy.streams:
+        is_sync = offer.lacks_ms == 0
+        return (
+            "only unconfirmed commits" if is_sync else "confirmed commits, as it is not synchronous"
+        )
     return writes_in_words(offer.lacks_ms, copied_ms(row, offer.snapshot))
 
 
@@ -45,7 +50,8 @@ def switched(view: View, row: VolumeSet, switch: Switch) -> str:
         return f"{row.title} has returned to {data}"
     loss = f"with a loss of {writes_in_words(lost_ms_of(switch), switch.copied_ms)}"
     if switch.lost_ms == 0:
-        loss = "with all writes that had reached its disk" if switch.is_measured else "without loss"
+        is_measured = switch.is_measured and not row.policy.streams
+        loss = "with all writes that had reached its disk" if is_measured else "without loss"
     cause = f" ({switch.cause})" if switch.cause else ""
     return f"{target} has taken {row.title} over from {source}{cause}, {loss}"
 

@@ -55,6 +55,8 @@ class Storm:
     """The node to declare down now, if any."""
     next_at_ms: int | None
     """When the next node may be declared down, unless it is heard before; None if none is due."""
+    is_ending: bool = False
+    """Whether the released node is the last silent one."""
 
 
 def storm_of(silences: Sequence[Silence], policy: LivenessPolicy, now_ms: int) -> Storm | None:
@@ -84,7 +86,10 @@ def storm_of(silences: Sequence[Silence], policy: LivenessPolicy, now_ms: int) -
     released = first.node.id if next_at_ms <= now_ms else None
     if released is not None:
         next_at_ms = now_ms + policy.storm_pause_ms
-    return Storm(silent=silent, total=total, released=released, next_at_ms=next_at_ms)
+    is_ending = released is not None and len(quiet) == 1
+    return Storm(
+        silent=silent, total=total, released=released, next_at_ms=next_at_ms, is_ending=is_ending
+    )
 
 
 def latest_return_ms(silences: Sequence[Silence], now_ms: int) -> int:

@@ -58,6 +58,8 @@ def judge(state: PassState, liveness: Liveness, policy: LivenessPolicy) -> Judge
             state.do(verdict)
         _wake(state, state.view.nodes[node.id], silence, policy)
     rows = state.view.nodes
+    if storm is not None and storm.is_ending:  # the guard lets go of its nodes in the same pass
+        return judge(state, liveness, policy)
     return Judged(
         suspects=tuple(n for n in found if rows[n].state is NodeState.SUSPECT),
         silent_ms={n: ms for n, ms in found.items() if rows[n].state is NodeState.DOWN},

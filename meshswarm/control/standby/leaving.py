@@ -9,13 +9,13 @@ from meshswarm.control.services.dependencies import runs_to_its_end
 from meshswarm.control.services.restart import is_failure, stays_down
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.services.slots import Slot
-from meshswarm.control.standby.standbys import can_run
+from meshswarm.control.standby.standbys import can_own
 from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.model.node import Availability, NodeState
 from meshswarm.model.service import RuntimeKind, Service
 from meshswarm.model.standby import VolumeSet
 from meshswarm.model.task import TaskState
-from meshswarm.store.lookups.standby import members_of
+from meshswarm.store.lookups.streams import why_no_sets
 from meshswarm.store.topics.standby import CloseWayBack
 from meshswarm.store.versions import WITH_AILMENTS, managers_know
 from meshswarm.store.view import View
@@ -50,8 +50,9 @@ def is_unsuited(view: View, row: VolumeSet) -> bool:
     if owner.availability is Availability.DRAIN or owner.is_shutting_down:
         return True
     # An engine that does not answer is an ailment once that has lasted.
-    is_judged = owner.description.keeps_sets and RuntimeKind.DOCKER in owner.description.runtimes
-    return is_judged and not can_run(members_of(view, row))(owner)
+    has_pool = not why_no_sets(owner, streams=row.policy.streams)
+    is_judged = has_pool and RuntimeKind.DOCKER in owner.description.runtimes
+    return is_judged and not can_own(view, row)(owner)
 
 
 def _fails_here(view: View, row: VolumeSet, service: Service, slot: Slot) -> bool:

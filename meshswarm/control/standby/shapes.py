@@ -12,6 +12,7 @@ from meshswarm.model.task import DesiredState, Reason, Task
 from meshswarm.store.commands import SetDesired
 from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
 from meshswarm.store.lookups.standby import is_switching, sets_by_volume, sorted_sets
+from meshswarm.store.lookups.streams import can_keep
 from meshswarm.store.lookups.volume_transfers import (
     is_being_restored,
     mounted_on,
@@ -74,8 +75,10 @@ def _create(state: PassState, wanted: Wanted) -> None:
     view, nodes = state.view, nodes_with(state, wanted)
     if len(nodes) != 1 or len(view.volume_sets) >= MAX_SETS or len(wanted.names) > MAX_VOLUMES:
         return
+    if wanted.policy.streams and len(wanted.names) > 1:
+        return
     owner = nodes.pop()
-    if not _is_ready(view, owner) or not view.nodes[owner].description.keeps_sets:
+    if not _is_ready(view, owner) or not can_keep(view.nodes[owner], wanted.members):
         return
     changes = _joining(state, owner, wanted.names)
     if changes.keys() == wanted.names:
@@ -101,14 +104,18 @@ def _joining(state: PassState, owner: NodeId, names: Iterable[str]) -> dict[str,
 def _reshape(state: PassState, row: VolumeSet, wishes: Wishes) -> None:
     """Change one set. A volume that no service mounts any more stays in it."""
     own = [one for one in wishes.sets if not one.names.isdisjoint(row.volumes)]
+    # Volumes that are to be copied in another way first leave the set, and then form a new one.
+    unlike = [one for one in own if one.policy.streams != row.policy.streams]
+    own = [] if unlike else own
     names = {name for one in own for name in one.names}
+    leaving = row.names if unlike else wishes.plain.intersection(row.names)
     changes: dict[str, Change] = {}
     if not is_switching(row) and not is_being_restored(state.view, row):
         new = names - sets_by_volume(state.view).keys()
         new |= {name for name in names if row.changes.get(name) is Change.RELEASE}
-        if len(new | row.volumes) <= MAX_VOLUMES:
+        if len(new | row.volumes) <= (1 if row.policy.streams else MAX_VOLUMES):
             changes = _joining(state, row.owner, new)
-        changes |= dict.fromkeys(sorted(wishes.plain.intersection(row.names)), Change.RELEASE)
+        changes |= dict.fromkeys(sorted(leaving), Change.RELEASE)
     policy = own[0].policy if own else row.policy
     services = tuple(sorted({spec.name for one in own for spec in one.members}))
     if changes or (policy, services) != (row.policy, row.services):

@@ -11,11 +11,18 @@ from meshswarm.control.scheduling.filters import offers_runtime, suits
 from meshswarm.control.scheduling.loads import Load
 from meshswarm.control.standby.shapes import holders_of
 from meshswarm.ids import NodeId
+from meshswarm.model.addresses import MAX_ADDRESSED_TASKS
 from meshswarm.model.node import Availability, Node, NodeRole, NodeState
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.standby import CopyState, Standby, VolumeSet
-from meshswarm.store.lookups.standby import members_of, sorted_sets
-from meshswarm.store.topics.standby import SetStandbys
+from meshswarm.store.lookups.standby import (
+    addresses_in,
+    follower_addresses,
+    members_of,
+    sorted_sets,
+)
+from meshswarm.store.lookups.streams import streamed, why_no_sets
+from meshswarm.store.topics.standby import GuideStream, SetStandbys
 from meshswarm.store.view import View
 
 ZONE_LABEL = "zone"
@@ -30,31 +37,66 @@ SHORT_PATIENCE_MS = 45_000
 """How long a standby may be shut down or stuck before it is replaced. A usual reboot is
 shorter."""
 
+HOLD_MS = 20_000
+"""How long new connections wait for a streamed set that moves."""
+
 
 def choose_standbys(state: PassState) -> None:
     """Give each set its standbys, unless its owner cannot send them anything now."""
     rows = sorted_sets(state.view)
     copies = Counter(one.node_id for row in rows for one in row.standbys)
     for row in rows:
-        nodes = state.view.nodes
-        chosen = {one.node_id for one in row.standbys if one.node_id in nodes}
-        if row.takeover is not None:
-            continue
-        if not row.is_ended and row.owner in nodes and nodes[row.owner].state in ANSWERING:
-            chosen = _chosen(state, row, copies)
+        nodes, heir = state.view.nodes, row.stream.heir
         before = {one.node_id for one in row.standbys}
-        if chosen != before or not all(one in nodes for one in row.dropped):
-            copies.update(chosen - before)
-            state.do(SetStandbys(id=row.id, node_ids=tuple(sorted(chosen))))
+        chosen = before & nodes.keys()
+        if row.takeover is None:
+            if not row.is_ended and row.owner in nodes and nodes[row.owner].state in ANSWERING:
+                chosen, heir = _chosen(state, row, copies)
+            if chosen != before or not all(one in nodes for one in row.dropped):
+                copies.update(chosen - before)
+                state.do(SetStandbys(id=row.id, node_ids=tuple(sorted(chosen))))
+        if row.policy.streams and row.id in state.view.volume_sets:
+            _guide(state, state.view.volume_sets[row.id], heir)
 
 
-def can_run(members: list[ServiceSpec]) -> Callable[[Node], bool]:
+def _guide(state: PassState, row: VolumeSet, heir: NodeId | None) -> None:
+    """Keep the heir and the addresses of a streamed set current, and end a hold that lasts."""
+    view, stream = state.view, row.stream
+    uses = (use for spec in streamed(members_of(view, row)) for use in spec.task.networks)
+    names = [use.name for use in uses if use.name in view.networks and not use.why_local]
+    network = stream.network if stream.network in names else min(names, default="")
+    is_late = 0 < stream.held_ms <= state.now_ms - HOLD_MS
+    if stream.held_ms and not is_late:
+        state.wake(stream.held_ms + HOLD_MS)
+    addresses = addresses_in(view, row, network)
+    used = len(view.addresses.get(network, ())) + len(follower_addresses(view))
+    lacks = network and len(addresses) < len(row.standbys) and used < MAX_ADDRESSED_TASKS
+    is_same = (heir, network, addresses) == (stream.heir, stream.network, stream.addresses)
+    if lacks or is_late or not is_same:
+        state.do(GuideStream(id=row.id, heir=heir, network=network, ends_hold=is_late))
+
+
+def can_run(members: list[ServiceSpec], *, streams: bool = False) -> Callable[[Node], bool]:
     """Return a function that tells whether a node could own a set of these services."""
     checks = [check for spec in members if (check := suits(spec.task)) is not None]
+    streams |= bool(streamed(members))
     return lambda node: (
-        node.description.keeps_sets
+        not why_no_sets(node, streams=streams)
         and all(check(node) for check in checks)
         and all(offers_runtime(node, spec.task, Load(), "") is None for spec in members)
+    )
+
+
+def can_own(view: View, row: VolumeSet) -> Callable[[Node], bool]:
+    """Return a function that tells whether a node could own this set."""
+    fits = can_run(members_of(view, row), streams=row.policy.streams)
+    if not row.policy.streams or row.owner not in view.nodes:
+        return fits
+    own = view.nodes[row.owner]  # PostgreSQL's files differ between architectures
+    return lambda node: (
+        fits(node)
+        and node.description.arch == own.description.arch
+        and node.is_wired >= own.is_wired
     )
 
 
@@ -64,9 +106,12 @@ def is_open(node: Node) -> bool:
     return node.state is NodeState.READY and is_active and not node.is_sick_for_sets
 
 
-def _chosen(state: PassState, row: VolumeSet, copies: Counter[NodeId]) -> set[NodeId]:
+def _chosen(
+    state: PassState, row: VolumeSet, copies: Counter[NodeId]
+) -> tuple[set[NodeId], NodeId | None]:
+    """Return the set's standbys, and the one that should take over next."""
     view = state.view
-    is_able = can_run(members_of(view, row))
+    is_able = can_own(view, row)
     # A former standby first removes its copy. Otherwise it could take over from an owner that has
     # not learned of its return, and so does not need its promises.
     taken = {row.owner, *row.dropped}.union(*(holders_of(state, name) for name in row.volumes))
@@ -88,7 +133,8 @@ def _chosen(state: PassState, row: VolumeSet, copies: Counter[NodeId]) -> set[No
         chosen |= {one.node_id for one in present}
     elif not whole.issuperset(node.id for node in best):
         chosen |= {one.node_id for one in present if one.state is not CopyState.COPYING}
-    return {node_id for node_id in chosen if node_id is not None}
+    heir = row.moves_to if row.moves_to in chosen else next((node.id for node in best), None)
+    return {node_id for node_id in chosen if node_id is not None}, heir
 
 
 def _lacks_room_everywhere(view: View, row: VolumeSet) -> bool:
@@ -103,6 +149,8 @@ def _is_fit(state: PassState, row: VolumeSet, node: Node) -> bool:
     """Return whether the node can become a standby, or count as one any longer."""
     standby, pool = row.standby(node.id), node.description.volume_pool
     is_full = pool is not None and bool(pool.low_space)
+    if row.policy.streams:
+        is_full = bool(node.description.low_disk)
     if standby is None:
         return is_open(node) and not is_full
     if node.availability is Availability.DRAIN or (is_full and standby.obstacle):
@@ -119,9 +167,10 @@ def _counts_until_ms(row: VolumeSet, standby: Standby, node: Node) -> int | None
     if node.is_sick_for_sets or (is_down and is_off):
         return 0
     if is_down or is_off:
-        patience_ms = SHORT_PATIENCE_MS if is_off else PATIENCE_MS
+        patience_ms = SHORT_PATIENCE_MS if is_off or row.policy.streams else PATIENCE_MS
         return 0 if standby.state is CopyState.COPYING else node.since_ms + patience_ms
-    is_stuck = standby.state is CopyState.BEHIND and standby.obstacle and not row.obstacle
+    is_late = standby.state is CopyState.BEHIND or row.policy.streams
+    is_stuck = is_late and standby.obstacle and not row.obstacle
     return standby.since_ms + SHORT_PATIENCE_MS if is_stuck else None
 
 
@@ -135,6 +184,8 @@ def _rank(
     standby = row.standby(node.id)
     zone = node.labels.get(ZONE_LABEL)
     is_whole = standby is not None and standby.state is not CopyState.COPYING
+    if row.policy.streams:  # after a move, the former owner can follow at once
+        is_whole = node.id == (row.stream.sync or (row.last_switch and row.last_switch.source))
     others = copies[node.id] if standby is None else 0
     is_near = zone is None or zone in zones
     return is_near, node.id in vital, standby is None, not is_whole, others, node.name

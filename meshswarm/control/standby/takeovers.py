@@ -13,16 +13,15 @@ from attrs import evolve
 from meshswarm.control.nodes.liveness import FENCE_SLACK_MS, Liveness, LivenessPolicy
 from meshswarm.control.nodes.lost_tasks import CLOCKS_APART
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.standby.leaving import cause_to_leave, close_way_back, is_unsuited
+from meshswarm.control.standby.leaving import cause_to_leave, close_way_back, is_unsuited, users_of
 from meshswarm.control.standby.shapes import stop_tasks
-from meshswarm.control.standby.standbys import ANSWERING, can_run, is_open
+from meshswarm.control.standby.standbys import ANSWERING, can_own, is_open
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import span
 from meshswarm.ids import NodeId
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import SICK
 from meshswarm.model.standby import (
-    LEASE_S,
     CopyState,
     Offer,
     Standby,
@@ -33,6 +32,7 @@ from meshswarm.model.standby import (
 )
 from meshswarm.store.handlers.standby.takeovers import UNHEARD_MS
 from meshswarm.store.lookups.standby import can_start_sets, members_of
+from meshswarm.store.lookups.streams import archived_by_ms
 from meshswarm.store.lookups.volume_transfers import (
     is_being_restored,
     name_of,
@@ -69,7 +69,12 @@ def sets_rest(state: PassState) -> bool:
     if not state.is_quiet:
         return False
     is_timed = any(
-        row.takeover or row.failure or row.way_back or any(one.obstacle for one in row.standbys)
+        row.takeover
+        or row.failure
+        or row.way_back
+        or row.stream.held_ms
+        or archived_by_ms(view, row)
+        or any(one.obstacle for one in row.standbys)
         for row in view.volume_sets.values()
     )
     return not is_timed and all(
@@ -105,13 +110,13 @@ def patience_ms(view: View, row: VolumeSet, policy: LivenessPolicy) -> int:
     """Return how long the owner must be silent before a standby takes over."""
     owner = view.nodes.get(row.owner)
     asked_ms = (round(1_000 * (one.task.lost_after_s or 0)) for one in members_of(view, row))
-    return max(_fenced_ms(policy, owner.restart_ms if owner else 0), policy.down_ms, *asked_ms)
+    return max(_fenced_ms(row, policy, owner.restart_ms if owner else 0), policy.down_ms, *asked_ms)
 
 
-def _fenced_ms(policy: LivenessPolicy, restart_ms: int = 0) -> int:
+def _fenced_ms(row: VolumeSet, policy: LivenessPolicy, restart_ms: int = 0) -> int:
     # No grace period counts: the kernel cuts the tasks off, and those on shared storage get none.
     margin_ms = max(0, policy.fence_ms - FENCE_SLACK_MS) + KERNEL_SLACK_MS
-    lease_ms = round(1_000 * LEASE_S) + restart_ms
+    lease_ms = round(1_000 * row.policy.lease_s) + restart_ms
     return lease_ms + lease_ms // CLOCKS_APART + margin_ms
 
 
@@ -143,7 +148,7 @@ def _unheard_ms(view: View, row: VolumeSet, policy: LivenessPolicy) -> int:
     from a pulled cable. The store itself counts the time of an announced restart."""
     has_announced = row.owner in view.nodes and view.nodes[row.owner].restart_ms > 0
     may_run = not has_announced and tasks_using(view, row.owner, row.volumes)
-    return _fenced_ms(policy) - UNHEARD_MS if may_run else 0
+    return _fenced_ms(row, policy) - UNHEARD_MS if may_run else 0
 
 
 def _switch_to_best(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
@@ -172,11 +177,13 @@ def best_offer(view: View, row: VolumeSet) -> tuple[NodeId, Offer] | None:
 
 def is_bearable(row: VolumeSet, offer: Offer) -> bool:
     """Return whether the offer may take over without a user's word."""
-    return offer.lacks_ms is not None and offer.lacks_ms <= 1_000 * row.policy.max_loss_s
+    return row.policy.bears(offer.lacks_ms)
 
 
 def _is_awaited(view: View, row: VolumeSet) -> bool:
     """Return whether a standby that could take over may still offer a newer copy."""
+    if (sync := row.standby(row.stream.sync)) and sync.offer and _is_up(view, sync.node_id):
+        return False
     return any(one.offer is None or not _is_up(view, one.node_id) for one in takers_of(view, row))
 
 
@@ -208,6 +215,8 @@ def _may_seize(view: View, row: VolumeSet, now_ms: int) -> bool:
 
 def _is_new(row: VolumeSet, standby: Standby, now_ms: int) -> bool:
     """Return whether the copy is whole, or was so within half of `max_loss`."""
+    if row.policy.streams:
+        return standby.node_id == row.stream.sync
     is_recent = now_ms - standby.since_ms < 1_000 * row.policy.max_loss_s / 2
     return standby.state is CopyState.WHOLE or (standby.state is CopyState.BEHIND and is_recent)
 
@@ -255,13 +264,24 @@ def _plan(state: PassState, row: VolumeSet) -> None:
     if row.failure and not is_urgent and state.now_ms < row.failed_ms + PAUSE_MS:
         state.wake(row.failed_ms + PAUSE_MS)
         return
-    if owner.state not in ANSWERING:
+    if owner.state not in ANSWERING or (row.policy.streams and _stream_stays(state, row, cause)):
         return
     target = None if owner.suffers(AilmentKind.BROKEN_POOL) else target_of(view, row)
     if target is not None:
         state.do(BeginTakeover(id=row.id, kind=TakeoverKind.PLANNED, target=target, cause=cause))
     elif _cannot_hand_over(view, row) and _may_seize(view, row, state.now_ms):
         _seize(state, row)
+
+
+def _stream_stays(state: PassState, row: VolumeSet, cause: str) -> bool:
+    """Return whether a move would now cost a streamed set its archive, or its synchronous copy."""
+    owner = state.view.nodes[row.owner]
+    if owner.is_shutting_down or owner.suffers(AilmentKind.STOPPING):
+        return not users_of(state.view, row)  # without a server, no copy becomes synchronous again
+    if not cause and state.now_ms < (until_ms := archived_by_ms(state.view, row)):
+        state.wake(until_ms)
+        return True
+    return False
 
 
 def _dropped_out(view: View, target: NodeId) -> str:
@@ -284,9 +304,10 @@ def target_of(view: View, row: VolumeSet) -> NodeId | None:
     has_job = any(task.service_id in view.runs for task in users)
     if not row.is_ready or has_job or is_being_restored(view, row):
         return None
-    is_able, owner = can_run(members_of(view, row)), view.nodes[row.owner]
+    is_able, owner = can_own(view, row), view.nodes[row.owner]
     # A copy that is behind may still catch up once the tasks have stopped.
     is_last_chance = owner.is_shutting_down or (owner.suffers(AilmentKind.LINK) and not row.failure)
+    is_last_chance &= not row.policy.streams
     states = (CopyState.WHOLE, CopyState.BEHIND) if is_last_chance else (CopyState.WHOLE,)
     copies = (one for state in states for one in row.standbys if one.state is state)
     nodes = (view.nodes.get(one.node_id) for one in copies)

@@ -64,6 +64,7 @@ def wishes_of(specs: Sequence[ServiceSpec], groups: Mapping[str, Group]) -> Wish
             if names and (asked := [spec.standby for spec in members if spec.standby]):
                 copies, loss_s = max(p.copies for p in asked), min(p.max_loss_s for p in asked)
                 policy = StandbyPolicy(copies=copies, max_loss_s=loss_s)
+                policy = next((one for one in asked if one.streams), policy)
                 sets.append(Wanted(names=names, members=members, policy=policy))
     mounted = {name for spec in able for slot in _slots(spec) for name in volumes_in(spec, slot)}
     return Wishes(sets=sets, plain=frozenset(mounted).difference(*(one.names for one in sets)))

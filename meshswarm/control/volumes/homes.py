@@ -24,12 +24,13 @@ from meshswarm.control.volumes.host_volumes import data_for, held_by, is_given_u
 from meshswarm.ids import NodeId
 from meshswarm.model.host_data import is_path
 from meshswarm.model.node import Availability, Node, NodeState
-from meshswarm.model.service import Service, TaskSpec
+from meshswarm.model.service import Service, ServiceSpec, TaskSpec
 from meshswarm.model.task import DesiredState, Task
 from meshswarm.model.volume import OF_COMPOSE
 from meshswarm.store.lookups.restored import awaits_restore
 from meshswarm.store.lookups.standby import set_among, sets_by_volume
 from meshswarm.store.lookups.standby_prospects import prospect_of
+from meshswarm.store.lookups.streams import can_keep
 from meshswarm.store.lookups.volume_transfers import name_of, title_of, transfer_using
 from meshswarm.store.lookups.volumes import owner_of, places_of, slot_of
 from meshswarm.store.view import View
@@ -156,7 +157,7 @@ def _own_home(state: PassState, service: Service, slot: int, spec: TaskSpec) -> 
             is_used = False
             found = {name: on for name in volumes if (on := others.starting(name))}
     if not found:
-        return _with_pool(view) if service.spec.standby else None
+        return _with_pool(view, service.spec) if service.spec.standby else None
     nodes = frozenset.intersection(*found.values())
     is_firm = is_used and any(volumes[name] for name in found)
     is_firm |= is_used and any(awaits_restore(view, one) for one in nodes)
@@ -165,9 +166,9 @@ def _own_home(state: PassState, service: Service, slot: int, spec: TaskSpec) -> 
     return _with_transfer(view, home) if view.volume_transfers or sets else home
 
 
-def _with_pool(view: View) -> Home | None:
+def _with_pool(view: View, spec: ServiceSpec) -> Home | None:
     """Return the nodes on which new volumes can get a standby."""
-    able = [node for node in view.nodes.values() if node.description.keeps_sets]
+    able = [node for node in view.nodes.values() if can_keep(node, [spec])]
     nodes = frozenset(node.id for node in [one for one in able if not one.ailments] or able)
     return Home(places=(), nodes=nodes, is_firm=False, is_own=False) if nodes else None
 

@@ -13,7 +13,7 @@ from meshswarm.model.host_data import data_paths, is_shared
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.model.service import Service, ServiceSpec, TaskSpec
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
-from meshswarm.model.volume import LostNode, MountKind
+from meshswarm.model.volume import OF_COMPOSE, LostNode, MountKind
 from meshswarm.store.commands import SetDesired
 from meshswarm.store.lookups.restored import awaits_restore
 from meshswarm.store.lookups.volumes import name_for, names_on, owner_of, places_of, slot_of
@@ -227,7 +227,7 @@ def _held(view: View, task: Task, service: Service, spec: TaskSpec) -> tuple[str
     volumes = data_for(service.spec, spec, held.slot)
     names = tuple(name for name in sorted(names_on(held, task.node_id)) if volumes.get(name))
     is_unnamed = (
-        held.unnamed_of == service.id
+        held.unnamed_of in (service.id, OF_COMPOSE)
         and held.node_id == task.node_id
         and not is_lost(view, task.node_id)
     )

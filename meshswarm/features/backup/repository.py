@@ -15,6 +15,7 @@ from meshswarm.features.backup.restic import Restic, output_of, parsed
 from meshswarm.formats.memory_files import in_memory
 from meshswarm.model.backup import Part
 from meshswarm.model.backup_messages import Opened
+from meshswarm.model.host_data import literal
 
 STATE_FILE, ARCHIVE_FILE = "cluster.backup", "volume.tar"
 """The only files in the snapshot of the state, and in that of a volume that the engine read."""
@@ -88,11 +89,29 @@ def require_outside(restic: Restic, path: Path) -> None:
         )
 
 
-async def save_path(restic: Restic, part: Part, tags: Sequence[str], path: Path) -> Part:
-    """Make a snapshot whose only entry is this file or folder, with its owner and mode."""
+async def save_path(
+    restic: Restic,
+    part: Part,
+    tags: Sequence[str],
+    path: Path,
+    skipped: Sequence[str] = (),
+    *,
+    reads_all: bool = False,
+) -> Part:
+    """Make a snapshot whose only entry is this file or folder, with its owner and mode.
+
+    The `skipped` folders in it are saved without their content. With `reads_all`, restic does not
+    trust the times of files, which can miss a write during an earlier pass.
+    """
     await asyncio.to_thread(require_outside, restic, path)
-    arguments = (*_saving(part, tags), "--", path.name)
+    without = await asyncio.to_thread(_exclusions, path, skipped)
+    arguments = (*_saving(part, tags), *without, *["--force"] * reads_all, "--", path.name)
     return _saved(part, await restic.output(*arguments, cwd=path.parent))
+
+
+def _exclusions(path: Path, skipped: Sequence[str]) -> list[str]:
+    places = (path.resolve() / one for one in skipped)
+    return [f"--exclude={literal(one)}{'/*' if one.is_dir() else ''}" for one in places]
 
 
 async def save_stream(

@@ -41,6 +41,7 @@ async def restore(
     stored = write_snapshot(journal.directory, identity.cluster_id, meta, slices, journal.key)
     box = SealedBox(PublicKey(raw(public_key)))
     begin = BeginAnew(
+        always_holds=True,
         manager=NewMember(
             id=identity.node_id,
             name=identity.name,

@@ -13,7 +13,7 @@ from meshswarm.features.compose_projects.messages import Handover, OldContainer,
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
 from meshswarm.model.host_data import PathLook, is_path, path_of
-from meshswarm.model.node import Node
+from meshswarm.model.node import Availability, Node
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.store.lookups.volume_transfers import name_of
@@ -135,6 +135,8 @@ def obstacles(
     for one in (x for x in old.sight.containers if x.is_running and x.id not in paired):
         yield f"{one.name} runs, but this deploy lacks {one.service}: add its --profile, or stop it"
     yield from _unsuited(old)
+    if old.node.availability is Availability.DRAIN and old.bindings():
+        yield f"the node with the data is drained: meshswarm node activate {old.node.name}"
     yield from _unlike(view, old)
     held = {pair for row in view.held_volumes.values() for pair in places_of(row).items()}
     for one, spec in old.pairs():
@@ -155,8 +157,15 @@ def obstacles(
 
 def other_data(volume: str, node: str) -> str:
     """Return the obstacle of a volume that the stack would use in place of Compose's data."""
-    command = f"meshswarm volume rm {volume} --node {node}"
-    return f"the cluster has other data in {volume} on {node}; if that can go: `{command}`"
+    return f"the cluster has other data in {volume} on {node}; {way_to_clear(volume, node)}"
+
+
+def way_to_clear(volume: str, node: str) -> str:
+    """Return the commands that save and delete a volume which keeps a project from moving in."""
+    return (
+        f"`meshswarm volume backup {volume} FILE --node {node}` saves it, and "
+        f"`meshswarm volume rm {volume} --node {node}` deletes it"
+    )
 
 
 def _unlike(view: View, old: OldProject) -> Iterator[str]:

@@ -4,12 +4,14 @@ from meshswarm.cluster.agents.node_method import NodeCall, NodeMethod
 from meshswarm.errors import Denied
 from meshswarm.formats import codec
 from meshswarm.model.access import AccessRole, Need
+from meshswarm.model.postgres import EXAMINE, FOLLOW, Examination
 from meshswarm.model.standby_messages import (
     ASIDES,
     POLL,
     READ_ASIDE,
     REMOVE_ASIDE,
     SEND,
+    SNAPSHOT_SIZES,
     STATUS,
     AsideOrder,
 )
@@ -33,11 +35,21 @@ def _check_volumes(view: View, call: NodeCall) -> None:
     )
 
 
+def _check_examined(view: View, call: NodeCall) -> None:
+    volume = codec.structure(call.body, Examination).volume
+    check_stacks([Touched("volume", volume)], call.peer.name, call.peer.access, view)
+
+
 METHODS = {
     POLL: NodeMethod(check_worker=_speaks_for_itself),
     SEND: NodeMethod(check_worker=_speaks_for_itself),
+    FOLLOW: NodeMethod(check_worker=_speaks_for_itself),
+    EXAMINE: NodeMethod(
+        need=Need(AccessRole.DEPLOY, "examining a database"), check_client=_check_examined
+    ),
     STATUS: NodeMethod(need=Need(AccessRole.VIEW)),
     ASIDES: NodeMethod(need=Need(AccessRole.VIEW)),
+    SNAPSHOT_SIZES: NodeMethod(need=Need(AccessRole.VIEW)),
     READ_ASIDE: NodeMethod(
         need=Need(AccessRole.DEPLOY, "reading data that is kept aside"), check_client=_check_volumes
     ),

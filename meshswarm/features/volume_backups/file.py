@@ -113,7 +113,7 @@ class Unpacker:
         """Return the next bytes of the volume's archive, which may be none."""
         data = self._unread + piece
         if self._note is None and len(data) >= HEAD_BYTES:
-            self._note = self._note_in(data[:HEAD_BYTES])
+            self._note = self.note_in(data[:HEAD_BYTES])
             self._hash.update(data[:HEAD_BYTES])
             data = data[HEAD_BYTES:]
         content, self._unread = data[:-TAIL_BYTES], data[-TAIL_BYTES:]
@@ -130,7 +130,8 @@ class Unpacker:
             raise Invalid(f"{self._name} is damaged: its content does not match its checksum")
         return self._note
 
-    def _note_in(self, head: bytes) -> Note:
+    def note_in(self, head: bytes) -> Note:
+        """Return the note in the first `HEAD_BYTES` of a backup."""
         if not head.startswith(NOTE.encode()):
             raise self._foreign()
         try:

@@ -4,20 +4,25 @@
 """
 
 import re
+from collections import Counter
 
 from attrs import evolve
 
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.model.backup import (
+    OPEN_MS,
     PLAN,
     Backup,
+    BackupPlan,
     Part,
     PartKind,
     Restore,
     RestorePhase,
     backup_id,
+    is_inner_path,
     trial_name,
 )
+from meshswarm.model.postgres import Goal
 from meshswarm.model.volume_transfer import TransferKind, VolumeTransfer
 from meshswarm.store.handlers import volume_transfers as transfers
 from meshswarm.store.handlers.standby.volume_sets import put_set, without_volumes
@@ -26,13 +31,17 @@ from meshswarm.store.lookups.backups import (
     backup_under_way,
     check_target,
     find_plan,
+    is_held,
     newest_first,
     plan_of,
     restores_under_way,
 )
+from meshswarm.store.lookups.volume_backups import is_lost
+from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics import backups as commands
 from meshswarm.store.transaction import Transaction
+from meshswarm.store.versions import WITH_COPIES, is_earlier
 from meshswarm.store.view import Table, View
 
 MAX_BACKUPS = 1_000
@@ -42,6 +51,14 @@ MAX_PARTS = 1_000
 """How many parts a backup may have, and how many restores may be under way."""
 
 KEPT_RESTORES = 32
+
+MAX_OPENED = 8
+"""How many copies of one stack's data may be open."""
+
+MAX_PATHS = 100
+"""How many single files and folders of a volume one restore may name."""
+
+CANCELLED = "it was cancelled"
 MAX_MESSAGE = 600
 
 LOST = "its snapshot is no longer in the repository"
@@ -68,16 +85,30 @@ def put_plan(transaction: Transaction, command: commands.PutBackupPlan) -> Effec
                 transaction.drop_row(table, key)
     transaction.put_row(Table.BACKUP_PLANS, PLAN, evolve(plan, since_ms=view.clock_ms))
     if present is not None and present.is_held != plan.is_held:
-        for key, entry in view.http_entries.items():  # so that nodes get the floating address
-            transaction.put_row(Table.HTTP_ENTRIES, key, entry)
+        _announce_address(transaction)
     return ()
 
 
-def hold(transaction: Transaction) -> None:
+def _announce_address(transaction: Transaction) -> None:
+    for key, entry in transaction.view.http_entries.items():
+        transaction.put_row(Table.HTTP_ENTRIES, key, entry)
+
+
+def end_hold(transaction: Transaction, _: commands.EndHold) -> Effects:
+    """Remove the placeholder plan that keeps a cluster without a repository on hold."""
+    if is_held(transaction.view) and plan_of(transaction.view) is None:
+        transaction.drop_row(Table.BACKUP_PLANS, PLAN)
+        _announce_address(transaction)
+    return ()
+
+
+def hold(transaction: Transaction, *, always: bool = False) -> None:
     """Put a restored cluster on hold, and end the work that the original one had under way."""
     view = transaction.view
     if (plan := plan_of(view)) is None:
-        return
+        if not always:
+            return
+        plan = BackupPlan(repository="", repository_id="", series="", sealed=b"", key_id="")
     transaction.put_row(Table.BACKUP_PLANS, PLAN, evolve(plan, is_held=True))
     if (backup := backup_under_way(view)) is not None:  # the state is the last part of a backup
         transaction.put_row(Table.BACKUPS, backup.id, evolve(backup, ended_at_ms=view.clock_ms))
@@ -148,40 +179,113 @@ def forget_backups(transaction: Transaction, command: commands.ForgetBackups) ->
 
 def begin_restores(transaction: Transaction, command: commands.BeginRestores) -> Effects:
     """Add restores, which the leader then carries out."""
-    view, plan = transaction.view, find_plan(transaction.view)
-    others = restores_under_way(view)
+    view, others = transaction.view, restores_under_way(transaction.view)
+    if not any(row.origin for row in command.restores):
+        find_plan(view)
+    _check_openings([*others, *command.restores])
     if len(others) + len(command.restores) > MAX_PARTS:
         raise Conflict(f"at most {MAX_PARTS} restores can be under way")
     for row in command.restores:
         _check_new(view, row, others)
     over = sorted(view.restores.values(), key=lambda row: (row.started_at_ms, row.id))
-    outdated = [row for row in over if row.is_over and not row.is_drill][:-KEPT_RESTORES]
+    outdated = [row for row in over if row.is_over and row.swaps][:-KEPT_RESTORES]
+    if any(row.opening for row in command.restores):
+        outdated = [x for x in over if x.opening and x.phase is RestorePhase.OVER][:-KEPT_RESTORES]
     if any(row.is_drill for row in command.restores):
         outdated = [row for row in over if row.is_drill]
-        transaction.put_row(Table.BACKUP_PLANS, PLAN, evolve(plan, drilled_at_ms=view.clock_ms))
+        plan = evolve(find_plan(view), drilled_at_ms=view.clock_ms)
+        transaction.put_row(Table.BACKUP_PLANS, PLAN, plan)
     for row in outdated:
         transaction.drop_row(Table.RESTORES, row.id)
     for row in command.restores:
-        _put(transaction, evolve(row, started_at_ms=view.clock_ms))
+        is_ahead = row.goal and not row.goal.position and row.goal.at_ms >= view.clock_ms
+        begun = evolve(row, started_at_ms=view.clock_ms, goal=Goal() if is_ahead else row.goal)
+        _put(transaction, _renewed(view, begun))
     return ()
 
 
 def _check_new(view: View, row: Restore, others: list[Restore]) -> None:
     if not _ID.fullmatch(row.id) or row.id in view.restores:
         raise Invalid(f"{row.id!r:.100} is not a new id of a restore")
-    if row.backup not in view.backups:
+    if row.origin is None and row.backup not in view.backups:
         raise NotFound(f"there is no backup {row.backup:.100}", hint="meshswarm backup ls")
-    for other in (one for one in others if one.is_drill == row.is_drill):
+    if row.origin or row.paths or row.opening or any(one.recovery for one in row.parts):
+        _check_copy(view, row)
+    for other in (one for one in others if one.work == row.work and not row.opening):
         is_same = {*row.slots} & {*other.slots} or (
             row.node_id == other.node_id and {*row.names} & {*other.names}
         )
         if row.is_drill or (is_same and other.phase is not RestorePhase.CLEANING):
             raise Conflict(
-                f"a {'drill' if row.is_drill else 'restore'} of {other.title} is under way",
+                f"a {row.work} of {other.title} is under way",
                 hint="`meshswarm backup status` shows it, and `meshswarm backup cancel` ends it",
             )
-    if not row.is_drill:
+    if row.swaps:
         check_target(view, row)
+
+
+def _check_copy(view: View, row: Restore) -> None:
+    """Check the parts of a restore that an older agent would ignore."""
+    for node_id in (row.node_id, (row.origin or row).node_id):
+        if is_lost(view, node_id):
+            raise Conflict(f"{name_of(view, node_id)} is down", hint="meshswarm node ls")
+        if is_earlier(node := view.nodes[node_id], WITH_COPIES):
+            raise Conflict(
+                f"{node.name} runs meshswarm {node.description.meshswarm_version}, which only "
+                "restores whole backups",
+                hint="meshswarm cluster upgrade",
+            )
+    if row.goal and row.goal.snapshot and (row.sources or row.paths or not row.opening):
+        raise Invalid("a set returns only to a whole snapshot of its own")
+    for paths in row.paths.values():
+        if not 0 < len(paths) <= MAX_PATHS or not all(map(is_inner_path, paths)):
+            raise Invalid(f"a restore takes 1 to {MAX_PATHS} paths inside each volume")
+
+
+def _check_openings(rows: list[Restore]) -> None:
+    stacks = Counter(row.opening.stack for row in rows if row.opening and row.phase.is_open)
+    if max(stacks.values(), default=0) > MAX_OPENED:
+        raise Conflict(
+            f"at most {MAX_OPENED} copies of a stack's data can be open",
+            hint="`meshswarm backup status` lists them",
+        )
+
+
+def _renewed(view: View, row: Restore) -> Restore:
+    until_ms = view.clock_ms + OPEN_MS
+    return evolve(row, opening=evolve(row.opening, until_ms=until_ms)) if row.opening else row
+
+
+def _open_restore(view: View, key: str) -> Restore:
+    row = view.restores.get(key)
+    if row is None or not row.phase.is_open:
+        why = (row.failure or f"it is {row.phase.value}") if row else "it is not listed"
+        raise Conflict(
+            f"the restore {key:.100} has moved on: {why}", hint="meshswarm backup status"
+        )
+    return row
+
+
+def mark_opened(transaction: Transaction, command: commands.MarkOpened) -> Effects:
+    """Let the client use the copy."""
+    row = _open_restore(transaction.view, command.id)
+    if row.opening is None or row.attempt != command.attempt:
+        raise Conflict(f"attempt {command.attempt} of restore {row.id} is outdated")
+    ready = evolve(row.opening, is_ready=True, remark=command.remark[:MAX_MESSAGE])
+    return _put(transaction, evolve(row, opening=ready))
+
+
+def renew(transaction: Transaction, command: commands.RenewOpening) -> Effects:
+    """Keep a copy open for another `OPEN_MS`."""
+    view = transaction.view
+    return _put(transaction, _renewed(view, _open_restore(view, command.id)))
+
+
+def close(transaction: Transaction, command: commands.CloseRestore) -> Effects:
+    """Let the leader remove the trials and the staged data."""
+    row = _open_restore(transaction.view, command.id)
+    failure = "" if row.is_opened else CANCELLED
+    return _put(transaction, evolve(row, phase=RestorePhase.CLEANING, failure=failure))
 
 
 def advance_restore(transaction: Transaction, command: commands.AdvanceRestore) -> Effects:
@@ -222,6 +326,7 @@ def _swap(transaction: Transaction, row: Restore) -> None:
         replaces=row.replaces,
         folders=row.folders,
         keeps_aside=True,
+        paths=row.paths,
     )
     transfers.add(transaction, transfer)
 

@@ -11,6 +11,7 @@ from meshswarm.ids import TaskId
 from meshswarm.model import addresses
 from meshswarm.model.network import Network
 from meshswarm.model.task import Task
+from meshswarm.store.lookups.standby import follower_addresses
 from meshswarm.store.outcome import Effects
 from meshswarm.store.task_rows import altered
 from meshswarm.store.topics.networks import ForgetNetwork, NumberNode, PutNetwork
@@ -57,6 +58,7 @@ class Addressing:
     def __init__(self, view: View) -> None:
         self._view = view
         self._given: dict[str, dict[str, TaskId]] = {}
+        self._of_followers = dict.fromkeys(follower_addresses(view), TaskId(""))
 
     def addressed(self, task: Task) -> Task:
         """Return the task with an address in each of its networks that spans hosts.
@@ -79,7 +81,7 @@ class Addressing:
         held = cast(MutableMapping[str, TaskId], self._view.addresses.get(network.name, {}))
         if len(given) + len(held) >= addresses.MAX_ADDRESSED_TASKS:
             return None
-        taken = ChainMap(given, held)
+        taken = ChainMap(given, held, self._of_followers)
         address = addresses.free_address(network.subnet, addresses.TASKS, task.id, taken)
         if address is not None:
             given[address] = task.id

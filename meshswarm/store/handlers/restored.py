@@ -50,7 +50,7 @@ def begin_anew(transaction: Transaction, command: BeginAnew) -> Effects:
         copy = command.secrets_keys.get(key_id)
         sealed_for = {} if copy is None else {own: copy}
         transaction.put_secrets_key(evolve(row, sealed_for=sealed_for))
-    hold(transaction)
+    hold(transaction, always=command.always_holds)
     for name in () if is_held(view) else sorted(view.git_sources):
         pause_source(transaction, PauseSource(name=name))
     return import_members(transaction, ImportMembers(members=(command.manager,)))

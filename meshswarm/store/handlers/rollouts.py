@@ -228,7 +228,7 @@ def _before(transaction: Transaction, service: Service) -> int:
     if rollout is None or rollout.phase.goes_back or rollout.stable_revision == service.revision:
         raise Conflict(
             f"service {service.spec.name} has no earlier revision to go back to by itself",
-            hint=f"name one with --to; meshswarm service inspect {service.spec.name} lists them",
+            hint=f"name one with --to; `meshswarm service inspect {service.spec.name}` lists them",
         )
     return rollout.stable_revision
 

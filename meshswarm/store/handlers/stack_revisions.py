@@ -18,9 +18,17 @@ from meshswarm.model.stack_revision import (
     RevisionOutcome,
     StackRevision,
 )
-from meshswarm.store.commands import PutConfig, PutSecret, PutService, PutStack, RollBackService
+from meshswarm.store.commands import (
+    PutConfig,
+    PutSecret,
+    PutService,
+    PutStack,
+    RestartService,
+    RollBackService,
+)
 from meshswarm.store.handlers import configs, files, rollouts, services
 from meshswarm.store.handlers.jobs import jobs_of
+from meshswarm.store.handlers.rollouts import restart_service
 from meshswarm.store.handlers.standby import takeovers
 from meshswarm.store.lookups.git import due_stack
 from meshswarm.store.lookups.stack_revisions import (
@@ -75,6 +83,7 @@ def put_stack(transaction: Transaction, command: PutStack) -> Effects:
         _record_present(transaction, due)
         before = evolve(transaction.view)
     effects = services.put_stack(transaction, command)
+    _recreate(transaction, before, command)
     if command.note is None:
         return effects
     revision = _revision(transaction, command.spec, command.note)
@@ -85,6 +94,15 @@ def put_stack(transaction: Transaction, command: PutStack) -> Effects:
     elif _is_news(before, revision, effects):
         _record(transaction, revision)
     return effects
+
+
+def _recreate(transaction: Transaction, before: View, command: PutStack) -> None:
+    """Restart the `recreated` services in the deploy's log entry, to keep the start order."""
+    for name in (spec.name for spec in command.spec.services if spec.name in command.recreated):
+        old, new = before.service_named(name), transaction.view.service_named(name)
+        # After a bad release, the service returns to a revision whose tasks may still run.
+        if old and new and new.revision in before.revisions.get(new.id, ()):
+            restart_service(transaction, RestartService(service_id=new.id))
 
 
 def _is_first_mend(row: GitStack) -> bool:

@@ -14,8 +14,9 @@ from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeState
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
+from meshswarm.store.handlers.standby import streams
 from meshswarm.store.handlers.volumes import bound_by
-from meshswarm.store.lookups.standby import sets_by_volume
+from meshswarm.store.lookups.standby import set_among, sets_by_volume
 from meshswarm.store.lookups.standby_prospects import check_restore
 from meshswarm.store.lookups.volume_transfers import (
     name_of,
@@ -243,6 +244,10 @@ def _give_up(transaction: Transaction, row: VolumeTransfer, why: str) -> Effects
 def _enter(transaction: Transaction, row: VolumeTransfer, phase: TransferPhase) -> Effects:
     now_ms = transaction.view.clock_ms
     _put(transaction, evolve(row, phase=phase, attempt=0, obstacle="", advanced_at_ms=now_ms))
+    if row.kind is TransferKind.RESTORE and phase is TransferPhase.COPYING:
+        for name in row.names:
+            if (own := set_among(transaction.view, [name], [row.target])) and own.policy.streams:
+                streams.replace_data(transaction, own)
     return tuple((name, phase.value) for name in row.names)
 
 

@@ -24,12 +24,13 @@ from meshswarm.model.backup import (
     Restore,
     trial_name,
 )
-from meshswarm.model.host_data import is_shared_data, is_within, path_of
+from meshswarm.model.host_data import below, is_shared_data, is_within, path_of
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.standby import CopyState
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.model.volume_backup import BackupSpec
-from meshswarm.store.lookups.standby import sets_by_volume
+from meshswarm.store.lookups.standby import sets_by_volume, sorted_sets
+from meshswarm.store.lookups.streams import newest_base
 from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import RESTORED, name_for, places_of
@@ -61,6 +62,10 @@ class Data:
     services: tuple[str, ...]
     """The services and jobs that mount it now."""
     is_excluded: bool = False
+    skipped: tuple[str, ...] = ()
+    """Its folders whose content gets no backup."""
+    target: str = ""
+    """For an unnamed volume, its path in the container. Only backups know such data."""
 
 
 @frozen(kw_only=True)
@@ -75,7 +80,8 @@ class Trouble:
 
 def plan_of(view: View) -> BackupPlan | None:
     """Return the plan; None if backups were never enabled."""
-    return view.backup_plans.get(PLAN)
+    plan = view.backup_plans.get(PLAN)
+    return plan if plan and plan.key_id else None  # a plan without a key only marks a hold
 
 
 def find_plan(view: View) -> BackupPlan:
@@ -89,7 +95,7 @@ def find_plan(view: View) -> BackupPlan:
 
 def is_held(view: View) -> bool:
     """Return whether the cluster was restored, and must not act as the original one yet."""
-    return (plan := plan_of(view)) is not None and plan.is_held
+    return (plan := view.backup_plans.get(PLAN)) is not None and plan.is_held
 
 
 def newest_first(view: View) -> list[Backup]:
@@ -107,10 +113,11 @@ def restores_under_way(view: View) -> list[Restore]:
     return [row for _, row in sorted(view.restores.items()) if not row.is_over]
 
 
-def time_of(view: View, at_ms: int) -> str:
+def time_of(view: View, at_ms: int, *, with_seconds: bool = False) -> str:
     """Return a time by the clock of the schedule, such as `2030-01-31 04:00 UTC`."""
-    zone = cron.zone_named(find_plan(view).timezone)
-    return f"{datetime.fromtimestamp(at_ms // 1_000, zone):%Y-%m-%d %H:%M %Z}"
+    zone = cron.zone_named(plan.timezone if (plan := plan_of(view)) else "UTC")
+    at = datetime.fromtimestamp(at_ms // 1_000, zone)
+    return f"{at:%F %T %Z}" if with_seconds else f"{at:%F %R %Z}"
 
 
 def spec_named(view: View, name: str) -> ServiceSpec | None:
@@ -150,14 +157,13 @@ def data_in(view: View) -> list[Data]:
 
 
 def _data(view: View, name: str, node_id: NodeId | None, slots: list[str]) -> Data:
-    services, is_excluded = set(), False
+    services, excluded = set(), set[str]()
     for slot in slots:
         service, _, number = slot.rpartition(".")
         spec = spec_named(view, service)
         if spec is not None and any(data_name(one, slot) == name for one in spec.task.mounts):
             services.add(service)
-            listing = filter(None, map(str.strip, spec.labels.get(EXCLUDE, "").split(",")))
-            is_excluded |= any(is_within(name, name_for(one, service, number)) for one in listing)
+            excluded |= {name_for(one, service, number) for one in excluded_by(spec)}
     node = name_of(view, node_id) if node_id else ""
     return Data(
         name=partly_filled(name, {".Node.ID": node_id or "", ".Node.Hostname": node}),
@@ -165,8 +171,34 @@ def _data(view: View, name: str, node_id: NodeId | None, slots: list[str]) -> Da
         node=node,
         slots=tuple(slots),
         services=tuple(sorted(services)),
-        is_excluded=is_excluded,
+        is_excluded=any(is_within(name, one) for one in excluded),
+        skipped=below(name, excluded),
     )
+
+
+def excluded_by(spec: ServiceSpec) -> list[str]:
+    """Return the entries of the service's label `EXCLUDE`."""
+    return list(filter(None, map(str.strip, spec.labels.get(EXCLUDE, "").split(","))))
+
+
+def data_of(part: Part) -> Data:
+    """Return the data that a part was made of, which need not exist any more."""
+    return Data(
+        name=part.name,
+        node_id=None,
+        node=part.node,
+        slots=part.slots,
+        services=(),
+        target=part.target,
+    )
+
+
+def time_of_copy(view: View, row: Restore) -> int:
+    """Return the time of the data that a restore brings back; 0 if it is not known."""
+    backup = view.backups.get(row.backup)
+    if row.goal is not None:
+        return row.goal.at_ms
+    return row.origin.at_ms if row.origin else backup.started_at_ms if backup else 0
 
 
 def part_for(backup: Backup, data: Data) -> Part | None:
@@ -246,6 +278,7 @@ def troubles(view: View, now_ms: int) -> Iterator[Trouble]:
         since = time_of(view, last.started_at_ms if last else plan.since_ms)
         text = f"no whole backup was made since {since}"
         yield Trouble(kind="old", subject="backup", text=text, command="meshswarm backup run")
+    yield from _troubles_of_wal(view, now_ms)
     for _, row in sorted(view.restores.items()):
         if row.is_drill and row.is_over and row.failure:
             text, again = (
@@ -255,6 +288,22 @@ def troubles(view: View, now_ms: int) -> Iterator[Trouble]:
             yield Trouble(kind="drill", subject=row.title, text=text, command=again)
 
 
+def _troubles_of_wal(view: View, now_ms: int) -> Iterator[Trouble]:
+    for row in (one for one in sorted_sets(view) if one.names):
+        archive, command = row.stream.archive, "meshswarm backup run"
+        is_based = archive.gap_ms and newest_base(view, row) is not None
+        if archive.failure:
+            text = f"the WAL of {row.title} does not reach the repository: {archive.failure}"
+        elif archive.gap_ms and (now_ms < archive.gap_ms + GRACE_MS or not is_based):
+            then = "a new base was made" if is_based else "later times need a new base"
+            gap = f"a gap before {time_of(view, archive.gap_ms)}"
+            text = f"the archived WAL of {row.title} has {gap}, which no restore reaches; {then}"
+            command = "meshswarm backup ls" if is_based else command
+        else:
+            continue
+        yield Trouble(kind="failed", subject=row.names[0], text=text, command=command)
+
+
 def _troubles_of(backup: Backup, title: str) -> Iterator[Trouble]:
     again = "meshswarm backup run"
     if backup.failures:
@@ -262,7 +311,9 @@ def _troubles_of(backup: Backup, title: str) -> Iterator[Trouble]:
         yield Trouble(kind="failed", subject="backup", text=text, command=again)
     elif backup.untidy:
         text = f"{title} is whole, but old backups cannot be removed: {backup.untidy}"
-        yield Trouble(kind="failed", subject="backup", text=text, command=again)
+        only_appends = "403 Forbidden" in backup.untidy or "Access Denied" in backup.untidy
+        command = "meshswarm backup enable --keep all" if only_appends else again
+        yield Trouble(kind="failed", subject="backup", text=text, command=command)
     for part in (one for one in backup.parts if one.has_shrunk):
         yield Trouble(
             kind="shrunk",

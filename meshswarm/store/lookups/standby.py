@@ -1,6 +1,7 @@
 """Find the set of a volume or a task, and the specs that move with a set."""
 
 from collections.abc import Collection, Iterable, Mapping
+from ipaddress import IPv4Address, IPv4Network
 
 from meshswarm.errors import NotFound
 from meshswarm.formats.placeholders import partly_filled
@@ -113,6 +114,21 @@ def peers_of(view: View, row: VolumeSet) -> tuple[SetPeer, ...]:
     """Return the set's owner and standbys, as far as they are in the overlay."""
     found = (_peer(view, one) for one in (row.owner, *(one.node_id for one in row.standbys)))
     return tuple(filter(None, found))
+
+
+def follower_addresses(view: View) -> list[str]:
+    """Return the addresses that the standbys of streamed sets have in networks of tasks."""
+    return [one for row in view.volume_sets.values() for one in row.stream.addresses.values()]
+
+
+def addresses_in(view: View, row: VolumeSet, name: str) -> dict[NodeId, str]:
+    """Return the addresses that the set's present standbys have in the named network."""
+    network = view.networks.get(name)
+    return {
+        node_id: address
+        for node_id, address in row.stream.addresses.items()
+        if network and row.standby(node_id) and IPv4Address(address) in IPv4Network(network.subnet)
+    }
 
 
 def has_moved(before: View, after: View, node_id: str) -> bool:

@@ -47,7 +47,8 @@ def prospect_of(view: View, row: VolumeSet) -> Prospect:
         again = f"meshswarm volume move {min(row.volumes)} --to {name_of(view, active[0])}"
         return Prospect(f"the last move failed ({row.failure}); to try again", again)
     is_close = any(one.state is CopyState.WHOLE and one.node_id in active for one in row.standbys)
-    when = "" if is_close else " once its copy is whole"
+    goal = "synchronous, which needs a running server" if row.policy.streams else "whole"
+    when = "" if is_close else f" once its copy is {goal}"
     return Prospect(f"the standby on {_names(view, active)} takes over{when}")
 
 
@@ -64,8 +65,11 @@ def _without_owner(view: View, row: VolumeSet) -> Prospect:
         return Prospect(text, "meshswarm doctor")
     if doubt := doubt_of_fence(view, row):
         return Prospect(f"{doubt}; then", f"meshswarm volume takeover {volume}")
-    if offers and all(ms is None or ms > 1_000 * row.policy.max_loss_s for ms in offers):
-        text = "the copy may lack more writes than `max_loss` allows; to accept that"
+    if row.policy.streams and not (row.takeover and row.takeover.is_accepted):
+        offers = [0 if one == row.stream.sync else None for one in whole if not is_lost(view, one)]
+    if offers and not any(map(row.policy.bears, offers)):
+        lack = "confirmed commits" if row.policy.streams else "more writes than `max_loss` allows"
+        text = f"the copy may lack {lack}; to accept that"
         return Prospect(text, f"meshswarm volume takeover {volume}")
     return Prospect(f"the standby on {_names(view, whole)} takes over")
 

@@ -7,7 +7,6 @@ from meshswarm.formats.placeholders import partly_filled
 from meshswarm.ids import NodeId
 from meshswarm.model.host_data import fenced, is_path, is_shared, path_of
 from meshswarm.model.service import Service, TaskSpec
-from meshswarm.model.standby import LEASE_S
 from meshswarm.model.task import Task
 from meshswarm.model.volume import HeldVolumes, LostNode
 from meshswarm.store.lookups.standby import set_of
@@ -60,8 +59,9 @@ def kept_for(view: View, task: Task) -> tuple[str, ...]:
 def running_spec(view: View, task: Task) -> TaskSpec:
     """Return the spec by which the task runs: its revision's, with the `stop_after` it may need."""
     spec = view.spec_of(task).task
-    if spec.mounts and set_of(view, task) is not None:
-        return evolve(spec, stop_after_s=min(LEASE_S, spec.stop_after_s or LEASE_S))
+    if spec.mounts and (row := set_of(view, task)) is not None:
+        lease_s = row.policy.lease_s
+        return evolve(spec, stop_after_s=min(lease_s, spec.stop_after_s or lease_s))
     service = view.services.get(task.service_id) if spec.mounts else None
     return spec if service is None else fenced(service.spec, spec)
 

@@ -2,21 +2,33 @@
 
 from meshswarm.model import standby as sets
 from meshswarm.model.ailment import Ailment, AilmentKind, Symptoms
+from meshswarm.model.backup import Opening, Origin, OriginKind, Part, Restore
 from meshswarm.model.image import ImageName
 from meshswarm.model.node import Node
+from meshswarm.model.postgres import Goal, Recovery, Server
+from meshswarm.model.registry import NeededImage
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.stack_revision import StackRevision
 from meshswarm.model.task import Task
-from meshswarm.store.commands import RevertService, RollBackService, SetGrace
+from meshswarm.model.volume_transfer import VolumeTransfer
+from meshswarm.store.commands import PutStack, RevertService, RollBackService, SetGrace
 from meshswarm.store.news.news import News
+from meshswarm.store.topics.backups import CloseRestore, EndHold, MarkOpened, RenewOpening
 from meshswarm.store.topics.docker_objects import PostService
+from meshswarm.store.topics.members import BeginAnew
 from meshswarm.store.topics.nodes import ReportSymptoms, SetAilments
 from meshswarm.store.topics.stack_revisions import RevertStack, RollBackStack
 from meshswarm.store.topics.standby import (
     BeginTakeover,
     CloseWayBack,
+    DoubtStreams,
+    GuideStream,
+    ReportArchive,
     ReportFenced,
     ReportLastWrite,
+    ReportOwner,
+    ReportServer,
+    ReportSync,
     RestoreSnapshot,
     ReturnSet,
     SeizeSet,
@@ -54,6 +66,7 @@ NEWS |= News(
     attributes={
         Task: frozenset({"grace_s", "grace_until_ms"}),
         TaskSpec: frozenset({"is_one_off"}),
+        PutStack: frozenset({"recreated"}),
         BindPaths: frozenset({"volumes", "has_unnamed"}),
     },
 )
@@ -61,4 +74,32 @@ NEWS |= News(
 
 NEWS |= News(
     attributes=dict.fromkeys((RestoreSnapshot, RollBackStack), frozenset({"empties_newer"}))
+)
+NEWS |= News(
+    classes=frozenset(
+        {Origin, OriginKind, Opening, MarkOpened, RenewOpening, CloseRestore, EndHold}
+    ),
+    attributes={
+        Part: frozenset({"target"}),
+        Restore: frozenset({"origin", "sources", "paths", "opening", "is_joint"}),
+        VolumeTransfer: frozenset({"paths"}),
+        BeginAnew: frozenset({"always_holds"}),
+    },
+)
+
+
+NEWS |= News(
+    classes=frozenset(
+        {GuideStream, ReportSync, ReportServer, ReportArchive, sets.Stream, sets.Archive}
+        | {DoubtStreams, Recovery, Server, Goal, NeededImage}
+    ),
+    attributes={
+        sets.StandbyPolicy: frozenset({"streams"}),
+        sets.PoolFacts: frozenset({"stream_obstacle"}),
+        sets.KeptSnapshot: frozenset({"backup", "position"}),
+        sets.VolumeSet: frozenset({"stream"}),
+        ReportOwner: frozenset({"positions"}),
+        Part: frozenset({"recovery"}),
+        Restore: frozenset({"goal"}),
+    },
 )

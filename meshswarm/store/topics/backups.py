@@ -61,6 +61,34 @@ class AdvanceRestore:
     failure: str = ""
 
 
+@frozen(kw_only=True)
+class MarkOpened:
+    """Note that the present attempt has made a copy ready for its client."""
+
+    id: str
+    attempt: int
+    remark: str = ""
+
+
+@frozen(kw_only=True)
+class RenewOpening:
+    """Keep a copy open for another `OPEN_MS`."""
+
+    id: str
+
+
+@frozen(kw_only=True)
+class CloseRestore:
+    """Close a copy, or cancel a restore that has replaced nothing yet."""
+
+    id: str
+
+
+@frozen(kw_only=True)
+class EndHold:
+    """End the hold of a restored cluster that has no repository."""
+
+
 BackupCommand = (
     PutBackupPlan
     | BeginBackup
@@ -69,4 +97,8 @@ BackupCommand = (
     | ForgetBackups
     | BeginRestores
     | AdvanceRestore
+    | MarkOpened
+    | RenewOpening
+    | CloseRestore
+    | EndHold
 )

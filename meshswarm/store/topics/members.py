@@ -121,6 +121,8 @@ class BeginAnew:
 
     manager: NewMember
     secrets_keys: Mapping[str, bytes] = Factory(dict)
+    always_holds: bool = False
+    """Whether the cluster is put on hold even if it has no repository for backups."""
 
 
 MemberCommand = (

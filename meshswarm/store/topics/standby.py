@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from attrs import Factory, frozen
 
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import Change, CopyState, StandbyPolicy, TakeoverKind
+from meshswarm.model.standby import Archive, Change, CopyState, StandbyPolicy, TakeoverKind
 
 # --- users --------------------------------------------------------------------------------------
 
@@ -93,6 +93,22 @@ class SetStandbys:
 
 
 @frozen(kw_only=True)
+class GuideStream:
+    """Name the heir of a streamed set, and give its standbys addresses in this network."""
+
+    id: str
+    heir: NodeId | None
+    network: str
+    ends_hold: bool = False
+    """Whether new connections have waited long enough for a move."""
+
+
+@frozen(kw_only=True)
+class DoubtStreams:
+    """Call no standby synchronous, after a recovery that may have lost a part of the log."""
+
+
+@frozen(kw_only=True)
 class BeginTakeover:
     """Begin a takeover. One for a lost owner replaces any other."""
 
@@ -155,6 +171,8 @@ class ReportOwner:
     takeover: int = 0
     snapshot: str = ""
     """The last snapshot in this planned takeover."""
+    positions: Mapping[str, int] = Factory(dict)
+    """In a streamed set, the position of each snapshot that is new in `kept`."""
 
 
 @frozen(kw_only=True)
@@ -204,15 +222,56 @@ class ReportLastWrite:
     """None if the node has the data, but cannot tell."""
 
 
+@frozen(kw_only=True)
+class ReportSync:
+    """End a round, and name the standby that has every confirmed commit from now on."""
+
+    id: str
+    node_id: NodeId
+    round: int
+    sync: NodeId | None
+
+
+@frozen(kw_only=True)
+class ReportServer:
+    """Report that the owner's PostgreSQL takes connections, and what no copy protects."""
+
+    id: str
+    node_id: NodeId
+    revision: int
+    remarks: tuple[str, ...] = ()
+
+
+@frozen(kw_only=True)
+class ReportArchive:
+    """Report how much WAL the owner has sent to the repository."""
+
+    id: str
+    node_id: NodeId
+    revision: int
+    archive: Archive
+
+
 UserSetCommand = (
     MoveSet | AcceptLoss | KeepSnapshot | DropSnapshot | RestoreSnapshot | SeizeSet | ReturnSet
 )
-SetReport = ReportOwner | ReportStandby | ReportDropped | ReportFenced | ReportLastWrite
+SetReport = (
+    ReportOwner
+    | ReportStandby
+    | ReportDropped
+    | ReportFenced
+    | ReportLastWrite
+    | ReportSync
+    | ReportServer
+    | ReportArchive
+)
 VolumeSetCommand = (
     UserSetCommand
     | SetReport
     | ShapeSet
     | SetStandbys
+    | GuideStream
+    | DoubtStreams
     | BeginTakeover
     | NoteStopped
     | CancelTakeover

@@ -280,6 +280,10 @@ def test_a_tree_goes_there_and_comes_back_under_another_name(
     assert (back / "pipe").is_fifo()
     assert main(["cp", "shop_web.3:/srv/site", str(back)], far.client.connect) == 0
     assert (back / "site" / "small").read_text() == "x", "into a directory that is there"
+    assert main(["cp", f"{tree}/deep/.", "shop_web.3:/srv/"], far.client.connect) == 0
+    far.files["/srv/."] = far.files["/srv/"]
+    assert main(["cp", "shop_web.3:/srv/.", str(back)], far.client.connect) == 0
+    assert (back / "big").exists(), "only the content of a directory"
 
 
 def test_an_archive_that_leads_elsewhere_is_refused(

@@ -132,6 +132,8 @@ class Cluster(FakeClient):
             state = TaskState.COMPLETE
         elif task.desired is not DesiredState.RUNNING or (row and (row.takeover or row.changes)):
             state = TaskState.READY
+        elif spec.command == ("fail",):
+            state = TaskState.FAILED
         else:
             epoch = next((one.epoch for one in self.view.volume_sets.values()), 0)
             self.started.append((task.service_name, spec.image, epoch))

@@ -74,6 +74,26 @@ def test_new_tasks_start_in_the_order_of_dependencies(cluster, line, monkeypatch
     assert ["t_z", "t_a"] == [name for name, *_ in cluster.started]
 
 
+def test_a_changed_app_waits_for_the_database_that_is_recreated_with_it(cluster, monkeypatch):
+    monkeypatch.chdir(cluster.folder)
+    assert 0 == cluster.deploy(**CHAIN), cluster.err
+    (file,) = cluster.folder.glob("compose.y*")
+    file.write_text(file.read_text().replace("image: web", "image: web2"))
+    cluster.started.clear()
+    assert 0 == cluster.run("up -d --force-recreate -p t --pull never"), cluster.err
+    assert ["t_z", "t_m", "t_a"] == [name for name, *_ in cluster.started]
+
+
+@pytest.mark.parametrize("ending", ["down z -p t", "stop -p t"])
+def test_no_deps_waits_for_no_service_that_is_absent_or_stopped(cluster, ending, monkeypatch):
+    monkeypatch.chdir(cluster.folder)
+    assert 0 == cluster.deploy(**CHAIN), cluster.err
+    assert 0 == cluster.run(ending), cluster.err
+    cluster.started.clear()
+    assert 0 == cluster.run("up -d --no-deps a -p t --pull never"), cluster.err
+    assert ["t_a"] == [name for name, *_ in cluster.started]
+
+
 def test_down_of_a_service_takes_its_dependents_and_can_be_repeated(cluster, monkeypatch):
     monkeypatch.chdir(cluster.folder)
     assert 0 == cluster.deploy(**CHAIN), cluster.err
@@ -231,3 +251,20 @@ def test_git_ls_drops_old_warnings_and_names_a_service_that_is_down():
     world.kill(world.view.find_node("a"))
     world.run(60)
     assert "no task of shop_web runs" in message(world.view, world.now_ms)
+
+
+def test_a_plan_counts_the_restart_that_ends_a_standby(cluster, monkeypatch):
+    monkeypatch.chdir(cluster.folder)
+    assert 0 == cluster.deploy(db=DB), cluster.err
+    (file,) = cluster.folder.glob("compose.y*")
+    file.write_text(file.read_text().replace(DB, PLAIN))
+    assert 0 == cluster.run("plan -p t --resolve-image never"), cluster.err
+    assert "replaces 1 task" in cluster.out
+
+
+@pytest.mark.parametrize("line", ["start -p t", "scale t_web=1"])
+def test_the_task_that_serves_after_a_bad_release_ends_a_wait(cluster, line):
+    web = "image: web, deploy: {update_config: {order: start-first}}"
+    assert 0 == cluster.deploy(web=web), cluster.err
+    assert 1 == cluster.deploy(web=f"{web}, command: [fail]"), cluster.err
+    assert 0 == cluster.run(f"{line} --timeout 5"), cluster.err

@@ -52,3 +52,17 @@ def test_data_is_named_by_its_volume_or_by_either_path(given, meant):
 def test_unclear_settings_are_refused(parts, fault):
     with pytest.raises(Invalid, match=fault):
         stack(**parts)
+
+
+@pytest.mark.parametrize(
+    ("given", "meant"),
+    [
+        ("data/tmp/", "rows/tmp"),
+        ("/a/b", "/srv/a/b"),
+        ("/srv/a/b", "/srv/a/b"),
+        ("/bare", ":/bare"),
+    ],
+)
+def test_a_folder_or_an_unnamed_volume_is_excluded(given, meant):
+    spec = stack("before: dump", "'/srv/a:/a', /bare", f"exclude: [{given}]")
+    assert meant == spec.services[0].labels[EXCLUDE]

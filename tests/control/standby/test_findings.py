@@ -225,7 +225,7 @@ def test_an_alert_about_lost_writes_names_one_command():
     world.offer(B, age_ms=2_000)
     (alert,) = (one for one in firing(world.view, world.now_ms) if "loss" in one.message)
     line = documents._line("prod", AlertChange(alert=alert, is_over=False, at_ms=world.now_ms))
-    assert line.endswith("meshswarm volume aside ls")
+    assert line.endswith("meshswarm backup ls")
 
 
 def test_each_kind_of_alert_has_its_words():

@@ -213,3 +213,11 @@ def test_no_task_waits_for_a_volume_whose_data_lies_outside_of_it(hosts, top):
     hosts.movable = list
     hosts.deploy(top, db=f"{VOLUME}, {on('a')}", web=f"{VOLUME}, {on('a')}")
     assert assignment(hosts, "shop_web").kept_volumes == ()
+
+
+def test_a_drained_node_keeps_the_task_that_takes_over_unnamed_volumes(hosts):
+    c = hosts.row("c").id
+    hosts.drain("c")
+    hosts.propose(BindPaths(service="shop_db", slot=1, node_id=c, paths=(), has_unnamed=True))
+    hosts.deploy(db="volumes: [/data]")
+    assert (1, {"c"}) == (len(hosts.view.tasks), hosts.where())

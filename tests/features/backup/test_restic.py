@@ -165,12 +165,17 @@ async def test_a_backup_that_the_storage_keeps_stays_listed_and_is_named(
     async def propose(command):
         world.do(command)
 
+    async def until(holds):
+        assert holds(world.view)
+
     async def tidy():
         session = SimpleNamespace(
             view=world.view,
             credentials=SimpleNamespace(repository=restic.repository),
             folder=restic.folder,
             pruning=asyncio.Lock(),
+            shipments=(),
+            until=until,
             propose=propose,
         )
         return await _Run(session, row).tidy()

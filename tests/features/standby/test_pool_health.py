@@ -1,6 +1,16 @@
 """A pool is sick if it stays full, hangs, or takes no writes."""
 
-from meshswarm.features.standby.agent.btrfs.pool_health import BROKEN, FULL, HANGING, PoolHealth
+import errno
+
+import pytest
+
+from meshswarm.features.standby.agent.btrfs.pool_health import (
+    BROKEN,
+    FULL,
+    HANGING,
+    LOSING,
+    PoolHealth,
+)
 
 GIB = 1 << 30
 
@@ -17,3 +27,12 @@ def test_only_a_lasting_lack_of_room_and_a_long_call_are_ailments():
     health.note(GIB, GIB, is_read_only=True)
 
     assert [None] * 4 + [FULL, None, HANGING, BROKEN] == [*seen, health.ailment()]
+
+
+@pytest.mark.parametrize(("code", "expected"), [(errno.EIO, LOSING), (errno.ENOSPC, None)])
+def test_one_failed_write_is_a_lasting_ailment(code, expected):
+    health = PoolHealth()
+    with pytest.raises(OSError, match="sync"), health.syncing():
+        raise OSError(code, "sync")
+    health.note(GIB, GIB, is_read_only=False)
+    assert expected == health.ailment()

@@ -13,6 +13,7 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import requests
@@ -42,7 +43,8 @@ def stock() -> Path:
     def build(folder: Path) -> None:
         with socket.create_server(("127.0.0.1", 0)) as free:
             address = free.getsockname()
-        makers = {BUSYBOX: _busybox, POSTGRES: _postgres, PYTHON: _python, TRAEFIK: _traefik}
+        makers = {BUSYBOX: _busybox, PYTHON: _python, TRAEFIK: _traefik}
+        makers |= {f"postgres:{one}": partial(_postgres, one) for one in postgres.RELEASES}
         with serving(folder, *address) as url, requests.Session() as session:
             session.trust_env = False
             for name, make in makers.items():
@@ -114,10 +116,10 @@ def _busybox() -> Image:
     return Image(layer=layer.close(), variables={"PATH": "/bin"}, command=("sh",))
 
 
-def _postgres() -> Image:
-    if obstacle := postgres.install():
+def _postgres(major: int) -> Image:
+    if obstacle := postgres.install(major):
         raise CannotRun(obstacle)
-    return postgres.official_image()
+    return postgres.official_image(major=major)
 
 
 def _traefik() -> Image:

@@ -124,7 +124,7 @@ class DockerRuntime:
         self.early = EarlyChecks(self.board, self.watch, self.execute, self._background)
         self._hooks = hooks.Hooks(self.board, self._run_hook, self._background)
         calls = (self._engine, self._changes, self._looks, self.board)
-        self._networks = Networks(*calls, cluster_id, node_id, self._node_name)
+        self.networks = Networks(*calls, cluster_id, node_id, self._node_name)
         self._permits = StartPermits(self._engine, self._changes, self.board, files)
         self._images = Images(self._engine, self._change, self._pulls)
         self.pinned = PinnedImages(self._engine, self._change, self._images)
@@ -141,7 +141,7 @@ class DockerRuntime:
                 "containers of `pre_start`": self._pre_start.sweep,
                 "containers of `run`": self.one_offs.sweep,
                 "tasks of `run`": self._attached.sweep,
-                "networks": self._networks.sweep,
+                "networks": self.networks.sweep,
                 "volumes": self.volumes.sweep,
                 "files of projects": self.seeds.sweep,
                 "permits": self._permits.sweep,
@@ -152,6 +152,8 @@ class DockerRuntime:
         )
         """One lock per slot, so that its containers start one after the other."""
         self._open_streams = 0
+        self.adjust: Callable[[Assignment, Json], Awaitable[None]] | None = None
+        """Changes the configuration of a container whose volumes have a standby."""
 
     async def run(self) -> None:
         """Follow the engine's events, and list containers regularly, until cancelled."""
@@ -171,7 +173,7 @@ class DockerRuntime:
 
     async def sweep_networks(self) -> None:
         """Remove the cluster's networks that no container needs."""
-        await self._networks.sweep()
+        await self.networks.sweep()
 
     def guard_pulls(
         self,
@@ -212,10 +214,10 @@ class DockerRuntime:
         if not spec.image:
             raise RuntimeFailure(Reason.IMAGE_NOT_FOUND, "it names no image")
         with self.watch.doing(task.id), self._pre_start.promised(task.id):
-            async with self._networks.promised(assignment) as (named, warnings):
+            async with self.networks.promised(assignment) as (named, warnings):
                 held = descriptions.warned(await self._with_image(named), warnings)
                 if held.state is HeldState.CREATED:
-                    await self._networks.join(named, held.runtime_id)
+                    await self.networks.join(named, held.runtime_id)
                     if links := container_spec.links_of(spec):
                         await self._change(self._engine.link, held.runtime_id, links)
                     networks = named.spec.networks
@@ -237,7 +239,7 @@ class DockerRuntime:
         name = f"{wanted.task.name}.{PRE_START}.{number}"
         made = await self._change(self._engine.create, name, config, spec.platform)
         if made is not None:
-            await self._networks.join(assignment, made.id, is_named=False)
+            await self.networks.join(assignment, made.id, is_named=False)
             if links := container_spec.links_of(wanted.spec):
                 await self._change(self._engine.link, made.id, links)
 
@@ -318,6 +320,8 @@ class DockerRuntime:
         host = config["HostConfig"]
         permit = await self._permits.devices(task.id, image)
         host["Devices"] = [*host.get("Devices", ()), *permit]
+        if assignment.volume_set and self.adjust is not None:
+            await self.adjust(assignment, config)
         return config
 
     async def _config_of(self, assignment: Assignment, labels: Mapping[str, str]) -> Json:
@@ -383,7 +387,7 @@ class DockerRuntime:
                 await self._change(self._engine.remove, held.runtime_id)
                 self.watch.forget(held)
                 self.early.forget(task_id)
-            if self._networks.has_used or self.volumes.has_named:
+            if self.networks.has_used or self.volumes.has_named:
                 self._sweeper.look_soon()
 
     async def execute(self, task_id: TaskId, argv: Sequence[str], timeout_s: float) -> Executed:

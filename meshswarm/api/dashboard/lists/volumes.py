@@ -90,8 +90,8 @@ def _copies(view: View, data: backups.Data) -> tuple[Tone, str]:
         return Tone.OK, "none"
     said, whole = [], 0
     for one in row.standbys:
-        state = "down" if is_lost(view, one.node_id) else one.state.value
-        whole += state == CopyState.WHOLE.value
+        state = "down" if is_lost(view, one.node_id) else row.state_in_words(one)
+        whole += state != "down" and one.state is CopyState.WHOLE
         said.append(
             f"{name_of(view, one.node_id)} ({': '.join(filter(None, (state, one.obstacle)))})"
         )

@@ -25,7 +25,7 @@ _HINTS = {
     AlertKind.CRASH_LOOP: "meshswarm why {}",
     AlertKind.JOB_FAILED: "meshswarm why {}",
     AlertKind.CERTIFICATE: "meshswarm entry ls",
-    AlertKind.VOLUME_POOL_LOW: "meshswarm volume aside ls",
+    AlertKind.VOLUME_POOL_LOW: "meshswarm backup ls",
     AlertKind.VOLUME_BLOCKED: "meshswarm doctor",
     AlertKind.TAKEOVER_WAITS: "meshswarm doctor",
     AlertKind.WRITES_LOST: "meshswarm events --since 1h",

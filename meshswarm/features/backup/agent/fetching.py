@@ -4,8 +4,7 @@ Each attempt has its own names, so a late order cannot disturb the next attempt.
 """
 
 import asyncio
-import shutil
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -15,10 +14,15 @@ from meshswarm.agent.disk_space import DiskSpace
 from meshswarm.agent.volumes import folders, host_folders
 from meshswarm.agent.volumes.data import VolumeData, translated
 from meshswarm.errors import Conflict, Corrupt, Invalid, NotFound
-from meshswarm.features.backup.repository import ARCHIVE_FILE, identify, require_outside
-from meshswarm.features.backup.restic import Restic, pieces_of
-from meshswarm.formats.wording import size
-from meshswarm.model.backup import Part, PartKind, Restore
+from meshswarm.features.backup.agent.copies import Copies
+from meshswarm.features.backup.agent.databases import Databases
+from meshswarm.features.backup.decide.wal import Batch, needed_for
+from meshswarm.features.backup.repository import ARCHIVE_FILE, identify, require_outside, snapshots
+from meshswarm.features.backup.restic import Restic, parsed, pieces_of
+from meshswarm.model.backup import OriginKind, Part, PartKind, Restore
+from meshswarm.model.host_data import is_within, literal
+from meshswarm.model.postgres import Goal, Recovery
+from meshswarm.model.registry import NeededImage
 from meshswarm.model.volume_transfer import staged_name
 
 _READING = ("--no-lock", "--no-cache", "--quiet")
@@ -34,15 +38,20 @@ class Fetcher:
     data: VolumeData
     space: DiskSpace
     adopt_blobs: Callable[[Path], Awaitable[object]] | None = None
+    copies: Copies | None = None
+    databases: Databases | None = None
 
-    async def fetch(self, restic: Restic, row: Restore) -> None:
-        """Stage all data of the restore's attempt, and wait until it is on the disk."""
+    async def fetch(self, restic: Restic, row: Restore, image: NeededImage | None = None) -> None:
+        """Stage all data of the restore's attempt, and wait until it is on the disk.
+
+        `image` replays WAL if the image of the backup is gone.
+        """
         async with self.data.turn(f"restore {row.id}"):
             with translated(self.data.node_name):
-                await identify(restic)
+                if row.origin is None:
+                    await identify(restic)
                 if row.is_drill and not row.trials:
-                    for part in row.parts:
-                        await _read(restic, part)
+                    await _read_all(restic, row)
                     return
                 for folder in row.folders.values():
                     await asyncio.to_thread(require_outside, restic, Path(folder))
@@ -50,13 +59,25 @@ class Fetcher:
                 for name in row.empties:
                     await self._stage_empty(row, name)
                 for part in row.parts:
-                    await self._stage(restic, row, part)
+                    if row.origin is None and part.recovery is not None:
+                        await self._replay(restic, row, part, image)
+                    elif row.origin is None:
+                        await self._stage(restic, row, part)
+                    elif self.copies is None:
+                        raise Conflict("the node runs no containers")
+                    else:
+                        await self.copies.stage(row, row.origin, part)
+                if row.swaps and self.copies is not None:
+                    await self.copies.replaced.note(row)
 
     async def discard(self, row: Restore) -> None:
         """Remove the staged data of all attempts."""
         async with self.data.turn(f"restore {row.id}"):
             with translated(self.data.node_name):
                 await self._discard(row)
+                if row.origin is not None and row.origin.kind is OriginKind.UPLOAD:
+                    for name in row.sources.values():
+                        await self.data.remove(staged_name(name, row.origin.key))
 
     async def _discard(self, row: Restore) -> None:
         for attempt in (evolve(row, attempt=number + 1) for number in range(row.attempt)):
@@ -70,6 +91,8 @@ class Fetcher:
                     with suppress(NotFound):  # an engine on a full disk removes only empty volumes
                         await self.data.empty(staged)
                         await self.data.remove(staged)
+            if row.opening and row.origin and self.copies is not None:
+                await self.copies.pool.close(attempt.staging)
 
     async def _stage_empty(self, row: Restore, name: str) -> None:
         if name in row.folders:
@@ -78,7 +101,9 @@ class Fetcher:
             await self.data.create_own(staged_name(name, row.staging))
 
     async def _stage(self, restic: Restic, row: Restore, part: Part) -> None:
-        what = f"the backup of {part.name}"
+        what = f"the backup of {row.source_of(part.name)}"
+        paths = () if part.is_archive or part.recovery else row.paths.get(part.name, ())
+        size_bytes = await _size_of(restic, part, paths) if paths else part.size_bytes
         staged = staged_name(row.folders.get(part.name, part.name), row.staging)
         if part.kind is PartKind.IMAGES and self.adopt_blobs is not None:
             await self.space.require(what, data_bytes=part.size_bytes)
@@ -88,16 +113,47 @@ class Fetcher:
             await self.adopt_blobs(folder)
             await asyncio.to_thread(host_folders.delete, folder)
         elif part.name in row.folders and not part.is_archive:
-            await asyncio.to_thread(_require_room, Path(staged).parent, what, part.size_bytes)
-            await _restore(restic, part, Path(staged))
+            await asyncio.to_thread(
+                host_folders.require_room, Path(staged).parent, what, size_bytes
+            )
+            await _restore(restic, part, Path(staged), paths)
         elif part.name in row.folders or part.kind is not PartKind.DATA:
             raise Conflict(f"{what} cannot be restored in place", hint="use `restic dump`")
         else:
-            await self.space.require(what, engine_bytes=part.size_bytes)
+            await self.space.require(what, engine_bytes=size_bytes)
             await self.data.create_own(staged)
-            await self._fill(restic, part, staged)
+            await self._fill(restic, part, staged, paths)
 
-    async def _fill(self, restic: Restic, part: Part, volume: str) -> None:
+    async def _replay(
+        self, restic: Restic, row: Restore, part: Part, image: NeededImage | None
+    ) -> None:
+        """Stage the base of a streamed database, and replay its WAL."""
+        recovery, databases = part.recovery, self.databases
+        if recovery is None or databases is None:
+            raise Conflict("the node runs no containers")
+        batches, goal = await _batches(restic, recovery, row), _goal_of(recovery, row)
+        await self._stage(restic, row, part)
+        staged = staged_name(row.folders.get(part.name, part.name), row.staging)
+        folder = await self.data.folder_of(staged)
+        wal = folder.with_name(f"{folder.name}.wal")
+        try:
+            needed = ("the WAL", batches[-1].end - batches[0].start)
+            await asyncio.to_thread(host_folders.require_room, folder, *needed)
+            await asyncio.to_thread(wal.mkdir, 0o700)
+            for batch in batches:
+                await _restore(restic, evolve(part, snapshot=batch.id), wal / "batch")
+                await asyncio.to_thread(_gather, wal / "batch", wal / "all")
+            server = await databases.obtainable(recovery.server, image)
+            recovery = evolve(recovery, server=server)
+            await databases.replay(folder, wal / "all", recovery, goal, batches[-1].end)
+        finally:
+            await asyncio.to_thread(host_folders.delete, wal)
+        if goal.snapshot:
+            await databases.stage_snapshot(
+                databases.row_of(part.name), goal.snapshot, folder, server
+            )
+
+    async def _fill(self, restic: Restic, part: Part, volume: str, paths: Sequence[str]) -> None:
         if part.is_archive:
             cut: Conflict | Invalid | None = None
             dump = restic.running(*_READING, "dump", part.snapshot, f"/{ARCHIVE_FILE}")
@@ -110,13 +166,35 @@ class Fetcher:
                     cut = error  # restic has ended, and knows the better reason
             if cut is not None:
                 raise cut
-        elif (folder := await self.data.place_of(volume)) is not None:
-            await _restore(restic, part, folder)
         else:
-            raise Conflict(
-                "the node cannot reach its engine's folders",
-                hint="restore onto a node that runs as root beside its engine",
-            )
+            await _restore(restic, part, await self.data.folder_of(volume), paths)
+
+
+def _goal_of(recovery: Recovery, row: Restore) -> Goal:
+    is_early = row.goal and not row.goal.position and 0 < row.goal.at_ms <= recovery.at_ms
+    return row.goal if row.goal and not is_early else Goal(position=recovery.position)
+
+
+async def _batches(restic: Restic, recovery: Recovery, row: Restore) -> list[Batch]:
+    listed = [one.batch for one in await snapshots(restic) if one.batch]
+    return needed_for(recovery, _goal_of(recovery, row), listed)
+
+
+def _gather(batch: Path, wal: Path) -> None:
+    """Move a batch's files among the earlier ones, where the database's user can read them."""
+    wal.mkdir(exist_ok=True)
+    wal.chmod(0o755)
+    for file in batch.iterdir():
+        if file.is_file() and not file.is_symlink():
+            file.rename(wal / file.name).chmod(0o644)
+    host_folders.delete(batch)
+
+
+async def _read_all(restic: Restic, row: Restore) -> None:
+    for part in row.parts:
+        batches = await _batches(restic, part.recovery, row) if part.recovery else ()
+        for snapshot in (part.snapshot, *(one.id for one in batches)):
+            await _read(restic, evolve(part, snapshot=snapshot))
 
 
 async def _read(restic: Restic, part: Part) -> None:
@@ -126,14 +204,32 @@ async def _read(restic: Restic, part: Part) -> None:
             pass
 
 
-async def _restore(restic: Restic, part: Part, place: Path) -> None:
+async def _size_of(restic: Restic, part: Part, paths: Sequence[str]) -> int:
+    """Return the bytes of these files and folders. Raises `Conflict` if the snapshot lacks one."""
+    total, missing = 0, set(paths)
+    listing = (*_READING, "--json", "ls", part.snapshot)
+    top = parsed((await restic.output(*listing, "/")).splitlines()[-1]).get("path", "")
+    async with restic.running(*listing, "--recursive", *(f"{top}/{x}" for x in paths)) as process:
+        assert process.stdout is not None
+        async for line in process.stdout:
+            entry = parsed(line)
+            inner = entry.get("path", "")[1:].partition("/")[2]
+            missing.discard(inner)
+            total += entry.get("size", 0) if any(is_within(inner, one) for one in paths) else 0
+    if missing:
+        raise Conflict(f"this copy has no file or folder {min(missing)}")
+    return total
+
+
+async def _restore(restic: Restic, part: Part, place: Path, paths: Sequence[str] = ()) -> None:
     """Put the only entry of the snapshot at `place`, which is missing or an empty folder."""
     scratch = host_folders.scratch_of(place)
     holes = ("--sparse",) if await restic.version() >= _WITH_HOLES else ()
     await asyncio.to_thread(host_folders.delete, scratch)
     try:
         arguments = ("restore", part.snapshot, "--verify", *holes, f"--target={scratch}")
-        await restic.output(*_READING, *arguments)
+        only = (f"--include=/*/{literal(path)}" for path in paths)
+        await restic.output(*_READING, *arguments, *only)
         await asyncio.to_thread(_move_out, scratch, place)
     finally:
         await asyncio.to_thread(host_folders.delete, scratch)
@@ -145,10 +241,3 @@ def _move_out(scratch: Path, place: Path) -> None:
         raise Corrupt("the snapshot does not have exactly one file or folder")
     entries[0].rename(place)
     folders.sync(place)
-
-
-def _require_room(folder: Path, what: str, size_bytes: int) -> None:
-    folder.mkdir(parents=True, exist_ok=True)
-    disk = shutil.disk_usage(folder)
-    if disk.free - size_bytes < min(disk.total // 20, 1 << 30):
-        raise Conflict(f"{what} needs {size(size_bytes)}, and {folder} has {size(disk.free)} free")

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import shutil
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -15,12 +16,13 @@ from meshswarm.agent.volumes import host_folders
 from meshswarm.agent.volumes.data import VolumeData, translated
 from meshswarm.agent.volumes.dump_commands import BEFORE, run_in_task
 from meshswarm.errors import MeshswarmError, NotFound, Unavailable
+from meshswarm.features.backup.agent.archiving import Archiver
 from meshswarm.features.backup.repository import ARCHIVE_FILE, save_path, save_stream
 from meshswarm.features.backup.restic import Restic
-from meshswarm.ids import TaskId
+from meshswarm.ids import ServiceId, TaskId
 from meshswarm.model.backup import Part, PartKind
 from meshswarm.model.backup_messages import SaveOrder
-from meshswarm.model.host_data import is_path
+from meshswarm.model.host_data import below, is_path, is_within
 
 PASSES = 3
 """How often live files are read, until a pass sees no change. A pass sends only the difference."""
@@ -38,9 +40,12 @@ class Saver:
     snapshot_of: Callable[[str], AbstractAsyncContextManager[Path]] | None = None
     """Yields the folder with the volumes of a set, as they were at one instant."""
     blobs_of: Callable[[Sequence[str]], AbstractAsyncContextManager[Blobs]] | None = None
+    archiver: Archiver | None = None
 
     async def save(self, restic: Restic, order: SaveOrder) -> list[Part]:
         """Return each part with its snapshot or failure. Raises `Unavailable` to be asked again."""
+        if order.unnamed_of is not None:
+            return await self._save_unnamed(restic, order, order.unnamed_of)
         done: dict[str, Part] = {}
         async with AsyncExitStack() as held:
             for part in sorted(order.parts, key=lambda one: one.name):
@@ -64,17 +69,43 @@ class Saver:
                     done[part.name] = _failed(part, error)
         return list(done.values())
 
+    async def _save_unnamed(self, restic: Restic, order: SaveOrder, of: ServiceId) -> list[Part]:
+        (slot,), done = order.parts, []
+        skipped = order.skipped.get(slot.name, ())
+        for target, volume in sorted((await self.data.unnamed_of(of)).items()):
+            if any(is_within(target, one) for one in skipped):
+                continue
+            path = re.sub(r"[^\w.-]+", "-", target[1:], flags=re.ASCII)
+            part = evolve(slot, name=f"{slot.name}.{path}"[:190], target=target)
+            own = evolve(order, skipped={part.name: below(target, skipped)})
+            try:
+                with translated(self.data.node_name):
+                    done.append(await self._save_volume(restic, own, part, volume))
+            except MeshswarmError as error:
+                done.append(_failed(part, error))
+        return done
+
     async def _save(
         self, restic: Restic, order: SaveOrder, part: Part, snapshot: Path | None
     ) -> Part:
         if part.kind is PartKind.IMAGES:
             return await self._save_images(restic, order, part)
+        if part.name in order.streamed and self.archiver is not None:
+            saved = await self.archiver.save(restic, order, part)
+            saved = saved or await self._save_volume(restic, order, part, part.name)
+            if saved.is_torn:
+                raise Unavailable(f"PostgreSQL has started while {part.name} was read")
+            return saved
         if snapshot is not None:
-            return await save_path(restic, part, order.tags, snapshot / part.name)
-        deletion = self.data.next_deletion(part.name)
-        folder = Path(part.name) if is_path(part.name) else await self.data.place_of(part.name)
+            skipped = order.skipped.get(part.name, ())
+            return await save_path(restic, part, order.tags, snapshot / part.name, skipped)
+        return await self._save_volume(restic, order, part, part.name)
+
+    async def _save_volume(self, restic: Restic, order: SaveOrder, part: Part, name: str) -> Part:
+        deletion = self.data.next_deletion(name)
+        folder = Path(name) if is_path(name) else await self.data.place_of(name)
         if folder is None:
-            async with self.data.reading(part.name) as pieces:
+            async with self.data.reading(name) as pieces:
                 part = evolve(part, is_archive=True)
                 part = await save_stream(restic, part, order.tags, ARCHIVE_FILE, pieces)
         elif not await asyncio.to_thread(folder.exists):
@@ -100,12 +131,13 @@ class Saver:
 
 
 async def _save_live(restic: Restic, order: SaveOrder, part: Part, folder: Path) -> Part:
+    skipped = order.skipped.get(part.name, ())
     for _ in range(PASSES):
         began_ns = time.time_ns()
-        part = await save_path(restic, part, order.tags, folder)
+        part = await save_path(restic, part, order.tags, folder, skipped)
         if part.name in order.rebuilt:
             return part
-        if not await asyncio.to_thread(host_folders.has_changed, folder, began_ns):
+        if not await asyncio.to_thread(host_folders.has_changed, folder, began_ns, skipped):
             return part
     return evolve(part, is_torn=True)
 

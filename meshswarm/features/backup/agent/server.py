@@ -47,6 +47,12 @@ def serve_repository(
     serve(calls.CHECK, calls.Repository, lambda repository: identify(on(repository)))
     serve(calls.UNLOCK, calls.Repository, lambda repository: on(repository).output("unlock"))
     serve(calls.SAVE, calls.SaveOrder, lambda order: saver.save(on(order.repository), order))
-    serve(calls.FETCH, calls.FetchOrder, lambda one: fetcher.fetch(on(one.repository), one.restore))
+    serve(
+        calls.FETCH,
+        calls.FetchOrder,
+        lambda one: fetcher.fetch(on(one.repository), one.restore, one.image),
+    )
     serve(calls.EXECUTE, calls.TaskCommand, execute)
     serve(calls.DISCARD, Restore, fetcher.discard)
+    if (archiver := saver.archiver) is not None:
+        serve(calls.SHIP, calls.ShipOrder, lambda order: archiver.ship(on(order.repository), order))

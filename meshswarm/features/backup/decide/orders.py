@@ -1,22 +1,26 @@
 """Decide when a backup is due, and what each node saves for it."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from attrs import evolve
 
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.formats import cron
 from meshswarm.ids import NodeId
-from meshswarm.model.backup import BackupPlan, Part, PartKind
+from meshswarm.model.backup import TRIAL, BackupPlan, Part, PartKind
 from meshswarm.model.backup_messages import SaveOrder, TaskCommand
+from meshswarm.model.entry import ENTRY
 from meshswarm.model.node import NodeRole, NodeState
-from meshswarm.model.service import RuntimeKind
+from meshswarm.model.service import Mode, RuntimeKind
 from meshswarm.model.task import TaskState
+from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_backup import TIMEOUT_S
-from meshswarm.store.lookups.backups import Data, data_in, dump_of, newest_with
+from meshswarm.store.lookups.backups import Data, data_in, dump_of, excluded_by, newest_with
 from meshswarm.store.lookups.standby import is_switching, set_among
+from meshswarm.store.lookups.streams import newest_base
 from meshswarm.store.lookups.volume_backups import is_lost, task_for
-from meshswarm.store.lookups.volume_transfers import tasks_using, title_of, transfer_using
+from meshswarm.store.lookups.volume_transfers import name_of, tasks_using, title_of, transfer_using
+from meshswarm.store.versions import WITH_COPIES, is_earlier, managers_know
 from meshswarm.store.view import View
 
 RETURN_MS = 60_000
@@ -109,9 +113,43 @@ def with_data(view: View, order: SaveOrder, data: Data, node_id: NodeId) -> Save
         command = TaskCommand(task_id=task_id, argv=dump.before, timeout_s=timeout_s)
         before, rebuilt = {**order.before, data.name: command}, (*order.rebuilt, *dump.rebuilds)
         order = evolve(order, before=before, rebuilt=rebuilt)
-    if (row := set_among(view, [data.name], [node_id])) is not None and row.is_ready:
+    row = set_among(view, [data.name], [node_id])
+    if row is not None and row.is_ready and row.policy.streams:
+        base = newest_base(view, row)
+        order = evolve(order, streamed={**order.streamed, data.name: base[1] if base else None})
+    elif row is not None and row.is_ready:
         order = evolve(order, volume_sets={**order.volume_sets, data.name: row.id})
+    if data.skipped:
+        order = evolve(order, skipped={**order.skipped, data.name: data.skipped})
     return evolve(order, parts=(*order.parts, part_of(data)))
+
+
+def with_unnamed(view: View) -> dict[str, HeldVolumes]:
+    """Return the slots whose unnamed volumes are saved, by the names of their services.
+
+    Only services with one replica count, which is how databases usually run.
+    """
+    found = {}
+    for held in view.held_volumes.values() if managers_know(view, WITH_COPIES) else ():
+        service = view.services.get(held.unnamed_of) if held.unnamed_of else None
+        if service is None or held.node_id is None or is_lost(view, held.node_id):
+            continue
+        spec, is_able = service.spec, not is_earlier(view.nodes[held.node_id], WITH_COPIES)
+        is_single = spec.mode is Mode.REPLICATED and spec.replicas <= 1 and held.slot == "1"
+        if is_single and is_able and TRIAL not in spec.labels and spec.name != ENTRY:
+            found[spec.name] = held
+    return found
+
+
+def unnamed_orders(view: View, blank: SaveOrder) -> Iterator[tuple[NodeId, SaveOrder]]:
+    """Yield an order for each slot of `with_unnamed`, with its node."""
+    for name, held in sorted(with_unnamed(view).items()):
+        assert held.node_id is not None, "unnamed volumes have a node"
+        node = name_of(view, held.node_id)
+        part = Part(kind=PartKind.DATA, name=held.key, node=node, slots=(held.key,))
+        paths = (one[1:] for one in excluded_by(view.find_service(name).spec) if one[0] == ":")
+        order = evolve(blank, parts=(part,), skipped={held.key: tuple(paths)})
+        yield held.node_id, evolve(order, unnamed_of=held.unnamed_of)
 
 
 def image_nodes(view: View) -> Sequence[NodeId]:

@@ -92,6 +92,14 @@ def _doubt(view: View, data: Data, backup: str, accepts_sizes: bool) -> str:
 
 
 def _never_restored(view: View) -> Iterator[str]:
+    for saved in (
+        one for row in newest_first(view)[:1] for one in row.parts if one.target and one.size_bytes
+    ):
+        service = saved.slots[0].rpartition(".")[0]
+        yield (
+            f"the unnamed volume of {service} at {saved.target} starts empty; for its data, "
+            f"mount a named volume there, and run: meshswarm backup restore {quote(service)}"
+        )
     for data in (one for one in data_in(view) if one.services and not one.is_excluded):
         if data.node_id is None:
             said = f"{data.name} is on shared storage, which is left as it is"

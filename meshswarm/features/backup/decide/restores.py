@@ -1,7 +1,7 @@
 """Plan restores and drills: which data comes from which backup, and onto which node."""
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from attrs import evolve
 
@@ -10,12 +10,13 @@ from meshswarm.control.scheduling.loads import load_of
 from meshswarm.control.ties.groups import groups_in
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.features.backup.decide.orders import connected, image_nodes, sets_with
-from meshswarm.features.backup.decide.trials import is_drilled
+from meshswarm.features.backup.decide.trials import is_drilled, start_order
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId, digest_id
-from meshswarm.model.backup import Backup, Import, PartKind, Restore
+from meshswarm.model.backup import Backup, Import, Part, PartKind, Restore
 from meshswarm.model.host_data import device_path, is_path
 from meshswarm.model.node import Node
+from meshswarm.model.postgres import Goal
 from meshswarm.model.service import ServiceSpec
 from meshswarm.store.lookups.backups import (
     Data,
@@ -29,8 +30,10 @@ from meshswarm.store.lookups.backups import (
     spec_named,
     time_of,
 )
+from meshswarm.store.lookups.streams import can_keep
 from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.lookups.volumes import name_for
+from meshswarm.store.versions import WITH_COPIES, managers_know
 from meshswarm.store.view import View
 
 
@@ -64,23 +67,6 @@ def saved_names(view: View) -> set[str]:
     return {one.name for one in parts} | {x.rpartition(".")[0] for one in parts for x in one.slots}
 
 
-def saved_as(view: View, name: str) -> set[str]:
-    """Return the volumes and paths that a name means now, or has meant in some backup."""
-    found = {
-        part.name
-        for row in view.backups.values()
-        for part in row.parts
-        for slot in part.slots
-        if name in (part.name, slot, slot.rpartition(".")[0])
-    }
-    try:
-        return found | {one.name for one in all_data_named(view, name)}
-    except NotFound:
-        if found := found or {one for one in saved_names(view) if one.startswith(f"{name}_")}:
-            return found
-        raise
-
-
 def data_named(view: View, name: str) -> list[Data]:
     """Return the data that a restore of this name means. If some of it is stranded, only that."""
     found = all_data_named(view, name)
@@ -88,7 +74,7 @@ def data_named(view: View, name: str) -> list[Data]:
     if not own:
         raise Invalid(
             f"{found[0].name} is on storage that the nodes share, which meshswarm never overwrites",
-            hint="get its files with plain restic, as `meshswarm help backup` shows",
+            hint="--to FILE writes its copy to a tar file, and --into takes a node's own volume",
         )
     return [one for one in own if is_stranded(view, one)] or own
 
@@ -131,6 +117,14 @@ def plan_restore(
     source = group[0].node_id
     assert source is not None, "shared data is never restored"
     row = _content(view, group, source, until_ms)
+    return placed(view, row, group, node, planned)
+
+
+def placed(
+    view: View, row: Restore, group: Sequence[Data], node: Node | None, planned: Sequence[Restore]
+) -> Restore:
+    """Return the restore with the node that gets the data. Raises `Conflict` if none can."""
+    source = row.node_id
     if is_lost(view, source):
         target = _target(view, group, [node] if node else view.sorted_nodes(), planned)
         row = evolve(_with_empties(row, group), node_id=target, replaces=source)
@@ -144,17 +138,41 @@ def plan_restore(
 
 
 def _content(view: View, group: Sequence[Data], node_id: NodeId, until_ms: int | None) -> Restore:
-    services = sorted({_title(slot, spec, group) for slot, spec in _users(view, group)})
-    title = listed(services or [one.name for one in group], most=3)
+    title = _title_of(view, group)
     wanted = [one for one in group if not one.is_excluded]
     backup = newest_with(view, [one for one in wanted if one.services] or wanted, until_ms)
     if backup is None:
         when = "" if until_ms is None else f" up to {time_of(view, until_ms)}"
         raise NotFound(f"no backup{when} has the data of {title}", hint="meshswarm backup ls")
     parts = {one.name: part for one in wanted if (part := part_for(backup, one))}
+    row = restore_of(view, group, node_id, backup.id, parts)
+    return with_goal(row, Goal(at_ms=until_ms or 0))
+
+
+def with_goal(row: Restore, goal: Goal | None) -> Restore:
+    """Return the restore with this goal, if it has WAL to replay."""
+    return evolve(row, goal=goal) if any(one.recovery for one in row.parts) else row
+
+
+def _title_of(view: View, group: Sequence[Data]) -> str:
+    services = sorted({_title(slot, spec, group) for slot, spec in _users(view, group)})
+    return listed(services or [one.name for one in group], most=3)
+
+
+def restore_of(
+    view: View,
+    group: Sequence[Data],
+    node_id: NodeId,
+    copy: str,
+    parts: Mapping[str, Part],
+    *,
+    with_dumps: bool = True,
+) -> Restore:
+    """Return the restore that fills the group from `parts`, which are keyed by target name."""
+    dumps = filter(None, (dump_of(view, name) for name in parts if with_dumps))
     users, names = _users(view, group), {one.name for one in group}
     imports, trials, rebuilt = [], {}, set()
-    for dump in (one for name in parts if (one := dump_of(view, name)) and one.restore):
+    for dump in (one for one in dumps if one.restore):
         for slot, spec in [user for user in users if user[1].name == dump.service][:1]:
             own = {name_for(one, spec.name, slot.rpartition(".")[2]) for one in dump.rebuilds}
             if own <= names:  # otherwise the user has asked for the dump's volume alone
@@ -169,10 +187,11 @@ def _content(view: View, group: Sequence[Data], node_id: NodeId, until_ms: int |
     folders = {name: name if is_path(name) else devices.get(name, "") for name in sorted(names)}
     return Restore(
         id=_new_id(view, node_id, group[0].name),
-        title=title,
-        backup=backup.id,
+        title=_title_of(view, group),
+        backup=copy,
         node_id=node_id,
-        parts=tuple(part for name, part in parts.items() if name not in rebuilt),
+        parts=tuple(evolve(one, name=name) for name, one in parts.items() if name not in rebuilt),
+        sources={name: one.name for name, one in parts.items() if name != one.name},
         empties=tuple(sorted(rebuilt)),
         folders={name: folder for name, folder in folders.items() if folder},
         slots=tuple(sorted({slot for one in group for slot in one.slots})),
@@ -222,7 +241,7 @@ def _target(
     amounts, needs_pool = Counter(on for on, _ in held), any(spec.standby for spec in specs)
 
     def rank(node: Node) -> tuple[bool, bool, int]:
-        lacks_pool = needs_pool and not node.description.keeps_sets
+        lacks_pool = needs_pool and not can_keep(node, specs)
         return lacks_pool, group[0].node != f"old-{node.name}", amounts[node.id]
 
     return min(fitting, key=rank).id
@@ -231,14 +250,11 @@ def _target(
 def plan_drills(view: View) -> list[Restore]:
     """Return the drills that try the newest backup of each service, and read all other parts."""
     present = [one for one in data_in(view) if one.node_id and not is_lost(view, one.node_id)]
-    found = []
-    for group in groups_of(view, [one for one in present if one.services]):
-        if group[0].node_id and newest_with(view, (one for one in group if not one.is_excluded)):
-            row = _with_empties(_content(view, group, group[0].node_id, None), group)
-            slots = {
-                spec.name: slot for slot, spec in _users(view, group)[::-1] if is_drilled(spec)
-            }
-            found.append(evolve(row, trials=tuple(sorted(slots.values())), is_drill=True))
+    found = [
+        _drill(view, group, group[0].node_id)
+        for group in groups_of(view, [one for one in present if one.services])
+        if group[0].node_id and newest_with(view, (one for one in group if not one.is_excluded))
+    ]
     saved = (row for row in newest_first(view) if any(one.snapshot for one in row.parts))
     backup, tried = next(saved, None), {part for row in found for part in row.parts}
     rest = [one for one in (backup.parts if backup else ()) if one.snapshot and one not in tried]
@@ -248,6 +264,28 @@ def plan_drills(view: View) -> list[Restore]:
         row = Restore(id=key, title=title, backup=backup.id, node_id=nodes[0], parts=tuple(rest))
         found.append(evolve(row, is_drill=True))
     return found
+
+
+def _drill(view: View, group: Sequence[Data], node_id: NodeId) -> Restore:
+    """Return the drill of a group. The services that it needs run too, on their own saved data."""
+    row = _with_empties(_content(view, group, node_id, None), group)
+    own = {spec.name: slot for slot, spec in _users(view, group)[::-1]}
+    specs = {spec.name: spec for spec in _specs(view, group)}
+    alone = evolve(
+        row, trials=tuple(sorted(own[x] for x in own if is_drilled(specs[x]))), is_drill=True
+    )
+    orders = [start_order(view, specs[name]) for name in sorted(own)]
+    slots = tuple(dict.fromkeys(own.get(name, f"{name}.1") for some in orders for name in some))
+    if all(len(some) < 2 for some in orders):
+        return evolve(alone, trials=slots)
+    more = [one for one in data_in(view) if one.services and {*one.slots} & {*slots}]
+    wider = [*group, *(one for one in more if one not in group)]
+    saved = [one for one in wider if not one.is_excluded]
+    is_plain = len({one.name for one in wider}) == len(wider) and all(x.node_id for x in saved)
+    if not (is_plain and managers_know(view, WITH_COPIES) and newest_with(view, saved)):
+        return alone
+    joint = _with_empties(_content(view, wider, node_id, None), wider)
+    return evolve(joint, title=row.title, trials=slots, is_drill=True, is_joint=True)
 
 
 def plan_images(view: View, backup: Backup) -> Restore | None:

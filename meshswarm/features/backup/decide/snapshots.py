@@ -6,15 +6,18 @@ from urllib.parse import quote
 
 from attrs import evolve, frozen
 
+from meshswarm.features.backup.decide import wal
 from meshswarm.formats import cron
 from meshswarm.model.backup import Backup, BackupPlan, Keep, Part, PartKind
+from meshswarm.model.databases import database_of
 from meshswarm.store.lookups.backups import (
-    Data,
     data_in,
+    data_of,
     find_plan,
     newest_first,
     part_for,
     restores_under_way,
+    spec_named,
 )
 from meshswarm.store.view import View
 
@@ -36,6 +39,7 @@ class Snapshot:
     series: str
     backup: str
     is_state: bool = False
+    batch: wal.Batch | None = None
 
 
 @frozen(kw_only=True)
@@ -68,6 +72,7 @@ def snapshot_of(snapshot_id: str, tags: Sequence[str]) -> Snapshot:
         series=values.get("cluster", ""),
         backup=values.get("backup", ""),
         is_state=PartKind.STATE.value in tags,
+        batch=wal.batch_of(snapshot_id, values),
     )
 
 
@@ -75,10 +80,12 @@ def judged(view: View, backup: Backup, part: Part) -> Part:
     """Return a new part, marked if its data has shrunk."""
     if backup.accepts_sizes or part.kind is not PartKind.DATA or not part.snapshot:
         return part
-    data = Data(name=part.name, node_id=None, node=part.node, slots=part.slots, services=())
-    earlier = (part_for(row, data) for row in newest_first(view) if row.id != backup.id)
+    earlier = (part_for(row, data_of(part)) for row in newest_first(view) if row.id != backup.id)
     before = next((one.size_bytes for one in earlier if one and not one.has_shrunk), 0)
     is_clear = before >= SMALL_BYTES or not part.size_bytes
+    if part.target:  # most other unnamed volumes hold temporary files
+        spec = spec_named(view, part.slots[0].rpartition(".")[0])
+        is_clear &= spec is not None and bool(database_of(spec.task))
     return evolve(part, has_shrunk=is_clear and SHRUNK * part.size_bytes < before)
 
 
@@ -101,10 +108,15 @@ def _staying(view: View, keep: Keep, timezone: str) -> set[str]:
     """Apply the rules to each volume's good backups, so that bad ones push none of them out."""
     rows = newest_first(view)
     series = [[row for row in rows if not row.failures], list(filter(_has_state, rows))]
-    for data in (one for one in data_in(view) if not one.is_excluded):
+    slots = {key for key, one in view.held_volumes.items() if one.unnamed_of in view.services}
+    unnamed = {data_of(x) for row in rows for x in row.parts if x.target and x.slots[0] in slots}
+    for data in (one for one in (*data_in(view), *unnamed) if not one.is_excluded):
         parts = ((row, part_for(row, data)) for row in rows)
         series.append([row for row, part in parts if part and not part.has_shrunk])
-    in_use = {row.backup for row in restores_under_way(view)} | {row.id for row in rows[:1]}
+    in_use = {row.backup for row in restores_under_way(view)}
+    in_use |= {one.backup for row in view.volume_sets.values() for one in row.kept}
+    in_use &= view.backups.keys()
+    in_use |= {row.id for row in rows[:1]} | wal.anchors(view, keep.daily)
     return in_use.union(*(kept(keep, timezone, one) for one in series))
 
 
@@ -112,13 +124,34 @@ def _has_state(backup: Backup) -> bool:
     return any(one.kind is PartKind.STATE and one.snapshot for one in backup.parts)
 
 
+def _left(view: View, listed: Sequence[Snapshot]) -> set[str]:
+    """Return the backups without those that another machine has deleted as a whole."""
+    present, rows = {one.backup for one in listed}, newest_first(view)
+    return {row.id for row in rows if row.id in present or row is rows[0] or not _has_state(row)}
+
+
+def _spare_wal(
+    view: View, keep: Keep, staying: set[str], listed: Sequence[Snapshot]
+) -> list[Snapshot]:
+    """Return the WAL that no backup needs. A backup that the cluster does not list may need any."""
+    batches = [one.batch for one in listed if one.batch]
+    needed = wal.staying(view, keep.daily, staying, batches)
+    if any(one.is_state and one.backup not in view.backups for one in listed):
+        needed = {one.id for one in wal.current(batches)}
+    return [one for one in listed if one.batch and one.id not in needed]
+
+
 def tidying(view: View, listed: Sequence[Snapshot]) -> Tidying:
     """Compare the cluster's list with the repository's. Snapshots of unknown backups stay."""
     plan = find_plan(view)
-    staying = _staying(view, plan.keep, plan.timezone) if plan.keep else set(view.backups)
+    staying = _staying(view, plan.keep, plan.timezone) if plan.keep else _left(view, listed)
     used = {part.snapshot for key in staying for part in view.backups[key].parts} - {""}
     short = {_short(one) for one in used}
-    own = [one for one in listed if one.series == plan.series and one.backup in view.backups]
+    # A base of PostgreSQL serves later backups too, and may outlast its own.
+    bases = {_short(x.snapshot) for row in view.backups.values() for x in row.parts if x.recovery}
+    series = [one for one in listed if one.series == plan.series]
+    own = [one for one in series if one.backup in view.backups or _short(one.id) in bases]
+    own += _spare_wal(view, plan.keep, staying, series) if plan.keep else ()
     # A restored cluster does not list the snapshot of the state from which it came.
     spare = [one for one in own if not (one.is_state and one.backup in staying)]
     present = {_short(one.id) for one in listed}

@@ -1,14 +1,15 @@
 """Make the temporary service that runs on restored data, and judge its task.
 
-*Invariant:* a trial has no network, and can write to nothing but its own data.
+*Invariant:* a trial reaches only the trials of its restore, and writes only to its own data.
 """
 
 from attrs import evolve
 
 from meshswarm.errors import Conflict, Unavailable
-from meshswarm.model.backup import DRILL, TRIAL, Restore, trial_name
+from meshswarm.model.backup import DRILL, TRIAL, Opening, Restore, trial_name
+from meshswarm.model.dependency import Condition
 from meshswarm.model.host_data import SPECIAL_FILES, is_of_host, path_of, paths_in
-from meshswarm.model.network import NetworkMode
+from meshswarm.model.network import NetworkMode, NetworkUse
 from meshswarm.model.placement import Placement
 from meshswarm.model.powers import HARMLESS_OPTIONS, powers_of
 from meshswarm.model.probe import Probes
@@ -16,14 +17,16 @@ from meshswarm.model.resources import Resources
 from meshswarm.model.service import (
     Comparison,
     Constraint,
+    HealthCheck,
     RestartCondition,
     RestartPolicy,
     ServiceSpec,
+    TaskSpec,
 )
 from meshswarm.model.task import Health, Reason, Task
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.model.volume_transfer import staged_name
-from meshswarm.store.lookups.backups import data_name
+from meshswarm.store.lookups.backups import data_name, spec_named
 from meshswarm.store.view import View
 
 START_S = 600.0
@@ -46,16 +49,53 @@ def is_drilled(spec: ServiceSpec) -> bool:
     return choice == "true" if choice else is_alone and not ends
 
 
+def start_order(view: View, spec: ServiceSpec) -> list[str]:
+    """Return the service's dependencies and then the service; [] if a drill cannot start them.
+
+    Services that only run to their end are left out, since their work is in the data.
+    """
+    if spec.labels.get(DRILL) == "true":
+        return [spec.name]
+    order: list[str] = []
+
+    def add(one: ServiceSpec) -> bool:
+        lasting = (
+            x for x in one.depends_on if x.is_required and x.condition is not Condition.COMPLETED
+        )
+        needed = (spec_named(view, x.service) for x in lasting if x.service not in order)
+        can_run = is_drilled(evolve(one, depends_on=())) and all(x and add(x) for x in needed)
+        order.append(one.name)
+        return can_run
+
+    return order if add(spec) else []
+
+
+def revision_at(view: View, name: str, at_ms: int) -> ServiceSpec | None:
+    """Return the service as it was at this time; None if the cluster no longer has that."""
+    if (service := view.service_named(name)) is None:
+        return None
+    kept = view.revisions[service.id]
+    number = max((key for key, one in kept.items() if one.created_at_ms <= at_ms), default=0)
+    is_certain = number == service.revision or (number and number + 1 in kept)
+    return evolve(service.spec, task=kept[number].task) if is_certain else None
+
+
 def trial_spec(spec: ServiceSpec, slot: str, row: Restore) -> ServiceSpec:
     """Return the service that runs the slot's task on the data which the restore has fetched."""
     mounts = (_mount(spec, mount, data_name(mount, slot), row) for mount in spec.task.mounts)
+    unnamed = {
+        part.target: _mount(spec, Mount(kind=MountKind.VOLUME, target=part.target), part.name, row)
+        for part in row.parts
+        if part.target and row.opening
+    }
+    by_target = {one.target: one for one in mounts if one} | unnamed
     task = evolve(
         spec.task,
-        mounts=tuple(filter(None, mounts)),
+        mounts=tuple(filter(None, by_target.values())),
         labels={},
         ports=(),
-        networks=(),
-        network_mode=NetworkMode.NONE,
+        networks=(_network(spec, row),) if row.is_joint else (),
+        network_mode=None if row.is_joint else NetworkMode.NONE,
         network_service=None,
         pid_service=None,
         ipc_service=None,
@@ -67,9 +107,30 @@ def trial_spec(spec: ServiceSpec, slot: str, row: Restore) -> ServiceSpec:
         constraints=(Constraint(key="node.id", comparison=Comparison.EQUAL, value=row.node_id),),
         restart=RestartPolicy(condition=RestartCondition.NONE),
         stop_after_s=None,
-        stop_grace_period_s=0 if row.is_drill else spec.task.stop_grace_period_s,
+        stop_grace_period_s=spec.task.stop_grace_period_s if row.swaps else 0,
     )
+    if row.opening is not None:
+        task = _for_client(task, row.opening)
     return ServiceSpec(name=trial_name(slot, row.id), labels={TRIAL: row.id}, task=task)
+
+
+def _network(spec: ServiceSpec, row: Restore) -> NetworkUse:
+    names = {spec.name, spec.name.removeprefix(f"{spec.stack}_")}
+    aliases = tuple(sorted(names.union(*(one.aliases for one in spec.task.networks))))
+    return NetworkUse(name=f"trial-{row.id}", aliases=aliases, internal=True)
+
+
+def _for_client(task: TaskSpec, opening: Opening) -> TaskSpec:
+    """Return the task for an opening. Its health check runs often, and never ends the task."""
+    if opening.is_idle:
+        wait = ("sleep", str(2**31 - 1))
+        return evolve(
+            task, entrypoint=wait, command=(), healthcheck=None, healthcheck_disabled=True
+        )
+    if task.healthcheck_disabled:
+        return task
+    test = task.healthcheck.test if task.healthcheck else ()  # without one, the image's applies
+    return evolve(task, healthcheck=HealthCheck(test=test, interval_s=0.5, retries=2**31 - 1))
 
 
 def _mount(spec: ServiceSpec, mount: Mount, name: str, row: Restore) -> Mount | None:

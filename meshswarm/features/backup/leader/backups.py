@@ -37,6 +37,9 @@ log = logging.getLogger("meshswarm.backups")
 PAUSES_S = (1.0, 2.0, 4.0, 8.0, 15.0, 30.0)
 """The pauses between attempts that meet a passing obstacle, such as a node that restarts."""
 
+SHIP_S = 60.0
+"""How long the removal of old backups waits for shipments of WAL."""
+
 FORGET_AT_ONCE = 1_000
 
 
@@ -67,6 +70,10 @@ class _Run:
         self._tags = tags_for(self._plan, backup)
         self._blank = SaveOrder(repository=self._restic.repository, tags=self._tags, parts=())
         self._is_last_attempt = False
+        self._unnamed = {
+            order.parts: (on, order)
+            for on, order in orders.unnamed_orders(session.view, self._blank)
+        }
         self._refusal: MeshswarmError | None = None
 
     async def open(self) -> None:
@@ -97,13 +104,15 @@ class _Run:
         """Make all parts. Nodes work side by side, each on one group of its data at a time."""
         for pause_s in (0.0, *PAUSES_S):
             by_node = await self._missing()
-            if self._refusal or not (by_node or self._images()):
+            if self._refusal or not (by_node or self._unnamed or self._images()):
                 break
             self._is_last_attempt = pause_s == PAUSES_S[-1]
             await asyncio.sleep(pause_s)
             async with asyncio.TaskGroup() as group:
                 for groups in by_node.values():
                     group.create_task(self._save_groups(groups), name="backup of a node")
+            for node_id, order in list(self._unnamed.values()):
+                await self._order(node_id, order)
             await self._save_images()
         await self._save_state()
         if self._refusal is not None:
@@ -150,10 +159,12 @@ class _Run:
         except MeshswarmError as error:
             await self._fail(order.parts, error)
         else:
+            self._unnamed.pop(order.parts, None)
             await self._record(codec.decode(answer, list[Part], lenient=True))
 
     async def _fail(self, parts: Sequence[Part], error: MeshswarmError) -> None:
         if self._is_last_attempt or not isinstance(error, Unavailable):
+            self._unnamed.pop(tuple(parts), None)
             await self._record([evolve(one, failure=error.sentence) for one in parts])
 
     async def _record(self, parts: Sequence[Part]) -> None:
@@ -192,8 +203,11 @@ class _Run:
         session, restic = self._session, self._restic
         try:
             async with session.pruning:
+                with suppress(TimeoutError):  # then restic names the lock that is in its way
+                    async with asyncio.timeout(SHIP_S):
+                        await session.until(lambda _: not session.shipments)
                 listed = await repository.snapshots(restic)
-                if restores_under_way(session.view):
+                if not all(row.is_opened for row in restores_under_way(session.view)):
                     return ""  # the next backup tidies up
                 view, complaint = session.view, ""
                 work = done = await asyncio.to_thread(tidying, view, listed)

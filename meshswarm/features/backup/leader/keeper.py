@@ -9,14 +9,16 @@ from functools import partial
 from meshswarm.errors import MeshswarmError
 from meshswarm.features.backup.decide.orders import next_backup_ms, next_drill_ms
 from meshswarm.features.backup.decide.restores import plan_drills
+from meshswarm.features.backup.decide.wal import archived_sets
 from meshswarm.features.backup.leader.backups import back_up
 from meshswarm.features.backup.leader.restores import carry_on
 from meshswarm.features.backup.leader.session import Session
+from meshswarm.features.backup.leader.shipping import keep_shipping
 from meshswarm.model.backup import RestorePhase
 from meshswarm.pacing import wall_clock
 from meshswarm.store.lookups.backups import backup_under_way, plan_of, restores_under_way
 from meshswarm.store.lookups.volume_backups import is_lost
-from meshswarm.store.topics.backups import BeginBackup, BeginRestores
+from meshswarm.store.topics.backups import BeginBackup, BeginRestores, CloseRestore
 from meshswarm.store.view import Table, View
 
 log = logging.getLogger("meshswarm.backups")
@@ -50,22 +52,30 @@ class BackupKeeper:
                         working.pop(key).cancel()
                     for key in due.keys() - working.keys():
                         working[key] = group.create_task(_attempt(key, due[key]), name="backup")
+                    may_be_due = plan_of(view) or view.restores
                     with suppress(TimeoutError):
-                        async with asyncio.timeout(LOOK_S if plan_of(view) else None):
+                        async with asyncio.timeout(LOOK_S if may_be_due else None):
                             await watch.wait()
 
     def _due(self, view: View) -> dict[str, Work]:
-        if (plan := plan_of(view)) is None:
-            return {}
-        session, now_ms, rows = self._session, wall_clock.now_ms(), restores_under_way(view)
+        session, now_ms = self._session, wall_clock.now_ms()
+        rows = [row for row in restores_under_way(view) if not row.is_opened]
         drills = [row for row in rows if row.is_drill]
-        restores = sorted((row for row in rows if not row.is_drill), key=lambda r: r.started_at_ms)
+        restores = sorted((row for row in rows if row.swaps), key=lambda row: row.started_at_ms)
+        openings = [row for row in rows if row.opening]
         due: dict[str, Work] = {}
         left = (row for row in view.restores.values() if row.phase is RestorePhase.LEFT)
         returned = (row for row in left if not is_lost(view, row.node_id))
-        for row in (*restores[:MAX_RESTORES], *drills[:MAX_DRILLS], *returned):
+        for row in (*restores[:MAX_RESTORES], *drills[:MAX_DRILLS], *openings, *returned):
             phase = "open" if row.phase.is_open else row.phase.value
             due[f"restore {row.id} ({phase})"] = partial(carry_on, session, row)
+        for row in view.restores.values():
+            if row.opening and row.phase.is_open and row.opening.until_ms < now_ms:
+                due[f"closing {row.id}"] = partial(session.propose, CloseRestore(id=row.id))
+        if (plan := plan_of(view)) is None:
+            return due
+        for one in archived_sets(view):
+            due[f"the archive of {one.id}"] = partial(keep_shipping, session, one.id)
         if (backup := backup_under_way(view)) is not None:
             due[f"backup {backup.id}"] = partial(back_up, session, backup)
         elif (at_ms := next_backup_ms(view, plan)) is not None and at_ms <= now_ms:
@@ -87,3 +97,6 @@ async def _attempt(title: str, work: Work) -> None:
     except* MeshswarmError as errors:  # the row is unchanged, so the work is due again
         log.warning("%s is tried again: %s", title, errors.exceptions[0])
         await asyncio.sleep(5 * LOOK_S)
+    except* Exception:  # each next leader would meet the same bug, until no majority is left
+        log.exception("%s has met a bug, and is tried again", title)
+        await asyncio.sleep(60 * LOOK_S)

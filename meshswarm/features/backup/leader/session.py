@@ -35,6 +35,8 @@ class Session:
     folder: Path
     pruning: asyncio.Lock = Factory(asyncio.Lock)
     """Held while data leaves the repository. Restores read without restic's locks, and wait."""
+    shipments: set[object] = Factory(set)
+    """The shipments of WAL that are under way. None begins while `pruning` is held."""
 
     @property
     def view(self) -> View:

@@ -12,6 +12,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from typing import NamedTuple
 
 from attrs import evolve
 
@@ -25,13 +26,17 @@ from meshswarm.features.standby.agent.btrfs.system import opened
 from meshswarm.features.standby.agent.copies import ATTEMPTS, Copies
 from meshswarm.features.standby.agent.deputy import Charge
 from meshswarm.features.standby.agent.owner import Owner
-from meshswarm.features.standby.agent.pool import Pool
-from meshswarm.features.standby.agent.promises import BINDING_MS, Datagrams, Promises
+from meshswarm.features.standby.agent.pool import LivePool, Pool
+from meshswarm.features.standby.agent.promises import Datagrams, Promises, binding_of
+from meshswarm.features.standby.agent.streams.copies import StreamCopies
+from meshswarm.features.standby.agent.streams.owner import StreamOwner
+from meshswarm.features.standby.agent.streams.servers import Servers
 from meshswarm.formats import codec
 from meshswarm.formats.durable_file import replace_file
 from meshswarm.ids import NodeId
 from meshswarm.mesh.node_links import serve_call, serve_stream
 from meshswarm.mesh.requests import Reply, Request
+from meshswarm.model.postgres import FOLLOW
 from meshswarm.model.registry import NeededImage
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.standby import VolumeSet
@@ -67,8 +72,19 @@ Fetch = Callable[[NeededImage], Awaitable[None]]
 Work = Callable[[], Coroutine[None, None, None]]
 
 
+class _Parts(NamedTuple):
+    """The parts that work on one kind of set."""
+
+    pool: LivePool
+    owner: Owner | StreamOwner
+    copies: Copies | StreamCopies
+
+
 class SetKeeper:
-    """The agent's part for volume sets. `fetch` gets an image onto this node."""
+    """The agent's part for volume sets. `fetch` gets an image onto this node.
+
+    Without `servers`, the node must not offer to keep streamed sets.
+    """
 
     def __init__(
         self,
@@ -78,6 +94,7 @@ class SetKeeper:
         fetch: Fetch | None = None,
         *,
         is_supervised: bool = False,
+        servers: Servers | None = None,
     ) -> None:
         me, host = agent.identity.node_id, agent.host
         self._agent, self._me, self._fetch, self._boot_ms = agent, me, fetch, host.boot_ms
@@ -93,12 +110,11 @@ class SetKeeper:
         self._seizures = asyncio.Event()
         self._nudges: defaultdict[str, asyncio.Event] = defaultdict(asyncio.Event)
         incarnation = agent.identity.incarnation
-        self._promises = Promises(me, incarnation, lambda: self._saved, host.boot_ms, datagrams)
+        self._promises = Promises(me, incarnation, self.rows, host.boot_ms, datagrams)
         self._promises.renewed_ms |= self._renewed_earlier()
         self._promises.is_supervised = is_supervised
         self._promises.is_vital = lambda: bool(self._latest) and agent.session.is_vital()
-        self._pool = pool
-        self._owner = Owner(me, pool, lambda: self._saved, host.wall_ms)
+        self._owner = Owner(me, pool, self.rows, host.wall_ms)
         self._copies = Copies(me, pool, agent.reach, self._promises, host.boot_ms)
         self._copies.unfit = self._why_unfit
         if agent.traffic is not None:
@@ -106,6 +122,22 @@ class SetKeeper:
         serve_call(agent.endpoint, POLL, self._owner.answer_poll)
         serve_stream(agent.endpoint, SEND, self._owner.send)
         serve_call(agent.endpoint, STATUS, self._tell_status)
+        self._parts = {False: _Parts(pool, self._owner, self._copies)}
+        """The parts for sets that are copied by snapshots, and for those that are streamed."""
+        if servers is not None:
+            self._parts[True] = self._for_streams(servers)
+
+    def _for_streams(self, servers: Servers) -> _Parts:
+        agent, me = self._agent, self._me
+        owner = StreamOwner(me, servers, self.rows, self._boot_ms, self._propose)
+        owner.is_cut_off = agent.traffic.is_cut_off if agent.traffic else None
+        copies = StreamCopies(me, servers, self.rows, agent.reach, self._promises, self._why_unfit)
+        serve_call(agent.endpoint, FOLLOW, owner.answer)
+        return _Parts(servers, owner, copies)
+
+    def rows(self) -> Mapping[str, VolumeSet]:
+        """Return the rows that the node has saved."""
+        return self._saved
 
     # --- for the agent ----------------------------------------------------------------------------
 
@@ -125,7 +157,8 @@ class SetKeeper:
         row = self._latest.get(set_id)
         if row is None or row.owner != self._me or row.takeover is not None:
             return "it waits for the takeover of its volumes"
-        if row.is_ready and self._owner.prepared.get(set_id) == row.revision:
+        owner = self._parts[row.policy.streams].owner
+        if row.is_ready and owner.prepared.get(set_id) == row.revision:
             return ""
         return f"it waits until {row.title} is set up{row.obstacle and f': {row.obstacle}'}"
 
@@ -192,7 +225,13 @@ class SetKeeper:
             is_standby = row.standby(self._me) is not None
             phase = row.revision, is_standby, is_standby and row.is_lost, self._me in row.dropped
             wanted["volume set", set_id] = phase, partial(self._care_for, set_id)
-            if is_standby and not row.is_lost:
+            _, owner, copies = self._parts[row.policy.streams]
+            if isinstance(owner, StreamOwner) and row.owner == self._me and row.names:
+                wanted["server", set_id] = phase, partial(owner.keep_watching, set_id)
+            elif isinstance(copies, StreamCopies) and is_standby and not row.is_lost:
+                nudge = self._nudges[set_id].set
+                wanted["server", set_id] = phase, partial(copies.keep_following, set_id, nudge)
+            elif is_standby and not row.is_lost:
                 # A poll from before a planned takeover may hang, and must not delay it.
                 hurried = tuple(one.id for one in self._polled(row.owner) if one.takeover)
                 wanted["polls", row.owner] = hurried, partial(self._keep_polling, row.owner)
@@ -201,8 +240,9 @@ class SetKeeper:
     def _nudge_all(self) -> None:
         for set_id in sorted(self._nudges.keys() - self._saved.keys()):
             del self._nudges[set_id]
-            self._owner.forget(set_id)
-            self._copies.forget(set_id)
+            for _, owner, copies in self._parts.values():
+                owner.forget(set_id)
+                copies.forget(set_id)
         for nudge in self._nudges.values():
             nudge.set()
         self._agent.supervisor.look_at_leased()
@@ -232,24 +272,26 @@ class SetKeeper:
                     await nudge.wait()
 
     async def _work(self, row: VolumeSet) -> SetReport | None:
+        _, owner, copies = self._parts[row.policy.streams]
         if self._me in row.dropped or row.owner != self._me:
-            self._owner.forget(row.id)
+            owner.forget(row.id)
         if row.standby(self._me) is not None:
-            return await self._copies.work(row) or await self._last_write(row)
-        self._copies.forget(row.id)
+            return await copies.work(row) or await self._last_write(row)
+        copies.forget(row.id)
         if self._me in row.dropped:
-            await self._copies.drop(row)
+            await copies.drop(row)
             return await self._last_write(row) or ReportDropped(id=row.id, node_id=self._me)
-        was_prepared = self._owner.prepared.get(row.id) == row.revision
-        report = await self._owner.work(row)
+        was_prepared = owner.prepared.get(row.id) == row.revision
+        report = await owner.work(row)
         if not was_prepared:
             self._agent.supervisor.look_at_leased()
         return report
 
     async def _last_write(self, row: VolumeSet) -> ReportLastWrite | None:
         """Return the report that corrects the loss of a takeover from this node, if one is due."""
+        pool = self._parts[row.policy.streams].pool
         for epoch in decide.unmeasured(row, self._me):
-            if (aside := await self._pool.aside(row.id, epoch)) is not None:
+            if (aside := await pool.aside(row.id, epoch)) is not None:
                 return ReportLastWrite(
                     id=row.id, node_id=self._me, epoch=epoch, written_ms=aside.written_ms
                 )
@@ -271,6 +313,7 @@ class SetKeeper:
 
     def _polled(self, owner: NodeId) -> list[VolumeSet]:
         rows = (row for _, row in sorted(self._saved.items()) if row.owner == owner)
+        rows = (row for row in rows if not row.policy.streams)
         return [row for row in rows if row.standby(self._me) is not None and not row.is_lost]
 
     async def _keep_polling(self, owner: NodeId) -> None:
@@ -289,7 +332,8 @@ class SetKeeper:
     async def _keep_asking(self) -> None:
         while True:
             self._promises.ask()
-            await asyncio.sleep(ASK_S)
+            is_short = any(row.policy.streams for row in self._saved.values())
+            await asyncio.sleep(ASK_S / 2 if is_short else ASK_S)
             if self._promises.renewed_ms and self._agent.supervisor.alone_ms() > UNVOUCHED_MS:
                 await self._disk.finish(self._save_renewals, dict(self._promises.renewed_ms))
 
@@ -300,10 +344,11 @@ class SetKeeper:
             self._seizures.clear()
             if not (reports := self._unfenced()):
                 continue
+            binding_ms = max(binding_of(self._latest[one.id]) for one in reports)
             renewals = self._agent.supervisor.renewals
             is_cut = renewals is not None and await renewals.renew()
             cut_ms = self._boot_ms()
-            await asyncio.sleep(BINDING_MS / 1_000)
+            await asyncio.sleep(binding_ms / 1_000)
             while reports := [one for one in reports if one in self._unfenced()]:
                 for one in reports:
                     await self._propose(evolve(one, cut_ago_ms=(self._boot_ms() - cut_ms) * is_cut))
@@ -336,7 +381,7 @@ class SetKeeper:
 
     async def _tell_status(self, request: Request) -> Reply:
         rows = [row for row in self._saved.values() if row.standby(self._me) is not None]
-        found = {row.id: await self._copies.status(row) for row in rows}
+        found = {row.id: await self._parts[row.policy.streams].copies.status(row) for row in rows}
         return Reply(codec.unstructure(found, dict[str, CopyStatus]))
 
     # --- files ------------------------------------------------------------------------------------

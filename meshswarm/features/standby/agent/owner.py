@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 
 from meshswarm.errors import Conflict, Denied, MeshswarmError, Unavailable
 from meshswarm.features.standby import decide
-from meshswarm.features.standby.agent.pool import Contents, Pool
+from meshswarm.features.standby.agent.pool import Contents, LivePool, Pool
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.mesh.requests import Chunk, Reply, Request
@@ -61,7 +61,7 @@ class Owner:
         """Do what the row asks of its owner. Return the report, unless the row says it already."""
         async with self._locks[row.id]:
             if self.prepared.get(row.id) != row.revision:
-                await self._set_up(row)
+                await set_up(self._pool, row)
                 self.prepared[row.id] = row.revision
             have = (await self._pool.contents(row.id)).snapshots
             due = [one.name for one in row.kept if not one.is_taken]
@@ -82,37 +82,6 @@ class Owner:
             takeover=number,
             snapshot=last,
         )
-
-    async def _set_up(self, row: VolumeSet) -> None:
-        pool, found = self._pool, await self._pool.contents(row.id)
-        if decide.is_ahead(row, found.epoch, found.snapshots):
-            raise Conflict(AHEAD)
-        # Volumes that never got into a set must be able to leave it, even if no pool can be made.
-        if found.epoch != row.epoch and (row.names or row.started_epoch):
-            await self._begin(row, found)
-        if row.started_epoch < row.epoch:  # a kept snapshot may have volumes that have left since
-            had = {name for one in row.kept if one.name == row.base for name in one.names}
-            for name in sorted(had - row.volumes):
-                await pool.release(row.id, name, keeps=False)
-        for name, change in row.changes.items():
-            if not change.joins:
-                await pool.release(row.id, name, keeps=change is Change.RELEASE)
-        for name in row.names:
-            joining = row.changes.get(name)
-            must_exist = joining is not Change.CREATE
-            await pool.attach(row.id, name, adopts=joining is not None, must_exist=must_exist)
-
-    async def _begin(self, row: VolumeSet, found: Contents) -> None:
-        """Create the live data of the row's epoch. Data that tasks have used is never made anew."""
-        has_base = row.base in ("", *found.snapshots) or row.base.startswith(ASIDE_PREFIX)
-        if row.started_epoch == row.epoch or not has_base:
-            raise Conflict(
-                f"the data of {row.title} is gone from this node's volume pool",
-                hint="bring the pool back; or stop this node, so that a standby takes over",
-            )
-        if found.epoch is not None:
-            await self._pool.retire(row.id, keeps=found.epoch != row.spare_epoch)
-        await self._pool.begin(row.id, row.epoch, row.base or None)
 
     async def _last_snapshot(self, row: VolumeSet) -> tuple[int, str]:
         """Return the takeover and its last snapshot, if the cluster waits for one."""
@@ -216,3 +185,37 @@ class Owner:
             yield Chunk(length)
         finally:
             self._sending -= used
+
+
+async def set_up(pool: LivePool, row: VolumeSet) -> None:
+    """Create the live data of the row's epoch, and let volumes join and leave it."""
+    found = await pool.contents(row.id)
+    if decide.is_ahead(row, found.epoch, found.snapshots):
+        raise Conflict(AHEAD)
+    # Volumes that never got into a set must be able to leave it, even if no pool can be made.
+    if found.epoch != row.epoch and (row.names or row.started_epoch):
+        await _begin(pool, row, found)
+    if row.started_epoch < row.epoch:  # a kept snapshot may have volumes that have left since
+        had = {name for one in row.kept if one.name == row.base for name in one.names}
+        for name in sorted(had - row.volumes):
+            await pool.release(row.id, name, keeps=False)
+    for name, change in row.changes.items():
+        if not change.joins:
+            await pool.release(row.id, name, keeps=change is Change.RELEASE)
+    for name in row.names:
+        joining = row.changes.get(name)
+        must_exist = joining is not Change.CREATE
+        await pool.attach(row.id, name, adopts=joining is not None, must_exist=must_exist)
+
+
+async def _begin(pool: LivePool, row: VolumeSet, found: Contents) -> None:
+    """Create the live data of the row's epoch. Data that tasks have used is never made anew."""
+    has_base = row.base in ("", *found.snapshots) or row.base.startswith(ASIDE_PREFIX)
+    if row.started_epoch == row.epoch or not has_base:
+        raise Conflict(
+            f"the data of {row.title} is gone from this node's volume pool",
+            hint="bring the pool back; or stop this node, so that a standby takes over",
+        )
+    if found.epoch is not None:
+        await pool.retire(row.id, keeps=found.epoch != row.spare_epoch)
+    await pool.begin(row.id, row.epoch, row.base or None)

@@ -20,8 +20,8 @@ class Contents:
     """The snapshots that are whole and durable."""
 
 
-class Pool(Protocol):
-    """Keeps the live data and the snapshots of sets, and shows live data to the engine as volumes.
+class LivePool(Protocol):
+    """Keeps the live data and the copies of sets, and shows live data to the engine as volumes.
 
     All errors are `MeshswarmError`s. A call may be cancelled, and the process may be killed, at any
     time. The change is then made wholly or not at all, or repeating the call completes it.
@@ -67,14 +67,18 @@ class Pool(Protocol):
     async def check_unused(self, volumes: Collection[str]) -> None:
         """Raise `Unavailable` if a running container mounts one of these volumes."""
 
+    async def delete(self, set_id: str, snapshots: Collection[str]) -> None:
+        """Delete these snapshots."""
+
+
+class Pool(LivePool, Protocol):
+    """A pool that also takes snapshots, and sends them to other nodes."""
+
     async def changed(self, snapshots: Mapping[str, str]) -> set[str]:
         """Return the sets whose live data may differ from the snapshot that is given for each."""
 
     async def snapshot(self, set_id: str, name: str) -> None:
         """Take a snapshot of the live data, with all writes that were made before the call."""
-
-    async def delete(self, set_id: str, snapshots: Collection[str]) -> None:
-        """Delete these snapshots."""
 
     def sending(
         self, set_id: str, name: str, parent: str | None

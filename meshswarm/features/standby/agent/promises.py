@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 LEASE_MS = round(1_000 * LEASE_S)
 
 BINDING_MS = LEASE_MS + LEASE_MS // CLOCKS_APART + KERNEL_SLACK_MS
-"""How long a promise binds the standby that gave it."""
+"""How long a promise binds the standby that gave it, at most."""
 
 SETS_AT_ONCE = 25
 """How many sets one message names, so that it fits into one packet."""
@@ -53,6 +53,12 @@ class Question:
     """Whether the owner's host starts a new node if this one freezes or dies."""
     is_deputy: bool = False
     """Whether the owner's node was stopped, and has left its tasks to `deputy`."""
+
+
+def binding_of(row: VolumeSet) -> int:
+    """Return for how many milliseconds a promise about this set binds."""
+    lease_ms = round(1_000 * row.policy.lease_s)
+    return lease_ms + lease_ms // CLOCKS_APART + KERNEL_SLACK_MS
 
 
 class Promises:
@@ -118,7 +124,8 @@ class Promises:
 
     def binding_ms(self, set_id: str) -> int:
         """Return how much longer this node's promises keep it from taking the set over."""
-        return max(0, BINDING_MS - self.silent_ms(set_id))
+        row = self._rows().get(set_id)
+        return max(0, (binding_of(row) if row else BINDING_MS) - self.silent_ms(set_id))
 
     def _send(self, node_id: NodeId, message: Question) -> None:
         if self._datagrams is not None:
@@ -149,16 +156,18 @@ class Promises:
             self._send(owner, evolve(question, epochs=epochs, is_answer=True))
 
     def _may_promise(self, row: VolumeSet, question: Question) -> bool:
-        """Return whether to promise. A deputy's tasks serve on unless a user wants the takeover.
+        """Return whether to promise. A deputy's tasks serve on unless a user wants the takeover, or
+        it loses nothing.
 
         This process's last promise must still be in force, which proves that it made no offer.
         """
         if row.takeover is None or not row.is_lost:
             return row.standby(self._me) is not None
         is_bound = row.id in self._promised_ms and (
-            self._boot_ms() - self._promised_ms[row.id] < LEASE_MS
+            self._boot_ms() - self._promised_ms[row.id] < 1_000 * row.policy.lease_s
         )
-        return question.is_deputy and is_bound and not (row.takeover.is_accepted or row.is_seized)
+        is_wanted = row.takeover.is_accepted or row.is_seized or row.stream.sync is not None
+        return question.is_deputy and is_bound and not is_wanted
 
     def _note(self, standby: NodeId, answer: Question, rows: list[VolumeSet]) -> None:
         if answer.incarnation != self._incarnation or answer.asked_ms > self._boot_ms():

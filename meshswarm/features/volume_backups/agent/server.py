@@ -130,9 +130,7 @@ class KeptBackups:
 
     async def _existing(self, name: str) -> Path:
         if not await self._call(self._path(name).exists):
-            raise NotFound(
-                f"{self._node_name} keeps no backup {name}", hint="meshswarm volume backups ls"
-            )
+            raise NotFound(f"{self._node_name} keeps no backup {name}", hint="meshswarm backup ls")
         return self._path(name)
 
     def _path(self, name: str) -> Path:
@@ -175,6 +173,16 @@ class BackupServer:
         serve_stream(endpoint, backups.STAGE, staging.stage)
         serve_call(endpoint, backups.PUT, staging.put)
         serve_call(endpoint, backups.DISCARD, staging.discard)
+
+    async def archive_of(self, name: str) -> AsyncGenerator[bytes, None]:
+        """Yield the volume's archive in a kept backup. It ends with an error if it is damaged."""
+        unpacker = Unpacker(name)
+        async with aclosing(self._kept.read(name)) as pieces:
+            async for piece in pieces:
+                if content := await asyncio.to_thread(unpacker.unpack, piece):
+                    yield content
+        unpacker.finish()
+        yield END
 
     def _make(self, request: Request) -> AsyncIterator[Chunk]:
         return _chunks(self._made(codec.structure(request.body, BackupSource)))

@@ -4,12 +4,13 @@
 """
 
 import asyncio
+import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
 from meshswarm.agent.runtimes.interface import RuntimeFailure
-from meshswarm.agent.volumes import host_folders
+from meshswarm.agent.volumes import folders, host_folders
 from meshswarm.agent.volumes.data import VolumeData, translated
 from meshswarm.errors import Conflict, NotFound, Unavailable
 from meshswarm.features.volume_transfers.agent.sending import SILENCE_S, Description, verified
@@ -68,7 +69,10 @@ class Step:
         """Do the work for each volume."""
         work = self._move if self._row.kind is TransferKind.MOVE else self._restore
         for name in self._row.names:
-            await (self._restore_folder if name in self._row.folders else work)(name)
+            if name in self._row.paths:
+                await self._restore_paths(name, self._row.paths[name])
+            else:
+                await (self._restore_folder if name in self._row.folders else work)(name)
         if self._row.kind is TransferKind.MOVE and self._row.phase is TransferPhase.COPYING:
             await self._check_received()
         if self._row.phase is TransferPhase.CHECKING and self._fetch and self._images:
@@ -119,6 +123,13 @@ class Step:
                     await self._set_aside(name, mark)
                 await data.replace(name, staged)
             case _:
+                is_cut = self._row.phase.is_failure and name not in self._row.paths
+                if (
+                    is_cut
+                    and await data.labels(staged) is not None
+                    and await data.labels(mark) is None
+                ):
+                    await data.remove(aside_name(name, self._row.id))  # it may be half a copy
                 await data.remove(staged)
                 if self._row.keeps_aside:
                     await data.remove(mark)
@@ -146,6 +157,32 @@ class Step:
         work = host_folders.check if row.phase is TransferPhase.CHECKING else host_folders.discard
         with translated(self._data.node_name):
             await asyncio.to_thread(work, folder, row.id)
+
+    async def _restore_paths(self, name: str, paths: Sequence[str]) -> None:
+        """Replace single files and folders, and keep only these aside."""
+        data, row = self._data, self._row
+        live, is_volume = row.folders.get(name, name), name not in row.folders
+        staged, aside = staged_name(live, row.id), aside_name(live, row.id)
+        if not row.phase.is_open:
+            await (self._restore if is_volume else self._restore_folder)(name)
+            return
+        if is_volume:
+            await data.check_unused(name, may_run=row.phase is TransferPhase.CHECKING)
+        folder, source = await data.folder_of(live), await data.folder_of(staged)
+        mark = source / f".{row.id}{BEGUN}"
+        with translated(data.node_name):
+            await asyncio.to_thread(folders.require_paths, source, paths)
+            present = await asyncio.to_thread(folders.existing, folder, paths)
+            if row.phase is TransferPhase.CHECKING:
+                needed = await asyncio.to_thread(folders.room_to_graft, folder, source, paths)
+                await self._require(f"the files of {name}", needed if is_volume else 0)
+                return
+            if present and not await asyncio.to_thread(os.path.lexists, mark):
+                if is_volume:
+                    await data.create_own(aside)
+                await data.graft(aside, live, present)
+            await asyncio.to_thread(folders.mark, mark)
+        await data.graft(live, staged, paths)
 
     async def _check(self, name: str) -> None:
         found = await _described(await self._reach(self._row.source), name)

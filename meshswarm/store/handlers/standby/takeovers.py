@@ -24,14 +24,17 @@ from meshswarm.model.standby import (
     TakeoverKind,
     VolumeSet,
     is_snapshot_name,
+    order_of,
 )
 from meshswarm.store.commands import LoseTask
 from meshswarm.store.handlers.placements import lose_task
+from meshswarm.store.handlers.standby.streams import without_archive
 from meshswarm.store.handlers.standby.volume_sets import (
     MAX_MESSAGE,
     find_kept,
     put_set,
     revised,
+    streamed_state,
     with_standbys,
 )
 from meshswarm.store.handlers.volume_transfers import rebind
@@ -122,7 +125,16 @@ def restore(transaction: Transaction, command: RestoreSnapshot) -> Effects:
         raise Conflict(f"{row.title} is on {name_of(view, row.owner)}, which is down")
     if (missing := sorted(set(row.names) - set(kept.names))) and not command.empties_newer:
         raise Conflict(f"that snapshot lacks {', '.join(missing)}, which would be empty afterwards")
+    if row.policy.streams and not _is_staged(view, row, kept.name):
+        raise Conflict(f"{owner.name} has not replayed the WAL to that snapshot", hint="try again")
     return _begin(transaction, row, TakeoverKind.RESTORE, row.owner, snapshot=kept.name)
+
+
+def _is_staged(view: View, row: VolumeSet, snapshot: str) -> bool:
+    opened = (one for one in view.restores.values() if one.is_opened and one.node_id == row.owner)
+    return any(
+        one.goal and one.goal.snapshot == snapshot and one.names == row.names for one in opened
+    )
 
 
 def begin(transaction: Transaction, command: BeginTakeover) -> Effects:
@@ -132,6 +144,7 @@ def begin(transaction: Transaction, command: BeginTakeover) -> Effects:
         is_possible = not row.is_lost
     else:
         is_possible = row.takeover is None and row.standby(command.target) is not None
+        is_possible &= not row.policy.streams or command.target == row.stream.sync
     if not is_possible or row.is_ended or command.kind is TakeoverKind.RESTORE:
         raise Conflict(f"this takeover of {row.title} cannot begin now")
     return _begin(
@@ -160,6 +173,9 @@ def _begin(
         **details,
     )
     row = evolve(_with_takeover(row, takeover), takeovers=takeover.number, failure="")
+    if row.policy.streams:
+        held_ms = takeover.began_ms if kind is TakeoverKind.PLANNED else 0
+        row = evolve(row, stream=evolve(row.stream, held_ms=held_ms))
     return put_set(transaction, row)
 
 
@@ -222,11 +238,12 @@ def report_standby(transaction: Transaction, command: ReportStandby) -> Effects:
     known = row.standby(command.node_id)
     if known is None or row.revision != command.revision:
         raise Conflict(f"this report on {row.title} is outdated")
+    state = streamed_state(row, command) if row.policy.streams else command.state
     now = Standby(
         node_id=command.node_id,
-        state=command.state,
+        state=state,
         obstacle=command.obstacle[:MAX_MESSAGE],
-        since_ms=known.since_ms if known.state is command.state else view.clock_ms,
+        since_ms=known.since_ms if known.state is state else view.clock_ms,
         offer=known.offer or _offer(view, row, command),
     )
     standbys = tuple(now if one is known else one for one in row.standbys)
@@ -241,6 +258,9 @@ def _offer(view: View, row: VolumeSet, command: ReportStandby) -> Offer | None:
         return Offer(snapshot=snapshot, lacks_ms=0) if snapshot == takeover.snapshot else None
     if not row.can_start_from(snapshot) or (row.is_seized and not takeover.is_stopped):
         return None
+    if row.policy.streams:
+        is_sync = command.node_id == row.stream.sync and order_of(snapshot)[0] == row.revision
+        return Offer(snapshot=snapshot, lacks_ms=0 if is_sync else None)
     age_ms, last = command.age_ms, row.last_switch
     if age_ms is None and snapshot == row.base and last is not None and last.epoch:
         age_ms = view.clock_ms - last.at_ms  # the owner has begun with this very snapshot
@@ -285,6 +305,8 @@ def switch(transaction: Transaction, command: SwitchOwner) -> Effects:
         bases = (one for one in row.kept if one.name == offer.snapshot)
         newer = {x: Change.CREATE for one in bases for x in row.names if x not in one.names}
         after = evolve(after, changes={**after.changes, **newer})
+    if row.policy.streams and (takeover.kind is TakeoverKind.RESTORE or offer.lacks_ms != 0):
+        after = without_archive(view, after)
     state = "sick" if takeover.cause else "down"
     message = f"node {name_of(view, source)} is {state}, and {name_of(view, target)} has taken over"
     for task in tasks_using(view, source, row.volumes):

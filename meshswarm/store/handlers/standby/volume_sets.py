@@ -20,7 +20,14 @@ from meshswarm.model.standby import (
     VolumeSet,
     is_snapshot_name,
 )
-from meshswarm.store.lookups.standby import find_set, is_switching, sets_by_volume, sorted_sets
+from meshswarm.store.lookups.standby import (
+    find_set,
+    is_switching,
+    members_of,
+    sets_by_volume,
+    sorted_sets,
+)
+from meshswarm.store.lookups.streams import is_archiving, newest_base, streamed
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.standby import (
@@ -28,6 +35,7 @@ from meshswarm.store.topics.standby import (
     KeepSnapshot,
     ReportDropped,
     ReportOwner,
+    ReportStandby,
     SetStandbys,
     ShapeSet,
 )
@@ -70,13 +78,39 @@ def with_standbys(view: View, row: VolumeSet, node_ids: Iterable[NodeId]) -> Vol
     now = (row.standby(one) or Standby(node_id=one, since_ms=view.clock_ms) for one in chosen)
     former = {*row.dropped, *(one.node_id for one in row.standbys)} - set(chosen)
     dropped = tuple(sorted(one for one in former if one in view.nodes))
-    return evolve(row, standbys=tuple(now), dropped=dropped)
+    row = evolve(row, standbys=tuple(now), dropped=dropped)
+    return row if row.stream.sync in (None, *chosen) else with_sync(view, row, None)
+
+
+def with_sync(view: View, row: VolumeSet, sync: NodeId | None) -> VolumeSet:
+    """Return a streamed set in its next round. Only the synchronous copy counts as whole."""
+    if not row.policy.streams:
+        return row
+    is_new = row.stream.sync is not None or not row.stream.round
+    alone_ms = view.clock_ms if is_new else row.stream.alone_ms
+    stream = evolve(row.stream, sync=sync, round=row.stream.round + 1, alone_ms=alone_ms)
+    row = evolve(row, stream=stream)
+    states = ((one, streamed_state(row, one)) for one in row.standbys)
+    standbys = (
+        one if state is one.state else evolve(one, state=state, since_ms=view.clock_ms)
+        for one, state in states
+    )
+    return evolve(row, standbys=tuple(standbys))
+
+
+def streamed_state(row: VolumeSet, copy: Standby | ReportStandby) -> CopyState:
+    """Return the state of a copy in a streamed set. Its node only knows whether it is complete."""
+    if copy.state is CopyState.COPYING:
+        return copy.state
+    is_fit = copy.node_id == row.stream.sync and not copy.obstacle
+    return CopyState.WHOLE if is_fit else CopyState.BEHIND
 
 
 def revised(view: View, row: VolumeSet) -> VolumeSet:
     """Return the row in its next revision, of which no standby has a copy yet."""
     standbys = tuple(Standby(node_id=one.node_id, since_ms=view.clock_ms) for one in row.standbys)
-    return evolve(row, revision=row.revision + 1, is_ready=False, obstacle="", standbys=standbys)
+    row = evolve(row, revision=row.revision + 1, is_ready=False, obstacle="", standbys=standbys)
+    return with_sync(view, row, None)
 
 
 def shape(transaction: Transaction, command: ShapeSet) -> Effects:
@@ -87,6 +121,9 @@ def shape(transaction: Transaction, command: ShapeSet) -> Effects:
     if row is None:
         row = VolumeSet(id=command.id, names=(), owner=command.node_id, revision=0)
     row = evolve(row, policy=command.policy, services=command.services)
+    if row.policy.streams:
+        service = next((spec.name for spec in streamed(members_of(view, row))), "")
+        row = evolve(row, stream=evolve(row.stream, service=service))
     return put_set(transaction, _changed(view, row, command.changes) if command.changes else row)
 
 
@@ -103,6 +140,8 @@ def _check_shape(view: View, row: VolumeSet | None, command: ShapeSet) -> None:
             raise Conflict(f"{name} has a standby together with {other.title} already")
     if row is not None and (row.is_ended or row.owner != command.node_id):
         raise Conflict(f"{name_of(view, command.node_id)} does not own {row.title}")
+    if row is not None and row.policy.streams != command.policy.streams:
+        raise Conflict(f"{row.title} must leave its set before it is copied in another way")
     if row is not None and command.changes and is_switching(row):
         raise Conflict(f"a takeover of {row.title} is under way")
 
@@ -136,6 +175,9 @@ def report_owner(transaction: Transaction, command: ReportOwner) -> Effects:
     if command.obstacle:
         return put_set(transaction, evolve(row, obstacle=command.obstacle[:MAX_MESSAGE]))
     kept = [evolve(one, is_taken=True) if one.name in command.kept else one for one in row.kept]
+    kept = [
+        evolve(one, position=one.position or command.positions.get(one.name, 0)) for one in kept
+    ]
     if row.started_epoch < row.epoch:  # a new owner may lack the latest ones
         kept = [one for one in kept if one.name in command.kept or not one.is_taken]
     takeover = row.takeover
@@ -176,11 +218,24 @@ def keep_snapshot(transaction: Transaction, command: KeepSnapshot) -> Effects:
         stack_revision=command.stack_revision,
         names=row.names,
         at_ms=view.clock_ms,
+        backup=_base_of(view, row) if row.policy.streams else "",
     )
     kept = [*(one for one in row.kept if one.name != new.name), new]
     old = [one for one in kept if one.stack_revision][:-KEPT_RELEASES]
     put_set(transaction, evolve(row, kept=tuple(one for one in kept if one not in old)))
     return ((new.name, "requested"),)
+
+
+def _base_of(view: View, row: VolumeSet) -> str:
+    """Return the backup from which a new snapshot of a streamed set can be reached."""
+    said = "a snapshot of PostgreSQL is a point in its archived WAL"
+    if not is_archiving(view):
+        raise Conflict(f"{said}, and backups are off", hint="meshswarm help backup")
+    if (base := newest_base(view, row)) is None:
+        raise Conflict(f"{said}, which has no base yet", hint="meshswarm backup run")
+    if failure := row.stream.archive.failure:
+        raise Conflict(f"{said}, which cannot be sent: {failure}", hint="meshswarm backup run")
+    return base[0].id
 
 
 def find_kept(row: VolumeSet, name: str) -> KeptSnapshot:

@@ -88,6 +88,11 @@ def own_labels(cluster_id: ClusterId, node_id: NodeId) -> dict[str, str]:
     return {f"{PREFIX}cluster": cluster_id, f"{PREFIX}node": node_id}
 
 
+def helper_labels(cluster_id: ClusterId, node_id: NodeId) -> dict[str, str]:
+    """Return the labels of the node's containers for a database's standby. They are not tasks."""
+    return {f"{PREFIX}cluster": cluster_id, f"{PREFIX}helper_on": node_id}
+
+
 def aliases_of(assignment: Assignment, use: NetworkUse) -> list[str]:
     """Return the container's names in a network: those that Compose gives it, and the service's
     full name. In a network across hosts they would hide the tasks on other hosts."""
@@ -235,6 +240,12 @@ def _add_networks(assignment: Assignment, config: dict[str, Any], api_version: s
         uses = spec.networks[:1] if version_lt(api_version, MAC_ADDRESS_SINCE) else spec.networks
         endpoints = {use.name: endpoint_of(assignment, use) for use in uses}
         config["NetworkingConfig"] = {"EndpointsConfig": endpoints}
+
+
+def join_networks(assignment: Assignment, config: dict[str, Any], api_version: str) -> None:
+    """Give the configuration of another container the networks and addresses of this task."""
+    _add_networks(assignment, config, api_version)
+    _place_mac_address(config, api_version)
 
 
 def _shared_modes(task: Task, spec: TaskSpec) -> dict[str, str]:

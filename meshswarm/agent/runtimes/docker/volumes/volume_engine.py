@@ -19,10 +19,15 @@ from pathlib import Path
 from docker import errors
 from docker.transport import UnixHTTPAdapter
 
-from meshswarm.agent.runtimes.docker.containers.spec import own_labels
+from meshswarm.agent.runtimes.docker.containers.spec import (
+    NAMELESS,
+    VOLUME_LABEL,
+    own_labels,
+    slot_labels,
+)
 from meshswarm.agent.runtimes.docker.engine.calls import Engine
 from meshswarm.errors import Conflict, Unavailable
-from meshswarm.ids import ClusterId, NodeId
+from meshswarm.ids import ClusterId, NodeId, ServiceId
 from meshswarm.model.task import Reason
 
 HELPER_LABEL = "meshswarm.volume_helper"
@@ -59,6 +64,23 @@ class VolumeEngine(Engine):
                 raise Unavailable(f"{called} still runs with {name}")
             found.append(container["Id"])
         return found
+
+    def own_volumes(self) -> list[str]:
+        """Return the names of the volumes that this node has created."""
+        return [one["Name"] for one in self.volumes(_filters(self.own_labels), False)]
+
+    def unnamed_of(self, service_id: ServiceId) -> dict[str, str]:
+        """Return the unnamed volumes that the service's first slot used last, by their targets."""
+        labels = _filters({**self.own_labels, **slot_labels(service_id, 1)})
+        names = {one["Name"] for one in self.volumes([*labels, VOLUME_LABEL], False)}
+        started = (one for one in self.containers({"label": labels}) if one["State"] != "created")
+        last = sorted(started, key=lambda one: (one["State"] == "running", one["Created"]))[-1:]
+        return {
+            mount["Destination"]: mount["Name"]
+            for container in last
+            for mount in container.get("Mounts") or ()
+            if mount.get("Name") in names or NAMELESS.fullmatch(mount.get("Name") or "")
+        }
 
     def make_volume(self, name: str, labels: Mapping[str, str]) -> None:
         """Create a volume of the local driver. Nothing happens if it exists.
@@ -144,6 +166,10 @@ class VolumeEngine(Engine):
             yield name
         finally:
             self.remove(name)
+
+
+def _filters(labels: Mapping[str, str]) -> list[str]:
+    return [f"{key}={value}" for key, value in labels.items()]
 
 
 def _is_full(folder: Path) -> bool:

@@ -1,8 +1,8 @@
 """Describe the folders `asides/SET.EPOCH.TIME` of a pool. Each is a former `live`. Calls block."""
 
 import re
+from collections import Counter
 from functools import lru_cache
-from itertools import islice
 from pathlib import Path
 
 from attrs import evolve
@@ -11,6 +11,9 @@ from meshswarm.model.standby_messages import Aside
 
 MOST_FILES = 100_000
 """An aside with more files has no known size and no known last write."""
+
+EXPIRES = "expires"
+"""The file that marks an aside which its node deletes after `REPLACED_DAYS`."""
 
 _ID = re.compile(r"(.+)\.([0-9]+)\.([0-9]+)")
 
@@ -30,18 +33,33 @@ def aside_of(folder: Path, set_id: str, epoch: int) -> Aside | None:
 def _described(path: Path) -> Aside | None:
     if (parts := _ID.fullmatch(path.name)) is None:
         return None
-    files = [one.lstat() for one in islice((path / "volumes").rglob("*"), MOST_FILES + 1)]
     aside = Aside(
         id=parts[0],
         set_id=parts[1],
         epoch=int(parts[2]),
         volumes=tuple(sorted(one.name for one in (path / "volumes").glob("*"))),
         at_ms=int(parts[3]),
+        expires=(path / EXPIRES).exists(),
     )
-    if len(files) > MOST_FILES:
-        return aside
-    # No program can set a file's ctime back.
-    written_ns = max((one.st_ctime_ns for one in files), default=0)
-    return evolve(
-        aside, size_bytes=sum(512 * one.st_blocks for one in files), written_ms=written_ns // 10**6
-    )
+    sizes, written_ms = _measured(path / "volumes")
+    size_bytes = None if written_ms is None else sum(sizes.values())
+    return evolve(aside, sizes=sizes, size_bytes=size_bytes, written_ms=written_ms)
+
+
+def snapshot_sizes(sets: Path) -> dict[str, dict[str, int]]:
+    """Return the sizes of the volumes in each kept snapshot, by `SET/SNAPSHOT`."""
+    found = sets.glob("*/snapshots/kept-*/data/volumes")
+    return {f"{one.parts[-5]}/{one.parts[-3]}": _measured(one)[0] for one in found}
+
+
+@lru_cache(maxsize=1_000)
+def _measured(volumes: Path) -> tuple[dict[str, int], int | None]:
+    """Return the size of each volume and the last write; neither if there are too many files."""
+    sizes, written_ns = Counter[str](), 0
+    for number, path in enumerate(volumes.rglob("*")):
+        if number == MOST_FILES:
+            return {}, None
+        facts = path.lstat()
+        sizes[path.parts[len(volumes.parts)]] += 512 * facts.st_blocks
+        written_ns = max(written_ns, facts.st_ctime_ns)  # no program can set a ctime back
+    return dict(sizes), written_ns // 10**6

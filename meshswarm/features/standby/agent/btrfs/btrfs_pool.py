@@ -23,7 +23,7 @@ from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.agent.volumes.data import translated
 from meshswarm.errors import Conflict, MeshswarmError, Unavailable
 from meshswarm.features.standby.agent.btrfs import system
-from meshswarm.features.standby.agent.btrfs.aside_folders import aside_of
+from meshswarm.features.standby.agent.btrfs.aside_folders import EXPIRES, aside_of
 from meshswarm.features.standby.agent.btrfs.engine import PoolEngine, check_unmounted
 from meshswarm.features.standby.agent.btrfs.live_volumes import (
     LiveVolume,
@@ -32,7 +32,7 @@ from meshswarm.features.standby.agent.btrfs.live_volumes import (
     taken,
 )
 from meshswarm.features.standby.agent.btrfs.pool_health import PoolHealth
-from meshswarm.features.standby.agent.btrfs.storage import MIB, Storage
+from meshswarm.features.standby.agent.btrfs.storage import MIB, Storage, lack_for_folders
 from meshswarm.features.standby.agent.pool import Contents
 from meshswarm.features.standby.decide import room_to_run
 from meshswarm.formats.wording import size
@@ -102,7 +102,8 @@ class BtrfsPool:
     async def look(self) -> PoolFacts:
         """Find out whether this host can have a pool, and return the facts."""
         obstacle = await self._storage.obstacle()
-        if not obstacle and self._engine_obstacle != "":
+        lack = await asyncio.to_thread(lack_for_folders)
+        if not (obstacle and lack) and self._engine_obstacle != "":
             try:
                 async with asyncio.timeout(3):
                     await self._calls.run(self._engine.pid)
@@ -111,7 +112,8 @@ class BtrfsPool:
                 self._engine_obstacle = error.message
             except (OSError, RuntimeFailure) as error:  # the description's `runtimes` say that
                 log.debug("the engine does not answer: %s", error)
-        self.facts = evolve(self.facts, obstacle=obstacle or self._engine_obstacle or "")
+        engine = self._engine_obstacle or ""
+        self.facts = evolve(self.facts, obstacle=obstacle or engine, stream_obstacle=lack or engine)
         return self.facts
 
     @asynccontextmanager
@@ -200,7 +202,7 @@ class BtrfsPool:
                     self._is_open.clear()
                     if await self._do(self._survey) == (True, []):
                         await self._storage.remove()
-                        self.health.note(0, 0, is_read_only=False)
+                        self.health.forget()
                         self.facts, self._low_until_s = evolve(self.facts, low_space=""), 0.0
                         self._on_facts()
 
@@ -265,7 +267,7 @@ class BtrfsPool:
         if not base.startswith(ASIDE_PREFIX):
             return self._data(set_id, base)
         if (aside := await self.aside(set_id, int(base.removeprefix(ASIDE_PREFIX)))) is None:
-            raise Conflict("the data that was kept aside is gone", hint="meshswarm volume aside ls")
+            raise Conflict("the data that was kept aside is gone", hint="meshswarm backup ls")
         return self.root / "asides" / aside.id
 
     async def aside(self, set_id: str, epoch: int) -> Aside | None:
@@ -283,6 +285,8 @@ class BtrfsPool:
             # No snapshot has the subvolumes that a task has created.
             if names and (keeps or await self._do(system.has_subvolumes, folder / "live")):
                 aside = self.root / "asides" / f"{set_id}.{epoch}.{time.time_ns() // 1_000_000}"
+                with suppress(OSError):  # in a full pool, the data stays until a user removes it
+                    await self._do((folder / "live" / EXPIRES).touch)
                 await self._do((folder / "live").rename, aside)
                 await self._do(system.sync, self.root)
             else:
@@ -330,6 +334,10 @@ class BtrfsPool:
             for name in volumes:
                 await self._do(check, name)
 
+    async def point(self, volume: str, folder: Path) -> None:
+        """Create a volume of the engine that shows a folder of the pool."""
+        await self._do(self._engine.point, volume, folder, self._engine.own_labels)
+
     # --- snapshots --------------------------------------------------------------------------------
 
     def _data(self, set_id: str, snapshot: str) -> Path:
@@ -345,7 +353,7 @@ class BtrfsPool:
         if not snapshots:
             return set()
         async with self.used():
-            with self.health.calling():
+            with self.health.calling(), self.health.syncing():
                 return await self._do(compare)
 
     async def snapshot(self, set_id: str, name: str) -> None:
@@ -354,7 +362,8 @@ class BtrfsPool:
         async with self._changing(set_id) as folder:
             await self._check_flat(folder / "live")
             await self._do(lambda: data.parent.mkdir(parents=True, exist_ok=True))
-            await self._do(system.sync, folder)
+            with self.health.syncing():
+                await self._do(system.sync, folder)
             if not await self._do(data.exists):
                 await system.run("btrfs", "subvolume", "snapshot", "-r", folder / "live", data)
 
@@ -399,7 +408,8 @@ class BtrfsPool:
         since = () if parent is None else ("-p", self._data(set_id, parent))
         output = system.output_of("btrfs", "-q", "send", *since, self._data(set_id, name))
         async with self.used(), aclosing(output):
-            yield output
+            with self.health.reading(set_id):
+                yield output
 
     async def receive(
         self, set_id: str, name: str, parent: str | None, pieces: AsyncIterable[bytes]

@@ -1,21 +1,34 @@
 """Show the folders of live data to the engine as volumes. All calls block."""
 
+import logging
+import shutil
 import socket
 import struct
+import subprocess
+import time
 from collections.abc import Mapping
 from pathlib import Path
 
 from meshswarm.agent.fence.processes import mounted_by_containers
 from meshswarm.agent.runtimes.docker.containers.spec import PREFIX
 from meshswarm.agent.runtimes.docker.volumes.volume_engine import VolumeEngine
+from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.model.task import Reason
 
+log = logging.getLogger(__name__)
+
+RESTART_AGAIN_S = 300.0
+"""The least time between two restarts of the engine by this node."""
+
+_SOCKETS_OF_UNIT = ("/run/docker.sock", "/var/run/docker.sock")
 _CREDENTIALS = struct.Struct("=iII")
 
 
 class PoolEngine(VolumeEngine):
     """The engine's volumes that point into a pool. Removing one of them deletes no data."""
+
+    _restart_at_s = 0.0
 
     def pid(self) -> int:
         """Return the process that listens for the engine.
@@ -64,9 +77,32 @@ class PoolEngine(VolumeEngine):
         """Remove a volume, if it exists, and the ended tasks that mount it."""
         for container in self.ended_tasks(name):
             self.remove(container)
-        self.drop_volume(name)
+        try:
+            self.drop_volume(name)
+        except RuntimeFailure as failure:
+            if "volume has active mounts" not in failure.message:
+                raise
+            self._recount_mounts(name)
         if self.volume(name) is not None:
             raise Unavailable(f"{name} is still in use")
+
+    def _recount_mounts(self, name: str) -> None:
+        """Restart an engine that has lost count of a volume's mounts, if its containers run on.
+
+        Docker 20.10 loses count after a `live-restore`, and then never removes the volume.
+        """
+        with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
+            path = getattr(client.get_adapter(client.base_url), "socket_path", "")
+            is_harmless = client.info().get("LiveRestoreEnabled") and path in _SOCKETS_OF_UNIT
+        if is_harmless and shutil.which("systemctl") and time.monotonic() > self._restart_at_s:
+            self._restart_at_s = time.monotonic() + RESTART_AGAIN_S
+            log.warning("restarting the engine, which has miscounted the mounts of %s", name)
+            if subprocess.run(["systemctl", "try-restart", "docker"], check=False).returncode == 0:
+                raise Unavailable(f"the engine was restarted, so that it lets go of {name}")
+        raise Conflict(
+            f"the engine has miscounted the mounts of {name}, as old engines do after a "
+            "`live-restore`: run `systemctl restart docker` there"
+        )
 
 
 def check_unmounted(name: str) -> None:

@@ -1,6 +1,9 @@
 """Judge whether tasks can still write to a pool."""
 
+import errno
+import os
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
@@ -12,8 +15,13 @@ FULL_BYTES, FULL_S = 32 << 20, 3.0
 HANGS_S = 20.0
 """A pool is broken if a small write takes longer. A busy disk may need many seconds."""
 
+FAILED_READS = 2
+"""A pool is unreadable once this many copies of one set in a row have ended with an I/O error."""
+
 FULL = Ailment(AilmentKind.POOL, "its volume pool is full")
 HANGING = Ailment(AilmentKind.POOL, "its volume pool does not answer")
+UNREADABLE = Ailment(AilmentKind.POOL, "its volume pool fails to read data, with I/O errors")
+LOSING = Ailment(AilmentKind.POOL, "its volume pool has failed to write, with an I/O error")
 BROKEN = Ailment(AilmentKind.BROKEN_POOL, "its volume pool takes no writes, as after an I/O error")
 
 
@@ -22,9 +30,10 @@ class PoolHealth:
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
-        self._is_broken = False
+        self._is_broken = self._has_failed_write = False
         self._full_since_s: float | None = None
         self._calls: list[float] = []
+        self._failed_reads = Counter[str]()
 
     def note(self, free_bytes: int, low_bytes: int, *, is_read_only: bool) -> None:
         """Note a measurement. After a failed write of its metadata, btrfs turns read-only."""
@@ -43,11 +52,41 @@ class PoolHealth:
         finally:
             self._calls.remove(began_s)
 
+    @contextmanager
+    def reading(self, set_id: str) -> Iterator[None]:
+        """Count an I/O error in the `with` block. With damaged data, btrfs still takes writes."""
+        try:
+            yield
+        except OSError as error:
+            if os.strerror(errno.EIO) in str(error):
+                self._failed_reads[set_id] += 1
+            raise
+        del self._failed_reads[set_id]
+
+    @contextmanager
+    def syncing(self) -> Iterator[None]:
+        """Remember an I/O error of the block. The kernel reports a failed write only once."""
+        try:
+            yield
+        except OSError as error:
+            self._has_failed_write |= error.errno == errno.EIO
+            raise
+
+    def forget(self) -> None:
+        """Forget the symptoms of a pool that was removed."""
+        self.note(0, 0, is_read_only=False)
+        self._failed_reads.clear()
+        self._has_failed_write = False
+
     def ailment(self) -> Ailment | None:
         """Return what ails the pool now."""
         now_s = self._clock()
         if self._is_broken:
             return BROKEN
+        if self._has_failed_write:
+            return LOSING
+        if any(count >= FAILED_READS for count in self._failed_reads.values()):
+            return UNREADABLE
         if self._calls and now_s - self._calls[0] >= HANGS_S:
             return HANGING
         is_full = self._full_since_s is not None and now_s - self._full_since_s >= FULL_S

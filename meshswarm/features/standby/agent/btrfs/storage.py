@@ -43,6 +43,14 @@ def headroom(total_bytes: int) -> int:
     return min(GIB + total_bytes // 10, 8 * GIB)
 
 
+def lack_for_folders() -> str:
+    """Return why this host cannot keep streamed sets, which need no btrfs; "" if it can."""
+    if os.geteuid() != 0:
+        return "the node does not run as root"
+    missing = [PACKAGES[one] for one in ("nft", "setpriv") if not find(one)]
+    return f"a program is missing: install {' and '.join(missing)}" if missing else ""
+
+
 class Storage:
     """The file system below `root`. `engine_pid` finds a process in the engine's mount namespace.
 

@@ -1,6 +1,7 @@
 """Give an agent its pool."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from functools import partial
 from typing import cast
 
@@ -10,7 +11,7 @@ from meshswarm.agent.agent import Agent
 from meshswarm.agent.runtimes.docker.runtime import DockerRuntime
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.errors import MeshswarmError, Unavailable
-from meshswarm.features.standby.agent.btrfs.asides import Asides
+from meshswarm.features.standby.agent.btrfs.asides import AsidePool, Asides
 from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.service import RuntimeKind
@@ -19,12 +20,15 @@ from meshswarm.store.assignments import Assignment
 from meshswarm.store.lookups.volumes import name_for, slot_of
 
 
-def add_pool(agent: Agent) -> BtrfsPool:
-    """Create the pool of an agent that has an engine, and let the agent run and describe it."""
+def add_pool(agent: Agent, *others: AsidePool) -> BtrfsPool:
+    """Create the pool of an agent that has an engine, and let the agent run and describe it.
+
+    Clients also reach the asides of the `others`.
+    """
     pool = BtrfsPool(
         agent.settings,
         agent.identity,
-        partial(_labels_of, agent),
+        partial(labels_of, agent),
         lambda what, size: agent.space.require(what, engine_bytes=size),
         agent.session.describe_again,
     )
@@ -36,13 +40,13 @@ def add_pool(agent: Agent) -> BtrfsPool:
     docker.volumes.show_set = partial(_show, pool)
     pool.sees_containers = lambda: bool(docker.board.silence) and docker.board.sees_tasks
     agent.symptoms.sources.append(pool.health.ailment)
-    Asides(pool).serve(agent.endpoint)
+    Asides(pool, *others).serve(agent.endpoint)
     agent.describers.append(described)
     agent.parts["volume pool"] = pool.run
     return pool
 
 
-def _labels_of(agent: Agent, volume: str) -> Mapping[str, str]:
+def labels_of(agent: Agent, volume: str) -> Mapping[str, str]:
     """Return the labels with which the engine would create the volume for this node's tasks."""
     for one in filter(None, (record.assignment for record in agent.records.values())):
         for mount in one.spec.mounts:
@@ -52,8 +56,15 @@ def _labels_of(agent: Agent, volume: str) -> Mapping[str, str]:
 
 
 async def _show(pool: BtrfsPool, assignment: Assignment) -> None:
-    try:
+    with as_failure():
         await pool.show(assignment.volume_set, [str(one.source) for one in assignment.spec.mounts])
+
+
+@contextmanager
+def as_failure() -> Iterator[None]:
+    """Raise the errors of a pool as failures of the task that needs it."""
+    try:
+        yield
     except MeshswarmError as error:
         reason = (
             Reason.RUNTIME_UNAVAILABLE if isinstance(error, Unavailable) else Reason.MOUNT_FAILED

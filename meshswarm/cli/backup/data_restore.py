@@ -1,0 +1,194 @@
+"""Restore data from a copy or from a file on this machine, or write a copy to a file."""
+
+import asyncio
+import secrets
+from collections.abc import AsyncIterator, Sequence
+from contextlib import ExitStack, aclosing, asynccontextmanager, nullcontext, suppress
+from pathlib import Path
+
+from attrs import evolve
+
+from meshswarm.actions.backups import copies, opening, restoring
+from meshswarm.actions.checks.before import check_rights
+from meshswarm.actions.events import Tell
+from meshswarm.cli.backup.choosing import Asked, chosen
+from meshswarm.cli.backup.rows import restore_listing
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.terminal.messages import confirm, say, say_notice
+from meshswarm.cli.terminal.options import Options
+from meshswarm.cli.terminal.output import show, show_result
+from meshswarm.cli.terminal.progress import act
+from meshswarm.cli.terminal.whole_file import STDOUT, check_target, written
+from meshswarm.cli.volume_backups import restoring as files
+from meshswarm.cli.volume_backups.saving import progress
+from meshswarm.client import Client
+from meshswarm.errors import Conflict, Denied, Invalid, MeshswarmError, NotFound, Unavailable
+from meshswarm.features.backup.calls import archive_from
+from meshswarm.features.backup.decide.copies import REPLACED, copy_at, is_in_use
+from meshswarm.features.backup.decide.uses import Choice, plan_export, with_paths
+from meshswarm.formats import codec
+from meshswarm.formats.wording import listed, size, span
+from meshswarm.model.backup import REPLACED_DAYS, Origin, OriginKind, Restore
+from meshswarm.model.backup_messages import READ_OPENED
+from meshswarm.model.volume_backup import DISCARD, Upload
+from meshswarm.pacing import wall_clock
+from meshswarm.store.lookups.backups import part_for, time_of_copy
+from meshswarm.store.lookups.owners import Owners
+from meshswarm.store.topics.backups import BeginRestores
+from meshswarm.store.view import View
+
+STATUS = "meshswarm backup status"
+
+
+def restore_data(
+    options: Options, asked: Asked, into: str | None, *, yes: bool, wait_s: float | None
+) -> None:
+    """Say what the restore will do, ask, and carry it out. Without `wait_s`, only begin it."""
+    try:
+        view, choice = ask(options, lambda client: chosen(client, asked))
+    except NotFound as error:
+        if asked.copy and Path(asked.copy).is_file():
+            error.hint = "start the service once with `meshswarm up -d`, and then restore it"
+        raise
+    with ExitStack() as stack:
+        file = None
+        if asked.copy is not None and choice.copy is None:
+            file = stack.enter_context(files.archive_at(asked.copy, may_be_part=bool(asked.paths)))
+            choice = _with_file(view, choice, file)
+        into = into and copies.full_name(view, choice.copies, into)
+        rows = restoring.planned_for(view, choice, into)
+        ask(options, lambda client: check_rights(client, BeginRestores(restores=tuple(rows))))
+        _confirm(view, choice, rows, into, yes=yes)
+
+        async def work(client: Client, *, tell: Tell) -> None:
+            async with _uploaded(client, view, rows[0], file) if file else nullcontext(rows) as due:
+                if wait_s is None:
+                    await restoring.begin(client, due)
+                else:
+                    async with _naming_replaced(client, choice, due):
+                        due = await restoring.restore(client, due, timeout_s=wait_s, tell=tell)
+            show(options, restore_listing(view, due))
+
+        act(options, work, STATUS)
+
+
+def _confirm(
+    view: View, choice: Choice, rows: Sequence[Restore], into: str | None, *, yes: bool
+) -> None:
+    for line in (line for row in rows for line in restoring.described(view, row)):
+        say(line)
+    taken = {row.source_of(name) for row in rows for name in row.names}
+    slots = {slot for row in rows for slot in row.slots}
+    left = (x for x in choice.sources if is_in_use(view, x) and not slots.intersection(x.slots))
+    if not choice.paths and (names := sorted({one.name for one in left} - taken)):
+        say(f"not restored: {listed(names, most=10)}")
+    at_ms = min(time_of_copy(view, row) for row in rows)
+    say_newer(choice, at_ms)
+    titles = listed(sorted({row.title for row in rows}))
+    if any(row.paths for row in rows):
+        danger = f"{titles} will restart, with these files as the copy has them"
+    elif into or not 0 < at_ms <= wall_clock.now_ms():
+        danger = f"this replaces any present data of {titles}"
+    else:
+        age = span(max(0, wall_clock.now_ms() - at_ms))
+        danger = f"{titles} will run without the writes of the last {age}"
+    confirm(danger, "Restore?", yes=yes)
+
+
+def say_newer(choice: Choice, at_ms: int) -> None:
+    """Tell the user if a copy is newer than the backup that was chosen by default."""
+    if choice.copy is None and choice.until_ms is None and at_ms:
+        newer = (x for x in choice.copies if x.content.started_at_ms > at_ms and x.origin)
+        for copy in (one for one in newer if one.kind != REPLACED):
+            if any(part_for(copy.content, one) for one in choice.sources):
+                say(f"note: {copy.name} is newer; choose it with --at {copy.name}")
+                return
+
+
+@asynccontextmanager
+async def _naming_replaced(
+    client: Client, choice: Choice, rows: Sequence[Restore]
+) -> AsyncIterator[None]:
+    """Name the data that the block has replaced, even if a service does not start afterwards."""
+
+    async def name() -> None:
+        known, names = {one.name for one in choice.copies}, {x for row in rows for x in row.names}
+        with suppress(Unavailable):  # `backup ls` has it too
+            for copy in await copies.gathered(client, await client.read(*copies.TABLES)):
+                if (
+                    copy.kind == REPLACED
+                    and copy.name not in known
+                    and copy.only(names).content.parts
+                ):
+                    say(f"note: the former data is kept for {REPLACED_DAYS} days as {copy.name}")
+
+    try:
+        yield
+    except MeshswarmError:
+        await name()
+        raise
+    await name()
+
+
+def _with_file(view: View, choice: Choice, file: files.Archive) -> Choice:
+    """Return the choice with the file as its copy. The file stands for one of the volumes."""
+    living = [one for one in with_paths(view, choice)[0] if one.node_id]
+    meant = [one for one in living if one.name == file.note.volume] or living
+    if len(meant) != 1 or meant[0].node_id is None:
+        names = listed(sorted({one.name for one in meant})) or "none"
+        raise Invalid(
+            f"a file holds only one volume, but {choice.name} has {len(meant)}: {names}",
+            hint="name one volume, or one replica as SERVICE.SLOT",
+        )
+    if file.note.volume not in ("", meant[0].name):
+        say(f"warning: the file is a backup of {file.note.volume}, not of {meant[0].name}")
+    kind, key, at_ms = OriginKind.UPLOAD, secrets.token_hex(6), file.note.created_at_ms
+    origin = Origin(kind=kind, node_id=meant[0].node_id, key=key, at_ms=at_ms)
+    copy = copy_at(origin, {meant[0].name: 0}, "")
+    return evolve(choice, copy=evolve(copy, content=evolve(copy.content, id="the file")))
+
+
+@asynccontextmanager
+async def _uploaded(
+    client: Client, view: View, row: Restore, file: files.Archive
+) -> AsyncIterator[list[Restore]]:
+    """Send the file to the restore's node, and yield the restore that takes it from there."""
+    assert row.origin is not None, "a file has an origin"
+    name = row.parts[0].name
+    stack = Owners(view).of("volume", name) or "meshswarm"
+    upload = Upload(id=row.origin.key, volume=f"{stack}_sent-file", force=True)
+    link = await client.reach(row.node_id)
+    await files.stage(link, upload, file.pieces())
+    origin = evolve(row.origin, node_id=row.node_id)
+    try:
+        yield [evolve(row, origin=origin, sources={name: upload.volume})]
+    except (Conflict, Denied, Invalid):
+        await link.call(DISCARD, codec.unstructure(upload), timeout_s=copies.ANSWER_S)
+        raise
+
+
+def export(options: Options, asked: Asked, path: Path) -> None:
+    """Write one volume of a copy to a plain tar file."""
+    if path != STDOUT and path.is_file():
+        raise Conflict(f"{path} exists", hint="name another file, or remove this one")
+    check_target(path, force=False)
+
+    async def work(client: Client) -> int:
+        view, choice = await chosen(client, asked)
+        if asked.copy is not None:
+            copies.find_copy(choice.copies, asked.copy)
+        plan, total = plan_export(view, choice), 0
+        say_newer(choice, time_of_copy(view, plan))
+        with written(path) as file, progress("received") as report:
+            async with opening.opened(client, plan, say_notice) as row:
+                link = await client.reach(row.node_id)
+                async with aclosing(archive_from(link, READ_OPENED, row, row.names[0])) as pieces:
+                    async for piece in pieces:
+                        total += await asyncio.to_thread(file.write, piece)
+                        report(total)
+        say(f"saved {plan.names[0]} from {restoring.copy_in_words(view, plan)}: {size(total)}")
+        return total
+
+    total = ask(options, work)
+    if str(path) not in ("-", "/dev/stdout"):
+        show_result(options, {"file": str(path), "size_bytes": total})

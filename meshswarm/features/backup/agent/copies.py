@@ -1,0 +1,181 @@
+"""Read the copies that lie on nodes, stage them for restores, and let replaced data expire."""
+
+import asyncio
+import logging
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import aclosing
+from functools import partial
+from pathlib import Path
+from typing import Protocol
+
+from attrs import frozen
+
+from meshswarm.agent.disk_space import DiskSpace
+from meshswarm.agent.volumes import folders, host_folders
+from meshswarm.agent.volumes.data import VolumeData, translated
+from meshswarm.errors import Conflict, Invalid, MeshswarmError
+from meshswarm.features.backup.agent.replaced import ReplacedData
+from meshswarm.features.backup.calls import archive_from
+from meshswarm.formats import codec
+from meshswarm.ids import NodeId
+from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.mesh.node_links import NodeLink, serve_call, serve_stream
+from meshswarm.mesh.requests import Chunk, Reply, Request
+from meshswarm.model import backup_messages as calls
+from meshswarm.model.backup import REPLACED_DAYS, Origin, OriginKind, Part, Restore
+from meshswarm.model.host_data import is_path
+from meshswarm.model.volume_transfer import staged_name
+from meshswarm.pacing import wall_clock
+
+log = logging.getLogger(__name__)
+
+EXPIRE_S = 3_600.0
+"""The delay before each check for expired data. A wrong clock at boot is corrected by then."""
+
+_IN_POOL = (OriginKind.SNAPSHOT, OriginKind.ASIDE)
+
+Pieces = AsyncGenerator[bytes, None]
+
+
+class InPool(Protocol):
+    """The snapshots and asides in a node's volume pool."""
+
+    async def folder_of(self, origin: Origin, volume: str) -> Path:
+        """Return the folder that a volume has in a copy."""
+
+    async def open(self, origin: Origin, volume: str, staging: str, staged: str) -> bool:
+        """Let the engine's volume `staged` show a volume of the copy; False if it must be
+        copied."""
+
+    async def close(self, staging: str) -> None:
+        """Delete an opened copy, if there is one."""
+
+    async def expire(self, before_ms: int) -> None:
+        """Delete the data that was set aside before this time."""
+
+
+@frozen(kw_only=True)
+class Copies:
+    """The copies on this node, and the way to those on other nodes."""
+
+    data: VolumeData
+    space: DiskSpace
+    pool: InPool
+    replaced: ReplacedData
+    archive_of_file: Callable[[str], Pieces]
+    reach: Callable[[NodeId], Awaitable[NodeLink]]
+
+    def serve(self, endpoint: Endpoint) -> None:
+        """Answer the calls of clients and other nodes."""
+
+        async def listed(_: Request) -> Reply:
+            return Reply(codec.unstructure(await self.replaced.listed(), list[calls.Replaced]))
+
+        async def remove(request: Request) -> Reply:
+            await self.replaced.remove(codec.structure(request.body, calls.Replaced))
+            return Reply()
+
+        serve_call(endpoint, calls.LIST_REPLACED, listed)
+        serve_call(endpoint, calls.REMOVE_REPLACED, remove)
+        serve_stream(endpoint, calls.READ_COPY, partial(_sent, self._of_origin))
+        serve_stream(endpoint, calls.READ_OPENED, partial(_sent, self._of_staged))
+
+    async def run(self) -> None:
+        """Delete replaced data when it expires, until cancelled."""
+        while True:
+            await asyncio.sleep(EXPIRE_S)
+            for store in (self.replaced, self.pool):
+                try:
+                    with translated(self.data.node_name):
+                        await store.expire(wall_clock.now_ms() - REPLACED_DAYS * 86_400_000)
+                except MeshswarmError as error:  # the next round tries again
+                    log.warning("cannot delete expired data: %s", error.message)
+
+    async def stage(self, row: Restore, origin: Origin, part: Part) -> None:
+        """Put one part of a copy beside the present data."""
+        name, is_here = part.name, origin.node_id == row.node_id
+        staged, source = _staged(row, name), row.source_of(name)
+        may_show = is_here and origin.kind in _IN_POOL and row.opening and not is_path(staged)
+        if may_show and await self.pool.open(origin, source, row.staging, staged):
+            return
+        if is_path(staged):
+            if is_here and origin.kind is OriginKind.REPLACED:
+                place = Path(await self.replaced.find(origin.key, source))
+                if place.is_absolute() and await asyncio.to_thread(place.is_file):
+                    await asyncio.to_thread(folders.copy, place, Path(staged))
+                    return
+            await asyncio.to_thread(Path(staged).mkdir, 0o700, parents=True)
+        else:
+            await self.data.create_own(staged)
+            if is_here and origin.kind is OriginKind.UPLOAD and not row.trials:
+                await self.data.replace(staged, staged_name(source, origin.key))  # by hard links
+                return
+        if is_here:
+            pieces = self._of_origin(row, name)
+        else:
+            pieces = archive_from(await self.reach(origin.node_id), calls.READ_COPY, row, name)
+        async with aclosing(pieces):
+            await self.data.write(_as_place(staged), self._with_room(pieces, staged, source))
+
+    async def _with_room(self, pieces: Pieces, staged: str, source: str) -> AsyncIterator[bytes]:
+        what = f"the copy of {source}"
+        async for piece in pieces:
+            if is_path(staged):
+                await asyncio.to_thread(host_folders.require_room, Path(staged), what, len(piece))
+            else:
+                await self.space.require(what, engine_bytes=len(piece))
+            yield piece
+
+    async def _of_origin(self, row: Restore, name: str) -> Pieces:
+        origin, source, paths = row.origin, row.source_of(name), row.paths.get(name, ())
+        if origin is None:
+            raise Invalid("a backup is read from the repository, not from a node")
+        if origin.kind is OriginKind.FILE:
+            pieces = self.archive_of_file(origin.key)
+        elif origin.kind in _IN_POOL:
+            pieces = self._of_place(await self.pool.folder_of(origin, source), paths)
+        elif origin.kind is OriginKind.UPLOAD:
+            pieces = self._of_place(staged_name(source, origin.key), ())
+        else:  # read whole: a task that mounts it could turn a single path into a link to the host
+            pieces = self._of_place(_as_place(await self.replaced.find(origin.key, source)), ())
+        async with aclosing(pieces):
+            async for piece in pieces:
+                yield piece
+
+    async def _of_staged(self, row: Restore, name: str) -> Pieces:
+        if row.trials:  # a task could exchange a folder for a link to the host meanwhile
+            raise Conflict("a copy is not read while a service runs on it")
+        staged = _staged(row, name)
+        place = Path(staged) if is_path(staged) else await self.data.place_of(staged) or staged
+        async with aclosing(self._of_place(place, row.paths.get(name, ()))) as pieces:
+            async for piece in pieces:
+                yield piece
+
+    async def _of_place(self, place: str | Path, paths: Sequence[str]) -> Pieces:
+        if isinstance(place, str):
+            await self.data.check_unused(place)
+        elif await asyncio.to_thread(place.is_file):
+            raise Conflict(
+                "this copy is a single file of its host, not a folder",
+                hint="meshswarm backup open SERVICE --no-start -- cat PATH",
+            )
+        async with self.data.reading(place, is_still=True, paths=paths) as pieces:
+            async for piece in pieces:
+                yield piece
+
+
+def _staged(row: Restore, name: str) -> str:
+    return staged_name(row.folders.get(name, name), row.staging)
+
+
+def _as_place(name: str) -> str | Path:
+    return Path(name) if is_path(name) else name
+
+
+async def _sent(read: Callable[[Restore, str], Pieces], request: Request) -> AsyncIterator[Chunk]:
+    order, length = codec.structure(request.body, calls.ReadOrder, lenient=True), 0
+    async with aclosing(read(order.restore, order.name)) as pieces:
+        async for piece in pieces:
+            length += len(piece)
+            yield Chunk(None, (piece,))
+    yield Chunk(length)

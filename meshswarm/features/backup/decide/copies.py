@@ -1,0 +1,322 @@
+"""Describe every kind of copy in the same way, and choose among copies."""
+
+from collections.abc import Collection, Mapping, Sequence
+from datetime import datetime
+
+from attrs import Factory, evolve, frozen
+
+from meshswarm.errors import NotFound
+from meshswarm.formats.wording import first_few, listed
+from meshswarm.ids import NodeId, digest_id
+from meshswarm.model.backup import REPLACED_DAYS, Backup, Origin, OriginKind, Part, PartKind
+from meshswarm.model.backup_messages import Replaced
+from meshswarm.model.postgres import Goal, Recovery
+from meshswarm.model.standby import KeptSnapshot, TakeoverKind, VolumeSet
+from meshswarm.model.standby_messages import Aside
+from meshswarm.model.volume_backup import KeptBackup, name_parts
+from meshswarm.store.lookups.backups import (
+    Data,
+    data_in,
+    data_of,
+    dump_of,
+    part_for,
+    plan_of,
+    spec_named,
+    time_of,
+)
+from meshswarm.store.lookups.standby import sorted_sets
+from meshswarm.store.lookups.volume_backups import is_lost
+from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.view import View
+
+BACKUP, SNAPSHOT, REPLACED, FILE = "backup", "snapshot", "replaced", "file"
+
+_KINDS = {
+    OriginKind.SNAPSHOT: SNAPSHOT,
+    OriginKind.ASIDE: REPLACED,
+    OriginKind.REPLACED: REPLACED,
+    OriginKind.FILE: FILE,
+    OriginKind.UPLOAD: FILE,
+}
+
+
+@frozen(kw_only=True)
+class Copy:
+    """The data of some volumes and paths at one time."""
+
+    content: Backup
+    """Its short name, time and parts. The size of a part is 0 if it is not known."""
+    origin: Origin | None = None
+    """None for a backup in the repository."""
+    reason: str
+    """Why it exists."""
+    paths: Mapping[str, tuple[str, ...]] = Factory(dict)
+    """For each partial volume, the files and folders that the copy has."""
+    expires_ms: int = 0
+    is_of_unknown_slot: bool = False
+    """Whether several replicas have a volume of its name, and any of them could be its source."""
+    goal: Goal | None = None
+    """How far the WAL of streamed databases is replayed; None for the end of the backup."""
+    base: str = ""
+    """For a snapshot of a streamed set, the backup from which `goal` is reached."""
+
+    @property
+    def name(self) -> str:
+        """Return the short name."""
+        return self.content.id
+
+    @property
+    def kind(self) -> str:
+        """Return the kind that users know."""
+        return kind_of(self.origin)
+
+    def only(self, names: Collection[str]) -> "Copy":
+        """Return the copy with just these volumes and paths."""
+        parts = tuple(one for one in self.content.parts if one.name in names)
+        return evolve(self, content=evolve(self.content, parts=parts))
+
+
+def kind_of(origin: Origin | None) -> str:
+    """Return the kind of a copy with this origin."""
+    return _KINDS[origin.kind] if origin else BACKUP
+
+
+def all_copies(
+    view: View,
+    asides: Mapping[NodeId, Sequence[Aside]],
+    replaced: Mapping[NodeId, Sequence[Replaced]],
+    files: Mapping[NodeId, Sequence[KeptBackup]],
+    sizes: Mapping[str, Mapping[str, int]],
+) -> list[Copy]:
+    """Return the copies in the state and those that nodes have reported, the newest first.
+
+    `sizes` has the sizes of the volumes in snapshots, as far as they are known.
+    """
+    found = [Copy(content=row, reason="backup of the cluster") for row in view.backups.values()]
+    found += (
+        _of_snapshot(row, one, sizes)
+        for row in sorted_sets(view)
+        for one in row.kept
+        if one.is_taken and one.backup in ("", *view.backups)
+    )
+    found += (_of_aside(view, on, one) for on, own in asides.items() for one in own)
+    found += (_of_file(on, one) for on, own in files.items() for one in own)
+    for on, own in replaced.items():
+        for key in {one.transfer for one in own}:
+            found.append(_of_replaced(on, [one for one in own if one.transfer == key]))
+    found.sort(key=lambda one: (one.content.started_at_ms, one.name), reverse=True)
+    known = data_in(view)
+    return [_with_places(view, known, one) for one in found]
+
+
+def copy_at(origin: Origin, sizes: Mapping[str, int], reason: str) -> Copy:
+    """Return the copy on a node that has these volumes and paths."""
+    place = "" if origin.kind is OriginKind.SNAPSHOT else origin.node_id  # snapshots move
+    name = f"{kind_of(origin)}-{digest_id(place, origin.key)[:6]}"
+    parts = tuple(
+        Part(kind=PartKind.DATA, name=one, snapshot=name, size_bytes=size_bytes)
+        for one, size_bytes in sorted(sizes.items())
+    )
+    content = Backup(id=name, started_at_ms=origin.at_ms, ended_at_ms=origin.at_ms, parts=parts)
+    return Copy(content=content, origin=origin, reason=reason)
+
+
+def _of_snapshot(
+    row: VolumeSet, kept: KeptSnapshot, sizes: Mapping[str, Mapping[str, int]]
+) -> Copy:
+    key, kind = f"{row.id}/{kept.name}", OriginKind.SNAPSHOT
+    origin = Origin(kind=kind, node_id=row.owner, key=key, at_ms=kept.at_ms)
+    reason = f"{kept.label}, at revision {kept.stack_revision}" if kept.stack else kept.label
+    own = {name: sizes.get(key, {}).get(name, 0) for name in kept.names}
+    goal = Goal(at_ms=kept.at_ms, position=kept.position) if kept.backup else None
+    return evolve(copy_at(origin, own, reason or "taken by hand"), goal=goal, base=kept.backup)
+
+
+def snapshot_name(row: VolumeSet, name: str) -> str:
+    """Return the short name of a set's snapshot."""
+    return _of_snapshot(row, KeptSnapshot(name=name), {}).name
+
+
+def _of_aside(view: View, node_id: NodeId, aside: Aside) -> Copy:
+    at_ms = aside.written_ms or aside.at_ms
+    origin = Origin(kind=OriginKind.ASIDE, node_id=node_id, key=aside.id, at_ms=at_ms)
+    history = view.volume_sets[aside.set_id].history if aside.set_id in view.volume_sets else ()
+    reasons = {
+        one.epoch: "before a restore" if one.kind is TakeoverKind.RESTORE else "before a takeover"
+        for one in history
+    }
+    sizes = {name: aside.sizes.get(name, 0) for name in aside.volumes}
+    copy = copy_at(origin, sizes, reasons.get(aside.epoch, "given up by the cluster"))
+    return _expiring(copy, aside.at_ms) if aside.expires else copy
+
+
+def _of_replaced(node_id: NodeId, some: Sequence[Replaced]) -> Copy:
+    at_ms, paths = min(one.at_ms for one in some), {x.name: x.paths for x in some if x.paths}
+    origin = Origin(kind=OriginKind.REPLACED, node_id=node_id, key=some[0].transfer, at_ms=at_ms)
+    only = first_few([path for own in paths.values() for path in own], 2)
+    reason = f"only {only}, before a restore" if only else "before a restore"
+    copy = evolve(copy_at(origin, {one.name: one.size_bytes for one in some}, reason), paths=paths)
+    return _expiring(copy, at_ms) if some[0].expires else copy
+
+
+def _expiring(copy: Copy, since_ms: int) -> Copy:
+    return evolve(copy, expires_ms=since_ms + REPLACED_DAYS * 86_400_000)
+
+
+def _of_file(node_id: NodeId, kept: KeptBackup) -> Copy:
+    volume, time, _ = name_parts(kept.name)
+    at_ms = round(1_000 * datetime.fromisoformat(time).timestamp())
+    origin = Origin(kind=OriginKind.FILE, node_id=node_id, key=kept.name, at_ms=at_ms)
+    return copy_at(origin, {volume: kept.size_bytes}, "kept by the volume's job")
+
+
+def _with_places(view: View, known: Sequence[Data], copy: Copy) -> Copy:
+    """Give the parts of a node's copy their node and slots, which `part_for` compares."""
+    if (origin := copy.origin) is None:
+        return copy
+
+    def placed(part: Part) -> Part:
+        same, node = [one for one in known if one.name == part.name], name_of(view, origin.node_id)
+        if origin.kind is OriginKind.FILE:  # another node than the volume's may keep the file
+            jobs = filter(None, (job.spec.service.backup for job in view.jobs.values()))
+            node = next((one.node or "" for one in jobs if one.volume == part.name), "")
+        own = [one for one in same if one.node == node] or same
+        return evolve(part, node=node, slots=tuple(slot for one in own for slot in one.slots))
+
+    parts = tuple(map(placed, copy.content.parts))
+    content = evolve(copy.content, parts=parts)
+    sources = [one for one in known if one.node_id and part_for(content, one)]
+    is_unknown = len(sources) > len({one.name for one in sources})
+    return evolve(copy, content=content, is_of_unknown_slot=is_unknown)
+
+
+# --- choosing -----------------------------------------------------------------------------------
+
+
+def services_of(data: Data | Part) -> set[str]:
+    """Return the services whose slots have had the data."""
+    return {slot.rpartition(".")[0] for slot in data.slots}
+
+
+def data_with_copies(view: View, copies: Sequence[Copy]) -> list[Data]:
+    """Return the cluster's data, and the deleted or unnamed data that only copies know."""
+    found = data_in(view)
+    seen = {(one.name, slot) for one in found for slot in ("", *one.slots)}
+    for part in (one for copy in copies for one in copy.content.parts):
+        marks = {(part.name, slot) for slot in part.slots or ("",)}
+        if part.kind is PartKind.DATA and part.snapshot and not marks & seen:
+            seen |= {*marks, (part.name, "")}
+            found.append(data_of(part))
+    return found
+
+
+def sources_named(view: View, copies: Sequence[Copy], name: str) -> list[Data]:
+    """Return the data of this service, slot, volume, path or stack, even if it was deleted."""
+    known = data_with_copies(view, copies)
+
+    def is_of_stack(data: Data) -> bool:
+        names = services_of(data) or {data.name}
+        specs = ((one, spec_named(view, one)) for one in names)
+        return any(
+            spec.stack == name if spec else one.startswith(f"{name}_") for one, spec in specs
+        )
+
+    found = [one for one in known if name in (*services_of(one), *one.slots)]
+    found = found or [one for one in known if one.name == name] or list(filter(is_of_stack, known))
+    if not found:
+        names = sorted({name for one in known for name in services_of(one) or [one.name]})
+        raise NotFound(
+            f"there is no service, volume or stack {name!r:.100} with data",
+            details=[f"these have data: {listed(names, most=10)}"] if names else [],
+            hint="`meshswarm backup ls` lists all copies",
+        )
+    return found
+
+
+def copy_named(copies: Sequence[Copy], name: str) -> Copy | None:
+    """Return the copy with this short name, or with the name that `volume` commands use."""
+    names = ((one, one.origin.key.rpartition("/")[2] if one.origin else "") for one in copies)
+    return next((one for one, long in names if name in (one.name, long or None)), None)
+
+
+def newest_copy(
+    view: View, copies: Sequence[Copy], data: Sequence[Data], until_ms: int | None
+) -> Copy:
+    """Return the newest copy up to `until_ms` with all the data. Ignore data that no copy has.
+
+    Without a time, the repository comes first. Replaced data is never chosen, since somebody has
+    given it up. Raises `NotFound`.
+    """
+    usable = [
+        one
+        for one in copies
+        if one.kind != REPLACED and not one.is_of_unknown_slot
+        if not (one.origin and is_lost(view, one.origin.node_id))
+    ]
+    covers = [(one, names) for one in usable if (names := _covered(view, one, data))]
+    early = [
+        pair for pair in covers if until_ms is None or pair[0].content.started_at_ms <= until_ms
+    ]
+    if until_ms is None:
+        early = [pair for pair in early if pair[0].origin is None] or early
+    needed = {one.name for one in data if is_in_use(view, one) and not one.is_excluded}
+    needed &= {name for _, names in early for name in names}
+    if not needed:  # the service is gone, and a partial backup may lack its most important data
+        early.sort(key=lambda pair: not pair[0].content.is_whole)
+    if found := next((one for one, names in early if needed <= names), None):
+        return found
+    title = listed(sorted({one.name for one in data}), most=3)
+    when = "" if until_ms is None else f" up to {time_of(view, until_ms)}"
+    oldest = (time_of(view, one.content.started_at_ms) for one, _ in covers[-1:] if not early)
+    first = f"meshswarm backup {'run' if plan_of(view) else 'enable REPOSITORY'}"
+    raise NotFound(
+        f"no backup{when} has the data of {title}",
+        details=[f"the oldest copy is from {one}" for one in oldest],
+        hint="name a copy from `meshswarm backup ls`, or only the data that has one"
+        if copies
+        else first,
+    )
+
+
+def copy_until(
+    view: View, copies: Sequence[Copy], data: Sequence[Data], until_ms: int | None
+) -> Copy:
+    """Return the copy as `newest_copy` does. A streamed database gets its WAL up to that time.
+
+    Without a time, the replay stops at the backup's end, or takes all WAL if the node is lost.
+    """
+
+    def bases(copy: Copy) -> list[Recovery]:
+        return [x.recovery for one in data if (x := part_for(copy.content, one)) and x.recovery]
+
+    ended = [x for x in copies if until_ms is None or all(y.at_ms <= until_ms for y in bases(x))]
+    try:
+        copy = newest_copy(view, [one for one in ended if not one.base], data, until_ms)
+    except NotFound as error:
+        if ends := [one.at_ms for x in copies if x not in ended for one in bases(x)]:
+            error.hint = f"the earliest time is {time_of(view, min(ends), with_seconds=True)}"
+        raise
+    lines = {row.stream.archive.line for row in view.volume_sets.values()}
+    is_gone = any(one.node_id and is_lost(view, one.node_id) for one in data)
+    if until_ms is None and not is_gone:
+        return copy
+    if not bases(copy):  # the database was stopped at that time, and its WAL may have gone on
+        copy = next((x for x in ended if any(one.line in lines for one in bases(x))), copy)
+    return evolve(copy, goal=Goal(at_ms=until_ms or 0))
+
+
+def is_in_use(view: View, data: Data) -> bool:
+    """Return whether a service mounts the data. An unnamed volume counts until it has a name."""
+    specs = filter(None, (spec_named(view, name) for name in services_of(data)))
+    named = {mount.target for spec in specs for mount in spec.task.mounts if mount.source}
+    held = filter(None, map(view.held_volumes.get, data.slots))
+    if data.target:
+        return data.target not in named and any(one.unnamed_of in view.services for one in held)
+    return bool(data.services)
+
+
+def _covered(view: View, copy: Copy, data: Sequence[Data]) -> set[str]:
+    """Return the data that the copy has, or that a dump in it rebuilds."""
+    names = {one.name for one in data if part_for(copy.content, one)}
+    dumps = filter(None, (dump_of(view, name) for name in names if copy.kind != SNAPSHOT))
+    return names.union(*(one.rebuilds for one in dumps))

@@ -1,0 +1,160 @@
+"""Decide about archived WAL: what a restore needs, what stays, and when a new base is due.
+
+A *batch* is a snapshot with some segments of WAL. Until it is full, each shipment saves it again
+with its new segments, and so supersedes the former snapshot. A restore thus reads few snapshots.
+"""
+
+import math
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from datetime import UTC, datetime
+
+from attrs import frozen
+
+from meshswarm.errors import Conflict, Corrupt
+from meshswarm.model.backup import Part
+from meshswarm.model.postgres import Goal, Recovery, Server
+from meshswarm.model.standby import Archive, VolumeSet
+from meshswarm.store.lookups.backups import excluded_by, newest_first
+from meshswarm.store.lookups.disks import can_mean
+from meshswarm.store.lookups.standby import sets_by_volume, sorted_sets
+from meshswarm.store.lookups.streams import is_archiving
+from meshswarm.store.lookups.volume_transfers import tasks_using
+from meshswarm.store.view import View
+
+DAY_MS = 86_400_000
+
+BASE_MS = 7 * DAY_MS - DAY_MS // 2
+"""A backup makes a new base if the last one is older."""
+
+LEAST_WAL_BYTES = 1 << 30
+"""A new base is also due once the WAL since the last base exceeds this and that base's size."""
+
+
+@frozen(kw_only=True)
+class Batch:
+    """A snapshot with the WAL of a line from `start` to `end`, which it reached at `until_ms`."""
+
+    id: str = ""
+    line: str
+    timeline: int
+    start: int
+    end: int
+    until_ms: int
+
+    @property
+    def tags(self) -> tuple[str, str]:
+        """Return the tags that describe it in the repository."""
+        return f"wal={self.line}", f"span={self.timeline}:{self.start}:{self.end}:{self.until_ms}"
+
+
+def batch_of(snapshot_id: str, tags: Mapping[str, str]) -> Batch | None:
+    """Return the batch with these tags; None for another kind of snapshot."""
+    numbers = tags.get("span", "").split(":")
+    if "wal" not in tags or len(numbers) != 4 or not all(map(str.isdecimal, numbers)):
+        return None
+    timeline, start, end, until_ms = map(int, numbers)
+    return Batch(
+        id=snapshot_id, line=tags["wal"], timeline=timeline, start=start, end=end, until_ms=until_ms
+    )
+
+
+def current(batches: Iterable[Batch]) -> list[Batch]:
+    """Return the batches that are not superseded, in the order of their WAL."""
+    ordered = sorted(batches, key=lambda one: (one.timeline, one.start, one.end, one.until_ms))
+    return list({(one.line, one.timeline, one.start): one for one in ordered}.values())
+
+
+def chain_of(recovery: Recovery, batches: Iterable[Batch]) -> Iterator[Batch]:
+    """Yield the batches that follow the base, up to the first gap."""
+    reached = recovery.start
+    for one in current(x for x in batches if x.line == recovery.line and x.end > recovery.start):
+        if one.start > reached:
+            return
+        reached = max(reached, one.end)
+        yield one
+
+
+def needed_for(recovery: Recovery, goal: Goal, batches: Sequence[Batch]) -> list[Batch]:
+    """Return the batches that lead from the base to the goal. Raises if they do not reach it."""
+    chain = list(chain_of(recovery, batches))
+    for number, one in enumerate(chain, 1):
+        is_there = one.end >= goal.position if goal.position else one.until_ms >= goal.at_ms > 0
+        if is_there and one.end >= recovery.position:
+            return chain[:number]
+    if not chain or chain[-1].end < recovery.position:
+        raise Corrupt("the repository lacks a part of this backup's WAL")
+    is_all = chain[-1] == current(x for x in batches if x.line == recovery.line)[-1]
+    if goal.position or goal.at_ms or not is_all:
+        end_ms = max(chain[-1].until_ms - 1_000, recovery.at_ms)
+        end = f"{datetime.fromtimestamp(end_ms // 1_000, UTC):%FT%TZ}"
+        said = f"the archived WAL {'ends' if is_all else 'has a gap'} after {end}"
+        is_whole_second = end_ms // 1_000 < chain[-1].until_ms // 1_000
+        at = end if is_whole_second else "with the backup's name from `meshswarm backup ls`"
+        raise Conflict(said, hint=f"to restore that much, use --at {at}")
+    return chain
+
+
+def can_share(earlier: Part, server: Server, archive: Archive, batches: Sequence[Batch]) -> bool:
+    """Return whether a backup at the end of the archive can use the base of an earlier one."""
+    base = earlier.recovery
+    if base is None or (base.line, base.server) != (archive.line, server):
+        return False
+    is_short = archive.position - base.start < max(earlier.size_bytes, LEAST_WAL_BYTES)
+    is_whole = any(one.end >= archive.position for one in chain_of(base, batches))
+    return is_short and is_whole and archive.until_ms < base.based_ms + BASE_MS
+
+
+def archived_sets(view: View) -> list[VolumeSet]:
+    """Return the sets whose WAL goes to the repository."""
+
+    def is_wanted(row: VolumeSet) -> bool:
+        service = view.service_named(row.stream.service)
+        if service is None:  # the WAL up to its removal is still sent
+            return bool(row.stream.archive.line)
+        return not any(can_mean(one, row.names[0]) for one in excluded_by(service.spec))
+
+    rows = sorted_sets(view) if is_archiving(view) else ()
+    return [row for row in rows if row.policy.streams and row.names and is_wanted(row)]
+
+
+def lacks_base(view: View, row: VolumeSet) -> bool:
+    """Return whether the set's WAL reaches the repository, but its newest backup cannot use it."""
+    archive = row.stream.archive
+    runs = archive.line and not archive.failure and tasks_using(view, row.owner, row.names)
+    parts = (x for one in newest_first(view) for x in one.parts if x.name in row.names)
+    newest = next((one.recovery for one in parts if one.snapshot), None)
+    return bool(runs) and (newest is None or newest.line != archive.line)
+
+
+def anchors(view: View, days: int) -> set[str]:
+    """Return the backups from which WAL leads to each second of the last `days`.
+
+    These are the first one of each line in that time, and the last one of each volume before it.
+    """
+    rows, present = newest_first(view), sets_by_volume(view)
+    first, before = dict[str, str](), dict[str, str]()
+    for row in rows:
+        is_recent = row.started_at_ms > rows[0].started_at_ms - days * DAY_MS
+        for part in (one for one in row.parts if one.snapshot):
+            if part.recovery and is_recent:
+                first[part.recovery.line] = row.id
+            elif part.recovery and (part.name in present or part.recovery.line in first):
+                before.setdefault(part.name, row.id)
+    return {*first.values(), *before.values()}
+
+
+def staying(view: View, days: int, backups: Collection[str], batches: Sequence[Batch]) -> set[str]:
+    """Return the batches for these backups, for kept snapshots, and for the last `days`."""
+    rows = [row for row in newest_first(view) if row.id in backups]
+    kept = [one for row in view.volume_sets.values() for one in row.kept]
+    living = {row.stream.archive.line for row in view.volume_sets.values()}
+    batches, found, starts = current(batches), set[str](), anchors(view, days)
+    for row in rows:
+        is_recent = row.id in starts or row.started_at_ms > rows[0].started_at_ms - days * DAY_MS
+        positions = [one.position for one in kept if one.backup == row.id]
+        for base in filter(None, (part.recovery for part in row.parts if part.snapshot)):
+            end = math.inf if is_recent or base.line in living else max([base.position, *positions])
+            living.discard(base.line)
+            own = (one for one in batches if one.line == base.line)
+            found.update(one.id for one in own if one.end > base.start and one.start <= end)
+    return found | {one.id for one in batches if one.line in living}

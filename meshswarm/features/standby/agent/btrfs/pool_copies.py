@@ -1,0 +1,60 @@
+"""Let restores use the snapshots and asides of a pool."""
+
+import asyncio
+import logging
+from pathlib import Path
+
+from meshswarm.errors import Conflict
+from meshswarm.features.standby.agent.btrfs import system
+from meshswarm.features.standby.agent.btrfs.aside_folders import asides_in
+from meshswarm.features.standby.agent.btrfs.asides import AsidePool, pool_with
+from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool, names_in
+from meshswarm.model.backup import Origin, OriginKind
+
+log = logging.getLogger(__name__)
+
+
+class PoolCopies:
+    """The copies in a pool. An opened one is the writable snapshot `asides/opened-ID`."""
+
+    def __init__(self, pool: BtrfsPool, *others: AsidePool) -> None:
+        self._pools = (pool, *others)
+        self._pool, self._asides = pool, pool.root / "asides"
+
+    async def folder_of(self, origin: Origin, volume: str) -> Path:
+        """Return the folder that a volume has in a copy. Raises `Conflict` if it is gone."""
+        set_id, _, snapshot = origin.key.partition("/")
+        pool = await pool_with(self._pools, set_id)
+        top = pool.root / "asides" / set_id
+        if origin.kind is OriginKind.SNAPSHOT:
+            top = self._pool.root / "sets" / set_id / "snapshots" / snapshot / "data"
+        async with pool.used():
+            if volume not in await asyncio.to_thread(names_in, top / "volumes"):
+                raise Conflict(f"this copy of {volume} is gone", hint="meshswarm backup ls")
+        return top / "volumes" / volume
+
+    async def open(self, origin: Origin, volume: str, staging: str, staged: str) -> bool:
+        """Let the engine's volume `staged` show a volume of the copy, if that lies on btrfs."""
+        source = (await self.folder_of(origin, volume)).parents[1]
+        if not source.is_relative_to(self._pool.root):
+            return False
+        clone = self._asides / f"opened-{staging}"
+        async with self._pool.used():
+            if not await asyncio.to_thread(clone.exists):
+                await system.run("btrfs", "subvolume", "snapshot", source, clone)
+            await self._pool.point(staged, clone / "volumes" / volume)
+        return True
+
+    async def close(self, staging: str) -> None:
+        """Delete an opened copy, if there is one."""
+        async with self._pool.used():
+            await self._pool.discard(self._asides / f"opened-{staging}")
+
+    async def expire(self, before_ms: int) -> None:
+        """Delete the data that was set aside before this time."""
+        for pool in self._pools:
+            async with pool.used():
+                for aside in await asyncio.to_thread(asides_in, pool.root / "asides"):
+                    if aside.expires and aside.at_ms < before_ms:
+                        log.info("replaced data has expired aside=%s", aside.id)
+                        await pool.discard(pool.root / "asides" / aside.id)

@@ -1,0 +1,1 @@
+"""Implement `Servers` with real PostgreSQL, in containers and plain folders."""

@@ -1,0 +1,119 @@
+"""Keep the folders of streamed sets. This pool needs no special file system.
+
+A set has `sets/ID/live` on its owner, and `sets/ID/copy` on a standby. Each is built elsewhere, and
+then renamed. Calls raise `OSError`, `RuntimeFailure` or `MeshswarmError`.
+"""
+
+import logging
+import os
+import secrets
+import shutil
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+
+from meshswarm.agent.settings import AgentIdentity, AgentSettings
+from meshswarm.agent.volumes.data import translated
+from meshswarm.errors import Conflict
+from meshswarm.features.standby.agent.btrfs import system
+from meshswarm.features.standby.agent.btrfs.aside_folders import EXPIRES
+from meshswarm.features.standby.agent.btrfs.live_volumes import LiveVolume
+from meshswarm.features.standby.agent.btrfs.pool_health import PoolHealth
+from meshswarm.features.standby.agent.postgres.containers import Containers
+from meshswarm.features.standby.agent.postgres.set_folder import SetFolder
+
+log = logging.getLogger(__name__)
+
+
+class Folders:
+    """The pool of a node for the sets that PostgreSQL streams."""
+
+    def __init__(self, settings: AgentSettings, me: AgentIdentity, containers: Containers) -> None:
+        self._settings, self._containers, self._do = settings, containers, containers.calls.finish
+        self.root = Path(settings.volume_pool_dir, f"{me.cluster_id}-{me.node_id}-postgres", "pool")
+        self._where = f"the volume pool of {me.name}"
+        self.health = PoolHealth()
+
+    @asynccontextmanager
+    async def used(self, *, creates: bool = False) -> AsyncIterator[None]:
+        """Translate the errors of the block."""
+        with translated(self._where):
+            if creates:
+                await self._do(lambda: self.root.parent.mkdir(0o700, parents=True, exist_ok=True))
+            yield
+
+    def folder(self, set_id: str, name: str) -> SetFolder:
+        """Return one of a set's folders."""
+        return SetFolder(self.root / "sets" / set_id / name)
+
+    def volume(self, set_id: str, name: str) -> LiveVolume:
+        """Return a volume of the live data."""
+        live = self.folder(set_id, "live").path
+        return LiveVolume(self._containers.engine, self._containers.calls, live, name)
+
+    async def hide(self, set_id: str) -> None:
+        """Remove the engine's volume that shows the live data. Raises while a task uses it."""
+        for volume in await self._do(self.folder(set_id, "live").volumes):
+            await self._do(self.volume(set_id, volume.name).hide)
+
+    def room_bytes(self) -> int:
+        """Return how many bytes fit before the disk is low. The call blocks."""
+        disk = shutil.disk_usage(next(one for one in self.root.parents if one.exists()))
+        share = disk.total * self._settings.low_disk_percent // 100
+        return disk.free - min(self._settings.low_disk_bytes, share)
+
+    async def require_room(self, what: str, more_bytes: int) -> None:
+        """Raise `Conflict` unless the bytes fit."""
+        if await self._do(self.room_bytes) < more_bytes:
+            raise Conflict(
+                f"{self._settings.volume_pool_dir} has no room for {what}",
+                hint="free some space there; `meshswarm backup ls` lists data that is kept aside",
+            )
+
+    async def discard(self, path: Path) -> None:
+        """Delete a folder, if it exists. It disappears in one step."""
+        if await self._do(path.exists):
+            trash = self.root / f"trash-{secrets.token_hex(8)}"
+            await self._do(SetFolder(path).move, trash)
+            await system.run("rm", "-rf", "--one-file-system", trash)
+
+    async def set_aside(self, folder: SetFolder) -> None:
+        """Keep a folder of a set among the asides."""
+
+        def move() -> None:
+            parts = folder.path.parent.name, folder.text("epoch") or 0, time.time_ns() // 10**6
+            with suppress(OSError):  # on a full disk, the data stays until a user removes it
+                (folder.path / EXPIRES).touch()
+            folder.move(self.root / "asides" / ".".join(map(str, parts)))
+
+        await self._do(move)
+
+    async def give_up(self, copy: SetFolder, system_id: int | None = None) -> None:
+        """Delete a copy. Keep it aside if it has files outside `PGDATA`, or another database."""
+
+        def is_unique() -> bool:
+            if not copy.volumes():
+                return False
+            return bool(copy.data().stranger()) or system_id not in (None, copy.server().system)
+
+        if await self._do(is_unique):
+            await self._do(copy.make_plain)
+            await self._do((copy.path / "epoch").unlink, True)
+            await self.set_aside(copy)
+        else:
+            await self.discard(copy.path)
+
+    async def tend(self) -> None:
+        """Note the health of the disk, while a set has data on it."""
+
+        def probe() -> None:
+            if not any(self.root.glob("sets/*")):
+                self.health.forget()
+                return
+            disk = os.statvfs(self.root)
+            is_read_only = bool(disk.f_flag & os.ST_RDONLY)
+            self.health.note(disk.f_bavail * disk.f_frsize, 1 << 30, is_read_only=is_read_only)
+
+        with self.health.calling(), self.health.syncing():
+            await self._containers.calls.run(probe)

@@ -1,0 +1,193 @@
+"""Implement `Servers`: join the folders of streamed sets with the servers that run on them."""
+
+import asyncio
+import logging
+from collections import defaultdict
+from collections.abc import Collection
+from pathlib import Path
+
+from meshswarm.agent.agent import Agent
+from meshswarm.errors import Conflict, MeshswarmError
+from meshswarm.features.standby.agent.btrfs.aside_folders import aside_of
+from meshswarm.features.standby.agent.btrfs.wiring import labels_of
+from meshswarm.features.standby.agent.pool import Contents, LivePool
+from meshswarm.features.standby.agent.postgres.containers import Containers
+from meshswarm.features.standby.agent.postgres.folders import Folders
+from meshswarm.features.standby.agent.postgres.follower import CopyServer
+from meshswarm.features.standby.agent.postgres.primary import TaskServer
+from meshswarm.features.standby.agent.postgres.set_folder import SetFolder
+from meshswarm.model.standby import ASIDE_PREFIX, KEPT_PREFIX, PoolFacts, TakeoverKind, VolumeSet
+from meshswarm.model.standby_messages import Aside
+
+log = logging.getLogger(__name__)
+
+TEND_S = 2.0
+
+STAGED_S = 3_600.0
+"""How long a replayed snapshot is kept for the rollback that needs it."""
+
+
+class PostgresServers:
+    """A node's `Servers`. `volumes` is any pool that can ask the engine about its volumes."""
+
+    facts = PoolFacts()
+
+    def __init__(
+        self, agent: Agent, containers: Containers, pool: Folders, volumes: LivePool
+    ) -> None:
+        self._agent, self.containers, self.pool, self._volumes = agent, containers, pool, volumes
+        self._do = self.containers.calls.finish
+        self._primaries: dict[str, TaskServer] = {}
+        self._followers: dict[str, CopyServer] = {}
+        self._locks = defaultdict[str, asyncio.Lock](asyncio.Lock)
+
+    def primary(self, set_id: str) -> TaskServer:
+        """Return the server of a set that this node owns."""
+        if set_id not in self._primaries:
+            live = self.pool.folder(set_id, "live")
+            self._primaries[set_id] = TaskServer(self._agent, self.containers, live)
+        return self._primaries[set_id]
+
+    def follower(self, set_id: str) -> CopyServer:
+        """Return the server of a set whose standby this node is."""
+        if set_id not in self._followers:
+            me = self._agent.identity.node_id
+            self._followers[set_id] = CopyServer(me, self.containers, self.pool, set_id)
+        return self._followers[set_id]
+
+    async def _forget_primary(self, set_id: str) -> None:
+        if (primary := self._primaries.pop(set_id, None)) is not None:
+            await primary.close()
+
+    async def run(self) -> None:
+        """Finish what an earlier process has left, and watch the disk, until cancelled."""
+        pool, is_swept = self.pool, False
+        try:
+            while True:
+                await asyncio.sleep(TEND_S)
+                try:
+                    async with pool.used():
+                        if self._primaries or self._followers or pool.health.ailment():
+                            await pool.tend()
+                        if not is_swept:
+                            await self.containers.sweep()
+                            for path in await self._do(lambda: list(pool.root.glob("trash-*"))):
+                                await pool.discard(path)
+                            is_swept = True
+                except MeshswarmError as error:  # the node's ailments say that
+                    log.debug("%s", error.message)
+        finally:
+            for set_id in list(self._primaries):
+                await self._forget_primary(set_id)
+            self.containers.engine.close()
+
+    async def contents(self, set_id: str) -> Contents:
+        """Return the node's data of a set."""
+        live, copy = (self.pool.folder(set_id, name) for name in ("live", "copy"))
+
+        def look() -> Contents:
+            names = {copy.text("name"), *(x.name for x in live.path.parent.glob(f"{KEPT_PREFIX}*"))}
+            epoch = live.text("epoch")
+            return Contents(epoch=int(epoch) if epoch else None, snapshots=frozenset(names - {""}))
+
+        async with self.pool.used():
+            return await self.containers.calls.run(look)
+
+    async def begin(self, set_id: str, epoch: int, base: str | None) -> None:
+        """Create the live data: empty, or from the copy, a replayed snapshot or an aside."""
+        pool, copy = self.pool, self.pool.folder(set_id, "copy")
+        await self._forget_primary(set_id)
+        async with pool.used(creates=True):
+            if base is not None and base == await self._do(copy.text, "name"):
+                await self.follower(set_id).promote()
+                source = copy
+            else:
+                source = await self._source(set_id, base)
+                await self.follower(set_id).stop()
+                await pool.give_up(copy)
+            await pool.discard(source.path / "settings")
+            await self._do(source.save, "epoch", str(epoch).encode())
+            await self._do(source.move, pool.folder(set_id, "live").path)
+
+    async def _source(self, set_id: str, base: str | None) -> SetFolder:
+        if base is None:
+            await self._do((new := self.pool.folder(set_id, "new")).create)
+            return new
+        if not base.startswith(ASIDE_PREFIX):
+            return self.pool.folder(set_id, base)
+        if (aside := await self.aside(set_id, int(base.removeprefix(ASIDE_PREFIX)))) is None:
+            raise Conflict("the data that was kept aside is gone", hint="meshswarm backup ls")
+        return SetFolder(self.pool.root / "asides" / aside.id)
+
+    async def retire(self, set_id: str, *, keeps: bool) -> None:
+        """End the live data, and remove the engine's volume that shows it."""
+        pool, live = self.pool, self.pool.folder(set_id, "live")
+        async with self._locks[set_id], pool.used():
+            await pool.hide(set_id)
+            volumes = await self._do(live.volumes)
+            if keeps and volumes:
+                await pool.set_aside(live)
+            else:
+                await pool.discard(live.path)
+
+    async def aside(self, set_id: str, epoch: int) -> Aside | None:
+        """Return the data of this epoch that is kept aside; None if there is none."""
+        async with self.pool.used():
+            return await self._do(aside_of, self.pool.root / "asides", set_id, epoch)
+
+    async def attach(self, set_id: str, volume: str, *, adopts: bool, must_exist: bool) -> None:
+        """Let the engine's volume show its folder of the live data."""
+        labels = {**labels_of(self._agent, volume), **self.containers.engine.own_labels}
+        async with self._locks[set_id], self.pool.used():
+            await self.pool.volume(set_id, volume).attach(
+                labels, self.pool.require_room, adopts=adopts, must_exist=must_exist
+            )
+
+    async def release(self, set_id: str, volume: str, *, keeps: bool) -> None:
+        """Take the volume out of the live data."""
+
+        async def require(what: str, size_bytes: int) -> None:
+            await self._agent.space.require(what, engine_bytes=size_bytes)
+
+        async with self._locks[set_id], self.pool.used():
+            await self.pool.volume(set_id, volume).release(require, keeps=keeps)
+
+    async def check_absent(self, set_id: str, volumes: Collection[str]) -> None:
+        """Raise `Conflict` if the engine has other data under one of these names."""
+        await self._volumes.check_absent(set_id, volumes)
+
+    async def check_unused(self, volumes: Collection[str]) -> None:
+        """Raise `Unavailable` if a running container mounts one of these volumes."""
+        await self._volumes.check_unused(volumes)
+
+    async def delete(self, set_id: str, snapshots: Collection[str]) -> None:
+        """Give up the node's copy, and delete the set's folder unless it has live data."""
+        copy = self.pool.folder(set_id, "copy")
+        async with self.pool.used():
+            await self.follower(set_id).stop()
+            await self.pool.give_up(copy)
+            if (await self.contents(set_id)).epoch is None:
+                await self.pool.discard(copy.path.parent)
+        for known in (self._followers, self._locks):
+            known.pop(set_id, None)
+
+    async def tidy(self, row: VolumeSet) -> None:
+        """Delete unused snapshots, and all but the last aside of takeovers that lost nothing."""
+        root, top = self.pool.root, self.pool.folder(row.id, "").path
+        is_owner = row.owner == self._agent.identity.node_id and not row.is_ended
+        moves = (one for one in row.history if one.kind is not TakeoverKind.RESTORE)
+        epochs = [one.epoch for one in moves if one.lost_ms == 0]
+
+        oldest_s = self._agent.host.wall_ms() / 1_000 - STAGED_S
+
+        def unused() -> list[Path]:
+            asides = [one for epoch in epochs for one in root.glob(f"asides/{row.id}.{epoch}.*")]
+            old = [one for one in asides[:-1] if not SetFolder(one).data().stranger()]
+            staged = top.glob(f"{KEPT_PREFIX}*")
+            return [*old, *(one for one in staged if one.stat().st_ctime < oldest_s)]
+
+        if not is_owner:
+            await self._forget_primary(row.id)
+        async with self.pool.used():
+            for path in [*await self._do(unused), top / ("incoming" if is_owner else "wal")]:
+                await self.pool.discard(path)

@@ -1,0 +1,1 @@
+"""The work of owners and standbys on the sets that PostgreSQL streams."""

@@ -1,0 +1,119 @@
+"""Carry out the commands about the sets that PostgreSQL streams.
+
+*Invariant:* `sync` does not change during a takeover. So the owner either learns that it may stop
+waiting for a standby, or that standby takes over, but never both.
+"""
+
+from attrs import evolve
+
+from meshswarm.errors import Conflict
+from meshswarm.model.addresses import TASKS, free_address
+from meshswarm.model.standby import Archive, CopyState, KeptSnapshot, VolumeSet
+from meshswarm.store.handlers.standby.volume_sets import MAX_MESSAGE, put_set, revised, with_sync
+from meshswarm.store.lookups.standby import addresses_in, find_set, follower_addresses, sorted_sets
+from meshswarm.store.outcome import Effects
+from meshswarm.store.topics.standby import (
+    DoubtStreams,
+    GuideStream,
+    ReportArchive,
+    ReportServer,
+    ReportSync,
+)
+from meshswarm.store.transaction import Transaction
+from meshswarm.store.view import View
+
+MAX_REMARKS = 8
+
+ROUNDS_OF_LOST_LOG = 1 << 32
+"""A recovery of the cluster skips this many rounds, more than the lost log entries can have."""
+
+
+def guide(transaction: Transaction, command: GuideStream) -> Effects:
+    """Record the heir, and give each standby an address."""
+    view = transaction.view
+    row = find_set(view, command.id)
+    network = view.networks.get(command.network)
+    addresses = addresses_in(view, row, command.network)
+    for one in row.standbys:
+        if network is not None and one.node_id not in addresses:
+            taken = {*view.addresses.get(network.name, ()), *follower_addresses(view)}
+            taken.update(addresses.values())
+            if address := free_address(network.subnet, TASKS, row.id + one.node_id, taken):
+                addresses[one.node_id] = address
+    stream = evolve(
+        row.stream,
+        heir=command.heir,
+        network=command.network,
+        addresses=dict(sorted(addresses.items())),
+        held_ms=0 if command.ends_hold else row.stream.held_ms,
+    )
+    return put_set(transaction, evolve(row, stream=stream))
+
+
+def report_sync(transaction: Transaction, command: ReportSync) -> Effects:
+    """Begin the next round, with or without a synchronous standby."""
+    view = transaction.view
+    row = find_set(view, command.id)
+    if (row.owner, row.stream.round) != (command.node_id, command.round) or row.takeover:
+        raise Conflict(f"this report on {row.title} is outdated")
+    standby = row.standby(command.sync)
+    if command.sync and (standby is None or standby.state is CopyState.COPYING):
+        raise Conflict(f"that node has not reported a copy of {row.title}")
+    return put_set(transaction, with_sync(view, row, command.sync))
+
+
+def report_server(transaction: Transaction, command: ReportServer) -> Effects:
+    """Record the remarks, and let new connections pass."""
+    row = _owned(transaction.view, command)
+    stream = evolve(
+        row.stream,
+        remarks=tuple(one[:MAX_MESSAGE] for one in command.remarks[:MAX_REMARKS]),
+        held_ms=row.stream.held_ms if row.takeover else 0,
+    )
+    return put_set(transaction, evolve(row, stream=stream))
+
+
+def report_archive(transaction: Transaction, command: ReportArchive) -> Effects:
+    """Record the state of the archive."""
+    row, told = _owned(transaction.view, command), command.archive
+    archive = evolve(told, line=told.line[:64], failure=told.failure[:MAX_MESSAGE])
+    if archive.line != row.stream.archive.line:  # the former line will never reach these snapshots
+        row = without_archive(transaction.view, row)
+    return put_set(transaction, evolve(row, stream=evolve(row.stream, archive=archive)))
+
+
+def _owned(view: View, command: ReportServer | ReportArchive) -> VolumeSet:
+    row = find_set(view, command.id)
+    if not row.policy.streams or (row.owner, row.revision) != (command.node_id, command.revision):
+        raise Conflict(f"this report on {row.title} is outdated")
+    return row
+
+
+def without_archive(view: View, row: VolumeSet) -> VolumeSet:
+    """Return the row after its line has ended, without the snapshots beyond that end."""
+    archive = row.stream.archive
+
+    def is_reached(kept: KeptSnapshot) -> bool:
+        parts = view.backups[kept.backup].parts if kept.backup in view.backups else ()
+        is_of_line = any(one.recovery and one.recovery.line == archive.line for one in parts)
+        return kept.is_taken and (kept.position <= archive.position or not is_of_line)
+
+    stream = evolve(row.stream, archive=Archive())
+    return evolve(row, stream=stream, kept=tuple(filter(is_reached, row.kept)))
+
+
+def replace_data(transaction: Transaction, row: VolumeSet) -> None:
+    """Give up the copies and the line of a set whose data is about to be restored."""
+    row = without_archive(transaction.view, revised(transaction.view, row))
+    put_set(transaction, evolve(row, base="", way_back=0))
+
+
+def doubt_all(transaction: Transaction, _: DoubtStreams) -> Effects:
+    """Clear `sync` in all sets, since lost log entries may have changed it."""
+    view = transaction.view
+    for row in (one for one in sorted_sets(view) if one.policy.streams):
+        alone = with_sync(view, row, None)
+        stream = evolve(alone.stream, round=alone.stream.round + ROUNDS_OF_LOST_LOG)
+        standbys = tuple(evolve(one, offer=None) for one in alone.standbys)
+        put_set(transaction, evolve(alone, stream=stream, standbys=standbys, takeover=None))
+    return ()

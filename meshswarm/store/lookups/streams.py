@@ -1,0 +1,64 @@
+"""Answer questions about the sets that PostgreSQL streams, and about their archives."""
+
+from collections.abc import Iterable
+
+from meshswarm.model.backup import PLAN, Backup, Part
+from meshswarm.model.node import Node
+from meshswarm.model.service import ServiceSpec
+from meshswarm.model.standby import VolumeSet
+from meshswarm.store.versions import WITH_STREAMS, is_earlier
+from meshswarm.store.view import View
+
+ARCHIVING_MS = 60_000
+"""How long a move to a new copy waits for the archive."""
+
+
+def streamed(specs: Iterable[ServiceSpec]) -> list[ServiceSpec]:
+    """Return the specs with `standby: postgres`."""
+    return [spec for spec in specs if spec.standby is not None and spec.standby.streams]
+
+
+def why_no_sets(node: Node, *, streams: bool) -> str:
+    """Return why the node cannot keep sets of this kind; "" if it can."""
+    pool = node.description.volume_pool
+    if pool is None or (streams and is_earlier(node, WITH_STREAMS)):
+        release = "0.5" if streams else "0.4"
+        return f"{node.name} has no volume pool, which needs Docker and meshswarm {release}"
+    obstacle = pool.stream_obstacle if streams else pool.obstacle
+    return obstacle and f"{node.name} has no volume pool: {obstacle}"
+
+
+def can_keep(node: Node, specs: Iterable[ServiceSpec]) -> bool:
+    """Return whether the node can keep the kind of set that these services ask for."""
+    return not why_no_sets(node, streams=bool(streamed(specs)))
+
+
+def has_pool(node: Node) -> bool:
+    """Return whether the node can keep any kind of set."""
+    return node.description.keeps_sets or not why_no_sets(node, streams=True)
+
+
+def is_archiving(view: View) -> bool:
+    """Return whether the cluster sends WAL to its repository."""
+    plan = view.backup_plans.get(PLAN)
+    return plan is not None and plan.is_enabled and not plan.is_held
+
+
+def archived_by_ms(view: View, row: VolumeSet) -> int:
+    """Return until when a move waits for the archive; 0 if it need not wait.
+
+    A new copy lacks the WAL from before its start. As the owner, it could never archive that.
+    """
+    archive, sync = row.stream.archive, row.standby(row.stream.sync)
+    if sync is None or not archive.line or archive.failure or not is_archiving(view):
+        return 0
+    return sync.since_ms + ARCHIVING_MS if archive.until_ms < sync.since_ms else 0
+
+
+def newest_base(view: View, row: VolumeSet) -> tuple[Backup, Part] | None:
+    """Return the newest backup from which the set's archive leads to its present data."""
+    for key in sorted(view.backups, reverse=True):
+        for part in view.backups[key].parts:
+            if part.snapshot and part.recovery and part.recovery.line == row.stream.archive.line:
+                return view.backups[key], part
+    return None

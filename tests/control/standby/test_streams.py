@@ -1,0 +1,110 @@
+"""Only the synchronous copy of a streamed set takes over by itself."""
+
+import pytest
+from attrs import evolve
+
+from meshswarm.control.explain.standby import findings
+from meshswarm.model.alert import AlertKind
+from meshswarm.model.backup import PLAN, BackupPlan
+from meshswarm.model.standby import Archive, CopyState, StandbyPolicy
+from meshswarm.store.persistent_map import Map
+from meshswarm.store.topics.standby import (
+    AcceptLoss,
+    DoubtStreams,
+    KeepSnapshot,
+    MoveSet,
+    ReportArchive,
+    ReportSync,
+)
+from tests.support.set_world import A, B, C, SetWorld, pooled, stateful
+
+STREAMS = StandbyPolicy(streams=True)
+
+
+def naming(world, node):
+    row = world.row
+    return ReportSync(id=row.id, node_id=row.owner, round=row.stream.round, sync=node and node.id)
+
+
+@pytest.fixture
+def world():
+    made = SetWorld.with_db(STREAMS)
+    assert CopyState.BEHIND is made.row.standbys[0].state
+    made.do(naming(made, B))
+    return made
+
+
+def lose_owner(world):
+    world.kill(A)
+    world.wait(9_000)
+    world.offer(B)
+
+
+def test_the_synchronous_copy_takes_over_within_nine_seconds_and_without_loss(world):
+    lose_owner(world)
+    assert ({"db.1": "b"}, 0) == (world.running(), world.row.last_switch.lost_ms)
+    assert world.row.stream.sync is None
+
+
+@pytest.mark.parametrize("is_recovery", [False, True])
+def test_another_copy_is_an_alert_and_waits_for_a_person(world, is_recovery):
+    world.do(DoubtStreams() if is_recovery else naming(world, None))
+    world.wait(15_000)
+    assert [AlertKind.STANDBY_MISSING] == [one.alert for one in findings(world.view, world.now_ms)]
+    lose_owner(world)
+    assert A.id == world.row.owner
+    world.do(AcceptLoss(id=world.row.id, takeover=world.row.takeover.number))
+    assert (B.id, None) == (world.row.owner, world.row.last_switch.lost_ms)
+
+
+def test_a_late_report_and_one_during_a_takeover_change_nothing(world):
+    late = naming(world, B)
+    world.do(naming(world, None))
+    assert world.propose(late).error
+    world.do(naming(world, B))
+    world.kill(A)
+    world.wait(5_000)
+    assert world.propose(naming(world, None)).error
+
+
+def test_a_move_begins_once_its_target_is_synchronous_and_holds_connections_for_a_while(world):
+    world.do(MoveSet(id=world.row.id, node_id=C.id))
+    assert (None, C.id, B.id) == (world.row.takeover, world.row.stream.heir, world.row.stream.sync)
+    world.do(naming(world, C))
+    assert C.id == world.row.takeover.target
+    assert world.row.stream.held_ms
+    world.wait(21_000)
+    assert not world.row.stream.held_ms
+
+
+def test_it_needs_no_btrfs():
+    world = SetWorld(*(pooled(name, "the kernel lacks btrfs") for name in "ab"))
+    world.deploy(stateful("db", "data", standby=STREAMS))
+    assert "b" == world.standbys()
+
+
+def test_another_kind_of_standby_gets_another_set(world):
+    before = world.row
+    world.deploy(stateful("db", "data"))
+    assert (("data",), False) == (world.row.names, world.row.policy.streams)
+    assert before.id != world.row.id
+
+
+def test_a_snapshot_needs_backups(world):
+    assert "backups are off" in world.propose(KeepSnapshot(id=world.row.id)).error.message
+
+
+def test_a_move_to_a_new_copy_waits_until_the_archive_has_the_earlier_wal(world):
+    def archive(until_ms):
+        row, told = world.row, Archive(line="x", until_ms=until_ms)
+        world.do(ReportArchive(id=row.id, node_id=A.id, revision=row.revision, archive=told))
+        world.wait(1_000)
+
+    plan = BackupPlan(repository="", repository_id="", series="", sealed=b"", key_id="")
+    world.view = evolve(world.view, backup_plans=Map({PLAN: plan}))
+    archive(world.row.standbys[0].since_ms - 1)
+    world.do(MoveSet(id=world.row.id, node_id=B.id))
+    world.wait(1_000)
+    assert world.row.takeover is None
+    archive(world.view.clock_ms)
+    assert B.id == world.row.takeover.target

@@ -1,0 +1,321 @@
+"""Real PostgreSQL with `standby: postgres`: its life, its takeovers, and its way back in time.
+
+The tests share one database, and build on each other.
+"""
+
+import logging
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
+from threading import Event
+
+import pytest
+
+from tests.support.dev import eventually
+from tests.support.shop_hosts import view
+from tools.rig import postgres
+from tools.rig.database import NAMES, VOLUME, Database, more_writes, next_server
+from tools.rig.fleet import fleet
+
+pytestmark = pytest.mark.engines
+
+log = logging.getLogger(__name__)
+
+STACK = """
+services:
+  db:
+    image: {image}
+    command: {command}
+    environment: {{RELEASE: "{release}"}}
+    ports: ["5432:5432"]
+    volumes: ["data:{target}"]
+    x-meshswarm: {{volumes: {{standby: {standby}}}}}
+volumes:
+  data:
+"""
+
+
+class Site(Database):
+    def __init__(self, hosts, major):
+        super().__init__(hosts)
+        self.major, self.other_major = major, 14 if major == 18 else 18
+        self.values = self.of(major) | {"command": "postgres", "release": 1, "standby": "false"}
+
+    @staticmethod
+    def of(major):
+        return {"image": f"meshswarm-test/postgres:{major}", "target": postgres.volume_of(major)}
+
+    def try_up(self, **changes):
+        (file := self.hosts.folder / "db.yml").write_text(STACK.format(**self.values | changes))
+        done = self.cli.try_("deploy", "-p", "t", "-f", str(file), timeout_s=240)
+        self.values |= {} if done.returncode else changes
+        return done
+
+    def up(self, **changes):
+        done = self.try_up(**changes)
+        assert done.returncode == 0, done.stderr
+        self.rows()
+        return done.stderr
+
+    def must(self, *words):
+        done = self.cli.try_(*map(str, words), timeout_s=240)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    def sql(self, statement):
+        address = self.hosts.rig.address(min({*NAMES} - self.dark))
+        command = postgres.client("psql", address, "-XqAtc", statement)
+        return subprocess.check_output(command, text=True, timeout=120).strip()
+
+    def note(self, word):
+        """Write a row, and return a second in which it was the last one."""
+        self.sql(
+            f"create table if not exists notes (word text); insert into notes values ('{word}')"
+        )
+        at = f"{datetime.now(UTC):%FT%TZ}"
+        time.sleep(1)
+        return at
+
+    def notes(self, *options):
+        if not options:
+            self.rows()
+            return self.sql("table notes").split()
+        psql = ("psql", "-U", "postgres", "-XAtc", "table notes")
+        return self.must("backup", "open", "t_db", *options, "--", *psql).split()
+
+    def based(self):
+        """Wait for a backup of the present line, and return the database's part of the newest."""
+
+        def parts():
+            line, rows = self.row().stream.archive.line, sorted(view(self.hosts).backups.items())
+            ended = (x for _, row in rows[-1:] if row.ended_at_ms for x in row.parts)
+            return [one for one in ended if one.recovery and one.recovery.line == line]
+
+        eventually(parts)
+        return parts()[0]
+
+    def lost(self, writer):
+        return {one.number for one in writer.confirmed} - self.rows()
+
+
+@pytest.fixture(scope="module", params=[18, pytest.param(14, marks=pytest.mark.long)])
+def site(request):
+    assert not any(map(postgres.install, postgres.RELEASES))
+    with fleet(*NAMES, has_pools=True) as hosts:
+        for major in (14, 18):
+            image = postgres.official_image(
+                postgres.WRITES, major, POSTGRES_HOST_AUTH_METHOD="trust"
+            )
+            saved = image.saved(Site.of(major)["image"])
+            for engine in hosts.engines.values():
+                engine.load(saved)
+        made = Site(hosts, request.param)
+        made.all_ready()
+        made.up()
+        yield made
+
+
+@pytest.fixture
+def db(site):
+    yield site
+    for name in NAMES:
+        sys.stderr.writelines(
+            (site.hosts.folder / f"{name}.log").read_text().splitlines(True)[-40:]
+        )
+
+
+def test_what_cannot_be_safe_is_refused_before_anything_stops(db):
+    before = db.sql("select pg_postmaster_start_time()")
+    refusals = {
+        "`fsync` is off": db.try_up(standby="postgres", command="-c fsync=off"),
+        "outside its named volume": db.try_up(standby="postgres", target="/var/lib"),
+        "A new major version": db.try_up(standby="postgres", **db.of(db.other_major)),
+    }
+    db.sql("alter system set synchronous_commit = local")
+    db.sql("select pg_reload_conf()")
+    refusals["`synchronous_commit` is local"] = db.try_up(standby="postgres")
+    db.sql("alter system reset all")
+    db.sql("select pg_reload_conf()")
+
+    for words, done in refusals.items():
+        assert done.returncode
+        assert words in done.stderr
+    assert before == db.sql("select pg_postmaster_start_time()")
+
+
+def test_an_existing_database_changes_between_the_kinds_of_standby(db):
+    db.note("plain")
+    assert "with `standby: postgres`, it loses no commit" in db.up(standby="true")
+    with db.writer(*NAMES).writing() as writer:
+        more_writes(writer)
+        db.up(standby="postgres")
+        db.protected()
+        more_writes(writer)
+
+    assert (["plain"], set()) == (db.notes(), db.lost(writer))
+    assert 2 == len({one.server for one in writer.confirmed})
+    assert "synchronous" in db.must("volume", "ls")
+
+
+def test_backups_begin_with_a_base_and_then_send_only_wal(db):
+    (passphrase := db.hosts.folder / "passphrase").write_text("correct horse\n")
+    options = (f"--passphrase-file={passphrase}", "--schedule=off", "--drill=off")
+    db.must("backup", "enable", db.hosts.folder / "repository", *options)
+    first = db.based()
+    db.night = db.note("night")
+    db.must("backup", "run")
+    db.note("morning")
+
+    assert first.snapshot == db.based().snapshot
+    assert ["plain", "night"] == db.notes("--at", max(view(db.hosts).backups))
+
+
+def test_new_connections_wait_for_a_move_and_the_former_owner_follows(db):
+    primary, standby, _ = db.protected()
+    db.sql("alter system set work_mem = '7MB'")
+    is_over, waits = Event(), []
+
+    def keep_connecting():
+        while not is_over.wait(0.2):
+            began_s = time.monotonic()
+            command = postgres.client("psql", db.hosts.rig.address(primary), "-Xc", "select")
+            errors = subprocess.run(command, capture_output=True, text=True, check=False).stderr
+            waits.append(time.monotonic() - began_s)
+            assert "refused" not in errors
+            assert "starting up" not in errors
+
+    with ThreadPoolExecutor() as threads, db.writer(*NAMES).writing() as writer:
+        connecting = threads.submit(keep_connecting)
+        try:
+            more_writes(writer)
+            db.must("volume", "move", VOLUME, "--to", standby)
+            more_writes(writer)
+        finally:
+            is_over.set()
+    connecting.result()
+
+    log.warning("a new connection has waited %.1f s", max(waits))
+    assert (standby, primary) == db.protected()[:2]
+    assert ("7MB", set()) == (db.sql("show work_mem"), db.lost(writer))
+
+
+def test_a_power_cut_of_the_primary_loses_nothing(db):
+    primary, standby, third = db.protected()
+    with db.writer(standby, third).writing() as writer:
+        last, cut_s = more_writes(writer), db.cut_power(primary)
+        first = next_server(writer, last)
+    log.warning("the next write came after %.1f s", first.confirmed_s - cut_s)
+    db.power_on()
+
+    assert (standby, set()) == (db.protected()[0], db.lost(writer))
+    assert 0 == db.row().last_switch.lost_ms
+
+
+def test_a_copy_that_is_not_synchronous_waits_for_a_person(db):
+    primary, standby, third = db.protected()
+    db.must("node", "pause", third)
+    with db.writer(primary).writing() as writer:
+        more_writes(writer)
+        db.cut_power(standby)
+        more_writes(writer)
+    eventually(
+        lambda: f"only the disk of {primary}" in db.cli.try_("alert", "status", "-o", "json").stdout
+    )
+    db.cut_power(primary)
+    db.hosts.rig.plug(standby)
+    db.hosts.boot(standby)
+    db.dark.remove(standby)
+    db.all_ready()
+    eventually(lambda: any(one.offer for one in db.row().standbys))
+
+    assert "may lack confirmed commits" in db.cli.try_("why", "t_db").stdout
+    db.power_on()
+    db.must("node", "activate", third)
+    assert (primary, set()) == (db.protected()[0], db.lost(writer))
+
+
+def test_any_second_is_opened_and_restored_across_takeovers(db):
+    db.based()
+    db.sql("create database shop")
+    noon = db.note("noon")
+    db.sql("drop database shop")
+    db.sql("drop table notes")
+    expected = ["plain", "night", "morning", "noon"]
+
+    assert expected == db.notes("--at", noon)
+    assert "ran on the restored data and its WAL" in db.must("backup", "drill")
+    db.must("stop", "t_db")
+    db.must("backup", "restore", "t_db", "--at", noon, "--yes")
+    db.must("start", "t_db")
+    assert expected == db.notes()
+    db.sql("\\connect shop")
+    db.protected()
+
+
+def test_a_rollback_with_data_returns_to_the_point_before_the_release(db):
+    db.based()
+    db.note("good")
+    assert "took a snapshot" in db.up(release=2, command="-c max_connections=150")
+    db.note("bad")
+    line = db.row().stream.archive.line
+    db.must("volume", "move", VOLUME, "--to", db.protected()[2])  # this node lacks the earlier WAL
+    db.rows()
+    db.must("backup", "run")
+    assert line == db.row().stream.archive.line
+
+    db.must("rollback", "-p", "t", "--with-data", "--yes")
+
+    assert "good" == db.notes()[-1]
+    db.protected()
+
+
+def test_down_and_up_and_a_drain_keep_the_data_and_its_protection(db):
+    db.based()
+    db.must("down", "-p", "t", "--yes")
+    db.up()
+    primary, standby, third = db.protected()
+    db.must("node", "drain", standby)
+    eventually(lambda: db.protected()[:2] == (primary, third))
+    db.must("node", "activate", standby)
+
+    assert "good" == db.notes()[-1]
+
+
+def test_a_setting_that_breaks_the_promise_ends_it_aloud(db):
+    db.sql("alter system set synchronous_standby_names = ''")
+    db.sql("select pg_reload_conf()")
+    eventually(lambda: "`synchronous_standby_names` is set" in db.cli.try_("doctor").stdout)
+    assert db.row().stream.sync is None
+
+    db.sql("alter system reset all")
+    db.sql("select pg_reload_conf()")
+    db.protected()
+
+
+def test_an_absent_repository_costs_the_archive_and_then_gets_a_new_base(db):
+    first, repository = db.based(), db.hosts.folder / "repository"
+    db.sql("alter system set wal_keep_size = 0")  # as if the disk had no more room
+    db.sql("select pg_reload_conf()")
+    away = repository.rename(repository.with_name("away"))
+    for statement in ("select pg_switch_wal()", "checkpoint") * 3:
+        db.sql(statement)
+    db.sql("alter system reset all")
+    db.sql("select pg_reload_conf()")
+    away.rename(repository)
+    db.must("backup", "run")
+
+    assert first.recovery.line != db.based().recovery.line
+    eventually(lambda: "has a gap" in db.cli.try_("alert", "status", "-o", "json").stdout)
+    assert "good" == db.notes("--at", "today")[-1]
+    assert ["plain", "night"] == db.notes("--at", db.night), "later bases keep the earlier seconds"
+
+
+def test_without_the_line_the_database_is_plain_again(db):
+    db.up(standby="false")
+    db.note("plain")
+
+    assert ["good", "plain"] == db.notes()[-2:]
+    engines = db.hosts.engines.values()
+    eventually(lambda: not any(one.docker("ps", "-aqf", "name=meshswarm-") for one in engines))
