@@ -21,7 +21,7 @@ def test_a_seed_repeats_itself_and_no_other() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("world", ["bare", "whole", "ideal", "standby"])
+@pytest.mark.parametrize("world", ["bare", "whole", "ideal", "standby", "postgres"])
 def test_a_fresh_interpreter_with_other_hashes_repeats_it(world: str) -> None:
     def digest(hash_seed: str) -> str:
         command = [sys.executable, "-m", "tools.sim", "--world", world, *SEED]

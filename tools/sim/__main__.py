@@ -10,6 +10,7 @@ from functools import partial
 from tools.sim import ideal_run, run
 from tools.sim._batch import run_seeds
 from tools.sim.faults.drawing import Fault
+from tools.sim.postgres.world import CAST
 from tools.sim.standby import run as standby_run
 
 PROGRESS_EVERY_S = 60
@@ -109,9 +110,10 @@ def parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--world",
-        choices=("bare", "whole", "ideal", "standby"),
+        choices=("bare", "whole", "ideal", "standby", "postgres"),
         help="bare: only managers; whole: also agents and tasks; ideal: no consensus; "
-        "standby: volumes with standby copies (default: bare or whole, by chance)",
+        "standby: volumes with standby copies; postgres: a database that streams "
+        "(default: bare or whole, by chance)",
     )
     parser.add_argument("--verbose", action="store_true", help="print each event")
     return parser
@@ -122,6 +124,8 @@ def runner_for(arguments: argparse.Namespace) -> Callable[[int], run.Result]:
     listener = print if arguments.verbose else None
     if arguments.world == "ideal":
         return partial(ideal_run.run, safety_ms=arguments.ms, listener=listener)
+    if arguments.world == "postgres":
+        return partial(standby_run.run, safety_ms=arguments.ms, listener=listener, cast=CAST)
     if arguments.world == "standby":
         return partial(standby_run.run, safety_ms=arguments.ms, listener=listener)
     return partial(

@@ -39,7 +39,7 @@ class Result:
 
     seed: int
     world: str
-    """`bare`, `whole`, `ideal` or `standby`."""
+    """`bare`, `whole`, `ideal`, `standby` or `postgres`."""
     violation: str | None
     """The rule that was broken; None if none was."""
     digest: str

@@ -29,6 +29,7 @@ WORLDS = {
     "ideal": ("--world", "ideal"),
     "bare or whole": (),
     "standby": ("--world", "standby", "--ms", "40000"),
+    "postgres": ("--world", "postgres", "--ms", "40000"),
 }
 
 CHECKS = (
@@ -80,9 +81,10 @@ def everything(run: Run) -> None:
         simulator("ideal", 10),
         simulator("bare or whole", 10),
         simulator("standby", 12),
+        simulator("postgres", 12),
     )
     others = (f"--ignore={folder}" for folder in COMPUTING)
-    by_hosts = ("-n", "4", "--dist", "loadscope")  # see tests/support/by_hosts.py
+    by_hosts = ("-n", "3", "--dist", "loadscope")  # see tests/support/by_hosts.py
     with run.beside(*computing):
         with run.beside(*CHECKS):
             run.do(PACKAGES)
@@ -95,7 +97,7 @@ def soaks(run: Run) -> None:
     """Run the further seeds and sizes. The simulator fills the time in which others wait."""
     examples = ("--hypothesis-profile", "long", "-m", f"(long or hypothesis) and not ({ALONE})")
     by_hosts = ("-n", str(CORES), "--dist", "loadscope")
-    seeds = {"ideal": 100, "bare or whole": 120, "standby": 1_000}
+    seeds = {"ideal": 100, "bare or whole": 120, "standby": 1_000, "postgres": 1_000}
     with run.beside(*(simulator(world, count) for world, count in seeds.items())):
         run.do(
             PACKAGES,

@@ -28,8 +28,6 @@ SHUTDOWN_MS = 15_000
 HEALING_MS = 6_000
 """The time after a fault in which all nodes find each other again."""
 
-BLIP_MS = 4_000
-"""The longest cut that must have no effect."""
 
 SPANS = ((0, 10_000), (10_000, 16_000), (15_000, 22_000), (15_000, 35_000))
 """The ranges of the duration of harsh faults. Those of the second end as a takeover is decided."""
@@ -41,6 +39,9 @@ Fault = Callable[[SetHost, int], Coro[None]]
 
 class SetFaults:
     """Makes faults until `calm` is called."""
+
+    BLIP_MS, STOP_MS = 4_000, 3 * RESTART_MS
+    """The longest cut, and the longest stop of a node, that must have no effect."""
 
     def __init__(self, world: SetWorld, *, is_gentle: bool) -> None:
         self._world, self._rng, self._loop = world, world.rng, EventLoop(world.clock)
@@ -57,11 +58,13 @@ class SetFaults:
                 self._world.kill(host.id)
             self._start(host)
 
-    async def _harshly(self) -> None:
-        rng = self._rng
+    def _deadly(self) -> list[Fault]:
         deadly: list[Fault] = [self.power, self.power, self.power, self.kill, self.freeze]
         deadly += [self.stop, self.isolate, self.one_way, self.block_mesh]
-        deadly += [self.ailment] * 4
+        return deadly + [self.ailment] * 4
+
+    async def _harshly(self) -> None:
+        rng, deadly = self._rng, self._deadly()
         others: list[Fault] = [self.shutdown, self.unlink, self.storm, self.clog, self.set_clock]
         others += [self.elect, self.bad_pool]
         if kinds := rng.sample(others, rng.randint(0, 3)):
@@ -81,8 +84,10 @@ class SetFaults:
 
     async def _gently(self) -> None:
         rng = self._rng
-        kinds: list[tuple[Fault, int]] = [(self.elect, 1), (self.stop, 3 * RESTART_MS)]
-        kinds += [(one, BLIP_MS) for one in (self.isolate, self.one_way, self.kill, self.freeze)]
+        kinds: list[tuple[Fault, int]] = [(self.elect, 1), (self.stop, self.STOP_MS)]
+        kinds += [
+            (one, self.BLIP_MS) for one in (self.isolate, self.one_way, self.kill, self.freeze)
+        ]
         kinds += [(self.lose_majority, 30_000)] * 3
         while True:
             fault, longest_ms = rng.choice(kinds)
@@ -170,7 +175,7 @@ class SetFaults:
     async def elect(self, host: SetHost, lasts_ms: int) -> None:
         """Kill the leader's process for a moment."""
         for leader in [one for one in self._world.managers() if one.leads]:
-            await self.kill(self._world.set_hosts[leader.id], self._rng.randrange(BLIP_MS))
+            await self.kill(self._world.set_hosts[leader.id], self._rng.randrange(self.BLIP_MS))
 
     async def set_clock(self, host: SetHost, lasts_ms: int) -> None:
         """Let the host's wall clock jump, and run at another speed."""

@@ -5,7 +5,9 @@ import logging
 import random
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import NamedTuple
 
+from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.forecast.shape import Shape
 from meshswarm.forecast.trace import Listener
 from meshswarm.forecast.violation import Violation, describe
@@ -14,7 +16,7 @@ from meshswarm.store.lookups.standby import sets_by_volume
 from tools.sim.checkers.control import slot_faults
 from tools.sim.run import SAFETY_MS, STEP_MS, Result, result_of
 from tools.sim.standby.faults import SetFaults
-from tools.sim.standby.users import VOLUMES, SetUser
+from tools.sim.standby.users import SetUser
 from tools.sim.standby.world import SetWorld
 
 SIZES = ((1, 2), (1, 2), (1, 3), (1, 3), (3, 0), (3, 0), (3, 1))
@@ -27,33 +29,51 @@ LIVENESS_MS = 150_000
 """How long the cluster may take to become whole."""
 
 
-def run(seed: int, *, safety_ms: int = SAFETY_MS, listener: Listener | None = None) -> Result:
+class Cast(NamedTuple):
+    """The classes that make one kind of world."""
+
+    name: str
+    world: type[SetWorld]
+    user: type[SetUser]
+    faults: type[SetFaults]
+
+
+SNAPSHOTS = Cast("standby", SetWorld, SetUser, SetFaults)
+
+
+def run(
+    seed: int,
+    *,
+    safety_ms: int = SAFETY_MS,
+    listener: Listener | None = None,
+    cast: Cast = SNAPSHOTS,
+) -> Result:
     """Run a seed with `safety_ms` of faults, and return the result."""
-    rng = random.Random(f"standby {seed}")
+    rng = random.Random(f"{cast.name} {seed}")
     managers, workers = rng.choice(SIZES)
     skew_ms = rng.choice((0, 1_000, 3_600_000))
     shape = Shape(managers=managers, workers=workers, clients=0, skew_ms=skew_ms)
     violation, whole_after_ms = None, 0
     with _no_logged_errors():
-        world = SetWorld(rng, shape, listener)
+        world = cast.world(rng, shape, listener)
         try:
-            whole_after_ms = _all_phases(world, safety_ms)
+            whole_after_ms = _all_phases(world, safety_ms, cast)
         except (Violation, AssertionError) as broken:
             violation = describe(broken)
             world.trace.log("violation", violation)
         world.end()
-    return result_of(seed, "standby", world, violation, whole_after_ms)
+    return result_of(seed, cast.name, world, violation, whole_after_ms)
 
 
-def _all_phases(world: SetWorld, safety_ms: int) -> int:
+def _all_phases(world: SetWorld, safety_ms: int, cast: Cast) -> int:
     """Return how long the cluster took to become whole after the faults."""
     is_gentle, (first, *others) = world.rng.random() < GENTLE_SHARE, world.set_hosts.values()
     if world.shape.managers == 1 and world.rng.random() < (0.9 if len(others) > 2 else 0.7):
-        first.storage.facts = PoolFacts(obstacle="it has no btrfs")
+        first.storage.facts = PoolFacts(obstacle="it is not root", stream_obstacle="it is not root")
     world.trace.log("gentle world" if is_gentle else "harsh world", " ".join(world.hosts))
-    user = SetUser(world)
+    user = cast.user(world)
     _await_whole(world, user)
-    faults, user.is_resting = SetFaults(world, is_gentle=is_gentle), is_gentle
+    faults, user.is_resting = cast.faults(world, is_gentle=is_gentle), is_gentle
     world.clock.run_until(world.clock.now_ms + safety_ms)
     world.trace.log("calm", "all faults end")
     faults.calm()
@@ -75,7 +95,7 @@ def _await_whole(world: SetWorld, user: SetUser) -> int:
 def _unsettled(world: SetWorld, user: SetUser) -> Iterator[str]:
     view, answering = world.ledger.view, world.ledger.check_answering()
     for spec in user.specs.values():
-        for name in VOLUMES[spec.name]:
+        for name in volumes_in(spec, 1):
             if name not in answering:
                 yield f"{name} does not answer"
             if spec.standby and name not in sets_by_volume(view):

@@ -30,10 +30,13 @@ class SetUser:
         self.is_resting = True
         self._world, self._rng, self._caller = world, world.rng, world.operator
         self._think_ms = self._rng.choice((6_000, 15_000, 40_000))
-        names = self._rng.choice((["db"], ["db"], ["db", "dump"], ["db", "queue"]))
-        self.specs = {name: self._spec(name) for name in names}
+        self.specs = self._specs()
         """The services as the user wants them."""
         self._caller.loop.spawn(self._use(self._caller.loop))
+
+    def _specs(self) -> dict[str, ServiceSpec]:
+        names = self._rng.choice((["db"], ["db"], ["db", "dump"], ["db", "queue"]))
+        return {name: self._spec(name) for name in names}
 
     def _policy(self) -> StandbyPolicy:
         loss_s = self._rng.choice((60.0, 60.0, 5.0))
@@ -101,7 +104,9 @@ class SetUser:
     def _wish_for(self, row: VolumeSet, view: View) -> Command:
         rng = self._rng
         able = [node.id for node in view.sorted_nodes() if node.description.keeps_sets]
-        match rng.choice(("move", "move", "snapshot", "snapshot")):
+        match (
+            "move" if row.policy.streams else rng.choice(("move", "move", "snapshot", "snapshot"))
+        ):
             case "move":
                 return commands.MoveSet(id=row.id, node_id=rng.choice([*able, *able, None]))
             case _ if row.kept and rng.random() < 0.8:

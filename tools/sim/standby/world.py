@@ -14,6 +14,7 @@ from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.features.standby import access
 from meshswarm.features.standby.agent.deputy import stand_in
 from meshswarm.features.standby.agent.keeper import SetKeeper
+from meshswarm.features.standby.agent.streams.servers import Servers
 from meshswarm.forecast.clock import EventLoop
 from meshswarm.forecast.hosts import Host
 from meshswarm.forecast.ideal_agent import SimCalls, Verb
@@ -49,6 +50,8 @@ RAFT_HEARTBEAT_MS = 330
 class SetWorld(World):
     """A world whose nodes keep volume sets."""
 
+    LEDGER = Ledger
+
     def __init__(self, rng: random.Random, shape: Shape, listener: Listener | None = None) -> None:
         self.set_hosts: dict[NodeId, SetHost] = {}
         self.agents: dict[NodeId, Agent] = {}
@@ -66,13 +69,17 @@ class SetWorld(World):
 
     def _shared_parts(self, destinations: dict[str, Destination[SimEndpoint]]) -> SharedParts:
         self.post = Post(self.network)
-        self.ledger = self.checkers.states.control = Ledger(self.set_hosts, self.trace)
+        self.ledger = self.checkers.states.control = self.LEDGER(self.set_hosts, self.trace)
         return super()._shared_parts(destinations)
 
     def _new_process(
         self, host: Host, loop: EventLoop, failed: Callable[[Exception], None]
     ) -> Process:
         return _SetProcess(self, self.set_hosts[host.id], loop, failed)
+
+    def servers_of(self, host: SetHost, loop: EventLoop, rng: random.Random) -> Servers | None:
+        """Return the PostgreSQL servers of a new process; None, since this world has none."""
+        return None
 
     def kill(self, node_id: NodeId, *, power: bool = False) -> None:
         """End the node's process, if it runs. With `power`, the whole host ends."""
@@ -155,7 +162,10 @@ class _SetProcess(Process):
         host.dismiss_deputy()
         agent.symptoms.sources += [partial(host.ailment, kind) for kind in AilmentKind]
         keeper = world.keepers[host.id] = SetKeeper(
-            agent, pool, SimDatagrams(world.post, host.id, loop)
+            agent,
+            pool,
+            SimDatagrams(world.post, host.id, loop),
+            servers=world.servers_of(host, loop, rng),
         )
         agent.supervisor.volume_sets, agent.parts["volume sets"] = keeper, keeper.run
         return agent
