@@ -69,13 +69,17 @@ WITH_STANDBY = {"volumes": {"standby": True, "max_loss": "10m"}, "lost_after": "
 def standby() -> None:
     """Begin a new cluster on new disks, and deploy PostgreSQL with a standby."""
     _new_cluster()
+    _start_database(WITH_STANDBY)
+
+
+def _start_database(extension: Mapping[str, object]) -> None:
     _power_on(*MACHINES)
     A.run(f"docker load --input {ARCHIVE}")
     _command(f"image push {postgres.IMAGE} --from a")
     # A slow machine may miss its lease, and PostgreSQL cannot resume an interrupted first start.
     _deploy(SERVICE)
     _rows(A)
-    _deploy({**SERVICE, "x-meshswarm": WITH_STANDBY})
+    _deploy({**SERVICE, "x-meshswarm": extension})
     primary, second = _protected()
     report(f"the database runs on {primary.name}, and {second.name} has a whole copy")
 
@@ -133,7 +137,24 @@ def cut_primary() -> None:
     _check_rows(second, before, writer, until_s=min(cut_s, lived_s) - lost_s)
 
 
-STEPS = (standby, cut_standby, cut_both, cut_primary)
+def cut_stream() -> None:
+    """Cut both machines of a streamed database. The copy alone returns, with all confirmed rows."""
+    _new_cluster()
+    _start_database({"volumes": {"standby": "postgres"}})
+    while True:  # an emulated copy can stall, and is then rightly no longer synchronous
+        primary, second = _protected()
+        before = _rows(primary)
+        with _writer(primary).writing() as writer:
+            _more_writes(writer)
+            _cut(*MACHINES)
+        wait_until(_lost_owner, f"{primary.name} is down")
+        if _set().stream.sync is not None:
+            break
+    _power_on(second)
+    _check_rows(second, before, writer, until_s=time.monotonic())
+
+
+STEPS = (standby, cut_standby, cut_both, cut_primary, cut_stream)
 
 
 # --- the machines ---------------------------------------------------------------------------------
