@@ -1,0 +1,158 @@
+"""Backups go to a real server that lets nodes add data, but not delete it.
+
+The storage's owner deletes old backups directly in the server's folder. The tests build on each
+other.
+"""
+
+import json
+import os
+import socket
+import subprocess
+from base64 import b64encode
+from contextlib import closing
+from http.client import HTTPConnection
+
+import pytest
+
+from tests.support.dev import Dev, eventually
+from tests.support.docker_engine import IMAGE
+from tools.rig.fleet import CLIENTS, fleet
+from tools.rig.packages import from_conda
+
+pytestmark = pytest.mark.engines
+
+PORT = 8000
+
+STACK = f"""
+services:
+  files:
+    image: {IMAGE}
+    command: [httpd, -f]
+    stop_signal: SIGKILL
+    healthcheck: {{test: "true", interval: 1s}}
+    volumes: [uploads:/data]
+volumes:
+  uploads:
+"""
+
+PRUNE = """
+restic snapshots --json | jq -r --arg limit "backup=$limit" '.[] |
+  select(any(.tags[]?; startswith("backup=") and . < $limit)).id' |
+  xargs -r restic forget --prune
+"""
+"""All snapshots of a backup have the same tag, and no snapshot affects the fate of another."""
+
+
+class Site:
+    def __init__(self, hosts, jq):
+        self.hosts, self.dev, self.jq = hosts, Dev(hosts.folder), jq
+        self.folder, self.passphrase = hosts.folder / "storage/shop", hosts.folder / "passphrase"
+        self.address = hosts.rig.address(CLIENTS)
+        self.url = f"rest:http://nodes:login@{self.address}:{PORT}/shop/"
+
+    def listens(self):
+        with socket.socket() as probe:
+            return probe.connect_ex((self.address, PORT)) == 0
+
+    def status(self, method, path):
+        login = {"Authorization": f"Basic {b64encode(b'nodes:login').decode()}"}
+        with closing(HTTPConnection(self.address, PORT, timeout=60)) as connection:
+            connection.request(method, path, headers=login)
+            return connection.getresponse().status
+
+    def shell(self, repository, script):
+        variables = {
+            "PATH": f"{os.environ['PATH']}:{self.jq}/bin",
+            "RESTIC_REPOSITORY": str(repository),
+            "RESTIC_PASSWORD_FILE": str(self.passphrase),
+            "RESTIC_CACHE_DIR": str(self.hosts.folder / "cache"),
+        }
+        subprocess.run(["bash", "-eo", "pipefail", "-c", script], env=variables, check=True)
+
+    def snapshots(self):
+        return {one.name[:8] for one in (self.folder / "snapshots").iterdir()}
+
+    def inside(self, line):
+        (task,) = self.hosts.running("t_files")
+        return self.hosts.engines["a"].docker("exec", task.id, "sh", "-c", line)
+
+    def back_up(self, text):
+        """Make a backup of this text, and return the command's messages."""
+        self.inside(f"echo {text} > /data/note")
+        done = self.dev.try_("backup", "run", timeout_s=240)
+        assert done.returncode == 0, done.stderr
+        return done.stderr
+
+    def backups(self):
+        """Return the backups, oldest first."""
+        rows = (one for one in self.dev.rows("backup", "ls") if one["place"] == "repository")
+        return sorted(rows, key=lambda one: one["name"])
+
+
+def snapshots_of(backup):
+    return {part["snapshot"][:8] for part in backup["parts"]}
+
+
+@pytest.fixture(scope="module")
+def site():
+    rclone, jq = from_conda("rclone"), from_conda("jq")
+    with fleet("a") as hosts:
+        made = Site(hosts, jq)
+        serve = [
+            *(f"{rclone}/bin/rclone", "serve", "restic", "--append-only", "--cache-objects=false"),
+            *("--config=", f"--addr={made.address}:{PORT}", "--user=nodes", "--pass=login"),
+        ]
+        with (hosts.folder / "rclone.log").open("wb") as log:
+            hosts.rig.spawn(CLIENTS, [*serve, str(made.folder.parent)], log)
+        eventually(lambda: made.listens() and "ready" in made.dev.try_("node", "ls").stdout)
+        made.dev.deploy(STACK)
+        made.passphrase.write_text("correct horse\n")
+        options = (f"--passphrase-file={made.passphrase}", "--schedule=off", "--drill=off")
+        made.dev.run("backup", "enable", made.url, "--keep=all", *options)
+        yield made
+
+
+def test_backups_are_whole_and_give_no_warning(site):
+    assert "warning" not in site.back_up("monday") + site.back_up("tuesday")
+    assert ["whole"] * 2 == [one["state"] for one in site.backups()]
+
+
+@pytest.mark.parametrize("kind", ["snapshots", "data", "index", "keys"])
+def test_the_login_of_the_nodes_cannot_delete_or_overwrite_a_backup(site, kind):
+    """The test sends restic's requests itself, since restic repeats a refused one for 45 s."""
+    file = next(one for one in (site.folder / kind).rglob("*") if one.is_file())
+    content, path = file.read_bytes(), f"/shop/{kind}/{file.name}"
+
+    assert [200, 403, 403] == [site.status(one, path) for one in ("HEAD", "DELETE", "POST")]
+    assert content == file.read_bytes()
+
+
+def test_the_owner_prunes_whole_backups_whatever_a_node_has_added(site):
+    monday, tuesday = site.backups()
+    for year in (2098, 2099):
+        marks = f"--tag meshswarm,state,backup={year}0101T000000Z --time '{year}-01-01 00:00:00'"
+        site.shell(site.url, f"echo junk | restic backup --stdin {marks}")
+    before = site.snapshots()
+
+    site.shell(site.folder, f"limit=$(date -u -d '90 days ago' +%Y%m%d){PRUNE}")
+    assert before == site.snapshots()
+
+    site.shell(site.folder, f"limit={tuesday['name']}{PRUNE}")
+    assert snapshots_of(monday) == before - site.snapshots()
+
+
+def test_the_next_backup_is_whole_and_the_pruned_one_leaves_the_list(site):
+    _, tuesday = site.backups()
+
+    assert "warning" not in site.back_up("monday")  # the pruned content must be sent again
+
+    kept, new = site.backups()
+    assert (tuesday, "whole") == (kept, new["state"])
+
+
+def test_a_drill_and_a_restore_work_after_the_pruning(site):
+    drilled = json.loads(site.dev.run("backup", "drill", "-o", "json", timeout_s=240))
+    assert {"done"} == {one["state"] for one in drilled}
+
+    site.dev.run("backup", "restore", "t_files", site.backups()[0]["name"], "-y", timeout_s=240)
+    assert "tuesday" == site.inside("cat /data/note")
