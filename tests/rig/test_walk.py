@@ -2,6 +2,7 @@
 fail."""
 
 import json
+import re
 from contextlib import chdir
 
 import pytest
@@ -77,14 +78,30 @@ def assert_runs_as_before(old):
     assert {"always"} == {one["HostConfig"]["RestartPolicy"]["Name"] for one in described}
 
 
-def test_the_old_containers_run_again_if_the_stack_does_not(life):
+def test_the_old_containers_run_again_if_the_stack_does_not_and_a_later_move_works(life):
+    override, (db, web) = life.folder / "compose.override.yml", map(PLAIN.names.get, ("db", "web"))
+    (life.folder / "own").mkdir()
+    (life.folder / "own" / "note").touch()
+    services = {db: {"volumes": ["./own:/own"]}}
+    override.write_text(json.dumps({"services": services}))
     old = under_compose(life)
-    override = {"services": {PLAIN.names["web"]: {"command": ["false"], "restart": "no"}}}
-    (life.folder / "compose.override.yml").write_text(json.dumps(override))
+    override.write_text(
+        json.dumps({"services": {**services, web: {"command": ["false"], "restart": "no"}}})
+    )
     done = life.ours.run("up", "-d", "--yes")
     assert (1, True) == (done.returncode, "Compose run again" in done.stderr), done.stderr
     assert_runs_as_before(old)
     assert [] == life.ours.running()
+
+    for hint in re.findall("`meshswarm (volume .*?)`", done.stderr.partition("own lacks")[2]):
+        life.ours.run(*hint.split()).check_returncode()
+    override.write_text(json.dumps({"services": services}))
+    life.take(Step("edit version"))
+    done = life.ours.run("up", "-d", "--yes")
+    assert ["", "2"] == [one.facts["version"] for one in life.ours.running()], done.stderr
+    life.ours.run("cp", "src/.", f"{db}:/own").check_returncode()
+    life.ours.run("cp", f"{db}:/own/.", "own").check_returncode()
+    assert (life.folder / "own" / "Dockerfile").exists()
 
 
 def test_the_old_containers_run_again_if_the_client_dies(life):

@@ -5,6 +5,8 @@ import secrets
 import sys
 from collections.abc import Sequence
 
+from attrs import evolve
+
 from tests.support.forked import start_server
 from tools.rig.engine import engine_obstacle
 from tools.walk.project import Project
@@ -22,6 +24,7 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--lives", type=int, default=5, help="How many seeds to walk.")
     parser.add_argument("--steps", type=int, default=50, help="How many steps a life has.")
     parser.add_argument("--no-shrink", action="store_true", help="Only print the faults.")
+    parser.add_argument("--postgres", action="store_true", help="Use `standby: postgres`.")
     parser.add_argument("lines", nargs="*", help="Take these steps, such as 'stop {db}', instead.")
     given = parser.parse_args(arguments)
     if obstacle := engine_obstacle():
@@ -30,8 +33,14 @@ def main(arguments: Sequence[str]) -> int:
     tally = Tally()
     start_server()
     with world() as hosts:
+        if given.postgres:
+            hosts.add_postgres()
         for seed in range(first, first + (1 if given.lines else given.lives)):
             project, steps = drawn(seed, given.steps)
+            if given.postgres:
+                project = evolve(
+                    project, runs_postgres=True, has_standby=True, has_named_volume=True
+                )
             print(f"seed {seed}: {project}", flush=True)
             found = []
             for finding in live(hosts, project, [*map(Step, given.lines)] or steps, tally):

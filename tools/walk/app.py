@@ -3,6 +3,9 @@
 from contextlib import closing
 from http.client import HTTPConnection, HTTPException
 
+from attrs import evolve
+
+from tools.rig import postgres
 from tools.rig.image import Image, Layer
 
 IMAGE = "walk-app:1"
@@ -27,6 +30,25 @@ PROGRAMS = {
     "/www/cgi-bin/db": "echo; timeout 2 wget -qO- http://$DB/cgi-bin/facts",
 }
 
+POSTGRES_IMAGE = "walk-postgres:1"
+
+SQL = "psql -h 127.0.0.1 -U postgres -XqAtc"
+READ_ROWS = f"""{SQL} "select string_agg(row || ',', '' order by row) from rows" """
+
+WITH_POSTGRES = {
+    "/bin/app": """
+        [ "$1" = postgres ] || exec "$@"
+        echo began $(tee /tmp/token < /proc/sys/kernel/random/uuid)
+        (until pg_isready -qh 127.0.0.1; do sleep 0.2; done; exec httpd -f -p 80 -h /www) &
+        exec docker-entrypoint.sh "$@" > /tmp/log 2>&1
+    """,
+    "/bin/facts": PROGRAMS["/bin/facts"].replace("cat /data/rows", READ_ROWS),
+    "/www/cgi-bin/write": f"""
+        echo; {SQL} "insert into rows values ($QUERY_STRING)" && echo is=written
+    """,
+}
+"""The programs that differ if real PostgreSQL stores the rows."""
+
 
 def saved_image() -> bytes:
     """Return the image as an archive for `docker load`."""
@@ -36,6 +58,15 @@ def saved_image() -> bytes:
     for path, script in PROGRAMS.items():
         layer.file(path, f"#!/bin/sh\n{script}\n", mode=0o755)
     return Image(layer=layer.close(), variables={"PATH": "/bin"}, command=("app",)).saved(IMAGE)
+
+
+def saved_postgres_image() -> bytes:
+    """Return the image of the database with PostgreSQL as an archive for `docker load`."""
+    layer = postgres.layer_of("create table rows (row integer)", postgres.USUAL)
+    for path, script in (PROGRAMS | WITH_POSTGRES).items():
+        layer.file(path, f"#!/bin/sh\n{script}\n", mode=0o755)
+    image = postgres.official_image(PGDATA="/data", POSTGRES_HOST_AUTH_METHOD="trust")
+    return evolve(image, layer=layer.close(), entrypoint=("app",), volumes=()).saved(POSTGRES_IMAGE)
 
 
 def facts_in(text: str) -> dict[str, str]:

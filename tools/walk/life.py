@@ -1,6 +1,7 @@
 """Take the steps of one life on both sides, and show each to the judges."""
 
 import json
+import re
 import shlex
 import subprocess
 import time
@@ -12,7 +13,7 @@ from attrs import evolve
 
 from tests.support.forked import Forked
 from tools.walk import promises
-from tools.walk.app import ask
+from tools.walk.app import READ_ROWS, ask
 from tools.walk.oracle import ABSENT, Outcome, disagreements, intended
 from tools.walk.project import BAD, PORT, Project
 from tools.walk.sides import Container, Done, Ours, Side
@@ -27,6 +28,9 @@ LOSS_S = 15.0
 
 ONLY_OURS = ("move-in", "bad-release", "rollback", "commit", "drain", "backup", *AILMENTS)
 REPEATABLE = ("up", "stop", "start", "down", "scale")
+COMPOSE_TRIPS = re.compile(r"network \w{64} not found|has no healthcheck configured")
+"""Compose fails on its own stopped containers after `down SERVICE`, or after an edit."""
+
 NOT_FOUND = 5
 
 NOTHING: Done = subprocess.CompletedProcess((), 0, "", "")
@@ -62,6 +66,7 @@ class Life:
         """When each row was offered to the database. A row is its index here."""
         self._saved: str | None = None
         """The rows in the last backup."""
+        self._saved_as = ""
         self._tokens: dict[Side, dict[str, str]] = {self.ours: {}, self.theirs: {}}
         self._save(project)
         if faults := lasting(self._unready, HEAL_S):
@@ -190,7 +195,11 @@ class Life:
         good, self._is_apart = self.project, True
         url = self.world.commit(self.folder)
         self.script.append("git add -A; git commit -m Change; git push")
-        done = self._must("git", "add", url, "--name=source", f"--path={good.name}=.", "--poll=1d")
+        done = self._type("git", "add", url, "--name=source", f"--path={good.name}=.", "--poll=1d")
+        if "was deployed by hand" in done.stderr:  # a first commit removes no service
+            done.stderr = ""  # its hint needs the source, which this step removes
+        elif done.returncode:
+            self._faults.append(f"failure: git add: {done.stderr[-400:]}")
         if step.has("without-mount") and good.has_named_volume and not done.returncode:
             self._save(evolve(good, has_named_volume=False))
             self.world.commit(self.folder)
@@ -203,7 +212,7 @@ class Life:
     def _back_up(self, step: Step) -> Done:
         if not self.project.has_named_volume:
             return NOTHING
-        if step.kind == "backup run":
+        if step.kind == "backup run" or (self._saved is None and step.kind != "backup ls"):
             if not self.world.has_backups:
                 folder = str(self.world.rig.scratch / "backups")
                 self._must("backup", "enable", folder, "--schedule=off", "--drill=off")
@@ -211,13 +220,47 @@ class Life:
             if not any(one.role == "db" for one in self.ours.running()):
                 return NOTHING
             self._saved = self.ours.rows
-            return self._must("backup", "run", "--accept-sizes")
+            done = self._must("backup", "run", "--accept-sizes")
+            self._saved_as = max(re.findall(r"\d{8}T\d{6}Z", done.stdout), default="")
+            return done
         if step.kind == "backup ls":
             return (self._type if self._saved is None else self._must)(*self._words(step))
-        runs = self._saved is not None and any(one.role == "db" for one in self.ours.running())
-        done = (self._must if runs else self._type)(*self._words(step), "--yes")
-        if not done.returncode:
-            self.ours.rows = self._saved or ""
+        if self._saved and any(one.role == "db" for one in self.ours.running()):
+            return self._use_backup(step, self._saved)
+        return NOTHING
+
+    def _use_backup(self, step: Step, saved: str) -> Done:
+        """Open, export or restore the last backup. `undo` then brings the replaced data back."""
+        db, rows = self.project.names["db"], saved
+        if self.project.runs_postgres:  # the cluster also makes backups by itself
+            return self._use_archive(step, saved)
+        if step.kind == "backup open":
+            done = self._must(*self._words(step), "--", "sh", "-c", "cat /data/rows; rm /data/rows")
+            rows = done.stdout
+        elif step.has("--to"):
+            (file := self.folder / "rows.tar").unlink(missing_ok=True)
+            done = self._must("backup", "restore", "data", "--to", file.name)
+            rows = subprocess.getoutput(shlex.join(("tar", "-xOf", str(file), "./rows")))
+        else:
+            done = self._must("backup", "restore", db, *step.words[3:], "--yes")
+            if step.kind == "backup undo":
+                replaced = re.findall("replaced-[a-z0-9]+", done.stderr)
+                done = self._must("backup", "restore", db, *replaced, "--yes")
+            elif not done.returncode:
+                self.ours.rows = saved
+        if rows != saved:
+            self._faults.append(f"data: the copy has the rows [{rows}], and not [{saved}]")
+        return done
+
+    def _use_archive(self, step: Step, saved: str) -> Done:
+        """Restore or open PostgreSQL as it was in the last backup that a step has made."""
+        chosen = (self.project.names["db"], "--at", self._saved_as)
+        if step.kind == "backup restore" and not step.words[3:]:
+            self.ours.rows = saved
+            return self._must("backup", "restore", *chosen, "--yes")
+        done = self._must("backup", "open", *chosen, "--", "sh", "-c", READ_ROWS)
+        if (rows := done.stdout.strip()) != saved:
+            self._faults.append(f"data: the copy has the rows [{rows}], and not [{saved}]")
         return done
 
     def _disturb(self, step: Step) -> Done:
@@ -246,8 +289,9 @@ class Life:
         if kept == self.ours.rows or not self.ours.rows.startswith(kept):
             return False
         first = int(self.ours.rows.removeprefix(kept).partition(",")[0])
-        is_told = "took" in self.ours.run("why", self.project.names["db"]).stdout
-        return is_told and self._written_s[first] > since_s - LOSS_S
+        is_told = "with a loss of" in self.ours.run("why", self.project.names["db"]).stdout
+        is_recent = self._written_s[first] > since_s - LOSS_S
+        return is_told and is_recent and not self.project.runs_postgres
 
     def _write_row(self) -> None:
         for side in (self.ours,) if self._is_apart else (self.ours, self.theirs):
@@ -273,7 +317,8 @@ class Life:
         if self._is_apart or is_absent or step.words[0] in ONLY_OURS:
             return
         theirs = self._watched(self.theirs, step, self._act_as_compose)
-        if self._differs_on_purpose(step, ours, theirs):
+        is_broken = COMPOSE_TRIPS.search(theirs.done.stderr)
+        if is_broken or self._differs_on_purpose(step, ours, theirs):
             self._is_apart = True
             return
         found = list(disagreements(step, self.project, ours, theirs))
@@ -324,7 +369,9 @@ class Life:
                 *(step.roles or self.project.names)
             }
             self._faults += (f"untrue success: a host has a container of {x}" for x in left)
-        if not code and step.kind in REPEATABLE and not step.has("--force-recreate"):
+        # After `down` of a service that the file lacks, nothing knows its name any more.
+        is_forgotten = step.kind == "down" and not {*step.roles} <= {*self.project.needs}
+        if not (code or is_forgotten or step.has("--force-recreate")) and step.kind in REPEATABLE:
             again = self._watched(self.ours, step, self._act)
             if again.done.returncode or not again.is_unchanged:
                 self._faults.append(f"repetition: it is not idle: {again.done.stderr[-400:]}")

@@ -101,7 +101,10 @@ def _output(step: Step, outcome: Outcome) -> object:
             shown = sorted(role for role, token in outcome.tokens.items() if token in text)
             return shown, step.has("--no-log-prefix") and "|" in text
         case "config" if step.has("json"):
-            return json.loads(text)
+            config = json.loads(text)
+            for service in config["services"].values() if intended("Extensions") else ():
+                service.pop("x-meshswarm", None)
+            return config
         case "config" | "ps" if step.kind == "config" or step.has("--services"):
             return sorted(text.split())
     return None

@@ -7,7 +7,7 @@ from typing import Any
 
 from attrs import frozen
 
-from tools.walk.app import IMAGE
+from tools.walk.app import IMAGE, POSTGRES_IMAGE
 
 PORT = 8080
 """The published port of the web service."""
@@ -39,6 +39,7 @@ class Project:
     has_standby: bool
     has_named_volume: bool
     has_second_volume: bool = False
+    runs_postgres: bool = False
     restart: str
     version: str = "1"
     variable: str = "1"
@@ -98,12 +99,16 @@ class Project:
 
     def _database(self) -> dict[str, Any]:
         volumes = ["data:/data" if self.has_named_volume else "/data"]
-        volumes += ["uploads:/uploads"] if self.has_second_volume else []
-        service: dict[str, Any] = {"image": IMAGE, "environment": {}, "volumes": volumes}
+        volumes += ["uploads:/uploads"] if self.has_second_volume and not self.runs_postgres else []
+        image = POSTGRES_IMAGE if self.runs_postgres else IMAGE
+        service: dict[str, Any] = {"image": image, "environment": {}, "volumes": volumes}
         if self.has_health_check:
             service["healthcheck"] = {"test": ["CMD", "pidof", "httpd"], "interval": "1s"}
+            service["healthcheck"] |= {"start_period": "1m"} if self.runs_postgres else {}
         if self.has_standby and self.has_named_volume:
-            service["x-meshswarm"] = {"volumes": {"standby": True}}
+            service["x-meshswarm"] = {
+                "volumes": {"standby": "postgres" if self.runs_postgres else True}
+            }
         return service
 
 

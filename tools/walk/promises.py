@@ -21,7 +21,8 @@ def unkept(step: Step, project: Project, outcome: Outcome, rows: str) -> Iterato
     if done.returncode == HUNG or "Traceback" in done.stderr:
         yield "crash: the command hangs, or ends with a traceback"
     seen = [one.facts for one in outcome.of("db")]
-    if step.kind == "run" and step.roles == ["db"] and project.has_named_volume:
+    has_files = project.has_named_volume and not project.runs_postgres
+    if step.kind == "run" and step.roles == ["db"] and has_files:
         seen += filter(None, [facts_in(done.stdout)])
     for facts in (one for one in seen if one["rows"] != rows):
         yield f"data: the database has the rows [{facts['rows']}], and not [{rows}]"

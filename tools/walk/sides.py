@@ -89,7 +89,7 @@ class Side:
         address = max((one["IPAddress"] for one in networks.values()), default="")
         facts: dict[str, str] = {}
         runs = listed["State"] == "running" and role not in ("migration", "")
-        until_s = time.monotonic() + LISTEN_S
+        until_s = time.monotonic() + LISTEN_S * (8 if self.project.runs_postgres else 1)
         with self.rig.entered(engine.host):
             while runs and address and not (facts := ask(address, 80, "facts")):
                 time.sleep(0.1)

@@ -8,9 +8,10 @@ from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
 
+from tools.rig import postgres
 from tools.rig.engine import Engine
 from tools.rig.fleet import CLIENTS, Fleet, fleet
-from tools.walk.app import saved_image
+from tools.walk.app import saved_image, saved_postgres_image
 
 AILMENTS = ("reboot", "stop-engine", "freeze-node", "unplug")
 
@@ -36,6 +37,14 @@ class World:
             engine.load(saved)
         server = ("git", "daemon", "--export-all", f"--base-path={hosts.folder}")
         self.rig.spawn(CLIENTS, server, subprocess.DEVNULL)
+
+    def add_postgres(self) -> None:
+        """Give all engines the image of the database with PostgreSQL."""
+        if obstacle := postgres.install():
+            raise RuntimeError(obstacle)
+        saved = saved_postgres_image()
+        for engine in (self.twin, *self.hosts.engines.values()):
+            engine.load(saved)
 
     def commit(self, folder: Path) -> str:
         """Commit all files of the folder, and return the URL of its repository."""
