@@ -1,11 +1,12 @@
 """Measure what a standby gives and costs, with PostgreSQL on three hosts of the rig. Takes root.
 
-    python3 tools/run.py bench plug [--runs 5] [--only power_cut move pgbench idle]
+    python3 tools/run.py bench plug [--runs 5] [--only power_cut move pgbench idle peers]
 
 `power_cut`  the time until the next confirmed write, and the seconds of writes that were lost
 `move`       the longest pause between two writes during `volume move`, with little and much data
 `pgbench`    transactions a second beside a plain volume, by turns, while the standby copies
 `idle`       the processor time of each host's processes with 50 idle tasks, each with a volume
+`peers`      pgbench and a power cut for `standby: postgres`, `standby: true` and Patroni
 
 The rig has no spare disk. So for `volume_pool_device`, a loop device stands in, and the plain
 volume beside it is ext4 on another loop device. That ratio shows the cost of btrfs and of the
@@ -31,9 +32,18 @@ from tests.support import forked
 from tests.support.dev import eventually
 from tests.support.docker_engine import IMAGE
 from tests.support.shop_hosts import view
+from tools.bench._plug_peers import peers
 from tools.bench.lab import emit, say, spread
 from tools.rig import postgres
-from tools.rig.database import NAMES, VOLUME, Database, database_hosts, more_writes, next_server
+from tools.rig.database import (
+    COMPOSE,
+    NAMES,
+    VOLUME,
+    Database,
+    database_hosts,
+    more_writes,
+    next_server,
+)
 from tools.rig.engine import engine_obstacle
 
 MUCH_SCALE = 25
@@ -109,8 +119,13 @@ def _cut(db: Database, *, leads: bool) -> tuple[float, float, float]:
 
 def move(runs: int) -> None:
     """Move the database to its standby while a client writes."""
+    for standby in ("true", "postgres"):
+        _moves(standby, runs)
+
+
+def _moves(standby: str, runs: int) -> None:
     with database_hosts() as db:
-        db.deploy()
+        db.deploy(COMPOSE.replace("standby: true", f"standby: {standby}"))
         for scale in (0, MUCH_SCALE):
             address = db.hosts.rig.address(db.protected()[0])
             if scale:
@@ -118,7 +133,7 @@ def move(runs: int) -> None:
                 postgres.query(address, "checkpoint")
             size = postgres.query(address, "select pg_database_size('postgres') >> 20")
             pauses = [_pause_s(db) for _ in range(runs)]
-            report("move_pause", data_mib=int(str(size)), **spread(pauses, "s"))
+            report("move_pause", standby=standby, data_mib=int(str(size)), **spread(pauses, "s"))
 
 
 def _pause_s(db: Database) -> float:
@@ -247,7 +262,7 @@ def _cpu_s(db: Database, host: str) -> float:
 
 def main() -> None:
     """Run the cases, and print their figures."""
-    cases = {one.__name__: one for one in (power_cut, move, pgbench, idle)}
+    cases = {one.__name__: one for one in (power_cut, move, pgbench, idle, peers)}
     parser = argparse.ArgumentParser(
         prog="bench plug", description=__doc__, formatter_class=argparse.RawTextHelpFormatter
     )
