@@ -37,10 +37,14 @@ NOTHING: Done = subprocess.CompletedProcess((), 0, "", "")
 
 
 def lasting(faults: Callable[[], Iterable[str]], limit_s: float) -> list[str]:
-    """Return the faults that have not gone away within the time."""
-    until_s = time.monotonic() + limit_s
-    while (found := list(faults())) and time.monotonic() < until_s:
+    """Return the faults that have not gone away within the time, nor within four looks.
+
+    On a busy machine one look takes all that time, and a crashing task can end in the middle of it.
+    """
+    until_s, looks = time.monotonic() + limit_s, 1
+    while (found := list(faults())) and (time.monotonic() < until_s or looks < 4):
         time.sleep(0.5)
+        looks += 1
     return found
 
 
