@@ -6,6 +6,7 @@ it. `current` gives the order of preference.
 """
 
 import os
+import re
 from os.path import exists, isfile  # false for files in folders that are closed to the user
 from pathlib import Path
 
@@ -159,6 +160,8 @@ def existing(context: Path) -> Path:
 
     :raises NotFound: if it is a single word, and there is no such file.
     """
+    if re.fullmatch(r"msc\d+-\S{80,}", str(context)):  # it is a secret, so no message may quote it
+        raise NotFound("that is a context's line, not its name", hint="meshswarm context add -")
     if len(context.parts) == 1 and not exists(context):
         raise NotFound(
             f"there is no context {context}, and no file with this name",
