@@ -19,6 +19,7 @@ from meshswarm.actions.doctor.host_checks import (
     of_error,
 )
 from meshswarm.actions.doctor.host_facts import HostTools
+from meshswarm.actions.hosts.health import LAG_MAX
 from meshswarm.answers import LEADER, LOCKED, Answer, leader_of
 from meshswarm.calls.attempts import denied
 from meshswarm.control.explain.outages import outages
@@ -155,6 +156,9 @@ def check_quorum(
     if not leader.voters:  # an older manager leads
         yield ok("quorum", f"{leader.name} leads")
         return
+    # The leader clears `active` at each check of its quorum, so a manager's own word counts too.
+    behind = {peer.name for peer in leader.peers if peer.lag > LAG_MAX} | silent
+    active |= {x.name for x in answers if x.status and x.status.leader_id == leader.id} - behind
     managers, majority = len(leader.voters), len(leader.voters) // 2 + 1
     present = [
         name
