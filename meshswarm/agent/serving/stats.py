@@ -20,8 +20,8 @@ from meshswarm.pacing import wall_clock
 
 METHOD = "task.stats"
 
-MAX_TOGETHER = 8
-"""How many tasks are measured at once; an engine takes milliseconds for each."""
+MAX_TOGETHER = 64
+"""How many tasks are measured at once; older engines take a second for any number."""
 
 MEASURE_S = 2.0
 """How long all measurements may take. Tasks that were not measured by then are left out."""

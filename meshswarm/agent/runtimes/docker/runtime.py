@@ -82,6 +82,12 @@ most `MAX_SLOW_PULLS` may be slow."""
 ALONE_S = 5.0
 """How long a container waits until its network is the only one of that name."""
 
+MAX_STATS = 64
+"""How many containers are measured at once. Docker 20.10 answers all together, once a second."""
+
+ENDED_STREAMS = 4
+"""Further streams for the logs of ended tasks, so that followers cannot keep them from a copy."""
+
 MAX_STREAMS = 16
 """How many logs and commands may be open at once; further ones are refused as busy."""
 
@@ -112,12 +118,14 @@ class DockerRuntime:
         self._log_bytes = log_bytes
         self._files = files
         self._forbidden = forbidden
-        self._engine = Engine(host, parallel + MAX_LOOKS + MAX_PULLS + MAX_STREAMS + 1)
+        streams = MAX_STREAMS + ENDED_STREAMS
+        self._engine = Engine(host, parallel + MAX_LOOKS + MAX_STATS + MAX_PULLS + streams + 1)
         self._changes = Calls("docker", parallel, spare=MAX_HUNG, stuck_s=HANGS_S)
         self._looks = Calls("docker-look", MAX_LOOKS)
+        self._stats = Calls("docker-stats", MAX_STATS)
         self._lists = Calls("docker-list", MAX_LISTS)
         self._pulls = Calls("docker-pull", MAX_PULLS, spare=MAX_SLOW_PULLS, stuck_s=PULL_IS_SLOW_S)
-        self._streams = Calls("docker-stream", MAX_STREAMS)
+        self._streams = Calls("docker-stream", streams)
         ours = container_spec.own_filter(cluster_id, node_id)
         self.watch = Watch(self._engine, self.board, ours, self._looks, self._lists)
         self._background = Background()
@@ -427,7 +435,7 @@ class DockerRuntime:
 
     async def stats(self, task_id: TaskId) -> Stats:
         """Return the present resource use of the container."""
-        return await self._looks.run(self._engine.stats, self._held(task_id).runtime_id)
+        return await self._stats.run(self._engine.stats, self._held(task_id).runtime_id)
 
     async def logs(
         self, task_id: TaskId, *, follow: bool, tail: int | None, since_ms: int
@@ -436,7 +444,7 @@ class DockerRuntime:
         held = self._held(task_id)
         before = self._pre_start.lines(held, follow=follow, tail=tail, since_ms=since_ms)
         output = Output(self._engine, self._streams, held.runtime_id, held.has_terminal)
-        with self._stream_slot():
+        with self._stream_slot(ENDED_STREAMS if held.state is HeldState.EXITED else 0):
             async with contextlib.aclosing(before) as groups:
                 async for lines in groups:
                     yield lines
@@ -473,8 +481,8 @@ class DockerRuntime:
             await asyncio.sleep(ALONE_S / 20)
 
     @contextlib.contextmanager
-    def _stream_slot(self) -> Iterator[None]:
-        if self._open_streams >= MAX_STREAMS:
+    def _stream_slot(self, more: int = 0) -> Iterator[None]:
+        if self._open_streams >= MAX_STREAMS + more:
             message = f"{MAX_STREAMS} logs or commands are open on this node already"
             raise RuntimeFailure(Reason.RUNTIME_UNAVAILABLE, message)
         self._open_streams += 1
