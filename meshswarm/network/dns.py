@@ -4,6 +4,7 @@ The source address says which task asks, and so which networks it may see. All r
 0, so a change shows with the next query.
 """
 
+import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, ip_address
@@ -21,6 +22,7 @@ from dns.rdata import GenericRdata
 from dns.rdataclass import IN
 from dns.rdatatype import RdataType
 
+from meshswarm.model.entry import ENTRY
 from meshswarm.network.served import Asker, Served
 
 HEADER_BYTES = 12
@@ -115,7 +117,7 @@ def _answer_other(
 
 def _look_up(served: Served, asker: Asker, name: str) -> tuple[tuple[str, ...], bool] | None:
     """Return the addresses of a name, and whether they are virtual; None for an unknown name."""
-    for wanted, networks in _meanings(asker, name):
+    for wanted, networks in _meanings(asker, name, served.own_names.get(asker.stack, ())):
         is_known = False
         for network, own in networks.items():
             zone = served.zones.get(network)
@@ -133,7 +135,9 @@ def _look_up(served: Served, asker: Asker, name: str) -> tuple[tuple[str, ...], 
     return None
 
 
-def _meanings(asker: Asker, name: str) -> Iterator[tuple[str, Mapping[str, str]]]:
+def _meanings(
+    asker: Asker, name: str, own_names: Sequence[str]
+) -> Iterator[tuple[str, Mapping[str, str]]]:
     """Yield the names to look for, each with the asker's addresses in the networks to look in.
 
     The asker's own stack comes first. As with Docker, `NAME.NETWORK` selects a network.
@@ -144,7 +148,11 @@ def _meanings(asker: Asker, name: str) -> Iterator[tuple[str, Mapping[str, str]]
             places.append((name.removesuffix(ending), {network: own}))
     if asker.stack:
         yield from ((f"{wanted}.{asker.stack.lower()}", networks) for wanted, networks in places)
-    yield from places
+    replica = re.fullmatch(rf"(.+)\.\d+|{re.escape(asker.stack.lower())}-(.+)-\d+", name)
+    is_own = {name.removeprefix("tasks."), *(replica.groups() if replica else ())} & {*own_names}
+    for wanted, networks in places[1:] if is_own else places:
+        is_apart = asker.stack and wanted != ENTRY  # in the entry's network, from other stacks
+        yield wanted, {k: own for k, own in networks.items() if not (is_apart and k == ENTRY)}
 
 
 def _network_of(served: Served, address: str) -> str | None:

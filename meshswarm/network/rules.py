@@ -9,8 +9,8 @@ from ipaddress import IPv4Address, IPv4Network
 
 from attrs import frozen
 
-from meshswarm.model.addresses import NODES, mac_of, node_address, subnet_of
-from meshswarm.model.entry import CHALLENGE_PORT
+from meshswarm.model.addresses import NODES, gateway_of, mac_of, node_address, subnet_of
+from meshswarm.model.entry import CHALLENGE_PORT, ENTRY
 from meshswarm.model.network import Protocol
 from meshswarm.network.devices import BRIDGE, MARK, VXLAN_PORT, WIRE, tunnel_of
 from meshswarm.network.endpoints import Standing, chosen
@@ -23,6 +23,8 @@ TABLE = "ip meshswarm"
 
 REMOVAL = f"add table {TABLE}\ndelete table {TABLE}\n"
 """Removes our table, whether it exists or not."""
+
+BRIDGE_TABLE = "bridge meshswarm"
 
 HOST_PORTS = (DNS_PORT, CHALLENGE_PORT)
 """The ports of a host that only the containers in its networks may reach."""
@@ -83,6 +85,31 @@ def container_rules(balancing: Balancing) -> str:
         _chain("refuse", _hook("filter", "output", 0), *_refuse("ip daddr @refused")),
         *_holding("ip daddr", balancing.held, "output"),
     )
+
+
+def bridge_rules(outlook: Outlook) -> str:
+    """Return the rules that keep stacks apart in the entry's network; "" if the node is not in it.
+
+    They are on the host, so they hold before a container starts, and it cannot change them.
+    """
+    if ENTRY not in outlook.members:
+        return ""
+    subnet = outlook.routes.networks[ENTRY].subnet
+    open_to_all = [f"{gateway_of(subnet, NODES[0])}-{gateway_of(subnet, NODES[-1])}"]
+    stacks: dict[str | None, list[str]] = {}
+    for task in outlook.members[ENTRY]:
+        if service := outlook.routes.services.get(task.service_id):
+            group = open_to_all if service.name == ENTRY else stacks.setdefault(service.stack, [])
+            group.append(task.addresses[ENTRY])
+    chain = _chain(
+        "stacks",
+        _hook("filter", "forward", -200),
+        f"ip saddr != {subnet} ip daddr != {subnet} accept",
+        *(f"ip {end} {_listed(open_to_all)} accept" for end in ("saddr", "daddr")),
+        *(f"ip saddr {_listed(own)} ip daddr {_listed(own)} accept" for own in stacks.values()),
+        "ether type ip drop",
+    )
+    return _table(chain).replace(TABLE, BRIDGE_TABLE)
 
 
 def host_rules(outlook: Outlook, ingresses: Sequence[Ingress], sources: Sources = ()) -> str:

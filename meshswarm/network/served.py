@@ -72,6 +72,8 @@ class Served:
     """By the name of the network."""
     askers: Mapping[str, Asker] = Factory(dict)
     """By each of their addresses."""
+    own_names: Mapping[str, tuple[str, ...]] = Factory(dict)
+    """The names of each stack's services. For its tasks, they never mean another stack."""
     forwards: tuple[Forward, ...] = ()
     shares_ports: bool = False
     """Whether other nodes on this host listen on the same ports."""

@@ -1,6 +1,7 @@
 """List the names in a node's networks, and the tasks that may ask for them."""
 
 from collections.abc import Callable, Iterator, Sequence
+from itertools import chain
 
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.network import EndpointMode, Network
@@ -81,7 +82,7 @@ def _names(
     selves = addresses(tasks) if service.is_single else ()
     whole = Name(tasks=each.tasks, virtual=(virtual,) if virtual else (), selves=selves)
     if network.name == ENTRY:  # all stacks share it, and `web` must not lead to another stack
-        yield service.name, whole
+        yield from ((f"{service.name}{ending}", whole) for ending in _endings(service))
         return
     endings = _endings(service)
     for text in (service.short_name, service.name, *service.aliases.get(network.name, ())):
@@ -114,6 +115,16 @@ def _merged(one: Name, other: Name) -> Name:
     )
 
 
+def own_names_of(outlook: Outlook) -> dict[str, tuple[str, ...]]:
+    """Return the names and aliases of each stack's services, without the numbers of replicas."""
+    names: dict[str, set[str]] = {}
+    for one in outlook.routes.services.values():
+        if one.stack and outlook.members:
+            own = (one.short_name, one.name, *chain(*one.aliases.values()))
+            names.setdefault(one.stack, set()).update(map(str.lower, own))
+    return {stack: tuple(sorted(some)) for stack, some in names.items()}
+
+
 def askers_of(outlook: Outlook) -> dict[str, Asker]:
     """Return the tasks in the node's networks, by address. Tasks of other nodes ask here while
     their own resolver is down."""
@@ -123,7 +134,7 @@ def askers_of(outlook: Outlook) -> dict[str, Asker]:
             service = outlook.routes.services.get(one.service_id)
             inside = outlook.containers.get(one.task_id)
             found[one.addresses[network]] = Asker(
-                addresses=dict(sorted(one.addresses.items())),
+                addresses=dict(sorted(one.addresses.items(), key=lambda x: (x[0] == ENTRY, x[0]))),
                 stack=(service.stack or "") if service else "",
                 is_balanced=inside is None or inside.is_balanced,
                 is_waiting=inside is None and one.node_id == outlook.me.id,

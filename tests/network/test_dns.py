@@ -55,6 +55,14 @@ def test_the_own_stack_wins_in_any_network() -> None:
     assert "10.0.15.2" == outcome(query("db"), with_asker(stack="blog"))
 
 
+@pytest.mark.parametrize("name", ["db", "db.1", "tasks.db", "shop-db-1"])
+def test_a_name_of_the_own_stack_never_leads_to_another(name: str) -> None:
+    front = evolve(SHOP.zones["front"], names={name: Name(tasks=("10.0.1.7",))})
+    served = evolve(SHOP, zones={"front": front})
+    assert "10.0.1.7" == outcome(query(name), served)
+    assert "10.0.1.7" != outcome(query(name), evolve(served, own_names={"shop": ("db",)}))
+
+
 def test_without_rules_a_name_stands_for_tasks() -> None:
     assert "10.0.1.1 10.0.1.2" == outcome(query("web"), with_asker(is_balanced=False))
     assert "10.0.1.1 10.0.1.2" == outcome(query("web"), source="10.0.9.9")

@@ -28,7 +28,7 @@ from meshswarm.network.endpoints import Endpoint
 from meshswarm.network.ingress import Ingress, PortKey, ingresses_of
 from meshswarm.network.outlook import Inside, Outlook
 from meshswarm.network.served import Served
-from meshswarm.network.zones import askers_of, zones_of
+from meshswarm.network.zones import askers_of, own_names_of, zones_of
 
 log = logging.getLogger(__name__)
 
@@ -110,6 +110,7 @@ class HostNetwork:
         served = Served(
             zones=zones_of(outlook),
             askers=askers_of(outlook),
+            own_names=own_names_of(outlook),
             forwards=tuple(one.forward for one in self._ingresses if one.forward is not None),
             cluster_id=self._cluster_id,
             shares_ports=outlook.me.wire.is_loopback,

@@ -42,7 +42,7 @@ class Kernel:
         """A sentence for each step that failed when it last ran."""
         self._links = Links(node_id, key_file)
         self._nftables: Nftables | None = None
-        self._loaded = ""
+        self._loaded = self._bridged = ""
         self._udp_targets: set[tuple[int, str, int]] = set()
         self._is_checked = False
         self._engine_had_rules = False
@@ -56,6 +56,8 @@ class Kernel:
 
     def connect(self, outlook: Outlook) -> None:
         """Update the devices, and the rules in containers."""
+        with self._step("keep stacks apart in the entry's network"):
+            self._load_bridge(rules.bridge_rules(outlook))
         with self._step("set up its network devices"):
             self._links.keep(outlook)
         with self._step("load the rules of its containers"):
@@ -92,6 +94,7 @@ class Kernel:
         with self._step("remove its network devices and rules"):
             self._links.remove()
             self._run(rules.REMOVAL)
+            self._load_bridge("")
             withdraw()
 
     def close(self) -> None:
@@ -100,6 +103,16 @@ class Kernel:
         if self._nftables is not None:
             self._nftables.close()
             self._nftables = None
+
+    def _load_bridge(self, text: str) -> None:
+        if text == self._bridged and self._is_checked:
+            return
+        is_there = self._has_table(rules.BRIDGE_TABLE)
+        if text and (text != self._bridged or not is_there):
+            self._run(text)
+        elif is_there and not text:
+            self._run(f"delete table {rules.BRIDGE_TABLE}")
+        self._bridged = text
 
     def _forget_flows(self, ports: Sequence[Ingress], own: str) -> None:
         targets = {(one.port, *target) for one in ports for target in (*one.targets, *one.arriving)}
