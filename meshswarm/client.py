@@ -419,7 +419,8 @@ class Client(ManagerCalls):
         self._opened_at = None
 
     async def _look_up_all(self, keys: list[Key]) -> Sequence[object | None]:
-        body = {"keys": [[table.value, key] for table, key in keys], "knows_fetched": True}
+        pairs = [[table.value, key] for table, key in keys]
+        body = {"keys": pairs, "knows_fetched": True, "knows_vitals": True}
         reply = await self.call(Lane.DATA, "rows", body, repeatable=True)
         match reply.payloads:
             case [rows, *leader]:

@@ -89,7 +89,13 @@ async def _ask(client: Client, method: str, body: object) -> object:
 
 
 async def add_client(
-    client: Client, name: str, public_key: bytes, role: AccessRole, stacks: list[str]
+    client: Client,
+    name: str,
+    public_key: bytes,
+    role: AccessRole,
+    stacks: list[str],
+    *,
+    hides_others: bool = False,
 ) -> list[ManagerRow]:
     """Add the client, and return the present managers."""
     managers = [
@@ -105,7 +111,7 @@ async def add_client(
             f"role: `meshswarm client add {name} --role ROLE --key "
             f"'{present.public_key.decode()}'`",
         )
-    access = Access(role=role, stacks=tuple(stacks))
+    access = Access(role=role, stacks=tuple(stacks), hides_others=hides_others)
     if present is not None:
         clients[name] = evolve(present, access=access)
         _refuse_without_admin(clients.values())

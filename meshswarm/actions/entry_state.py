@@ -18,14 +18,14 @@ def certificate_row(
 ) -> dict[str, object]:
     """Return the certificate for a name, and why it is missing or not renewed."""
     row = view.certificates.get(name) or Certificate(name=name)
-    obstacle = orders.obstacle_to(name, settings)
+    obstacle = "" if row.source else orders.obstacle_to(name, settings)
     if not row.version and len(view.certificates) >= MAX_CERTIFICATES:
         obstacle = f"the cluster has {MAX_CERTIFICATES} certificates, its limit: use a wildcard"
     if row.issued is not None:
         state = "valid" if row.issued.not_after_ms > at_ms else "expired"
     else:
         state = "failed" if obstacle or row.error else "ordering"
-    is_planned = is_wanted and not obstacle and state != "ordering"
+    is_planned = is_wanted and not (obstacle or row.source) and state != "ordering"
     return {
         "name": name,
         "state": state if is_wanted else "unused",

@@ -123,6 +123,7 @@ class Agent:
             on_roster=self._take_roster if on_roster or wrapping else None,
             follow_routes=self.traffic.stream.follow if self.traffic else None,
         )
+        self.record_watchers: list[Callable[[TaskRecord], None]] = []
         self._on_roster = on_roster
         self._reporter = Reporter(identity.node_id, self.session.propose, host.rng)
         self._prober = ProbeRunner(self.runtimes, self._probed)
@@ -282,6 +283,8 @@ class Agent:
 
     def _look(self, record: TaskRecord) -> None:
         self._prober.look(record)
+        for watcher in self.record_watchers:
+            watcher(record)
         if self.supervisor.renewals is not None:
             self.supervisor.renewals.look(record)
         if self.traffic is not None:

@@ -1,7 +1,7 @@
 """Carry out single steps of the plan, in the runtime of their task."""
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 
 from meshswarm.agent import last_line
 from meshswarm.agent.fence.renewals import Renewals
@@ -53,6 +53,7 @@ class StepRunner:
         self._runtimes = runtimes
         self._files = files
         self._renewals = renewals
+        self.before_remove: list[Callable[[Runtime, TaskRecord], Awaitable[None]]] = []
 
     async def perform(self, record: TaskRecord, step: Step) -> Held | Failure | None:
         """Carry out a step. Return the container or process afterwards, or the failure."""
@@ -76,7 +77,7 @@ class StepRunner:
                 case Stop(kill=kill):
                     await self._stop(runtime, record, kill=kill)
                 case Remove():
-                    await runtime.remove(record.task_id)
+                    await self._remove(runtime, record)
         except RuntimeFailure as failure:
             waits = isinstance(failure, DataGone)
             return Failure(reason=failure.reason, message=failure.message, waits_for_user=waits)
@@ -112,6 +113,11 @@ class StepRunner:
         if self._traffic is not None and not kill:
             await self._traffic.drain(record.assignment)
         await runtime.stop(record.task_id, kill=kill)
+
+    async def _remove(self, runtime: Runtime, record: TaskRecord) -> None:
+        for work in self.before_remove:
+            await work(runtime, record)
+        await runtime.remove(record.task_id)
 
     async def _place(self, runtime: Runtime, assignment: Assignment) -> None:
         """Put the task's files in place. If they changed for a running task, send it the reload

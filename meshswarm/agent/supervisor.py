@@ -107,7 +107,7 @@ class Supervisor:
         self._memory = memory
         self._say = say
         self._files = files
-        self._performer = StepRunner(runtimes, files, traffic, lambda: self.renewals)
+        self.performer = StepRunner(runtimes, files, traffic, lambda: self.renewals)
         self._now_ms = now_ms
         self._alone_ms = alone_ms
         self.volume_sets: VolumeSets | None = None
@@ -395,7 +395,7 @@ class Supervisor:
                     self._changed.set()
                     return
                 case Report(status=status) if last_line.is_missing(record, status):
-                    line = await self._performer.last_line(record)
+                    line = await self.performer.last_line(record)
                     if (now := self._records.get(task_id)) is not None:
                         self._put(evolve(now, last_line=line))
                 case Report():
@@ -408,7 +408,7 @@ class Supervisor:
         if isinstance(step, Place | Fetch | Prepare):
             async with asyncio.TaskGroup() as group:
                 preparing = group.create_task(
-                    self._performer.perform(record, step), name=f"prepare {task_id}"
+                    self.performer.perform(record, step), name=f"prepare {task_id}"
                 )
                 attended.preparing = preparing
             attended.preparing = None
@@ -416,7 +416,7 @@ class Supervisor:
                 return
             result = preparing.result()
         else:
-            result = await self._performer.perform(record, step)
+            result = await self.performer.perform(record, step)
         if isinstance(result, Failure):
             result = evolve(result, lasted_ms=max(0, self._now_ms() - began_ms))
             log.warning("task=%s reason=%s: %s", task_id, result.reason.value, result.message)

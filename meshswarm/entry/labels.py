@@ -69,8 +69,12 @@ class Router:
     middlewares: tuple[str, ...]
     balancer: str
     certificates: frozenset[str]
-    """The names for which certificates are to be ordered."""
+    """The names that need certificates."""
     observability: Tree = Factory(dict)
+    secrets: tuple[str, ...] = ()
+    """The secrets with the certificate and its key; empty if certificates are ordered."""
+    uses_dns: bool = False
+    """Whether orders use the DNS challenge for names that are not wildcards too."""
 
 
 @frozen(kw_only=True)
@@ -232,6 +236,8 @@ def _router(name: str, options: Tree, balancers: Mapping[str, Balancer]) -> Rout
         balancer=_text(options, "service", next(iter(balancers), "")).lower(),
         certificates=_certificates(tls, rule) if isinstance(tls, dict) else frozenset(),
         observability=_texts(observability, *_OBSERVABILITY),
+        secrets=tuple(_texts(tls, "certificate", "key").values()) if isinstance(tls, dict) else (),
+        uses_dns=isinstance(tls, dict) and "challenge" in tls,
     )
 
 
@@ -254,14 +260,19 @@ def _scheme(point: str) -> str:
 
 def _certificates(tls: Tree, rule: Rule) -> frozenset[str]:
     keys = [key for key in tls if key.startswith("domains[")]
-    _only(tls, "certresolver", "options", *keys)
+    _only(tls, "certresolver", "options", "certificate", "key", "challenge", *keys)
+    if ("certificate" in tls) != ("key" in tls):
+        raise Invalid("tls.certificate and tls.key must both name a secret")
+    if _text(tls, "challenge", "dns") != "dns":
+        raise Invalid("tls.challenge can only be `dns`")
     if _text(tls, "options", "default").partition("@")[0] != "default":
         raise Invalid("the entry has only the default tls.options")
     names: set[str] = set()
     for domain in (_section(tls, key) for key in keys):
         _only(domain, "main", "sans")
         names.update(host_name(name) for key in domain for name in listed(_text(domain, key)))
-    return frozenset(names or rule.hosts) if _text(tls, "certresolver") else frozenset()
+    is_wanted = _text(tls, "certresolver") or tls.keys() & {"certificate", "challenge"}
+    return frozenset(names or rule.hosts) if is_wanted else frozenset()
 
 
 def _only(options: Tree, *known: str) -> None:

@@ -13,7 +13,7 @@ from meshswarm.entry.rules import is_wildcard, wildcard_over
 from meshswarm.entry.services import served_labels
 from meshswarm.errors import Invalid
 from meshswarm.ids import ServiceId
-from meshswarm.model.entry import ENTRY, EntrySettings
+from meshswarm.model.entry import ENTRY, Certificate, EntrySettings
 from meshswarm.model.service import Service
 
 TO_HTTPS = "https-redirect"
@@ -152,8 +152,32 @@ def _scopes(source: Source) -> tuple[str, ...]:
 
 
 def wanted_names(parts: Iterable[Routed], settings: EntrySettings) -> frozenset[str]:
-    """Return the names that need a certificate. A host that a wildcard covers needs none."""
-    names = frozenset(name for part in parts for one in part.routers for name in one.certificates)
-    if not settings.dns_command:
-        return names
-    return frozenset(one for one in names if is_wildcard(one) or wildcard_over(one) not in names)
+    """Return the names that need a certificate."""
+    return frozenset(wanting_routers(parts, settings))
+
+
+def wanting_routers(parts: Iterable[Routed], settings: EntrySettings) -> dict[str, Router]:
+    """Return the names that need a certificate, each with the router that says how to get it.
+
+    A router with secrets wins. A host that an ordered wildcard covers needs no order.
+    """
+    routers = sorted(
+        (x for part in parts for x in part.routers), key=lambda x: (x.secrets, x.uses_dns)
+    )
+    found = {name: one for one in routers for name in one.certificates}
+    ordered = {name for name, one in found.items() if settings.dns_command and not one.secrets}
+    return {
+        name: one
+        for name, one in found.items()
+        if one.secrets or is_wildcard(name) or wildcard_over(name) not in ordered
+    }
+
+
+def names_of_others(
+    routers: Mapping[str, Router], rows: Mapping[str, Certificate], secrets: tuple[str, ...]
+) -> set[str]:
+    """Return the names that have a certificate from another source than these secrets."""
+    hosts = {host for host, router in routers.items() if router.secrets != secrets}
+    return hosts.union(
+        *(rows[host].names for host in hosts if host in rows and routers[host].secrets)
+    )

@@ -49,6 +49,18 @@ def is_routed(spec: ServiceSpec) -> bool:
     return labelled is not None and any(not one.url for one in site_of(labelled).balancers.values())
 
 
+def has_option(spec: ServiceSpec, name: str) -> bool:
+    """Return whether one of the service's balancers has this option, such as `sticky`."""
+    balancers = site_of(labelled).balancers if (labelled := served_labels(spec)) else {}
+    return any(name in one.options for one in balancers.values())
+
+
+def tls_secrets(spec: ServiceSpec) -> set[str]:
+    """Return the secrets from which the service's routes take certificates and keys."""
+    routers = site_of(labelled).routers if (labelled := labels_of(spec)) else ()
+    return {name for router in routers for name in router.secrets}
+
+
 def goes_to_zero(spec: ServiceSpec) -> bool:
     """Return whether autoscaling may leave the service without replicas."""
     return spec.autoscale is not None and spec.autoscale.clamped(0) == 0
@@ -91,14 +103,15 @@ def trespasses(spec: ServiceSpec, others: Iterable[ServiceSpec]) -> Iterator[str
     for router in site_of(labelled).routers:
         if router.rule.is_open:
             yield f"router {router.name} of {spec.name} is not limited by Host(`...`)"
-    mine = _hosts(labelled)
+    mine = hosts_of(labelled)
     over_mine = mine | set(map(wildcard_over, mine))
     for other in others:
-        for host in sorted(_hosts(served_labels(other))):
+        for host in sorted(hosts_of(served_labels(other))):
             if host in over_mine or wildcard_over(host) in mine:
                 yield f"host {host} belongs to {owner_of(other)}"
 
 
-def _hosts(labelled: Labelled | None) -> set[str]:
+def hosts_of(labelled: Labelled | None) -> set[str]:
+    """Return the names that these labels route, or want certificates for."""
     routers = site_of(labelled).routers if labelled else ()
     return {host for router in routers for host in router.rule.hosts | router.certificates}

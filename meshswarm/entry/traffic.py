@@ -29,6 +29,10 @@ WINDOW_S = 10.0
 """The time over which rates and latencies are taken."""
 
 
+CLIENTS = -1
+"""Stands in place of a revision for the answers as clients got them, after all retries."""
+
+
 @frozen(kw_only=True)
 class Counts:
     """The counters of one Traefik for one service, since it started."""
@@ -37,6 +41,8 @@ class Counts:
     """Requests that reached a task."""
     unreached: float = 0.0
     """Attempts that ended with 502. Traefik counts each retry, so they do not show the load."""
+    errors: float = 0.0
+    """Those of `requests` that got a status of 500 or more."""
     busy_s: float = 0.0
     """The sum of the durations, without websockets and event streams."""
     buckets: tuple[tuple[float, float], ...] = ()

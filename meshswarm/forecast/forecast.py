@@ -36,6 +36,7 @@ from meshswarm.network.traffic_report import endpoint_reports
 from meshswarm.raft.quorum import majority_of
 from meshswarm.reports.wording import node_name
 from meshswarm.store.commands import Command
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import View
 
 __all__ = [
@@ -97,6 +98,9 @@ def forecast_with_view(view: View, question: Question, now_ms: int) -> tuple[For
 
     Raise the error if one of the commands is refused.
     """
+    # The model has no requests, so no rollout may wait for their answers.
+    rollouts = {key: evolve(one, awaits_answers=False) for key, one in view.rollouts.items()}
+    view = evolve(view, observations=Map(), rollouts=Map(rollouts))
     model = _Model(view, question, max(now_ms, view.clock_ms))
     with unlogged():
         try:

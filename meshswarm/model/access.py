@@ -27,11 +27,13 @@ _RANKS = {role: rank for rank, role in enumerate(AccessRole)}
 
 @frozen(kw_only=True)
 class Access:
-    """A client's role. With `stacks`, it may change these stacks only; it still sees all."""
+    """A client's role. With `stacks`, it may change these stacks only."""
 
     role: AccessRole = AccessRole.ADMIN
     stacks: tuple[str, ...] = ()
     """Empty for all stacks. Only the role `DEPLOY` can be limited."""
+    hides_others: bool = False
+    """Whether the client also reads nothing of other stacks."""
 
 
 @frozen
@@ -50,4 +52,13 @@ def check_role(client: str, access: Access, need: Need) -> None:
             f"{need.what} needs the role {need.role.value}, and {client} has the role "
             f"{access.role.value}",
             hint=f"an admin of the cluster can give {client} another role",
+        )
+
+
+def check_reader(access: Access, stack: str | None, what: str) -> None:
+    """Raise `Denied` if the stack is hidden from a client with this access."""
+    if access.hides_others and stack not in access.stacks:
+        raise Denied(
+            f"this key may read only {', '.join(access.stacks)}, and not {what}",
+            hint="ask an admin of the cluster for another key",
         )

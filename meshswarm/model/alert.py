@@ -46,12 +46,17 @@ class AlertKind(Enum):
     COMMIT_FAILED = "commit_failed"
     COMMIT_WAITS = "commit_waits"
     DRIFT = "drift"
+    REQUESTS_FAILING = "requests_failing"
+    NEW_IMAGE = "new_image"
 
 
 _RANKS = {kind: rank for rank, kind in enumerate(AlertKind)}
 
 LATER_KINDS = frozenset(kind for kind in AlertKind if _RANKS[kind] > _RANKS[AlertKind.JOB_FAILED])
 """The kinds that release 0.3 cannot decode."""
+
+OBSERVED_KINDS = frozenset({AlertKind.REQUESTS_FAILING, AlertKind.NEW_IMAGE})
+"""The kinds that release 0.4 cannot decode."""
 
 
 class ReceiverKind(Enum):

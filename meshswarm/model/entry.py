@@ -54,7 +54,7 @@ class EntrySettings:
     """The roots that are trusted for `authority`, as PEM; empty for the public ones."""
     email: str = ""
     dns_command: str = ""
-    """The path of a program on the managers that sets DNS records for wildcards."""
+    """The path of a program on the managers that sets the records of the DNS challenge."""
     address: str = ""
     """The floating address, which moves to another node when its holder is lost; empty for none."""
     address_command: str = ""
@@ -145,6 +145,10 @@ class Certificate:
     """No order begins before this time."""
     is_requested: bool = False
     """Whether a user has asked for an order, however long the certificate is still valid."""
+    source: str = ""
+    """A digest of the secrets from which the certificate was read; empty if it is ordered."""
+    names: tuple[str, ...] = ()
+    """All names in a certificate from secrets. Traefik may serve it for each of them."""
     version: Version = Version(0)
 
 

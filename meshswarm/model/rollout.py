@@ -146,6 +146,10 @@ class Rollout:
     """How many slots may still be renewed before a step-by-step rollout pauses; None for all."""
     is_stable: bool = False
     """Whether `revision` counts as stable before this rollback has ended, since a user chose it."""
+    awaits_answers: bool = False
+    """Whether the new tasks have yet to show that they answer requests as well as the old ones."""
+    rejection: str = ""
+    """How the new tasks fail requests, for people; empty unless the leader has found that."""
     version: Version = Version(0)
 
     @property

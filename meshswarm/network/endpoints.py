@@ -72,6 +72,7 @@ class Endpoint:
     """The names by which the container knows itself. Programs announce these to their peers."""
     unchecked_from: int = 0
     """The log index that placed the task, if no health check says when it listens; else 0."""
+    revision: int = 0
     is_shutting_down: bool = False
     """Whether the task's host shuts down."""
 
@@ -137,6 +138,7 @@ def endpoint_of(view: View, task: Task) -> Endpoint | None:
         name_servers=tuple(map(str, servers)) if isinstance(servers, list | tuple) else (),
         names=_own_names(task, spec, node) if task.addresses else (),
         unchecked_from=task.fencing.index if _is_unchecked(task) else 0,
+        revision=task.revision,
         is_shutting_down=node is not None and node.is_shutting_down,
     )
 

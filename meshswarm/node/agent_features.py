@@ -26,6 +26,7 @@ from meshswarm.features.disks.agent.watch import DiskWatch
 from meshswarm.features.entry.agent.address import AddressKeeper
 from meshswarm.features.entry.agent.feed import EntryFeed
 from meshswarm.features.host_paths.agent import look_at, serve_paths
+from meshswarm.features.kept_logs.agent import LogKeeper
 from meshswarm.features.standby.agent import deputy
 from meshswarm.features.standby.agent.datagrams import OverlayDatagrams
 from meshswarm.features.standby.agent.keeper import SetKeeper
@@ -33,7 +34,8 @@ from meshswarm.features.volume_backups.agent.server import BackupServer
 from meshswarm.features.volume_transfers.agent.steps import Fetch
 from meshswarm.features.volume_transfers.agent.transfers import Transfers
 from meshswarm.mesh.keys import KeyPair
-from meshswarm.mesh.node_links import serve_call
+from meshswarm.mesh.node_links import serve_call, serve_stream
+from meshswarm.model.kept_logs import LIST_KEPT, READ_KEPT
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.standby import PoolFacts
@@ -63,6 +65,18 @@ def add_agent_features(agent: Agent, keys: KeyPair) -> None:
     data = _add_volumes(agent, fetch)
     _add_backups(agent, data, _add_standby(agent, keys, fetch), images)
     _add_entry(agent)
+    _add_kept_logs(agent)
+
+
+def _add_kept_logs(agent: Agent) -> None:
+    keeper = LogKeeper(agent.data_dir / "kept-logs", lambda: agent.space.low)
+    for record in agent.records.values():
+        keeper.look(record)
+    agent.record_watchers.append(keeper.look)
+    agent.supervisor.performer.before_remove.append(keeper.keep)
+    serve_call(agent.endpoint, LIST_KEPT, keeper.tell_list)
+    serve_stream(agent.endpoint, READ_KEPT, keeper.tell_lines)
+    agent.parts["kept logs"] = keeper.run
 
 
 def _add_disks(agent: Agent) -> None:

@@ -17,10 +17,12 @@ from meshswarm.features.entry.leader.keeper import CertificateKeeper
 from meshswarm.features.git.leader.children import Children
 from meshswarm.features.git.leader.keeper import GitKeeper
 from meshswarm.features.git.leader.keys import serve_git_keys
+from meshswarm.features.image_updates.leader import keep_images_current
 from meshswarm.features.images.leader import serve_image_directory
 from meshswarm.features.images.reminders import ImageReminders
 from meshswarm.features.last_words.leader import LastWordsKeeper
 from meshswarm.features.pools.leader.keeper import PoolKeeper
+from meshswarm.features.vitals.leader import Vitals
 from meshswarm.features.volume_backups.leader import BackupRunner
 from meshswarm.features.volume_transfers.leader import TransferReminders
 from meshswarm.mesh.endpoint import Endpoint
@@ -81,5 +83,7 @@ def leader_parts(manager: ManagerNode, endpoint: Endpoint, agent: Agent) -> dict
         "backups": BackupRunner(manager, agent.reach).run,
         "alerts": Notifier(manager, manager.identity.cluster_name).run,
         "autoscale": Autoscaler(manager, endpoint, sources).run,
+        "vitals": Vitals(manager, endpoint, agent.reach, agent.data_dir / "curves").run,
+        "image updates": partial(keep_images_current, manager, endpoint),
         "pools": PoolKeeper(manager, manager.identity.cluster_id).run,
     }

@@ -10,6 +10,7 @@ from meshswarm.features.disks import access as disks
 from meshswarm.features.entry import access as entry
 from meshswarm.features.host_paths import access as host_paths
 from meshswarm.features.images import access
+from meshswarm.features.kept_logs import access as kept_logs
 from meshswarm.features.standby import access as standby
 from meshswarm.features.volume_backups import access as volume_backups
 from meshswarm.features.volume_transfers import access as volume_transfers
@@ -27,6 +28,7 @@ METHODS: dict[str, NodeMethod] = {
     **entry.METHODS,
     **host_paths.METHODS,
     **access.METHODS,
+    **kept_logs.METHODS,
     **standby.METHODS,
     **volume_backups.METHODS,
     **volume_transfers.METHODS,

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from attrs import evolve, frozen
 
-from meshswarm.entry.services import served_labels, shared_ports, trespasses
+from meshswarm.entry.services import served_labels, shared_ports, tls_secrets, trespasses
 from meshswarm.errors import Denied
 from meshswarm.ids import JobId, NodeId, ServiceId
 from meshswarm.model.access import Access, AccessRole, Need, check_role
@@ -401,6 +401,7 @@ def _used_by(spec: ServiceSpec, owners: Owners) -> Iterator[Touched]:
             yield from (Touched(kind, one) for one in sorted(owners.volumes_meant(name)))
         elif kind != NETWORK:
             yield Touched(kind, name)
+    yield from (Touched("secret", name) for name in sorted(tls_secrets(spec)))
     if spec.backup is not None:
         yield Touched(VOLUME, spec.backup.volume)
     for other in (spec.backup.service if spec.backup else None, spec.task.anchor_service):

@@ -68,6 +68,7 @@ from meshswarm.store.topics import stack_revisions as revision_commands
 from meshswarm.store.topics import standby as set_commands
 from meshswarm.store.topics import volume_transfers as transfer_commands
 from meshswarm.store.topics import volumes as volume_commands
+from meshswarm.store.topics.vitals import JudgeRollout, Observe
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import View
 
@@ -365,6 +366,8 @@ REGISTRY: Mapping[type, Row] = {
         nodes.keep_last_words, "keep the last lines of task {task_id}"
     ),
     commands.ForgetTask: Row(placements.forget_task, "forget task {task_id}", forget_tasks),
+    Observe: Row(rollouts.observe, "note the requests or the image of a service"),
+    JudgeRollout: Row(rollouts.judge_rollout, "judge the release of {service_id} by its answers"),
     commands.SetRollout: Row(rollouts.set_rollout, say.set_rollout),
     commands.RevertService: Row(
         images.with_names(rollouts.revert_service), "roll back service {service_id}{message}"

@@ -37,6 +37,7 @@ from meshswarm.model.stack import Owner, Stack
 from meshswarm.model.stack_revision import StackRevision
 from meshswarm.model.standby import VolumeSet
 from meshswarm.model.task import Task
+from meshswarm.model.vitals import Observation
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_transfer import VolumeTransfer
 from meshswarm.store.persistent_map import Map
@@ -83,6 +84,7 @@ class Delta:
     notifications: tuple[Notification, ...] = ()
     scalings: tuple[Scaling, ...] = ()
     node_pools: tuple[NodePool, ...] = ()
+    observations: tuple[Observation, ...] = ()
     last_words: tuple[LastWords, ...] = ()
     git_sources: tuple[GitSource, ...] = ()
     git_stacks: tuple[GitStack, ...] = ()

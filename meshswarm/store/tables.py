@@ -32,6 +32,7 @@ from meshswarm.model.stack import Owner, Stack
 from meshswarm.model.stack_revision import StackRevision
 from meshswarm.model.standby import VolumeSet
 from meshswarm.model.task import Task
+from meshswarm.model.vitals import Observation
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_transfer import VolumeTransfer
 from meshswarm.store.outcome import ClientSession
@@ -80,6 +81,7 @@ class Table(Enum):
     LAST_WORDS = "last_words"
     GIT_SOURCES = "git_sources"
     GIT_STACKS = "git_stacks"
+    OBSERVATIONS = "observations"
 
     __hash__ = object.__hash__
     """Hash by identity. `Enum` hashes the name in Python, which is slow for every changed key."""
@@ -114,6 +116,7 @@ PlainRow = (
     | LastWords
     | GitSource
     | GitStack
+    | Observation
 )
 """The rows of tables without indexes. Add new ones at the end: snapshots contain the position."""
 
@@ -173,5 +176,6 @@ PLAIN_TABLES: Mapping[Table, PlainTable] = {
     Table.LAST_WORDS: PlainTable(LastWords, attrgetter("task.id")),
     Table.GIT_SOURCES: PlainTable(GitSource, attrgetter("name")),
     Table.GIT_STACKS: PlainTable(GitStack, attrgetter("name")),
+    Table.OBSERVATIONS: PlainTable(Observation, attrgetter("service_id")),
 }
 """A new table needs a line here, in `Table`, `View` and `PlainRow`, and in `feed.Delta`."""

@@ -152,6 +152,7 @@ class Transaction:
             self.drop_run(service.id)
             self.drop_row(Table.POSTED_SERVICES, service.id)
             self.drop_row(Table.SCALINGS, service.id)
+            self.drop_row(Table.OBSERVATIONS, service.id)
             for words in words_of(self.view, service.id):
                 self.drop_row(Table.LAST_WORDS, words.task.id)
             self.prune_revisions(service.id, keep=0)

@@ -93,6 +93,9 @@ WITH_COPIES = (0, 5)
 WITH_STREAMS = (0, 5)
 """The first release with `standby: postgres`."""
 
+WITH_VITALS = (0, 5)
+"""The first release that judges requests, keeps logs, and serves certificates from secrets."""
+
 
 @cache
 def news_since(release: Version) -> News:

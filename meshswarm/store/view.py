@@ -37,6 +37,7 @@ from meshswarm.model.stack import Owner, Stack
 from meshswarm.model.stack_revision import StackRevision
 from meshswarm.model.standby import VolumeSet
 from meshswarm.model.task import Task
+from meshswarm.model.vitals import Observation
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_transfer import VolumeTransfer
 from meshswarm.store.lookups.names import by_prefix, meant
@@ -118,6 +119,7 @@ class View:
     notifications: Map[str, Notification] = Map()
     scalings: Map[ServiceId, Scaling] = Map()
     node_pools: Map[str, NodePool] = Map()
+    observations: Map[ServiceId, Observation] = Map()
     last_words: Map[TaskId, LastWords] = Map()
     git_sources: Map[str, GitSource] = Map()
     git_stacks: Map[str, GitStack] = Map()

@@ -4,6 +4,7 @@ import asyncio
 import json
 from collections.abc import AsyncGenerator
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -13,7 +14,9 @@ from meshswarm.actions.logs.order import Line, Settling
 from meshswarm.answers import TaskLines
 from meshswarm.cli.main import main
 from meshswarm.errors import NotFound, Unavailable
+from meshswarm.formats import codec
 from meshswarm.ids import NodeId, TaskId
+from meshswarm.mesh.requests import Reply
 from meshswarm.model.last_words import KeptLine
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import Mode
@@ -26,6 +29,7 @@ from tests.support.fake_cluster import FakeClient, cluster_of, stack, then, with
 
 Capture = pytest.CaptureFixture[str]
 AT = 1_700_000_000_000
+UNASKED = "warning: the lines of removed tasks may be missing: no answer from n1\n"
 
 
 def shop() -> View:
@@ -40,6 +44,9 @@ def shop() -> View:
 @pytest.fixture
 def client() -> FakeClient:
     client = FakeClient(shop())
+    link = Mock(call=AsyncMock(return_value=Reply(None, (codec.encode([]),))))
+    link.stream.side_effect = NotFound("no log is kept")
+    client.reach = AsyncMock(return_value=link)
     for number, one in enumerate(chosen_tasks(client.view, ["shop_web", "shop_api"])):
         client.written[one.id] = [
             TaskLines(
@@ -135,7 +142,7 @@ def test_a_node_that_is_down_is_not_waited_for(client: FakeClient, capsys: Captu
     client.view = then(client.view, down)
     assert main(["service", "logs", "shop_web"], client.connect) == 0
     out, err = capsys.readouterr()
-    assert err == "warning: no log of shop_web.1@n1: its node is down\n"
+    assert err == UNASKED + "warning: no log of shop_web.1@n1: its node is down\n"
     assert "shop_web.2@n2 | 2 first" in out
 
 
@@ -148,7 +155,10 @@ def test_a_suspect_node_that_does_not_answer_is_named_as_such(
     del client.written[lost.id]
     assert main(["service", "logs", "shop_web"], client.connect) == 0
     out, err = capsys.readouterr()
-    assert err == "warning: no log of shop_web.1@n1: its node does not answer: it is silent\n"
+    assert (
+        err
+        == UNASKED + "warning: no log of shop_web.1@n1: its node does not answer: it is silent\n"
+    )
     assert "shop_web.2@n2 | 2 first" in out
 
 

@@ -17,7 +17,7 @@ from tests.support.samples import sample
 LOWEST_ROLE = {
     AccessRole.VIEW: (
         "backup.list disk.list image.inventory registry.copies standby.asides standby.status "
-        "project.look copy.list_replaced standby.snapshot_sizes"
+        "project.look copy.list_replaced standby.snapshot_sizes kept_logs.list kept_logs.read"
     ),
     AccessRole.DEPLOY: (
         "backup.make backup.read backup.remove build.put build.run disk.remove image.export "
@@ -29,7 +29,7 @@ LOWEST_ROLE = {
     None: (
         "backup.keep entry.answering entry.counts image.offer image.read load.command load.usage "
         "repository.discard repository.execute repository.fetch repository.save repository.unlock "
-        "image.keep registry.digest registry.prefetch standby.poll standby.send "
+        "image.keep registry.digest registry.prefetch standby.poll standby.send entry.answers "
         "transfer.describe transfer.send transfer.work copy.read standby.follow repository.ship"
     ),
 }

@@ -11,10 +11,14 @@ import tarfile
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 from attrs import Factory, define, frozen
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
 
 from tests.support.dev import eventually
 from tests.support.patience import PATIENCE_S
@@ -141,6 +145,20 @@ def self_signed(folder: Path, address: str) -> tuple[Path, Path]:
     files = ["-keyout", key, "-out", certificate, "-addext", f"subjectAltName=IP:{address}"]
     subprocess.run([*command.split(), *files], check=True, capture_output=True)
     return certificate, key
+
+
+def site_certificate(*hosts: str, days: tuple[int, int] = (-1, 90)) -> tuple[bytes, bytes]:
+    """Return a self-signed certificate that is valid between these days from now, and its key."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = x509.Name.from_rfc4514_string(f"CN={hosts[0]}")
+    begin, end = (datetime.now(UTC) + timedelta(days=one) for one in days)
+    made = x509.CertificateBuilder(
+        name, name, key.public_key(), x509.random_serial_number(), begin, end
+    )
+    made = made.add_extension(x509.SubjectAlternativeName(map(x509.DNSName, hosts)), critical=False)
+    pem, plain = serialization.Encoding.PEM, serialization.NoEncryption()
+    private = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, plain)
+    return made.sign(key, hashes.SHA256()).public_bytes(pem), private
 
 
 @define

@@ -7,6 +7,7 @@ from meshswarm.model.node import NodeRole
 CLIENT = {
     "age": "The time since then, in words",
     "public_key": "Its public key",
+    "hides_others": "Whether it reads only its own stacks",
     "role": ", ".join(f"`{one.value}`" for one in AccessRole),
     "stacks": "The only stacks that it may change; empty for all",
 }

@@ -50,7 +50,7 @@ SECTIONS = (
             "rule": "Its rule, as Traefik gets it",
             "hosts": "Host names and wildcards in the rule",
             "schemes": "`http`, `https` or both",
-            "tls": "`auto`, `self-signed`, or `null` without HTTPS",
+            "tls": "`auto`, `dns`, `own`, `self-signed`, or `null` without HTTPS",
             "tasks": "Number of the service's tasks that get traffic",
         },
     ),
@@ -68,3 +68,9 @@ SECTIONS = (
         },
     ),
 )
+
+REQUESTS = {
+    "requests_per_s": "Answers of the entry in the last minute; `null` if they are not known",
+    "error_percent": "The share of these answers with a 5xx status",
+    "latency_p95_ms": "The time within which 95 % of these answers were sent",
+}

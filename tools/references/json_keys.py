@@ -60,6 +60,7 @@ from tools.references import (
     transfer_keys,
     volume_backup_keys,
 )
+from tools.references.entry_keys import REQUESTS
 from tools.references.single_keys import FORWARD, RESULT
 from tools.references.source import fields_of, keys_of
 
@@ -86,6 +87,7 @@ def _listed(words: Iterable[str]) -> str:
 COMMON = {
     "created_at": "When it was created",
     "endpoints": "Its [endpoints](#endpoints)",
+    **REQUESTS,
     "exit_code": "Exit code of the process that ended",
     "failed": "Failed tasks that are not tried again",
     "id": "Its id",

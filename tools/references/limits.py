@@ -35,9 +35,19 @@ from meshswarm.features.images.agent.image_transfers import MAX_TRANSFERS as MAX
 from meshswarm.features.pools.decide.provider_answers import Verb
 from meshswarm.features.pools.decide.steps import DRAIN_MS, MAX_COMING
 from meshswarm.features.pools.leader import keeper as provider
+from meshswarm.features.vitals.week import MAX_SUBJECTS
 from meshswarm.features.volume_backups.leader import MAX_AT_ONCE
 from meshswarm.formats import file_templates
-from meshswarm.model import addresses, alert, autoscale, last_words, node, registry, task_load
+from meshswarm.model import (
+    addresses,
+    alert,
+    autoscale,
+    kept_logs,
+    last_words,
+    node,
+    registry,
+    task_load,
+)
 from meshswarm.model.build import MAX_BUILDS, MAX_CONTEXT_BYTES
 from meshswarm.model.git import MAX_TEXT, MAX_WARNINGS
 from meshswarm.model.git_messages import MAX_CA_BYTES, MAX_TOKEN_BYTES
@@ -140,6 +150,12 @@ LIMITS = {
             f"{last_words.MAX_LINES}, within {_size(last_words.MAX_BYTES)}",
             "The oldest is dropped",
         ),
+        Limit(
+            "Logs of removed tasks on a node",
+            f"{_number(kept_logs.KEPT_TASKS)}, within {_size(kept_logs.KEPT_BYTES)}",
+            "The oldest is dropped",
+        ),
+        Limit("Nodes and services with a week of curves", _number(MAX_SUBJECTS), "It has none"),
         Limit("Jobs", _number(jobs.MAX_JOBS), REFUSED),
         Limit("Active runs of a job", _number(jobs.MAX_RUNS), "The fire is skipped"),
         Limit("Kept runs of a job", _number(jobs.MAX_KEPT), REFUSED),

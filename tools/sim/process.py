@@ -229,8 +229,8 @@ class Process:
             wrapping=host.disk.data_key,
         )
         supervisor = agent.supervisor
-        supervisor._performer = _WatchedPerformer(
-            supervisor._performer, partial(self._decides, agent)
+        supervisor.performer = _WatchedPerformer(
+            supervisor.performer, partial(self._decides, agent)
         )
         return agent
 

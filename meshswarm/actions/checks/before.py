@@ -36,6 +36,7 @@ TABLES = (
     Table.VOLUME_SETS,
     Table.NETWORKS,
     Table.HTTP_ENTRIES,
+    Table.CERTIFICATES,
     Table.OWNERS,
     Table.STACKS,
     *git.TABLES,

@@ -8,23 +8,42 @@ from attrs import evolve
 from meshswarm.actions.events import Tell, warn, warning
 from meshswarm.client import Client
 from meshswarm.entry.labels import site_of
-from meshswarm.entry.routing import UNDEFINED, Routed, Source, route, sources_of
+from meshswarm.entry.routing import (
+    UNDEFINED,
+    Routed,
+    Source,
+    names_of_others,
+    route,
+    sources_of,
+    wanting_routers,
+)
 from meshswarm.entry.rules import is_wildcard
-from meshswarm.entry.services import attached, is_own_proxy, labels_of, lacks_network, served_labels
+from meshswarm.entry.services import (
+    attached,
+    is_own_proxy,
+    labels_of,
+    lacks_network,
+    served_labels,
+)
 from meshswarm.entry.traffic import unmeasured
 from meshswarm.errors import Invalid, MeshswarmError
-from meshswarm.features.entry.decide.orders import obstacle_to, wanted_names
+from meshswarm.features.entry.decide.orders import obstacle_to
+from meshswarm.formats.wording import span
 from meshswarm.ids import NodeId, ServiceId
 from meshswarm.model.entry import ENTRY, EntrySettings, EntryStatus
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.network.endpoints import Standing, standing_of
+from meshswarm.store.versions import WITH_VITALS, behind
 from meshswarm.store.view import Table, View
 
 NOT_ENABLED = "the cluster has no HTTP entry; `meshswarm entry enable` starts it"
 
 VERDICT_S = 30.0
 """How long a deploy waits for the entries to accept or refuse its labels."""
+
+CLOCKS_MS, EXPIRY_MS = 300_000, 14 * 86_400_000
+"""How far the clock of a certificate's issuer may be ahead, and how early a deploy warns."""
 
 ASKED_TOGETHER = 16
 
@@ -60,6 +79,39 @@ def check_routes(view: View, stack: StackSpec, tell: Tell) -> None:
         faults, notes = _findings(settings, _parts_after(others, specs))
         warn(tell, notes)
         _refuse(f"stack {stack.name}", faults)
+
+
+def check_certificates(
+    view: View, stack: StackSpec, contents: Mapping[str, bytes], now_ms: int, tell: Tell
+) -> None:
+    """Raise `Invalid` for a certificate that cannot work. `contents` has the stack's secrets."""
+    if not _for_entry(stack.services):
+        return
+    others = [one for one in view.services.values() if one.spec.stack != stack.name]
+    own, faults = wanting_routers(_parts_after(others, stack.services), EntrySettings()), []
+    foreign = wanting_routers(route(sources_of(others)), EntrySettings())
+    for host, router in sorted(own.items()):
+        names = router.secrets
+        if (names or router.uses_dns) and (late := behind(view, view.nodes, WITH_VITALS)):
+            faults.append(f"the `tls` of {host} needs release 0.5: upgrade {late.name}")
+        if host not in foreign and host in names_of_others(foreign, view.certificates, names):
+            faults.append(f"the certificate of another stack names {host}: use the same secrets")
+        if not names or not contents.keys() >= set(names):
+            continue  # only the leader can open external secrets
+        from meshswarm.entry.own_certificates import checked_certificate  # slow to import
+
+        taken = names_of_others(foreign | own, view.certificates, names)
+        try:
+            found = checked_certificate(contents[names[0]], contents[names[1]], host, taken)
+        except Invalid as error:
+            faults.append(f"the certificate for {host} in {names[0]}: {error.message}")
+            continue
+        if not found.not_before_ms - CLOCKS_MS <= now_ms < found.not_after_ms:
+            state = "has expired" if now_ms >= found.not_after_ms else "is not valid yet"
+            faults.append(f"the certificate for {host} in {names[0]} {state}")
+        elif (left_ms := found.not_after_ms - now_ms) < EXPIRY_MS:
+            tell(warning(f"the certificate for {host} expires in {span(left_ms)}"))
+    _refuse(f"stack {stack.name}", faults)
 
 
 def check_routes_of(view: View, spec: ServiceSpec, tell: Tell) -> None:
@@ -136,9 +188,11 @@ def _findings(settings: EntrySettings, parts: Iterable[Routed]) -> tuple[list[st
     warnings: list[str] = []
     for part in parts:
         refused, notes = list(part.problems), list(site_of(part.source.labelled).notes)
-        for name in sorted(wanted_names([part], settings)):
-            if why := obstacle_to(name, settings):
-                is_fault = settings.authority and is_wildcard(name)
+        for name, router in sorted(wanting_routers([part], settings).items()):
+            if not router.secrets and (
+                why := obstacle_to(name, settings, uses_dns=router.uses_dns)
+            ):
+                is_fault = settings.authority and (is_wildcard(name) or router.uses_dns)
                 (refused if is_fault else notes).append(why)
         faults += (f"{part.source.name}: {why}" for why in refused)
         warnings += (f"{part.source.name}: {why}" for why in dict.fromkeys(notes))

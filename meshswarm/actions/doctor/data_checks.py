@@ -12,6 +12,7 @@ from meshswarm.model.databases import database_of
 from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.standby import sets_by_volume
+from meshswarm.store.lookups.vitals import about_failures
 from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.view import View
 
@@ -34,6 +35,8 @@ def check_services(view: View, explained: Collection[str]) -> Iterator[Finding]:
         name, rollout = service.spec.name, view.rollouts.get(service.id)
         if is_down(view, service):
             yield error("services", f"{name} is down", hint=f"meshswarm why {name}")
+        elif failing := about_failures(view, service):
+            yield error("services", failing, hint=f"meshswarm why {name}")
         elif rollout is not None and rollout.phase.is_paused:
             what = f"the rollout of {name} is paused: {rollout.message}"
             yield error("services", what, hint=f"meshswarm why {name}")

@@ -23,7 +23,7 @@ from meshswarm.store.view import Table, View
 if TYPE_CHECKING:
     from meshswarm.client import Client
 
-TABLES = (*outages.TABLES, Table.GIT_SOURCES, Table.GIT_STACKS)
+TABLES = (*outages.TABLES, Table.GIT_SOURCES, Table.GIT_STACKS, Table.OBSERVATIONS)
 
 READ_S = 3.0
 """The time for reading the nodes. Without a leader nobody answers."""

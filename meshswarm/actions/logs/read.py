@@ -5,13 +5,15 @@ Followed lines wait for a moment, so that older lines of other nodes can come fi
 
 import asyncio
 import re
-from collections.abc import Awaitable, Callable, Sequence
+from collections import defaultdict
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing
 
 from attrs import frozen
 
 from meshswarm.actions.events import Tell, warning
 from meshswarm.actions.logs.choice import check_slots, chosen_tasks, labels, later_tasks
+from meshswarm.actions.logs.kept import find_kept_logs, read_kept
 from meshswarm.actions.logs.order import (
     HOLD_S,
     REMOVED,
@@ -26,7 +28,9 @@ from meshswarm.actions.node_answer import watching_node
 from meshswarm.answers import TaskLines
 from meshswarm.client import Client
 from meshswarm.errors import MeshswarmError, NotFound, first_of
+from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId, TaskId
+from meshswarm.model.kept_logs import KeptLog
 from meshswarm.model.node import NodeState
 from meshswarm.model.task import Task, TaskState
 from meshswarm.reports.wording import node_name
@@ -82,9 +86,12 @@ async def read_logs(client: Client, request: LogRequest, deliver: Deliver, tell:
     :raises NotFound: if a target does not exist.
     """
     view = await client.read(*TABLES)
+    kept = await _kept_for(client, view, request, tell)
+    unknown = [one for one in request.targets if not any(x.is_meant_by(one) for x in kept.values())]
+    chosen_tasks(view, unknown)
     if not request.follow:
-        check_slots(view, request.targets)
-    reader = _Reader(client, request, deliver, tell)
+        check_slots(view, unknown)
+    reader = _Reader(client, request, deliver, tell, kept)
     try:
         async with asyncio.TaskGroup() as group:
             reader.start(group, view)
@@ -98,10 +105,32 @@ async def read_logs(client: Client, request: LogRequest, deliver: Deliver, tell:
     await reader.pass_on(is_last=True)
 
 
+async def _kept_for(
+    client: Client, view: View, request: LogRequest, tell: Tell
+) -> dict[TaskId, KeptLog]:
+    """Return the kept logs to read. A look at the latest lines needs them only without tasks."""
+    targets = [one for one in request.targets if one not in view.tasks]
+    if (request.follow or request.tail is not None) and not (request.since_ms or request.grep):
+        targets = [
+            x for x in targets if not any(t.id in view.tasks for t in later_tasks(view, [x], ()))
+        ]
+    if request.since_ms is not None:  # also the services that these stacks no longer have
+        targets += request.stacks
+    return await find_kept_logs(client, view, targets, request.since_ms, tell) if targets else {}
+
+
 class _Reader:
     """Reads a stream for each task, and delivers the lines in the order of time."""
 
-    def __init__(self, client: Client, request: LogRequest, deliver: Deliver, tell: Tell) -> None:
+    def __init__(
+        self,
+        client: Client,
+        request: LogRequest,
+        deliver: Deliver,
+        tell: Tell,
+        kept: Mapping[TaskId, KeptLog],
+    ) -> None:
+        self._kept = kept
         self._client, self._request, self._deliver, self._tell = client, request, deliver, tell
         self._view = View()
         self._labels: dict[TaskId, str] = {}
@@ -113,36 +142,46 @@ class _Reader:
     def start(self, group: asyncio.TaskGroup, view: View) -> None:
         """Start to read the chosen tasks that are not read yet."""
         is_first, self._view, request = not self._view.index, view, self._request
-        chosen = (
-            chosen_tasks(view, request.targets)
-            if is_first
-            else later_tasks(view, request.targets, request.stacks)
-        )
-        fresh = [task for task in chosen if task.id not in self._labels]
+        chosen = {key: one.task for key, one in self._kept.items()}
+        chosen |= {one.id: one for one in later_tasks(view, request.targets, request.stacks)}
+        fresh = [task for task in chosen.values() if task.id not in self._labels]
+        fresh.sort(key=lambda task: task.created_at_ms)
         self._labels |= labels(view, fresh, self._labels.values())
-        readable: list[Task] = []
-        for task in fresh:
-            if why := why_unreadable(view, task):
-                self._fill_gap(task, why)
-            else:
-                readable.append(task)
+        readable = self._readable(fresh)
+        # Kept logs are opened only when the output has reached their time, so they need no room.
+        waiting = [one for one in readable if one.id in self._kept and not request.follow]
+        readable = [one for one in readable if one.id not in self._kept or request.follow]
         room = TASKS_MAX - len(self._readers)
         if len(readable) > room:
             some = f"the newest {room} of {len(readable)} tasks"
             self._tell(warning(f"printing only {some}; name a task to see its output"))
-        for task in readable[-room:] if room else []:
+        for task in (*waiting, *(readable[-room:] if room else [])):
             self._readers.join(task.id)
             group.create_task(
                 self._read(task, request.tail if is_first else None), name=f"logs of {task.id}"
             )
 
+    def _readable(self, tasks: Sequence[Task]) -> list[Task]:
+        """Return the tasks whose nodes have lines, and warn of the lines that are missing."""
+        readable, gaps = [], defaultdict(list)
+        for task in tasks:
+            if kept := self._kept.get(task.id):
+                gaps[kept.gap].append(self._labels[task.id])
+                readable += [task] if kept.size_bytes else []
+            elif why := why_unreadable(self._view, task):
+                self._fill_gap(task, why)
+            else:
+                readable.append(task)
+        for gap in filter(None, gaps):
+            self._tell(warning(f"the log of {listed(gaps[gap], most=3)} lacks lines: {gap}"))
+        return readable
+
     async def _read(self, task: Task, tail: int | None) -> None:
         client, request, name = self._client, self._request, self._labels[task.id]
-        lines = client.task_logs(
-            task.id, follow=request.follow, tail=tail, since_ms=request.since_ms
-        )
-        chunk = None
+        lines, chunk = self._lines_of(task, tail), None
         try:
+            if task.id in self._kept and not request.follow:
+                await self._readers.reached(task.id, task.created_at_ms)
             async with aclosing(lines) as chunks:
                 async with watching_node(client, task, name, self._tell, is_quiet=request.follow):
                     chunk = await anext(chunks, None)
@@ -159,6 +198,26 @@ class _Reader:
                 self._tell(warning(f"the log of {name} breaks off: {self._why(task, error)}"))
         finally:
             self._readers.leave(task.id)
+
+    async def _lines_of(self, task: Task, tail: int | None) -> AsyncGenerator[TaskLines, None]:
+        """Yield the task's log; the kept one if the task was removed, even just now."""
+        client, request, chunk = self._client, self._request, None
+        if task.id not in self._kept:
+            live = client.task_logs(
+                task.id, follow=request.follow, tail=tail, since_ms=request.since_ms
+            )
+            try:
+                async with aclosing(live) as chunks:
+                    async for chunk in chunks:
+                        yield chunk
+            except NotFound:
+                if chunk is not None or task.is_live:
+                    raise
+            else:
+                return
+        async with aclosing(read_kept(client, task, tail)) as chunks:
+            async for chunk in chunks:
+                yield chunk
 
     def _why(self, task: Task, error: MeshswarmError) -> str:
         if isinstance(error, NotFound) and not task.is_live:

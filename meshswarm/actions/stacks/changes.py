@@ -10,6 +10,7 @@ from meshswarm.actions.stacks.folder_volumes import late_manager, with_kept_fold
 from meshswarm.actions.stacks.spec_changes import changes_of
 from meshswarm.compose.load import Loaded
 from meshswarm.control.services.slots import Slot, slots_of
+from meshswarm.entry.services import tls_secrets
 from meshswarm.errors import Conflict
 from meshswarm.ids import Version
 from meshswarm.model.config import PATH_LABEL
@@ -81,6 +82,13 @@ def secret_changes(before: View, after: View, stack: str) -> Iterator[str]:
         for name, version in {use.source: use.version for use in _secrets(new.spec)}.items():
             if had.get(name, version) != version:
                 yield f"{new.spec.name} gets a new version of the secret {name}"
+
+
+def renews_certificate(before: View, after: View, name: str) -> bool:
+    """Return whether a secret from which the service's routes take their certificate changes."""
+    names = tls_secrets(service.spec) if (service := before.service_named(name)) else ()
+    pairs = ((before.secrets.get(one), after.secrets.get(one)) for one in names)
+    return any(old and new and old.digest != new.digest for old, new in pairs)
 
 
 def left_behind(before: View, stack: str, versions: Mapping[str, Version]) -> Iterator[str]:

@@ -46,6 +46,7 @@ from meshswarm.actions.waiting.slots import Goal, is_step_done
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
+from meshswarm.entry.services import tls_secrets
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.formats.wording import listed
 from meshswarm.model.image import ProjectPath
@@ -166,7 +167,7 @@ async def submit(
         if choices.project is not None:
             note_project(after, spec.name, choices.project)
         tell(Applied(before=before, after=after))
-        for line in secret_changes(before, after, spec.name):
+        for line in (*secret_changes(before, after, spec.name), *_renewals(before, part, versions)):
             tell(info(line))
         warn(tell, sorted(set(left_behind(before, spec.name, versions))))
         unchanged = {name for name, effect in effects if effect == "unchanged"}
@@ -184,6 +185,12 @@ async def submit(
         guarded=guarded,
         revision=revisions.number_of(after, spec.name),
     )
+
+
+def _renewals(before: View, stack: StackSpec, versions: Mapping[str, int]) -> Iterator[str]:
+    for spec in (one for one in stack.services if before.service_named(one.name)):
+        if any(versions.get(f"secret/{name}", 0) > before.index for name in tls_secrets(spec)):
+            yield f"{spec.name} gets a new certificate"
 
 
 def _woken(before: View, stack: StackSpec) -> Iterator[ScaleService]:

@@ -9,7 +9,7 @@ from meshswarm.actions.checks.after import warn_of_names
 from meshswarm.actions.checks.before import check_rights
 from meshswarm.actions.events import Effects, Recorder, Tell, ignore, note
 from meshswarm.actions.host_paths import with_bindings
-from meshswarm.actions.stacks.changes import project_paths, spec_changes
+from meshswarm.actions.stacks.changes import project_paths, renews_certificate, spec_changes
 from meshswarm.actions.stacks.contents import sealed_again, trial_commands
 from meshswarm.actions.stacks.deployed_files import check_project
 from meshswarm.actions.stacks.folder_sending import with_contents
@@ -30,7 +30,7 @@ from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import specs_of
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.apply import apply_command
-from meshswarm.store.commands import Command, PutStack
+from meshswarm.store.commands import Command, PutSecretsKey, PutStack
 from meshswarm.store.view import View
 
 
@@ -89,7 +89,8 @@ async def dry_run(
     except (Conflict, Invalid) as error:
         return Planned(refused=error)
     commands = (*files, *bindings, PutStack(spec=stack))
-    await check_rights(client, *commands, is_plan=True)
+    own = (one for one in commands if not isinstance(one, PutSecretsKey))  # a manager adds that
+    await check_rights(client, *own, is_plan=True)
     effects: Effects = ()
     for command in commands:
         applied = apply_command(evolve(after, index=Index(after.index + 1)), command)
@@ -101,7 +102,8 @@ async def dry_run(
     await refuse_missing_images(client, view, [] if choices.resolve is Resolve.NEVER else pulled)
     rebuilt = {one.name for one in specs_of(stack) if familiar(one.task.image or "") in images}
     rebuilt -= {name for name, effect in effects if effect == "created"}
-    effects = tuple((name, "updated" if name in rebuilt else effect) for name, effect in effects)
+    updated = rebuilt | {x.name for x in stack.services if renews_certificate(view, after, x.name)}
+    effects = tuple((name, "updated" if name in updated else effect) for name, effect in effects)
     changed = [(name, effect) for name, effect in effects if effect != "unchanged"]
     return Planned(
         changes={

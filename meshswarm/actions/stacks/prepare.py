@@ -11,6 +11,7 @@ from meshswarm.actions.checks import before
 from meshswarm.actions.checks.before import rights_first
 from meshswarm.actions.checks.git import check_by_hand
 from meshswarm.actions.checks.network_specs import upgrade_notes
+from meshswarm.actions.checks.routes import check_certificates
 from meshswarm.actions.checks.standby import check_standby
 from meshswarm.actions.checks.ties import names_in
 from meshswarm.actions.events import Tell, ignore, note
@@ -26,8 +27,10 @@ from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
 from meshswarm.compose.project import Project
 from meshswarm.errors import Conflict
+from meshswarm.model.file import FileKind
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.stack import StackSpec, specs_of
+from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.commands import Command, PutStack
 from meshswarm.store.view import Table, View
 
@@ -110,6 +113,8 @@ async def prepare(
     before it. The cluster does not change."""
     async with rights_first(client, PutStack(spec=loaded.spec)):
         stack = checked_stack(view, loaded, choices, tell)
+    secrets = {one.name: one.data for one in loaded.files if one.kind is FileKind.SECRET}
+    check_certificates(view, stack, secrets, now_ms(), tell)
     if not choices.git_attempt:
         check_by_hand(view, [PutStack(spec=stack)], tell)
     inherited = [] if choices.moves_in else await bindings_from_compose(client, view, stack)

@@ -6,6 +6,7 @@ from attrs import evolve
 
 from meshswarm.compose.convert.build_specs import Build
 from meshswarm.compose.load import Loaded
+from meshswarm.entry.services import tls_secrets
 from meshswarm.errors import Invalid, NotFound
 from meshswarm.model.file import FileKind
 from meshswarm.model.service import ServiceSpec
@@ -93,6 +94,7 @@ def narrowed(view: View, loaded: Loaded, only: Collection[str]) -> Loaded:
     """Return the project as if only these services, and the files that they use, had changed."""
     specs = specs_of(part_of(loaded.spec, only))
     used = {(use.kind, use.source) for spec in specs for use in spec.task.files}
+    used |= {(FileKind.SECRET, name) for spec in specs for name in tls_secrets(spec)}
     files = tuple(one for one in loaded.files if (one.kind, one.name) in used)
     present = view.stacks.get(loaded.spec.name)
 

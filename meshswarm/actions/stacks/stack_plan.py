@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from attrs import Factory, frozen
 
-from meshswarm.actions.stacks.changes import project_paths
+from meshswarm.actions.stacks.changes import project_paths, renews_certificate
 from meshswarm.actions.stacks.spec_changes import Change, changes_of
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.rollouts.turns import order_for, with_order
@@ -25,6 +25,8 @@ UNCHANGED = "unchanged"
 
 DEPENDENCY = Change(field="dependency", verb="changed")
 """The reason for the restart of a service that follows the updates of another one."""
+
+CERTIFICATE = Change(field="certificate", verb="changed")
 
 SOURCES = Change(field="sources of the image", verb="changed")
 """The reason for a new image whose digest only the build will tell."""
@@ -121,10 +123,11 @@ def _service(
     old, new = before.service_named(name), after.service_named(name)
     tasks = () if forecast is None or action == "remove" else _tasks(forecast)
     sources = (SOURCES,) if is_rebuilt else ()
+    renewed = (CERTIFICATE,) if renews_certificate(before, after, name) else ()
     if old is None or new is None:
         return PlannedService(name=name, action=action, changes=sources, tasks=tasks)
     replaced = _replaced(before, old, new, is_rebuilt)
-    changes = sources + changes_of(old.spec, new.spec, project_paths(before, after))
+    changes = sources + renewed + changes_of(old.spec, new.spec, project_paths(before, after))
     return PlannedService(
         name=name,
         action=action,

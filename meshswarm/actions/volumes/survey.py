@@ -27,6 +27,7 @@ from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.store.lookups.disks import held_on
+from meshswarm.store.lookups.owners import Owners
 from meshswarm.store.lookups.standby import set_among
 from meshswarm.store.lookups.standby_prospects import copies_in_words
 from meshswarm.store.topics.volumes import ForgetVolumes
@@ -83,6 +84,11 @@ async def survey(
             found.silent[node.name] = error.message
 
     await on_each((one for one in nodes if one.description.runtimes != (RuntimeKind.PROCESS,)), ask)
+    me = (await client.read(Table.MEMBERS)).members.get(client.member_id)
+    if me is not None and me.access.hides_others:  # it would take all other items for unused
+        owners = Owners(await client.read(), me.access.stacks)
+        for items in found.items.values():
+            items[:] = (x for x in items if owners.of("volume", x.slot or x.id) in me.access.stacks)
     return found
 
 

@@ -460,6 +460,8 @@ def _state(task: Task) -> str:
 
 def _why(task: Task, others: Sequence[Task]) -> str:
     """Return the task's own explanation."""
+    if task.is_healthy and any(one.is_live for one in others):
+        return "the task that it replaces serves until this one has proved itself"
     if others and task.is_healthy:
         return "the task that it replaces is still stopping"
     return task.status.message or task.status.reason.value.replace("_", " ")

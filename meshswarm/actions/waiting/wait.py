@@ -19,6 +19,7 @@ from meshswarm.actions.waiting.slots import (
     slot_name,
 )
 from meshswarm.client import Client
+from meshswarm.control.explain.rollout import after_rejection
 from meshswarm.control.services.dependencies import runs_to_its_end
 from meshswarm.errors import (
     NOTHING_CHANGED,
@@ -265,6 +266,8 @@ def _paused(view: View, service: Service, rollout: Rollout) -> MeshswarmError:
     hint = f"meshswarm why {name}; then meshswarm service resume {name}"
     if not goes_back:
         hint += f", or meshswarm rollback {name}"
+    if rollout.rejection:
+        hint = after_rejection(view, service)
     return MeshswarmError(f"{way} is paused: {rollout.message}", hint=hint)
 
 

@@ -32,13 +32,17 @@ def serve_logs(endpoint: Endpoint, runtime_of: Callable[[TaskId], Runtime | None
         if runtime is None:
             raise NotFound(f"this node does not have task {task_id}")
         async for group in runtime.logs(task_id, follow=follow, tail=tail, since_ms=since_ms):
-            for stream, run in _runs(group):
-                texts = [line.text for line in run]
-                times = [line.at_ms for line in run]
-                body = {"stream": stream, "lines": texts, "at_ms": times[0], "times": times}
-                yield Chunk(body)
+            for chunk in chunks_of(group):
+                yield chunk
 
     endpoint.on_stream(METHOD, answer, roles={PeerRole.MANAGER})
+
+
+def chunks_of(group: Iterable[LogLine]) -> Iterator[Chunk]:
+    """Yield the messages that carry these lines."""
+    for stream, run in _runs(group):
+        texts, times = [line.text for line in run], [line.at_ms for line in run]
+        yield Chunk({"stream": stream, "lines": texts, "at_ms": times[0], "times": times})
 
 
 def _runs(group: Iterable[LogLine]) -> Iterator[tuple[Stream, list[LogLine]]]:

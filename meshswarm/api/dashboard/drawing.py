@@ -4,7 +4,7 @@ import re
 from collections.abc import Mapping
 from enum import Enum
 
-from attrs import Factory, frozen
+from attrs import Factory, evolve, frozen
 from markupsafe import Markup
 
 from meshswarm.api.dashboard.lists.choice import LISTS, list_page
@@ -14,11 +14,12 @@ from meshswarm.api.dashboard.models.host_page import host_page
 from meshswarm.api.dashboard.models.job_page import job_page
 from meshswarm.api.dashboard.models.overview import NO_STACK, Filter, flag, overview
 from meshswarm.api.dashboard.models.service_page import service_page
-from meshswarm.api.dashboard.models.survey import Scene
+from meshswarm.api.dashboard.models.survey import Scene, surveyed
 from meshswarm.api.dashboard.models.usage import percent
 from meshswarm.api.dashboard.rendering import TEMPLATES, render
 from meshswarm.api.dashboard.stream import pieces_event
 from meshswarm.model.access import Access, AccessRole
+from meshswarm.store.guards.own_stacks import own_view
 from meshswarm.store.lookups.standby import sets_of
 
 TEMPLATES.globals.update(
@@ -101,6 +102,9 @@ def sources_of(scene: Scene, subject: Subject) -> tuple[object, ...]:
 
 def drawn(scene: Scene, subject: Subject, before: Drawing | None = None) -> Drawing:
     """Return the drawing of a page; `before` itself if nothing has changed."""
+    if subject.access.hides_others:
+        view = own_view(scene.survey.view, subject.access)
+        scene = evolve(scene, survey=surveyed(view, scene.survey.at_ms))
     tone, news = flag(scene)
     top = Markup('<span id="flag" class="{}">{}</span>').format(tone, news)
     if subject.kind is Kind.TOP:

@@ -22,6 +22,7 @@ from meshswarm.api.dashboard.models.survey import Quorum, Scene, surveyed
 from meshswarm.api.dashboard.stream import BEAT_S, SHARE_OF_TURN, event
 from meshswarm.errors import Unavailable
 from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.store.guards.own_stacks import own_view
 
 log = logging.getLogger("meshswarm.api")
 
@@ -95,7 +96,7 @@ class Dashboard:
 
     def knows(self, subject: Subject) -> bool:
         """Return whether the stack, service, job or host of a page exists."""
-        view = self._backend.view
+        view = own_view(self._backend.view, subject.access)
         if subject.kind is Kind.STACK:
             return subject.name in stack_names(view)
         names = {Kind.SERVICE: view.service_ids, Kind.JOB: view.job_ids, Kind.HOST: view.node_ids}

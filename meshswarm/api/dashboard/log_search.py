@@ -15,6 +15,7 @@ from meshswarm.api.dashboard.rendering import page, with_error_page
 from meshswarm.api.exchange import backend_of, status_of
 from meshswarm.errors import MeshswarmError
 from meshswarm.reports.wording import instant
+from meshswarm.store.guards.own_stacks import own_view
 
 TAIL = 10_000
 """The last lines of each task that a search reads."""
@@ -57,7 +58,7 @@ async def _search(request: Request) -> Response:
             warnings.append(
                 f"The search failed: {'; '.join(filter(None, (error.message, error.hint)))}"
             )
-    view = backend.view
+    view = own_view(backend.view, caller.access)
     names = sorted({*view.stacks, *view.service_ids, *view.job_ids})[:MAX_OFFERED]
     values = asked | {"found": found, "warnings": warnings, "names": names}
     return page(request, caller, "log_search.html", status, **values)

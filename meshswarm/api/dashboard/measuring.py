@@ -8,14 +8,20 @@ from contextlib import suppress
 from attrs import evolve
 
 from meshswarm.actions.standby.copies import copy_statuses
+from meshswarm.actions.vitals import requests_now
 from meshswarm.answers import NodeStats
 from meshswarm.api.backend import LOCAL_ADMIN, Backend
 from meshswarm.api.dashboard.drawing import Kind, Subject
 from meshswarm.api.dashboard.lists.choice import LISTS
 from meshswarm.api.dashboard.models.usage import KEPT_MS, Usage, with_round
+from meshswarm.api.dashboard.models.week import Week, week_of
+from meshswarm.client import Client
 from meshswarm.errors import MeshswarmError
+from meshswarm.formats import codec
 from meshswarm.ids import NodeId, ServiceId
+from meshswarm.mesh.peers import Lane
 from meshswarm.model.node import NodeState
+from meshswarm.model.vitals import WEEK, Point
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.view import View
 
@@ -100,7 +106,18 @@ class Measurer:
                     tasks = len(view.tasks_by_node.get(node.id, ())) if node.id in detailed else 0
                     await asyncio.sleep(1 / NODES_PER_S + tasks / TASKS_PER_S)
         usage = await asyncio.to_thread(with_round, self.usage, view, answers, services, now_ms())
-        self.usage = evolve(usage, copies=await copy_statuses(client, view) if services else {})
+        copies = await copy_statuses(client, view) if services else {}
+        requests, weeks = await requests_now(client, view), await self._weeks(client)
+        self.usage = evolve(usage, copies=copies, requests=requests, weeks=weeks)
+
+    async def _weeks(self, client: Client) -> dict[str, Week]:
+        """Return the week of each open page that has points."""
+        weeks, kinds = {}, {Kind.SERVICE: "service", Kind.HOST: "node"}
+        for subject in {f"{kinds[x.kind]}/{x.name}" for x in self._subjects() if x.kind in kinds}:
+            data = b"".join((await client.call(Lane.DATA, WEEK, subject)).payloads)
+            if points := await asyncio.to_thread(codec.decode, data, list[Point]):
+                weeks[subject] = await asyncio.to_thread(week_of, points)
+        return weeks
 
 
 def targets(view: View, pages: Collection[tuple[Kind, str]]) -> tuple[set[ServiceId], set[NodeId]]:

@@ -14,8 +14,10 @@ from meshswarm.api.dashboard.models.overview import Filter
 from meshswarm.api.dashboard.models.services import Condition
 from meshswarm.api.dashboard.rendering import Handler, page, with_error_page
 from meshswarm.api.dashboard.stream import event_stream
+from meshswarm.api.exchange import backend_of
 from meshswarm.cluster.clients.needs import TABLE_NEEDS
 from meshswarm.errors import Invalid, NotFound
+from meshswarm.model.access import check_reader
 from meshswarm.store.view import Table
 
 MAX_VALUE_CHARS = 256
@@ -107,6 +109,8 @@ async def _live(request: Request) -> Response:
 async def _logs(request: Request) -> Response:
     """Stream the output of a service's tasks."""
     subject = _subject(request, Kind.SERVICE)
+    service = backend_of(request).view.service_named(subject.name)
+    check_reader(subject.access, service.spec.stack if service else None, "these logs")
     return event_stream(_dashboard(request).logs.events(subject.name, subject.replica))
 
 

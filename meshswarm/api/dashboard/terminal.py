@@ -26,6 +26,7 @@ from meshswarm.errors import Invalid, NotFound, Unavailable
 from meshswarm.mesh.peers import Peer
 from meshswarm.model.access import AccessRole, Need
 from meshswarm.model.pipe import MAX_SIDE, PIECE_BYTES, PipeKind, PipeRequest, WindowSize
+from meshswarm.store.guards.own_stacks import own_view
 
 RUNNING_COMMANDS = Need(AccessRole.DEPLOY, "running commands in tasks")
 
@@ -43,7 +44,8 @@ _open: WeakKeyDictionary[Backend, dict[str, _Terminal]] = WeakKeyDictionary()
 
 
 async def _page(request: Request) -> Response:
-    caller, view = caller_of(request, RUNNING_COMMANDS), backend_of(request).view
+    caller = caller_of(request, RUNNING_COMMANDS)
+    view = own_view(backend_of(request).view, caller.access)
     task = view.find_task(request.path_params["task"])
     node = view.nodes.get(task.node_id) if task.node_id else None
     host = node.name if node else "no node"

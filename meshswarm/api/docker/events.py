@@ -32,6 +32,8 @@ from meshswarm.api.docker.replies import encoded
 from meshswarm.api.exchange import backend_of, refusal
 from meshswarm.cluster.clients.needs import visible
 from meshswarm.errors import Invalid
+from meshswarm.model.access import Access
+from meshswarm.store.guards.own_stacks import own_view
 from meshswarm.store.view import Table, View
 
 FILTERS = (
@@ -54,7 +56,9 @@ async def events(request: Request) -> Response:
     kinds = filters["type"] or set(event_json.TYPES.values()) - {"task"}
     asked = {table for table, kind in event_json.TYPES.items() if kind in kinds}
     tables = visible(caller, frozenset(asked if filters.equals("scope", "swarm") else ()))
-    stream = _Events(_Swarm(backend_of(request), tables, filters, since_ms, until_ms))
+    stream = _Events(
+        _Swarm(backend_of(request), tables, filters, (since_ms, until_ms), caller.access)
+    )
     engine = engine_of(request)
     may_see = caller.access.role.includes(USING_THE_ENGINE.role)
     if may_see and filters.equals("scope", "local") and await engine.version():
@@ -70,15 +74,15 @@ class _Swarm:
         backend: Backend,
         tables: frozenset[Table],
         filters: Filters,
-        since_ms: int | None,
-        until_ms: int | None,
+        times_ms: tuple[int | None, int | None],
+        access: Access,
     ) -> None:
         self._feed = backend.feed
-        self._view = backend.view
+        self._view = own_view(backend.view, access)
         self._tables = tables
         self._filters = filters
-        self._since_ms = since_ms
-        self._until_ms = until_ms
+        self._since_ms, self._until_ms = times_ms
+        self._access = access
 
     async def tell_past(self, write: Write) -> None:
         """Write the events after `since` that the state still shows."""
@@ -99,7 +103,8 @@ class _Swarm:
             async with asyncio.timeout(left_s):
                 while True:
                     await watch.wait()
-                    before, (self._view, keys) = self._view, watch.take()
+                    before, (view, keys) = self._view, watch.take()
+                    self._view = own_view(view, self._access)
                     if keys is not None:
                         ours = frozenset(key for key in keys if key[0] in self._tables)
                         await self._tell(before, event_json.objects_of(ours), write)

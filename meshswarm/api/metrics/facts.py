@@ -10,6 +10,7 @@ from attrs import frozen
 from meshswarm.control.scheduling.loads import Load, load_of
 from meshswarm.control.services.replica_counts import Replicas, replicas_of
 from meshswarm.features.alerts.decide.firing import firing
+from meshswarm.ids import ServiceId
 from meshswarm.model.alert import Alert
 from meshswarm.model.job import Job, Run
 from meshswarm.model.node import Node
@@ -17,6 +18,7 @@ from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Service
 from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.task import TaskState
+from meshswarm.model.vitals import Requests
 from meshswarm.store.lookups.jobs import last_result
 from meshswarm.store.view import View
 
@@ -54,6 +56,7 @@ class Facts:
         self.now_ms = now_ms
         self.copies: Statuses = {}
         """The answers of the standbys."""
+        self.requests: Mapping[ServiceId, Requests] = {}
 
     @cached_property
     def nodes(self) -> list[tuple[Node, Load]]:

@@ -15,6 +15,7 @@ from starlette.responses import Response, StreamingResponse
 from starlette.routing import Route
 
 from meshswarm.actions.standby.copies import copy_statuses
+from meshswarm.actions.vitals import requests_now
 from meshswarm.api.access import caller_of
 from meshswarm.api.backend import LOCAL_ADMIN
 from meshswarm.api.exchange import backend_of
@@ -23,6 +24,7 @@ from meshswarm.api.metrics.metric import exposition
 from meshswarm.api.metrics.table import OF_CLUSTER, OF_MANAGER
 from meshswarm.api.metrics.targets import ROLES, Query, Target, group_of
 from meshswarm.errors import Invalid, NotFound, Unavailable
+from meshswarm.model.access import check_reader
 
 TEXT_FORMAT = "text/plain; version=0.0.4; charset=utf-8"
 
@@ -66,7 +68,7 @@ def _exporter_of(request: Request) -> _Exporter:
 
 async def metrics(request: Request) -> Response:
     """Answer with the metrics in Prometheus' text format."""
-    caller_of(request)
+    check_reader(caller_of(request).access, None, "the metrics of all stacks")
     backend, exporter = backend_of(request), _exporter_of(request)
     offers = request.headers.get("accept-encoding", "").replace(" ", "").split(",")
     compressed = "gzip" in offers
@@ -75,6 +77,7 @@ async def metrics(request: Request) -> Response:
         manager, cluster = backend.manager, backend.settings.cluster.name
         facts = Facts(cluster, manager.status(), backend.view, manager.proposals.log_time_ms())
         facts.copies = copies
+        facts.requests = await requests_now(backend.client_of(LOCAL_ADMIN), facts.view)
         text = await asyncio.to_thread(exporter.text, facts, compressed=compressed)
     headers = {"Content-Type": TEXT_FORMAT, "Vary": "Accept-Encoding"}
     return Response(text, headers=headers | ({"Content-Encoding": "gzip"} if compressed else {}))
@@ -82,7 +85,7 @@ async def metrics(request: Request) -> Response:
 
 async def discovery(request: Request) -> Response:
     """Answer with the targets of a role, as Prometheus' `http_sd_config` reads them."""
-    caller_of(request)
+    check_reader(caller_of(request).access, None, "the metrics of all stacks")
     role, view = request.path_params["role"], backend_of(request).view
     if role not in ROLES:
         raise NotFound(f"there is no role {role!r:.40}", hint=f"use one of {', '.join(ROLES)}")

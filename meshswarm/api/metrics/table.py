@@ -19,8 +19,10 @@ from meshswarm.model.entry import Certificate
 from meshswarm.model.job import Run, RunPhase
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.rollout import Rollout
+from meshswarm.model.service import ServiceSpec
 from meshswarm.model.standby import CopyState, Standby, VolumeSet
 from meshswarm.model.task import TaskState
+from meshswarm.model.vitals import Requests
 from meshswarm.store.lookups.alerts import queue_of
 from meshswarm.store.lookups.jobs import has_failed
 from meshswarm.store.lookups.standby import sorted_sets
@@ -91,6 +93,11 @@ _own = Each[Any]((), lambda facts: (facts.status,), lambda _: ())
 _timed = Each[Any]((), lambda facts: (facts.status["metrics"],), lambda _: ())
 _peer = Each[Any](("peer",), lambda facts: facts.status["peers"], lambda one: (one["name"],))
 _node = Each[tuple[Node, Load]](("node",), lambda facts: facts.nodes, lambda one: (one[0].name,))
+_requests = Each[tuple[ServiceSpec, Requests]](
+    ("service", "stack"),
+    lambda f: [(x.spec, f.requests[k]) for k, x in f.view.services.items() if k in f.requests],
+    lambda one: (one[0].name, one[0].stack or ""),
+)
 _service = Each[ServiceFacts](("service", "stack"), lambda facts: facts.services, _service_labels)
 _rollout = Each[tuple[ServiceFacts, Rollout]](
     ("service", "stack"), _rollouts, lambda one: _service_labels(one[0])
@@ -160,12 +167,18 @@ OF_MANAGER = {
         _timed("journal_size_bytes", "Size of the log on disk.", lambda m: m["journal_bytes"]),
         _timed("journal_free_bytes", "Free space on the log's disk.", lambda m: m["free_bytes"]),
     ),
+    "Requests through the entry in the last minute": (
+        _requests("service_requests_per_second", "Rate of answers.", lambda r: r[1].per_s),
+        _requests("service_error_ratio", "Share of 5xx answers.", lambda r: r[1].error_share),
+        _requests("service_latency_p95_seconds", "Time within which 95 % were answered.",
+                  lambda r: r[1].p95_ms / 1_000 if r[1].per_s else None),
+    ),
     "Lag of standby copies": (
         _copy("standby_lag_seconds", "Age of a copy. Left out if its node does not say it in 1 s.",
               lambda c: _seconds(c[2])),
     ),
 }
-"""The metrics in which managers differ. Only the lags cost more in a larger cluster."""
+"""The metrics in which managers differ. Only lags and requests cost more in a larger cluster."""
 
 OF_CLUSTER = {
     "Cluster": (

@@ -1,5 +1,6 @@
 """`meshswarm client`: let people and programs use the cluster, and take that back."""
 
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -26,6 +27,15 @@ from meshswarm.settings import ClientRow
 from meshswarm.store.view import Table, View
 
 app = typer.Typer(no_args_is_help=True, help="Manage who may use the cluster.")
+
+
+HideOthers = Annotated[
+    bool,
+    typer.Option(
+        "--hide-others",
+        help="With --stack, hide the logs, variables and events of all other stacks.",
+    ),
+]
 
 
 @app.command("add")
@@ -66,6 +76,7 @@ def add(
         ),
     ] = None,
     output: Output = None,
+    hide_others: HideOthers = False,
 ) -> None:
     """Add a client, and print the command that gives it access.
 
@@ -77,11 +88,14 @@ def add(
     options = options_of(ctx, output)
     if stacks and ctx.get_parameter_source("role").name == "DEFAULT":  # type: ignore[union-attr]
         role = AccessRole.DEPLOY
+    if hide_others and not stacks:
+        raise typer.BadParameter("it needs --stack", param_hint="--hide-others")
     _check(name, key)
     cluster = cluster_used(options)
     pair = keys.generate() if key is None else None
     public_key = pair.public if pair is not None else (key or "").encode()
-    managers = ask(options, lambda client: add_client(client, name, public_key, role, stacks or []))
+    put = partial(add_client, role=role, stacks=stacks or [], hides_others=hide_others)
+    managers = ask(options, lambda client: put(client, name, public_key))
     if pair is None:
         say(f"{name} may use the cluster with this client.toml, in the folder of client.key:")
         text = context_text(cluster, name, "client.key", managers)
@@ -149,6 +163,7 @@ def ls(
         Column("ROLE", "role", is_kept=True),
         Column("STACKS", lambda row: row["stacks"] or "all"),
         Column("AGE", "age"),
+        Column("READS", lambda row: "its stacks" if row["hides_others"] else "all", is_wide=True),
         Column("PUBLIC KEY", "public_key", is_wide=True),
     )
 
@@ -167,6 +182,7 @@ def client_row(member: Member, now_ms: int) -> Row:
         "id": member.id,
         "role": member.access.role.value,
         "stacks": list(member.access.stacks),
+        "hides_others": member.access.hides_others,
         "public_key": member.public_key.decode(),
         "created_at": instant(member.since_ms),
         "age": age(member.since_ms, now_ms),

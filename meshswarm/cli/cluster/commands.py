@@ -53,6 +53,7 @@ app = typer.Typer(
 )
 app.command("create")(hosts.create)
 app.command("upgrade")(hosts.upgrade)
+app.command("reboot")(hosts.reboot)
 app.command("init")(init)
 app.add_typer(join_tokens.app, name="token")
 app.command("backup")(backup)

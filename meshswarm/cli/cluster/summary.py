@@ -1,10 +1,11 @@
 """`meshswarm status`: say in a few lines whether all is well."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 import typer
 
 from meshswarm.actions.doctor.data_checks import check_services
+from meshswarm.actions.vitals import requests_now
 from meshswarm.answers import Answer, leader_of
 from meshswarm.cli.cluster import commands
 from meshswarm.cli.contexts.connection import ask
@@ -16,13 +17,16 @@ from meshswarm.control.explain.standby import findings
 from meshswarm.control.explain.why import is_down, why
 from meshswarm.errors import Unavailable
 from meshswarm.features.alerts.decide.firing import firing
-from meshswarm.formats.wording import count
-from meshswarm.model.alert import ON_HOLD
+from meshswarm.formats.wording import count, listed
+from meshswarm.ids import ServiceId
+from meshswarm.model.alert import ON_HOLD, AlertKind
 from meshswarm.model.node import Availability, NodeState
 from meshswarm.model.task import TaskState
+from meshswarm.model.vitals import Requests
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.managers import differences
 from meshswarm.store.lookups.backups import is_held
+from meshswarm.store.lookups.vitals import new_digest
 from meshswarm.store.view import View
 
 MOST_TOLD = 10
@@ -52,12 +56,18 @@ async def _look(client: Client) -> list[str]:
     if leader_of(answers) is None:
         return []
     try:
-        return summary(await client.read(), answers, now_ms())
+        view = await client.read()
+        return summary(view, answers, now_ms(), await requests_now(client, view))
     except Unavailable:
         return []
 
 
-def summary(view: View, answers: Sequence[Answer], at_ms: int) -> list[str]:
+def summary(
+    view: View,
+    answers: Sequence[Answer],
+    at_ms: int,
+    requests: Mapping[ServiceId, Requests] | None = None,
+) -> list[str]:
     """Return the verdict, a line for each trouble, and the size of the cluster."""
     found, nodes = list(dict.fromkeys(_troubles(view, answers, at_ms))), view.nodes.values()
     lines = [f"not all is well: {count(len(found), 'problem')}" if found else "all is well"]
@@ -65,12 +75,18 @@ def summary(view: View, answers: Sequence[Answer], at_ms: int) -> list[str]:
     ready = sum(node.state is NodeState.READY and not node.sickness for node in nodes)
     services = sum(not one.spec.mode.is_job for one in view.services.values())
     lines.append(f"{ready} of {count(len(view.nodes), 'node')} ready, {count(services, 'service')}")
+    busy = (pair for pair in (requests or {}).items() if pair[1].per_s)
+    for key, one in sorted(busy, key=lambda x: (-x[1].error_share, -x[1].per_s))[:MOST_TOLD]:
+        lines += [f"{view.services[key].spec.name}: {one}"] if key in view.services else []
+    if names := [one.spec.name for one in view.sorted_services() if new_digest(view, one)]:
+        lines.append(f"there are new images for {listed(names, most=MOST_TOLD)}")
     return [*lines, "for more: meshswarm why NAME, or meshswarm doctor"] if found else lines
 
 
 def _troubles(view: View, answers: Sequence[Answer], at_ms: int) -> Iterator[str]:
     """Yield the alerts, and the troubles that have not lasted long enough to raise an alert."""
     alerts = firing(view, max(at_ms, view.clock_ms))
+    alerts = [one for one in alerts if one.kind is not AlertKind.NEW_IMAGE]
     yield from (one.message for one in alerts if not one.cause)
     told = {one.subject for one in alerts if not one.cause}
     yield from (one.what for one in check_services(view, told))

@@ -80,7 +80,7 @@ Roots = Annotated[
 Email = Annotated[Text, _option("--email", "ADDRESS", "The contact of a new account there.")]
 DnsCommand = Annotated[
     Text,
-    _option("--dns-command", "PATH", "A program on all managers that sets records for wildcards."),
+    _option("--dns-command", "PATH", "A program on all managers that answers the DNS challenge."),
 ]
 HttpPort = Annotated[int | None, _port("--http-port", "The port for HTTP. At first 80.")]
 HttpsPort = Annotated[int | None, _port("--https-port", "The port for HTTPS. At first 443.")]

@@ -149,7 +149,8 @@ def floating_row(view: View, entry: HttpEntry) -> Row:
 def route_row(view: View, part: Routed, router: Router) -> Row:
     """Return one router of a service."""
     tasks = (endpoint_of(view, task) for task in view.tasks_of(part.source.id))
-    tls = "auto" if router.certificates else "self-signed"
+    source = "own" if router.secrets else "dns" if router.uses_dns else "auto"
+    tls = source if router.certificates else "self-signed"
     return {
         "service": part.source.name,
         "router": router.name,

@@ -17,7 +17,7 @@ from meshswarm.cli.hosts.dialogue import (
     Yes,
 )
 from meshswarm.cli.nodes.new_node import Address, Runtimes, checked_runtimes
-from meshswarm.cli.terminal.options import options_of
+from meshswarm.cli.terminal.options import Seconds, options_of
 
 
 def create(
@@ -105,16 +105,19 @@ def add(
     add_node(options_of(ctx, None), host, manager, chosen)
 
 
+KnownHosts = Annotated[
+    list[str] | None,
+    typer.Argument(
+        metavar="[USER@HOST]...",
+        help="The hosts, as you name them to ssh.",
+        show_default="all that this machine has created, added or upgraded",
+    ),
+]
+
+
 def upgrade(
     ctx: typer.Context,
-    hosts: Annotated[
-        list[str] | None,
-        typer.Argument(
-            metavar="[USER@HOST]...",
-            help="The hosts to upgrade, as you name them to ssh.",
-            show_default="all that this machine has created, added or upgraded",
-        ),
-    ] = None,
+    hosts: KnownHosts = None,
     wheels: WheelFolder = None,
     ssh_config: SshConfig = None,
     timeout: NodeTimeout = NODE_S,
@@ -134,3 +137,29 @@ def upgrade(
         wheels=wheels, ssh_config=ssh_config, timeout_s=timeout, yes=yes, dry_run=dry_run
     )
     upgrade_cluster(options_of(ctx, None), hosts or (), chosen)
+
+
+def reboot(
+    ctx: typer.Context,
+    hosts: KnownHosts = None,
+    if_needed: Annotated[
+        bool, typer.Option("--if-needed", help="Reboot only the hosts whose updates ask for it.")
+    ] = False,
+    ssh_config: SshConfig = None,
+    timeout: NodeTimeout = Seconds(900),
+    yes: Yes = False,
+    dry_run: DryRun = False,
+) -> None:
+    """Reboot the hosts by SSH, one at a time.
+
+    Tasks and databases with a standby move away first. Before the next host, the command waits for
+    all nodes, replicas and copies. It stops at the first host that does not return.
+
+    Example: `meshswarm cluster reboot --if-needed`
+    """
+    from meshswarm.cli.hosts.over_ssh import Choices, reboot_cluster
+
+    chosen = Choices(
+        wheels=None, ssh_config=ssh_config, timeout_s=timeout, yes=yes, dry_run=dry_run
+    )
+    reboot_cluster(options_of(ctx, None), hosts or (), chosen, if_needed=if_needed)

@@ -1,4 +1,4 @@
-"""Carry out `cluster create`, `node add` and `cluster upgrade`, and keep the user's context."""
+"""Carry out `cluster create`, `node add`, `cluster upgrade` and `cluster reboot`."""
 
 from collections.abc import Iterable, Sequence
 from functools import partial
@@ -6,13 +6,13 @@ from pathlib import Path
 
 from attrs import evolve, field, frozen
 
-from meshswarm.actions.hosts import joining, known, upgrade
+from meshswarm.actions.hosts import joining, known, reboot, upgrade
 from meshswarm.actions.hosts.health import Health, health_of
 from meshswarm.actions.hosts.host import Ask, Host, Job
 from meshswarm.actions.hosts.overlay_trial import Verdict, try_overlay
 from meshswarm.cli.contexts.connection import ask, cluster_used
 from meshswarm.cli.hosts.dialogue import agree, new_job, opened
-from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.messages import say, say_notice
 from meshswarm.cli.terminal.options import Options
 from meshswarm.contexts import named
 from meshswarm.contexts.files import choose, named_contexts, named_folder
@@ -20,6 +20,8 @@ from meshswarm.contexts.known_managers import doubt_managers
 from meshswarm.contexts.line import context_in, context_of
 from meshswarm.errors import Conflict, NotFound, Unavailable
 from meshswarm.formats.pasted_line import CONTEXT, decode
+from meshswarm.formats.wording import listed
+from meshswarm.model.node import NodeState
 from meshswarm.settings import ManagerRow
 
 
@@ -146,20 +148,48 @@ def upgrade_cluster(options: Options, destinations: Sequence[str], chosen: Choic
     cluster_id, asking = cluster_used(options).id, partial(ask, options)
     doubt_managers()
     remembered = known.load(cluster_id)
-    if not destinations:
-        names = {member.name for member in asking(health_of).members.values()}
-        destinations = [to for name, to in remembered.hosts.items() if name in names]
-    if not destinations:
-        raise NotFound(
-            "this machine does not know the hosts of the cluster",
-            hint="name them once: `meshswarm cluster upgrade USER@HOST...`",
-        )
+    destinations = destinations or _known_hosts(cluster_id, asking(health_of), "upgrade")
     job = new_job(chosen.wheels, docker=False)
     with opened(destinations, chosen.ssh_config or remembered.config) as hosts:
         plan = upgrade.plan_upgrade(hosts, job.goal, _health(cluster_id, hosts, chosen, asking))
         if agree(plan, yes=chosen.yes, dry_run=chosen.dry_run):
             _remember(cluster_id, hosts, chosen, is_manager=False)
             upgrade.upgrade(hosts, job, asking, chosen.timeout_s)
+
+
+def reboot_cluster(
+    options: Options, destinations: Sequence[str], chosen: Choices, *, if_needed: bool
+) -> None:
+    """Reboot these hosts, or else all known hosts, of the cluster that commands use."""
+    cluster_id, asking = cluster_used(options).id, partial(ask, options)
+    health, remembered = asking(reboot.whole_health), known.load(cluster_id)
+    if down := [one.name for one in health.view.sorted_nodes() if one.state is NodeState.DOWN]:
+        hint = f"start it, or remove it: meshswarm node rm {down[0]}"
+        raise Conflict(f"no host is rebooted while {down[0]} is down", hint=hint)
+    if not destinations:
+        destinations = _known_hosts(cluster_id, health, "reboot")
+        if unknown := sorted(health.view.node_ids.keys() - remembered.hosts.keys()):
+            say(
+                f"warning: these nodes are left out, unless you name their hosts: {listed(unknown)}"
+            )
+    with opened(destinations, chosen.ssh_config or remembered.config) as hosts:
+        plan = reboot.plan_reboot(hosts, health, if_needed=if_needed)
+        due = [
+            one for name, steps in plan.steps.items() for one in hosts if steps and one.name == name
+        ]
+        if agree(plan, yes=chosen.yes, dry_run=chosen.dry_run) and due:
+            _remember(cluster_id, hosts, chosen, is_manager=False)
+            reboot.reboot(due, asking, chosen.timeout_s, say_notice)
+
+
+def _known_hosts(cluster_id: str, health: Health, command: str) -> list[str]:
+    names = {member.name for member in health.members.values()}
+    if found := [to for name, to in known.load(cluster_id).hosts.items() if name in names]:
+        return found
+    raise NotFound(
+        "this machine does not know the hosts of the cluster",
+        hint=f"name them once: `meshswarm cluster {command} USER@HOST...`",
+    )
 
 
 def _health(cluster_id: str, hosts: Sequence[Host], chosen: Choices, asking: Ask) -> Health:

@@ -5,7 +5,9 @@ from typing import Annotated
 import typer
 from attrs import evolve
 
+from meshswarm.actions.events import ignore
 from meshswarm.actions.logs.choice import services_of, services_with_logs
+from meshswarm.actions.logs.kept import find_kept_logs
 from meshswarm.actions.services.names import full_name
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.logs.stream import (
@@ -24,7 +26,8 @@ from meshswarm.cli.project.choice import folder_of, stack_of
 from meshswarm.cli.terminal.complete import complete_log
 from meshswarm.cli.terminal.options import Output, Stale, When, options_of
 from meshswarm.client import Client
-from meshswarm.store.view import Table
+from meshswarm.errors import NotFound
+from meshswarm.store.view import Table, View
 
 
 def logs(
@@ -59,12 +62,29 @@ def logs(
 
     async def run(client: Client) -> None:
         view = await client.read(Table.STACKS, Table.SERVICES, Table.JOBS, Table.RUNS)
-        meant = [one if one in view.stacks else full_name(view, one) for one in targets or ()]
+        meant = [await _meant(client, view, one) for one in targets or ()]
         names = [name for target in meant for name in services_of(view, target)]
         stacks = [one for one in meant if one in view.stacks and one not in view.service_ids]
-        if folder is not None:
+        if folder and folder.stack not in view.stacks and await _has_kept(client, folder.stack):
+            names = [folder.stack]
+        elif folder is not None:
             names, stacks = services_with_logs(view, stack_of(view, folder)), [folder.stack]
         request = request_of(names, follow, tail, since, until, timestamps, grep)
         await print_logs(client, options, evolve(request, stacks=stacks, has_prefix=not no_prefix))
 
     ask(options, run)
+
+
+async def _meant(client: Client, view: View, text: str) -> str:
+    """Return the full name, also of a removed service whose logs the nodes keep."""
+    try:
+        return text if text in view.stacks else full_name(view, text)
+    except NotFound:
+        for name in (text, f"{folder_of().stack}_{text}"):
+            if await _has_kept(client, name):
+                return name
+        raise
+
+
+async def _has_kept(client: Client, name: str) -> bool:
+    return bool(await find_kept_logs(client, await client.read(Table.NODES), [name], None, ignore))

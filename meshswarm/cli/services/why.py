@@ -9,6 +9,7 @@ import typer
 
 from meshswarm.actions.checks.network_warnings import service_warnings
 from meshswarm.actions.services.names import full_name
+from meshswarm.actions.vitals import requests_now, requests_row
 from meshswarm.actions.waiting.crash_output import last_lines
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.project.choice import folder_of, services_in, stack_of
@@ -171,6 +172,10 @@ async def _explained(
     of_job = why_job(view, job, moment) if job else None
     report = of_job.run if of_job else explain(view, view.find_service(name), moment)
     traffic = {} if of_job else traffic_document(view, view.find_service(name))
+    if traffic:
+        requests = (await requests_now(client, view)).get(view.find_service(name).id)
+        traffic["traffic"][:0] = [f"in the last minute: {requests}"] if requests else []
+        traffic |= requests_row(requests)
     lines = [*of_job.summary] if of_job and is_read else []
     if report is not None and is_read:
         lines += in_lines(report, moment, await _crashes(client, report))

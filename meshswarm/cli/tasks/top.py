@@ -14,6 +14,7 @@ from rich.text import Text
 
 from meshswarm.actions.services import names
 from meshswarm.actions.stacks.folder import find_folder
+from meshswarm.actions.vitals import requests_now
 from meshswarm.answers import NodeStats
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.project.choice import services_in
@@ -25,6 +26,7 @@ from meshswarm.cli.terminal.options import Format, Options, Output, Seconds, opt
 from meshswarm.cli.terminal.output import Drawn, is_terminal, show, show_document
 from meshswarm.client import Client
 from meshswarm.errors import MeshswarmError
+from meshswarm.formats.wording import count
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeState
 from meshswarm.store.view import Table, View
@@ -127,7 +129,7 @@ async def _print_once(
             say(f"warning: {node.name} is {node.state.value} and was not measured")
         elif after[node.id] is before[node.id]:
             say(f"warning: {node.name} answered only once, so its processor time is not known")
-    looked = usage(view, before, after, sort, only)
+    looked = usage(view, before, after, sort, only, await requests_now(client, view))
     match options.format:
         case Format.JSON | Format.YAML:
             show_document(options, looked.document())
@@ -151,7 +153,7 @@ async def _live(client: Client, interval_s: float, sort: str, only: Collection[s
         while not ends.is_set():
             view = await _read(client)
             after = await measured(client, view)
-            looked = usage(view, before, after, sort, only)
+            looked = usage(view, before, after, sort, only, await requests_now(client, view))
             live.update(drawn(looked, console.height, interval_s), refresh=True)
             with suppress(TimeoutError):
                 async with asyncio.timeout(interval_s if before else SNAPSHOT_S):
@@ -222,8 +224,9 @@ def drawn(looked: Usage, height: int, interval_s: float) -> RenderableType:
     tasks = evolve(looked.tasks, rows=looked.tasks.rows[:room])
     parts: list[RenderableType] = [
         Text(
-            f"meshswarm top: {len(looked.nodes.rows)} nodes, {len(looked.services.rows)} services, "
-            f"{len(looked.tasks.rows)} tasks; every {interval_s:g} s, q ends",
+            f"meshswarm top: {count(len(looked.nodes.rows), 'node')}, "
+            f"{count(len(looked.services.rows), 'service')}, "
+            f"{count(len(looked.tasks.rows), 'task')}; every {interval_s:g} s, q ends",
             style="bold",
         )
     ]

@@ -8,13 +8,15 @@ from collections.abc import Collection, Mapping
 
 from attrs import frozen
 
+from meshswarm.actions.vitals import requests_row
 from meshswarm.answers import NodeStats
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.cli.terminal.rows import node_name, running_text, service_row
 from meshswarm.formats.wording import size
-from meshswarm.ids import NodeId
+from meshswarm.ids import NodeId, ServiceId
 from meshswarm.model.service import Mode
 from meshswarm.model.task import Task
+from meshswarm.model.vitals import Requests
 from meshswarm.reports.tasks import busy_cores, task_cores
 from meshswarm.store.view import View
 
@@ -45,6 +47,7 @@ def usage(
     after: Measures,
     sort: str = "cpu",
     only: Collection[str] | None = None,
+    requests: Mapping[ServiceId, Requests] | None = None,
 ) -> Usage:
     """Return the rows in the order of `sort`. Processor time needs two measurements of a node."""
     live = [task for task in view.tasks.values() if task.is_live]
@@ -53,18 +56,19 @@ def usage(
         (_task_row(view, task, before, after) for task in live),
         key=lambda row: str(row["name"]),
     )
-    services = [
-        _service_row(view, name, tasks)
-        for name in sorted(view.service_ids)
+    services: list[Row] = [
+        {**_service_row(view, name, tasks), **requests_row((requests or {}).get(key))}
+        for name, key in sorted(view.service_ids.items())
         if only is None or name in only
     ]
     nodes = [
         _node_row(view, node.id, before.get(node.id), after.get(node.id))
         for node in view.sorted_nodes()
     ]
+    columns = (*_service_columns(view), *(REQUEST_COLUMNS if requests else ()))
     return Usage(
         nodes=Listing(columns=NODE_COLUMNS, rows=nodes),
-        services=Listing(columns=_service_columns(view), rows=_sorted(services, sort)),
+        services=Listing(columns=columns, rows=_sorted(services, sort)),
         tasks=Listing(columns=TASK_COLUMNS, rows=_sorted(tasks, sort), id_key="id"),
     )
 
@@ -91,6 +95,11 @@ NODE_COLUMNS = (
     Column("CPUS", "cpus"),
     Column("MEMORY", _of_total, is_kept=True),
     Column("TASKS", "tasks"),
+)
+REQUEST_COLUMNS = (
+    Column("REQUESTS/S", "requests_per_s"),
+    Column("ERRORS %", "error_percent", is_kept=True),
+    Column("P95 MS", "latency_p95_ms"),
 )
 TASK_COLUMNS = (
     Column("TASK", "name", is_kept=True),

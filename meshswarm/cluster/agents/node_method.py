@@ -35,6 +35,8 @@ class NodeMethod:
     """A further check for clients, such as that of their stacks."""
     check_worker: Check | None = None
     """The check for workers; None if workers may not use the method."""
+    is_by_stack: bool = False
+    """Whether the manager sets `stacks` in the body, if the caller may read only some stacks."""
 
     def check(self, view: View, call: NodeCall) -> None:
         """Raise `Denied` unless the call is allowed."""

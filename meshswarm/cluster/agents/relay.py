@@ -5,22 +5,25 @@ asks the agent. All of this uses the bulk lane.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any
 
 from meshswarm.cluster.agents.last_heard import LastHeard
 from meshswarm.cluster.agents.node_method import NodeCall, NodeMethod
 from meshswarm.cluster.agents.sessions import AgentSessions
 from meshswarm.cluster.consensus.driver import Driver
 from meshswarm.errors import Conflict, Invalid, NotFound, Unavailable
+from meshswarm.formats import codec
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.links import Link
 from meshswarm.mesh.node_links import CALL, ON_AGENT, STREAM, WAY
 from meshswarm.mesh.peers import EVERYONE, Lane, Peer, PeerRole
 from meshswarm.mesh.requests import Chunk, Reply, Request
+from meshswarm.model.access import check_reader
 from meshswarm.model.entry import STATUS
 from meshswarm.model.node import Node
 from meshswarm.model.task import Task
-from meshswarm.store.command_access import Touched, check_stacks
+from meshswarm.store.command_access import Touched, check_stacks, stack_of
 from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
 from meshswarm.store.view import View
 
@@ -70,6 +73,11 @@ class Relay:
 
     async def _logs(self, request: Request) -> AsyncIterator[Chunk]:
         """Stream a task's output."""
+        if (access := request.peer.access).hides_others:
+            task = _task(view := self._driver.feed.view, request)
+            check_reader(
+                access, task.stack or stack_of(task.service_name, access.stacks, view), "this log"
+            )
         link, method = self._way_to_task(request)
         async with link.stream(Lane.BULK, method, request.body) as chunks:
             async for chunk in chunks:
@@ -229,6 +237,8 @@ class NodeRelay:
             raise NotFound(f"agents do not answer `{method:.100}`")
         call = NodeCall(peer=request.peer, node_id=node.id, method=method, body=body)
         self.methods[method].check(self._view(), call)
+        if self.methods[method].is_by_stack and request.peer.access.hides_others:
+            body = codec.structure(body, dict[str, Any]) | {"stacks": request.peer.access.stacks}
         if (link := self._link_to(node.id)) is not None:
             return link, ON_AGENT + method, body
         if "forwarded" in rest:

@@ -1,9 +1,8 @@
-"""Show rows to clients of release 0.3, which cannot decode `DesiredState.FETCHED` and the
-`LATER_KINDS` of alerts."""
+"""Show rows to clients of earlier releases, which cannot decode later states and alerts."""
 
 from attrs import evolve
 
-from meshswarm.model.alert import LATER_KINDS, Notification
+from meshswarm.model.alert import LATER_KINDS, OBSERVED_KINDS, AlertKind, Notification
 from meshswarm.model.task import DesiredState, Task
 from meshswarm.store.feed import Delta
 from meshswarm.store.persistent_map import Map
@@ -15,31 +14,38 @@ def is_earlier_client(body: object) -> bool:
     return not (isinstance(body, dict) and body.get("knows_fetched") is True)
 
 
+def unknown_alerts(body: object) -> frozenset[AlertKind]:
+    """Return the kinds of alerts that the sender of this request cannot decode."""
+    if is_earlier_client(body):
+        return LATER_KINDS
+    return frozenset() if isinstance(body, dict) and "knows_vitals" in body else OBSERVED_KINDS
+
+
 def earlier_view(view: View) -> View:
     """Return the view with tasks that such a client can read."""
     changed = {one.id: _known(one) for one in view.tasks.values() if _is_unknown(one)}
     return evolve(view, tasks=view.tasks.update(changed)) if changed else view
 
 
-def earlier_alerts(view: View) -> View:
+def earlier_alerts(view: View, kinds: frozenset[AlertKind] = LATER_KINDS) -> View:
     """Return the view without the alerts that such a client cannot read."""
-    alerts = {key: one for key, one in view.alerts.items() if one.kind not in LATER_KINDS}
-    queued = {key: _known_changes(one) for key, one in view.notifications.items()}
+    alerts = {key: one for key, one in view.alerts.items() if one.kind not in kinds}
+    queued = {key: _known_changes(one, kinds) for key, one in view.notifications.items()}
     return evolve(view, alerts=Map(alerts), notifications=Map(queued))
 
 
-def earlier_delta(delta: Delta) -> Delta:
+def earlier_delta(delta: Delta, kinds: frozenset[AlertKind] = LATER_KINDS) -> Delta:
     """Return the delta with tasks and alerts that such a client can read."""
     return evolve(
         delta,
-        tasks=tuple(map(_known, delta.tasks)),
-        alerts=tuple(one for one in delta.alerts if one.kind not in LATER_KINDS),
-        notifications=tuple(map(_known_changes, delta.notifications)),
+        tasks=tuple(map(_known, delta.tasks)) if kinds == LATER_KINDS else delta.tasks,
+        alerts=tuple(one for one in delta.alerts if one.kind not in kinds),
+        notifications=tuple(_known_changes(one, kinds) for one in delta.notifications),
     )
 
 
-def _known_changes(row: Notification) -> Notification:
-    known = (one for one in row.changes if one.alert.kind not in LATER_KINDS)
+def _known_changes(row: Notification, kinds: frozenset[AlertKind]) -> Notification:
+    known = (one for one in row.changes if one.alert.kind not in kinds)
     return evolve(row, changes=tuple(known))
 
 

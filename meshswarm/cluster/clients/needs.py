@@ -51,6 +51,8 @@ NEEDS: Mapping[str, Need] = {
     "stats": Need(VIEW),
     "status": Need(VIEW),
     "managers": Need(VIEW),
+    "vitals.now": Need(VIEW),
+    "vitals.week": Need(ADMIN, "reading curves outside the dashboard"),
     "watch": Need(VIEW),
 }
 

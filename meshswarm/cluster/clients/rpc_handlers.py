@@ -5,7 +5,7 @@ that need an agent through `relay`.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
 from contextlib import aclosing
 
 from meshswarm.answers import FileRow
@@ -15,6 +15,7 @@ from meshswarm.cluster.clients.earlier_clients import (
     earlier_delta,
     earlier_view,
     is_earlier_client,
+    unknown_alerts,
 )
 from meshswarm.cluster.clients.history import History
 from meshswarm.cluster.clients.needs import NEEDS, check_keys, visible
@@ -34,6 +35,7 @@ from meshswarm.model.image_messages import DAMAGED
 from meshswarm.store.command_access import Touched, check_command, check_stacks
 from meshswarm.store.commands import Command, RegisterNode, ReportTasks, decode_command, group_of
 from meshswarm.store.feed import Delta, delta_of, shares_of
+from meshswarm.store.guards.own_stacks import own_delta, own_view
 from meshswarm.store.guards.variables import readable_delta, readable_view
 from meshswarm.store.handlers.files import listing
 from meshswarm.store.log_entry import Request as Name
@@ -246,14 +248,14 @@ class RpcHandlers:
     async def _rows(self, request: Request) -> Reply:
         keys = _keys(request.body)
         check_keys(request.peer, keys)
-        delta = delta_of(await self._proposals.read(), keys, ALL)
-        rows = codec.unstructure(_delta_for(request, delta))
+        rows = codec.unstructure(_delta_for(request, await self._proposals.read(), keys, ALL))
         return Reply(None, (codec.dumps_in_order(rows), *self._elsewhere()))
 
     async def _files(self, request: Request) -> Reply:
         """Return all configs or secrets, without their contents."""
         kind = _file_kind(request)
-        return Reply(None, (codec.encode(listing(await self._proposals.read(), kind)),))
+        view = own_view(await self._proposals.read(), request.peer.access)
+        return Reply(None, (codec.encode(listing(view, kind)),))
 
     async def _watch_files(self, request: Request) -> AsyncIterator[Chunk]:
         """Stream the list of all configs or secrets whenever it changes."""
@@ -263,7 +265,7 @@ class RpcHandlers:
         with self._driver.feed.watching(FILE_TABLES) as watch:
             while True:
                 await watch.wait()
-                rows = listing(watch.take()[0], kind)
+                rows = listing(own_view(watch.take()[0], request.peer.access), kind)
                 if rows != sent:
                     sent = rows
                     yield Chunk(None, (codec.encode(rows),))
@@ -293,11 +295,11 @@ class RpcHandlers:
         last: list[Key] = []
         for share in shares_of(view, keys, tables, DELTA_ROWS):
             if last:
-                yield _delta(_delta_for(request, delta_of(view, last, tables)), is_whole=False)
+                yield _delta(_delta_for(request, view, last, tables), is_whole=False)
             last = share
             await self._turns.next()
         if last:
-            yield _delta(_delta_for(request, delta_of(view, last, tables)), is_whole=True)
+            yield _delta(_delta_for(request, view, last, tables), is_whole=True)
             await asyncio.sleep(GATHER_S)
 
     async def _copied(self, view: View, tables: frozenset[Table]) -> AsyncIterator[bytes]:
@@ -332,21 +334,25 @@ class RpcHandlers:
             case _:
                 raise Invalid("a request for the log must have from, tail and follow")
         async for line in self._history.lines(first, tail, follow):
-            yield Chunk(line)
+            if not request.peer.access.hides_others or line[3] == request.peer.name:
+                yield Chunk(line)
 
 
 def _view_for(request: Request, view: View, tables: frozenset[Table]) -> View:
     """Return the view as the peer may read it, and can."""
     view = readable_view(view, request.peer.access, tables)
-    if not is_earlier_client(request.body):
-        return view
-    return earlier_alerts(earlier_view(view) if Table.TASKS in tables else view)
+    if is_earlier_client(request.body) and Table.TASKS in tables:
+        view = earlier_view(view)
+    return earlier_alerts(view, unknown) if (unknown := unknown_alerts(request.body)) else view
 
 
-def _delta_for(request: Request, delta: Delta) -> Delta:
-    """Return the delta as the peer may read it, and can."""
-    delta = readable_delta(delta, request.peer.access)
-    return earlier_delta(delta) if is_earlier_client(request.body) else delta
+def _delta_for(
+    request: Request, view: View, keys: Iterable[Key], tables: frozenset[Table]
+) -> Delta:
+    """Return the delta of these rows as the peer may read it, and can."""
+    access, unknown = request.peer.access, unknown_alerts(request.body)
+    delta = readable_delta(own_delta(delta_of(view, keys, tables), view, access), access)
+    return earlier_delta(delta, unknown) if unknown else delta
 
 
 def _delta(delta: Delta, *, is_whole: bool) -> Chunk:

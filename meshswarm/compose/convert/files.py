@@ -185,6 +185,9 @@ def _used(kind: FileKind, root: Section) -> set[str]:
     """Return the names that services and jobs use."""
     users = (*root.get("services", {}).values(), *root.get("jobs", {}).values())
     uses = [use for user in users for use, _ in user.get(f"{kind.value}s", ())]
+    for user in users if kind is FileKind.SECRET else ():
+        tls = user.get("x-meshswarm", {}).get("http", {}).get("tls")
+        uses += tls.values.values() if isinstance(tls, Section) else ()
     return {use if isinstance(use, str) else use.get("source", "") for use in uses}
 
 

@@ -1,11 +1,12 @@
 """Read `x-meshswarm.http`, a short form for the Traefik labels of a route."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from enum import Enum
 
 from attrs import evolve
 
+from meshswarm.compose.attributes import value_types
 from meshswarm.compose.attributes.located_value import Cursor, Section
 from meshswarm.compose.attributes.notation import Rows, under, yes
 from meshswarm.compose.attributes.value_types import choice, list_of, section, whole, written
@@ -19,6 +20,7 @@ from meshswarm.model.service import ServiceSpec
 
 class _Tls(Enum):
     AUTO = "auto"
+    DNS = "dns"
     SELF_SIGNED = "self-signed"
     NONE = "none"
 
@@ -44,6 +46,14 @@ def _path(text: str) -> str:
     return text.rstrip("/")
 
 
+def _tls(cursor: Cursor) -> object:
+    return (
+        section(cursor)
+        if cursor.kind == "a mapping"
+        else choice({x.value: x for x in _Tls})(cursor)
+    )
+
+
 ATTRIBUTES: Rows = (
     yes("http", section, "A route from the cluster's HTTP entry to this service"),
     *under(
@@ -57,14 +67,19 @@ ATTRIBUTES: Rows = (
         ),
         yes(
             "tls",
-            choice({one.value: one for one in _Tls}),
-            "auto: HTTPS with an ordered certificate; self-signed; none (default): plain HTTP",
+            _tls,
+            "auto: HTTPS with an ordered certificate; dns: the same by the DNS challenge; "
+            "self-signed; none (default): plain HTTP; or a mapping with your own certificate",
         ),
+        yes("tls.certificate", value_types.text, "The secret with the certificate and its chain"),
+        yes("tls.key", value_types.text, "The secret with the certificate's private key"),
     ),
 )
 
 
-def with_route(spec: ServiceSpec, own: Section | None) -> ServiceSpec:
+def with_route(
+    spec: ServiceSpec, own: Section | None, secrets: Mapping[str, str] | None = None
+) -> ServiceSpec:
     """Return the service with the labels and the network for its `x-meshswarm.http`, if any."""
     http: Section | None = own.get("http") if own else None
     if http is None:
@@ -73,7 +88,7 @@ def with_route(spec: ServiceSpec, own: Section | None) -> ServiceSpec:
         http.cursor.fault("needs a `host`")
     name = spec.name.removeprefix(f"{spec.stack}_").lower().replace(".", "-")
     present = {key.lower() for key in (*spec.labels, *spec.task.labels)}
-    labels = {key: value for key, value in _labels(name, http) if key not in present}
+    labels = {key: value for key, value in _labels(name, http, secrets or {}) if key not in present}
     spec = attached(evolve(spec, labels={**labels, **spec.labels}))
     if spec.mode.is_job:
         http.cursor.fault("is for services that keep running, not for jobs")
@@ -84,7 +99,7 @@ def with_route(spec: ServiceSpec, own: Section | None) -> ServiceSpec:
     return spec
 
 
-def _labels(name: str, http: Section) -> Iterator[tuple[str, str]]:
+def _labels(name: str, http: Section, secrets: Mapping[str, str]) -> Iterator[tuple[str, str]]:
     """Yield the labels of a router and a Traefik service with this name."""
     rule = f"Host({', '.join(f'`{host}`' for host in http.get('host', ()))})"
     if path := http.get("path"):
@@ -104,3 +119,10 @@ def _labels(name: str, http: Section) -> Iterator[tuple[str, str]]:
         yield f"{router}.tls", "true"
     if tls is _Tls.AUTO:
         yield f"{router}.tls.certresolver", "auto"
+    if tls is _Tls.DNS:
+        yield f"{router}.tls.challenge", "dns"
+    for key in ("certificate", "key") if isinstance(tls, Section) else ():
+        if tls.get(key) in secrets:
+            yield f"{router}.tls.{key}", secrets[tls.get(key)]
+        else:
+            tls.cursor.fault(f"needs a `{key}` that names one of the file's `secrets`")

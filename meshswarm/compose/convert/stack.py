@@ -29,6 +29,7 @@ from meshswarm.compose.convert.files import Content, Definitions, definitions, r
 from meshswarm.compose.convert.health import probes_of, silence_of
 from meshswarm.compose.convert.host_labels import with_host_labels
 from meshswarm.compose.convert.http import with_route
+from meshswarm.compose.convert.image_updates import with_image_updates
 from meshswarm.compose.convert.mounts import driver_options
 from meshswarm.compose.convert.placements import devices_of, placement_of
 from meshswarm.compose.convert.standby import standby_of
@@ -171,9 +172,10 @@ def _service(stack: _Stack, key: str, section: Section, *, is_job: bool = False)
         ),
         task=_task(stack, section, deploy),
     )
-    spec = with_host_labels(with_autoscale(spec, own), own)
+    spec = with_image_updates(with_host_labels(with_autoscale(spec, own), own), own)
     _check_init_steps(section, spec)
-    return with_usual_order(placeholders.with_labels(with_route(spec, own)), deploy)
+    secrets = next(one.names for one in stack.files if one.kind is FileKind.SECRET)
+    return with_usual_order(placeholders.with_labels(with_route(spec, own, secrets)), deploy)
 
 
 def _check_init_steps(section: Section, spec: ServiceSpec) -> None:

@@ -319,4 +319,7 @@ def _used(kind: str, services: Mapping[str, Mapping[str, Plain]]) -> set[str]:
         else:
             of_build = service.get("build", {}).get(kind, ())
             found |= {one["source"] for one in (*given, *of_build)}
+        match kind, service.get("x-meshswarm"):
+            case "secrets", {"http": {"tls": {"certificate": str() as chain, "key": str() as key}}}:
+                found |= {chain, key}
     return found

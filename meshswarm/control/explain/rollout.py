@@ -18,10 +18,11 @@ from meshswarm.control.scheduling.schedule import why_nowhere
 from meshswarm.control.services.dependencies import held_since_ms, runs_to_its_end, unmet
 from meshswarm.control.services.slots import Slot
 from meshswarm.control.volumes.host_volumes import is_lost
-from meshswarm.formats.wording import span
+from meshswarm.formats.wording import count, span
 from meshswarm.model.job import RunPhase
 from meshswarm.model.rollout import FailureAction, Rollout, RolloutPhase
 from meshswarm.model.service import Service
+from meshswarm.store.lookups.vitals import awaits_answers
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 
@@ -48,7 +49,8 @@ def tell_rollout(view: View, service: Service, slots: Sequence[Slot], now_ms: in
         if rollout.phase.is_paused:
             name = service.spec.name
             back = "" if rollout.phase.goes_back else f", `meshswarm rollback {name}` reverts it"
-            yield f"`meshswarm service resume {name}` continues it{back}"
+            resume = f"`meshswarm service resume {name}` continues it{back}"
+            yield after_rejection(view, service) if rollout.rejection else resume
         else:
             yield blocked or _next(state, service, rollout, standing)
             if not runs_to_its_end(view, service):
@@ -56,6 +58,14 @@ def tell_rollout(view: View, service: Service, slots: Sequence[Slot], now_ms: in
             return
     if blocked:
         yield blocked
+
+
+def after_rejection(view: View, service: Service) -> str:
+    """Return whether a version that was rejected for its answers still serves, and what helps."""
+    live = [task.revision for task in view.tasks_of(service.id) if task.is_live]
+    new, name = live.count(service.revision), service.spec.name
+    state = f"still runs in {new} of {count(len(live), 'task')}" if new else "runs in no task"
+    return f"the new version {state}; `meshswarm rollback {name}` reverts the release"
 
 
 def held_up(state: PassState, service: Service, standing: Standing) -> str:
@@ -148,6 +158,8 @@ def _headline(rollout: Rollout, standing: Standing, slots: int) -> str:
     }[rollout.phase]
     failed = f", {len(rollout.failed)} failed" if rollout.failed else ""
     said = f": {rollout.cause}" if rollout.message else ""
+    if rollout.awaits_answers:
+        return f"{what}{said}"
     return f"{what}; {len(standing.well)} of {slots} slots are healthy{failed}{said}"
 
 
@@ -159,6 +171,8 @@ def _next(state: PassState, service: Service, rollout: Rollout, standing: Standi
         listed = ", ".join(names) + (f" and {more} more" if more > 0 else "")
         if runs_to_its_end(state.view, service):
             return f"it waits for the completion of {listed}"
+        if awaits_answers(state.view, service):
+            return f"it waits for good answers to requests from {listed}"
         return f"it waits until {listed} {'are' if len(standing.busy) > 1 else 'is'} healthy"
     if rollout.not_before_ms > state.now_ms:
         wait_ms = rollout.not_before_ms - state.now_ms
@@ -173,6 +187,8 @@ def _next(state: PassState, service: Service, rollout: Rollout, standing: Standi
         name_of(state.view, one) for one in nodes if one and is_lost(state.view, one)
     ):
         return f"it watches the slots that it can see; no news comes from {', '.join(lost)}"
+    if rollout.awaits_answers:
+        return "it waits for good answers to requests from the new tasks"
     monitor_s = policy_of(state.view, service).monitor_s
     return f"every slot is healthy, and is watched until it has run for {span(monitor_s * 1_000)}"
 

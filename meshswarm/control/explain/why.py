@@ -40,6 +40,7 @@ from meshswarm.model.service import RestartCondition, Service, TaskSpec
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.store.lookups.standby import set_among, set_of
 from meshswarm.store.lookups.stopped import is_stopped
+from meshswarm.store.lookups.vitals import about_failures, about_image
 from meshswarm.store.lookups.volumes import running_spec
 from meshswarm.store.view import View
 
@@ -112,6 +113,10 @@ def why(view: View, service: Service, now_ms: int) -> WhyReport:
     summary = summary_of(view, service, slots, broken, len(listed) - len(broken), now_ms)
     outage = tell_outage(view, outage_of(view, service) if broken else None)
     losses = [str(one) for one in findings_of(view, service, now_ms) if one.is_loss]
+    if (rollout := view.rollouts.get(service.id)) and rollout.rejection:
+        summary.sort(key=lambda line: rollout.rejection not in line)
+    if failing := about_failures(view, service):
+        summary.insert(0, f"{failing}; see `meshswarm logs {service.spec.name}`")
     return WhyReport(
         service=service.spec.name,
         desired=len(slots),
@@ -208,6 +213,7 @@ def summary_of(
     lines += tell_sets(view, service, now_ms)
     lines += warnings_of(view, service)
     lines += tell_low_disks(view, service)
+    lines += filter(None, [about_image(view, service)])
     if not any(node.state is NodeState.READY for node in view.nodes.values()):
         lines.append("no node of the cluster is ready")
     if broken and (outage := tell_mass_outage(view)):

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from attrs import evolve
 
 from meshswarm.control.pass_state import PassState
+from meshswarm.control.rollouts.messages import too_many_failed, why_stuck
 from meshswarm.control.rollouts.recovery import has_recovered
 from meshswarm.control.rollouts.settled_slots import NOTHING, SettledSlots
 from meshswarm.control.rollouts.turns import (
@@ -16,12 +17,11 @@ from meshswarm.control.rollouts.turns import (
     began_ms,
     is_out_of_reach,
     key_of,
-    obstacle,
     policy_of,
     standing_of,
 )
 from meshswarm.control.services.crash_loops import watch_s
-from meshswarm.control.services.dependencies import held_since_ms, runs_to_its_end, unmet
+from meshswarm.control.services.dependencies import held_since_ms, runs_to_its_end
 from meshswarm.control.services.slots import Slot
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.model.node import NodeState
@@ -37,9 +37,6 @@ from meshswarm.model.task import STOPPED_OUTSIDE, DesiredState, Health, Reason, 
 from meshswarm.store.commands import RevertService, SetDesired, SetRollout
 from meshswarm.store.view import View
 
-MAX_QUOTED = 200
-"""A rollout's message quotes at most this many characters of a failed task's message."""
-
 
 def carry_on(
     state: PassState, service: Service, slots: Sequence[Slot], counted: SettledSlots = NOTHING
@@ -51,7 +48,9 @@ def carry_on(
     rollout = state.view.rollouts.get(service.id)
     if rollout is None:
         return
-    if rollout.phase.is_active:
+    if rollout.rejection:
+        _reject(state, service, rollout, slots)
+    elif rollout.phase.is_active:
         _advance(state, service, rollout, slots, counted)
     elif rollout.has_failed and has_recovered(state, service, rollout, slots, counted):
         _write(state, _continued(rollout, state.now_ms))
@@ -76,7 +75,7 @@ def _advance(
     failed = {key for key in (*rollout.failed, *failures) if key in keys or key in counted}
     after = evolve(rollout, failed=tuple(sorted(failed)))
     if len(failed) > policy.max_failure_ratio * count:
-        message = _too_many(service, policy, after.failed, failures, count)
+        message = too_many_failed(service, policy, after.failed, failures, count)
         if policy.failure_action is not FailureAction.CONTINUE:
             _give_up(state, after, policy, RolloutReason.TASKS_FAILED, message)
             return
@@ -99,7 +98,7 @@ def _advance(
         deadline_ms = max(after.progressed_at_ms, after.not_before_ms, held_ms)
         deadline_ms += round(policy.progress_deadline_s * 1_000)
         if deadline_ms <= state.now_ms:
-            message = _stuck(state, service, policy, standing)
+            message = why_stuck(state, service, policy, standing)
             _give_up(state, after, policy, RolloutReason.NO_PROGRESS, message)
             return
         state.look_again(service.id, deadline_ms)
@@ -115,6 +114,17 @@ def spend_turns(state: PassState, service: Service, turns: int) -> None:
 
 
 # --- failures ---------------------------------------------------------------------------------
+
+
+def _reject(state: PassState, service: Service, rollout: Rollout, slots: Sequence[Slot]) -> None:
+    """Give up a rollout whose tasks fail requests, and stop those beside a healthy old task."""
+    for slot in slots:
+        has_old = any(one.is_healthy and one.revision != service.revision for one in slot.surplus)
+        if has_old and slot.live is not None and slot.live.revision == service.revision:
+            state.do(SetDesired(task_id=slot.live.id, desired=DesiredState.SHUTDOWN))
+    if rollout.phase.is_active:
+        policy = policy_of(state.view, service)
+        _give_up(state, rollout, policy, RolloutReason.TASKS_FAILED, rollout.rejection)
 
 
 def _take_back(state: PassState, service: Service, rollout: Rollout, slots: Sequence[Slot]) -> None:
@@ -212,20 +222,6 @@ def _healthy_by_ms(
     return began + round((grace_s + policy.healthy_deadline_s) * 1_000)
 
 
-def _too_many(
-    service: Service,
-    policy: UpdatePolicy,
-    failed: Sequence[str],
-    failures: dict[str, str],
-    slots: int,
-) -> str:
-    """Return why the rollout has failed, with the first failure."""
-    bearable = int(policy.max_failure_ratio * slots)
-    found = next(((key, failures[key]) for key in failed if key in failures), None)
-    example = f": {service.spec.name}.{found[0]}: {found[1][:MAX_QUOTED]}" if found else ""
-    return f"{len(failed)} of {slots} slots failed, more than the {bearable} allowed{example}"
-
-
 def _give_up(
     state: PassState, rollout: Rollout, policy: UpdatePolicy, reason: RolloutReason, message: str
 ) -> None:
@@ -290,7 +286,7 @@ def _is_whole(
     ahead = [slot for slot in standing.outdated if not _is_on_dead_node(state, slot)]
     if any(key_of(slot) not in rollout.failed for slot in (*ahead, *standing.busy)):
         return False
-    if slots and not standing.all_well and not rollout.failed:
+    if slots and (rollout.awaits_answers or not standing.all_well) and not rollout.failed:
         return False  # no slot has shown yet whether the revision works
     policy = policy_of(state.view, service)
     watched_until_ms = max(
@@ -350,24 +346,6 @@ def _after_step(rollout: Rollout, ahead: int, slots: int) -> Rollout:
     phase = RolloutPhase.ROLLBACK_PAUSED if rollout.phase.goes_back else RolloutPhase.PAUSED
     message = f"its step is done: {slots - ahead} of {slots} slots have the wanted version"
     return evolve(rollout, phase=phase, reason=RolloutReason.STEP_DONE, message=message)
-
-
-def _stuck(state: PassState, service: Service, policy: UpdatePolicy, standing: Standing) -> str:
-    """Return why the rollout makes no progress, as far as the slots show it."""
-    what = f"no further slot became healthy for {policy.progress_deadline_s:g} s"
-    for slot in standing.busy:
-        task = slot.live or slot.latest
-        if task is not None:
-            said = task.status.message or f"it is {task.status.state.label}"
-            return f"{what}: {service.spec.name}.{key_of(slot)}: {said[:MAX_QUOTED]}"
-    held = unmet(state.view, service, for_rollout=True)
-    if held is not None:
-        return f"{what}: it {held.message[:MAX_QUOTED]}"
-    for slot in standing.outdated:
-        against = obstacle(state, service, slot)
-        if against:
-            return f"{what}: the new version finds no node: {against[:MAX_QUOTED]}"
-    return what
 
 
 def _write(state: PassState, rollout: Rollout) -> None:

@@ -28,6 +28,7 @@ from meshswarm.model.rollout import Rollout, UpdateOrder, UpdatePolicy
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.task import DesiredState, Health, Task, TaskState
 from meshswarm.model.update_order import in_effect
+from meshswarm.store.lookups.vitals import awaits_answers
 from meshswarm.store.view import View
 
 SETTLE_MS = 2_000
@@ -324,6 +325,8 @@ def is_well(state: PassState, service: Service, slot: Slot) -> bool:
         return latest is not None and is_over and latest.status.state is TaskState.COMPLETE
     if runs_to_its_end(state.view, service) or not has_proved_itself(state, service, task):
         return False
+    if awaits_answers(state.view, service):
+        return False
     order = policy_of(state.view, service).order
     return order is UpdateOrder.STOP_FIRST or not (slot.stopping or slot.surplus)
 
@@ -369,7 +372,8 @@ def is_settled(state: PassState, task: Task) -> bool:
     """Return whether the task has been healthy for long enough, and its rollout no longer watches
     it."""
     service = state.view.services[task.service_id]
-    if runs_to_its_end(state.view, service):
+    is_judged = task.revision == service.revision and awaits_answers(state.view, service)
+    if is_judged or runs_to_its_end(state.view, service):
         return False
     policy = policy_of(state.view, service)
     at_ms = settles_at_ms(task, policy, state.now_ms)

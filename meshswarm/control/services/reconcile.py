@@ -42,6 +42,7 @@ from meshswarm.model.service import RestartCondition, Service
 from meshswarm.model.task import DesiredState, Health, Task
 from meshswarm.store.commands import CreateTask, SetDesired
 from meshswarm.store.lookups.stopped import is_stopped
+from meshswarm.store.lookups.vitals import awaits_answers
 from meshswarm.store.view import View
 
 
@@ -213,6 +214,8 @@ def _beside(state: PassState, service: Service, kept: Task, live: Sequence[Task]
         )
     ]
     is_proven = bool(olds) and has_proved_itself(state, service, kept)
+    if is_proven and olds[-1].revision != kept.revision and kept.status.health is Health.HEALTHY:
+        is_proven = not awaits_answers(view, service)  # only a checked task gets requests early
     if not olds or (is_proven and not _is_on_trial(state, service, kept)):
         return None
     by_ms = goes_by_ms(view, olds[-1])

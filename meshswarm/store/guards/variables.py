@@ -15,6 +15,7 @@ from meshswarm.model.git import GitStack, summary_of
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.stack_revision import StackRevision
 from meshswarm.store.feed import Delta
+from meshswarm.store.guards.own_stacks import own_view
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import Table, View
 
@@ -24,6 +25,7 @@ HIDDEN = "(hidden)"
 
 def readable_view(view: View, access: Access, tables: Collection[Table] = frozenset(Table)) -> View:
     """Return the view as a client with this access may read these tables of it."""
+    view = own_view(view, access, tables)
     if access.stacks and Table.STACK_REVISIONS in tables:
         own = {k: row for k, row in view.stack_revisions.items() if row.spec.name in access.stacks}
         view = evolve(view, stack_revisions=Map(own))

@@ -54,6 +54,9 @@ def renew_certificate(transaction: Transaction, command: RenewCertificate) -> Ef
     row = transaction.view.certificates.get(command.name)
     if row is None:
         raise NotFound(f"there is no certificate {command.name!r}", hint="meshswarm entry ls")
+    if row.source:
+        hint = "replace its two files, and run `meshswarm up -d`"
+        raise Conflict(f"the certificate for {row.name} comes from your secrets", hint=hint)
     transaction.put_row(Table.CERTIFICATES, row.name, evolve(row, next_try_ms=0, is_requested=True))
     return ((row.name, "requested"),)
 

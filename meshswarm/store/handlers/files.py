@@ -5,12 +5,13 @@ present content, so a revision always means the same bytes. Replaced content is 
 revision uses it (`KeptFile`).
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable
 
 from attrs import evolve
 
 from meshswarm.answers import FileRow
+from meshswarm.entry.services import tls_secrets
 from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound
 from meshswarm.formats.wording import first_few
 from meshswarm.ids import NodeId, ServiceId, Version
@@ -124,7 +125,7 @@ def _remove(transaction: Transaction, kind: FileKind, name: str) -> Effects:
     view = transaction.view
     if view.file(kind, name) is None:
         raise NotFound(f"there is no {kind.value} {name!r}", hint=f"meshswarm {kind.value} ls")
-    if used_by := users_of(view, kind, name):
+    if used_by := users_of(view, kind, name) | _routes_using(view, kind)[name]:
         raise _in_use(kind, name, used_by)
     _drop(transaction, kind, name)
     for version in sorted(view.pins.get(pin_key(kind, name), ())):
@@ -249,6 +250,15 @@ def _is_same(one: Config | Secret | KeptFile, other: Config | Secret | KeptFile)
         return one.data == _bytes_of(other)
     assert not isinstance(other, Config), f"{one.name} and {other.name} are of one kind"
     return one.digest == other.digest
+
+
+def _routes_using(view: View, kind: FileKind) -> dict[str, set[str]]:
+    """Return, for any name, the services whose routes take a certificate from that secret."""
+    found = defaultdict[str, set[str]](set)
+    for service in view.services.values() if kind is FileKind.SECRET else ():
+        for name in tls_secrets(service.spec):
+            found[name].add(service.spec.name)
+    return found
 
 
 def users_of(view: View, kind: FileKind, name: str) -> set[str]:
@@ -380,6 +390,7 @@ def listing(view: View, kind: FileKind) -> list[FileRow]:
     rows: Iterable[Config | Secret] = (
         view.configs.values() if kind is FileKind.CONFIG else view.secrets.values()
     )
+    routed = _routes_using(view, kind)
     kept = Counter(each.name for each in view.kept_files.values() if each.kind is kind)
     return [
         FileRow(
@@ -389,7 +400,7 @@ def listing(view: View, kind: FileKind) -> list[FileRow]:
             version=row.version,
             created_at_ms=row.created_at_ms,
             updated_at_ms=row.updated_at_ms,
-            users=tuple(sorted(users_of(view, kind, row.name))),
+            users=tuple(sorted(users_of(view, kind, row.name) | routed[row.name])),
             kept=kept[row.name],
         )
         for row in sorted(rows, key=lambda row: row.name)

@@ -8,7 +8,13 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.ids import ServiceId, Version
-from meshswarm.model.rollout import Rollout, RolloutPhase, RolloutReason, UpdatePolicy
+from meshswarm.model.rollout import (
+    FailureAction,
+    Rollout,
+    RolloutPhase,
+    RolloutReason,
+    UpdatePolicy,
+)
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.store.commands import (
     PauseRollout,
@@ -20,11 +26,14 @@ from meshswarm.store.commands import (
 )
 from meshswarm.store.handlers import runs
 from meshswarm.store.handlers.files import is_reload, missing
+from meshswarm.store.lookups.vitals import observation_of
 from meshswarm.store.outcome import Effects
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.revisions import put_revision
 from meshswarm.store.task_rows import altered
+from meshswarm.store.topics.vitals import JudgeRollout, Observe
 from meshswarm.store.transaction import Transaction
+from meshswarm.store.view import Table
 
 MAX_MESSAGE = 1_000
 """The longest message of a rollout, in characters. Longer ones are cut."""
@@ -268,6 +277,26 @@ def revert_service(transaction: Transaction, command: RevertService) -> Effects:
     return ()
 
 
+def judge_rollout(transaction: Transaction, command: JudgeRollout) -> Effects:
+    """Record the verdict. A rejected rollout awaits answers again when it is resumed."""
+    rollout = _edition(transaction, command.service_id, command.edition)
+    if rollout.is_under_way:
+        rejection = command.rejection[:MAX_MESSAGE]
+        transaction.put_rollout(
+            evolve(rollout, awaits_answers=bool(rejection), rejection=rejection)
+        )
+    return ()
+
+
+def observe(transaction: Transaction, command: Observe) -> Effects:
+    """Write a service's observation, unless it has changed since the leader read it."""
+    service = service_with(transaction, command.row.service_id)
+    if observation_of(transaction.view, service).version != command.row.version:
+        raise Conflict(f"the observation of {service.spec.name} has changed")
+    transaction.put_row(Table.OBSERVATIONS, service.id, command.row)
+    return ()
+
+
 # --- rows -------------------------------------------------------------------------------------
 
 
@@ -300,6 +329,10 @@ def _begin(
     policy: UpdatePolicy,
 ) -> None:
     present, now_ms = transaction.view.rollouts.get(service_id), transaction.view.clock_ms
+    seen = transaction.view.observations.get(service_id)
+    is_release = (
+        reason is RolloutReason.DEPLOYED and policy.failure_action is not FailureAction.CONTINUE
+    )
     transaction.put_rollout(
         Rollout(
             service_id=service_id,
@@ -313,6 +346,7 @@ def _begin(
             started_at_ms=now_ms,
             progressed_at_ms=now_ms,
             slots_left=policy.parallelism or None if policy.step else None,
+            awaits_answers=is_release and seen is not None and seen.is_busy,
         )
     )
 
@@ -339,6 +373,7 @@ def _turn(
             progressed_at_ms=now_ms,
             not_before_ms=0,
             failed=(),
+            rejection="",
             slots_left=slots_left,
         )
     )

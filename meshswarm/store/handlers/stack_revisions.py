@@ -125,7 +125,7 @@ def _record_present(transaction: Transaction, row: GitStack) -> None:
     is_good = latest is None or latest.outcome is RevisionOutcome.SUCCEEDED or row.held_by
     if not stack or not is_good or any(r.is_under_way and not r.phase.goes_back for r in moving):
         return
-    spec = _present_stack(view, row.name)
+    spec = present_stack(view, row.name)
     note = evolve(latest.note, rollback_on_failure=False) if latest else RevisionNote()
     made = _revision(transaction, spec, evolve(note, message="with the changes by hand"))
     contents = {(file.kind, file.name, file.version): file for file in made.files}
@@ -208,7 +208,7 @@ def roll_back_service(transaction: Transaction, command: RollBackService) -> Eff
     latest = latest_revision(view, target.spec.name) or target
     by_hand = "" if task == task_in(target, spec.name) else ", with later changes by hand"
     note = evolve(latest.note, message=f"only {spec.name}{by_hand}", rollback_on_failure=False)
-    made = _revision(transaction, _present_stack(transaction.view, target.spec.name), note)
+    made = _revision(transaction, present_stack(transaction.view, target.spec.name), note)
     _record(transaction, evolve(made, restores=target.number, only=spec.name, origin=latest.origin))
     return effects
 
@@ -407,7 +407,8 @@ def _files_of(view: View, spec: StackSpec) -> tuple[RevisionFile, ...]:
     return tuple(found[key] for key in sorted(found))
 
 
-def _present_stack(view: View, name: str) -> StackSpec:
+def present_stack(view: View, name: str) -> StackSpec:
+    """Return the stack as it is now, with all changes by hand."""
     rows = (one for one in view.services_of(name) if not services.is_of_job(view, one))
     return StackSpec(
         name=name,

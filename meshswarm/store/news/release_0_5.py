@@ -1,15 +1,20 @@
 """List the additions of release 0.5, topic by topic."""
 
 from meshswarm.model import standby as sets
+from meshswarm.model.access import Access
 from meshswarm.model.ailment import Ailment, AilmentKind, Symptoms
+from meshswarm.model.alert import OBSERVED_KINDS, AlertKind
 from meshswarm.model.backup import Opening, Origin, OriginKind, Part, Restore
+from meshswarm.model.entry import Certificate
 from meshswarm.model.image import ImageName
 from meshswarm.model.node import Node
 from meshswarm.model.postgres import Goal, Recovery, Server
 from meshswarm.model.registry import NeededImage
+from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.stack_revision import StackRevision
 from meshswarm.model.task import Task
+from meshswarm.model.vitals import Observation
 from meshswarm.model.volume_transfer import VolumeTransfer
 from meshswarm.store.commands import PutStack, RevertService, RollBackService, SetGrace
 from meshswarm.store.news.news import News
@@ -34,7 +39,9 @@ from meshswarm.store.topics.standby import (
     SeizeSet,
     SwitchOwner,
 )
+from meshswarm.store.topics.vitals import JudgeRollout, Observe
 from meshswarm.store.topics.volumes import BindPaths
+from meshswarm.store.view import Table
 
 NEWS = News(
     classes=frozenset({Ailment, AilmentKind, Symptoms, ReportSymptoms, SetAilments}),
@@ -102,4 +109,15 @@ NEWS |= News(
         Part: frozenset({"recovery"}),
         Restore: frozenset({"goal"}),
     },
+)
+
+NEWS |= News(
+    classes=frozenset({Observation, Observe, JudgeRollout}),
+    attributes={
+        Rollout: frozenset({"awaits_answers", "rejection"}),
+        Access: frozenset({"hides_others"}),
+        Certificate: frozenset({"source", "names"}),
+    },
+    members={AlertKind: frozenset(kind.name for kind in OBSERVED_KINDS)},
+    tables=frozenset({Table.OBSERVATIONS}),
 )

@@ -283,7 +283,10 @@ def test_logs_are_merged_by_time_and_a_dead_node_hides_nothing(
     assert main(["service", "logs", "shop_web"], client.connect) == 0
     out, err = capsys.readouterr()
     assert out == "shop_web.1@n1 | earlier\nshop_web.1@n1 | later\n"
-    assert err == "warning: no log of shop_web.2@n2: its node is down\n"
+    assert err.splitlines() == [
+        "warning: the lines of removed tasks may be missing: no answer from n1 and n2",
+        "warning: no log of shop_web.2@n2: its node is down",
+    ]
 
 
 def test_tables_in_a_pipe_are_plain_and_whole(

@@ -16,6 +16,7 @@ from meshswarm.ids import Index
 from meshswarm.mesh.requests import Chunk, Reply
 from meshswarm.model import standby_messages as messages
 from meshswarm.model.disk_use import LIST_METHOD, REMOVE_METHOD
+from meshswarm.model.kept_logs import LIST_KEPT
 from meshswarm.model.node import NodeRole
 from meshswarm.model.registry import PrefetchReport
 from meshswarm.model.service import RuntimeKind
@@ -161,6 +162,8 @@ class _Agent:
         self.cluster, self.name = cluster, name
 
     async def call(self, method, body, *, timeout_s):
+        if method == LIST_KEPT:
+            return Reply(None, (codec.encode([]),))
         if method == LOOK:
             return Reply(None, (codec.encode(self.cluster.sights.get(self.name, Sight())),))
         if method == messages.STATUS:

@@ -21,6 +21,7 @@ from meshswarm.api.dashboard.models.service_page import Fact, curves_of
 from meshswarm.api.dashboard.models.services import Tile, short_image
 from meshswarm.api.dashboard.models.survey import Scene, events_of
 from meshswarm.api.dashboard.models.usage import Curve, spark
+from meshswarm.api.dashboard.models.week import Week
 from meshswarm.api.dashboard.models.words import (
     Age,
     Part,
@@ -67,6 +68,7 @@ class HostPage:
     hosts: HostList
     facts: Sequence[Fact]
     events: Sequence[Event]
+    week: Week | None = None
 
 
 def host_page(scene: Scene, name: str) -> HostPage | None:
@@ -87,6 +89,7 @@ def host_page(scene: Scene, name: str) -> HostPage | None:
         hosts=host_list(hosts_of(scene)),
         facts=[fact for fact in _facts(scene, node) if any(fact.values)],
         events=events_of(view, (), [node]),
+        week=scene.usage.weeks.get(f"node/{name}"),
     )
 
 

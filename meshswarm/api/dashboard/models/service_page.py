@@ -30,6 +30,7 @@ from meshswarm.api.dashboard.models.usage import (
     curve,
     spark,
 )
+from meshswarm.api.dashboard.models.week import Week
 from meshswarm.api.dashboard.models.words import (
     Part,
     Sentence,
@@ -118,6 +119,7 @@ class ServicePage:
     curves: Sequence[Curve]
     facts: Sequence[Fact]
     events: Sequence[Event]
+    week: Week | None = None
 
 
 def service_page(scene: Scene, name: str) -> ServicePage | None:
@@ -136,6 +138,8 @@ def service_page(scene: Scene, name: str) -> ServicePage | None:
     if state.outage is not None:
         says[2:2] = about_ways(ways)  # after the answer and its cause
         buttons[:0] = way_buttons(view, state.outage, ways)
+    if requests := scene.usage.requests.get(service.id):
+        says.append(Sentence(Tone.OK, (), f"In the last minute: {requests}."))
     rows = []
     for number, replica in enumerate(shown[:MAX_REPLICAS]):
         row = _row(scene, service, replica, is_explained=number < MAX_EXPLAINED)
@@ -150,6 +154,7 @@ def service_page(scene: Scene, name: str) -> ServicePage | None:
         curves=curves if series or state.serving else (),
         facts=[fact for fact in _facts(view, service, scene.usage.copies) if fact.values],
         events=events_of(view, [state], ()),
+        week=scene.usage.weeks.get(f"service/{name}"),
     )
 
 

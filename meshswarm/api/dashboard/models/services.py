@@ -31,6 +31,7 @@ from meshswarm.model.task import Reason, Task, TaskState
 from meshswarm.reports.wording import node_name
 from meshswarm.store.lookups.jobs import has_failed
 from meshswarm.store.lookups.stack_revisions import task_before
+from meshswarm.store.lookups.vitals import observation_of
 from meshswarm.store.view import View
 
 MAX_EVENTS = 10
@@ -188,6 +189,13 @@ def _of_a_service(
         since_ms = min(replica.since_ms for replica in troubled)
         state = evolve(state, condition=Condition.FAILING, verdict=verdict, since_ms=since_ms)
         return _with_cause(view, state, troubled[0], rollout, now_ms)
+    if (since_ms := observation_of(view, service).failing_since_ms) and not (
+        rollout and rollout.has_failed
+    ):
+        state = evolve(state, cause="Errors", detail="most answers have a 5xx status")
+        return evolve(
+            state, condition=Condition.FAILING, verdict="fails most requests", since_ms=since_ms
+        )
     waiting = [replica for replica in replicas if replica.tone is Tone.MOVE]
     if rollout is not None:
         return _of_a_rollout(view, state, rollout, waiting)
@@ -238,7 +246,7 @@ def _of_a_rollout(
         return evolve(
             state,
             condition=Condition.FAILING,
-            verdict="cannot start its new version",
+            verdict="has a bad release" if rollout.rejection else "cannot start its new version",
             cause="Update failed",
             detail=plainly(rollout.cause),
             button=way_back(view, state.service) or resume,

@@ -160,6 +160,7 @@ def _concerned(before: Survey, view: View) -> Iterator[ServiceId]:
     yield from (task.service_id for task in _differing(old.tasks, view.tasks))
     yield from (rollout.service_id for rollout in _differing(old.rollouts, view.rollouts))
     yield from (run.service_id for run in _differing(old.runs, view.runs))
+    yield from (row.service_id for row in _differing(old.observations, view.observations))
     nodes = {node.id for node in _differing(old.nodes, view.nodes)}
     for node_id in nodes:
         yield from (view.tasks[one].service_id for one in view.tasks_by_node.get(node_id, ()))

@@ -6,8 +6,10 @@ from typing import NamedTuple
 from attrs import Factory, frozen
 
 from meshswarm.answers import NodeStats
+from meshswarm.api.dashboard.models.week import Week
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.standby_messages import Statuses
+from meshswarm.model.vitals import Requests
 from meshswarm.reports.tasks import busy_cores, task_cores
 from meshswarm.store.view import View
 
@@ -56,6 +58,9 @@ class Usage:
     services: Mapping[ServiceId, Series] = Factory(dict)
     tasks: Mapping[str, TaskUse] = Factory(dict)
     copies: Statuses = Factory(dict)
+    requests: Mapping[ServiceId, Requests] = Factory(dict)
+    weeks: Mapping[str, Week] = Factory(dict)
+    """By `service/NAME` or `node/NAME`, for the pages that are open."""
 
     def shares(self, node_id: NodeId) -> tuple[float | None, float | None]:
         """Return the parts of a node's processors and memory that are in use, from 0 to 1."""

@@ -32,9 +32,11 @@ from meshswarm.model.rollout import Rollout, RolloutPhase, RolloutReason
 from meshswarm.model.service import Service
 from meshswarm.model.standby import CopyState
 from meshswarm.model.task import DesiredState, Task, TaskState
+from meshswarm.model.vitals import UPDATE
 from meshswarm.store.handlers.alerts import MAX_TEXT
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.jobs import has_failed, last_result
+from meshswarm.store.lookups.vitals import about_failures, about_image, new_digest, observation_of
 from meshswarm.store.view import View
 
 LOOP_FAILURES = 3
@@ -49,8 +51,8 @@ ROLLED_BACK_MS = 600_000
 ORDER_FAILURES = 3
 """How many orders of a certificate must fail in a row. The third comes after 11 minutes."""
 
-LAST_PART = 6
-"""A certificate expires soon in the last sixth of its life. Its renewal was due long before."""
+LAST_PART, SOON_MS = 6, 30 * 86_400_000
+"""A certificate expires soon in the last sixth of its life, but no earlier than its last month."""
 
 _OF_BACKUPS = {
     "failed": AlertKind.BACKUP_FAILED,
@@ -81,6 +83,7 @@ def troubles(view: View, now_ms: int) -> Iterator[Alert]:
             yield from _of_rollout(view, name, view.rollouts.get(service.id), now_ms)
             tasks = [view.tasks[one] for one in view.tasks_by_service.get(service.id, ())]
             yield from _of_tasks(view, service, tasks, now_ms)
+            yield from _of_observation(view, service)
         elif run.job_id is None and has_failed(run) and not service.spec.task.is_one_off:
             yield _failed_run(name, run)
         elif run.job_id is None and run.phase is not RunPhase.COMPLETE:
@@ -140,6 +143,16 @@ def _of_tasks(view: View, service: Service, tasks: Sequence[Task], now_ms: int) 
     else:  # a deploy resets the count of failures, and the new tasks have yet to last
         stored = _stored(view, AlertKind.CRASH_LOOP, service.spec.name)
         yield from (row for row in stored if any(_is_young(task, now_ms) for task in tasks))
+
+
+def _of_observation(view: View, service: Service) -> Iterator[Alert]:
+    name, row = service.spec.name, observation_of(view, service)
+    if failing := about_failures(view, service):
+        yield _alert(AlertKind.REQUESTS_FAILING, name, failing, row.failing_since_ms)
+    if digest := new_digest(view, service):
+        alert = _alert(AlertKind.NEW_IMAGE, name, about_image(view, service), row.checked_at_ms)
+        has_failed = row.image_problem and service.spec.labels.get(UPDATE) == "auto"
+        yield evolve(alert, occurrence=f"{digest} failed" if has_failed else digest)
 
 
 def _of_node(view: View, node: Node, now_ms: int) -> Iterator[Alert]:
@@ -245,11 +258,11 @@ def _of_certificates(view: View, now_ms: int) -> Iterator[Alert]:
 
 def _stage(row: Certificate, now_ms: int) -> str:
     """Return the trouble of a certificate in words; empty if it has none."""
-    is_failing, issued = row.failures >= ORDER_FAILURES, row.issued
+    is_failing, issued = row.failures >= ORDER_FAILURES or (row.source and row.error), row.issued
     if issued is None:
         return "cannot be obtained" if is_failing else ""
     left_ms = issued.not_after_ms - now_ms
-    if left_ms * LAST_PART < issued.not_after_ms - issued.not_before_ms:
+    if left_ms < min(SOON_MS, (issued.not_after_ms - issued.not_before_ms) / LAST_PART):
         return "expires soon" if left_ms > 0 else "has expired"
     return "cannot be renewed" if is_failing else ""
 

@@ -26,6 +26,7 @@ TABLES = (
     Table.ALERTS,
     Table.HTTP_ENTRIES,
     Table.CERTIFICATES,
+    Table.OBSERVATIONS,
     *_OF_GIT,
 )
 """The tables that `firing` reads."""

@@ -41,6 +41,8 @@ _HINTS = {
     AlertKind.COMMIT_FAILED: "meshswarm why {}",
     AlertKind.COMMIT_WAITS: "meshswarm why {}",
     AlertKind.DRIFT: "meshswarm why {}",
+    AlertKind.REQUESTS_FAILING: "meshswarm why {}",
+    AlertKind.NEW_IMAGE: "meshswarm why {}",
 }
 _ENDS = {
     AlertKind.NODE_LOST: "node {} is no longer lost",
@@ -65,6 +67,8 @@ _ENDS = {
     AlertKind.COMMIT_FAILED: "stack {} no longer has a bad commit",
     AlertKind.COMMIT_WAITS: "the commit for stack {} no longer waits",
     AlertKind.DRIFT: "stack {} matches its repository again, or no longer has to",
+    AlertKind.REQUESTS_FAILING: "{} no longer answers most requests with errors",
+    AlertKind.NEW_IMAGE: "no new image waits for {} any more",
 }
 
 MAX_BYTES = 2_000

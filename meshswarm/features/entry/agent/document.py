@@ -5,6 +5,7 @@ each service has a file of its own, whose name says which labels are in it.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import chain
 
 from attrs import Factory, frozen
 
@@ -82,7 +83,7 @@ def document_of(
     }
     reached: dict[ServiceId, list[str]] = {key: [] for key in ready}
     for part in parts:
-        targets, said, services = chosen(tasks[part.source.id]), list(part.problems), {}
+        targets, said, services = chosen(tasks[part.source.id]), list(part.problems), Tree()
         for name, balancer in part.balancers.items():
             places = [_place(one, balancer.port, entry, routes) for one in targets]
             if None in places and not balancer.url:
@@ -90,7 +91,7 @@ def document_of(
                     f"the entry cannot reach port {balancer.port} of its tasks: they are not in a "
                     f"network across hosts with the entry, so add {balancer.port} to `ports`"
                 )
-            services[name] = _service(balancer, filter(None, places))
+            services |= _services(name, balancer, zip(targets, places, strict=True))
             if name in waits:
                 reached[part.source.id] += filter(None, places[:_TRIED_TASKS])
         routers = _routers(part, waits)
@@ -166,6 +167,22 @@ def _place(task: Endpoint, port: int, entry: Endpoint, routes: Routes) -> str | 
         inside = (one for one in task.ports if one.inside == f"{port}/tcp" and not one.host_ip)
         host_port = next((one.published for one in inside), 0)
     return f"{node.wire.address}:{host_port}" if node and node.wire.address and host_port else None
+
+
+def _services(name: str, balancer: Balancer, tasks: Iterable[tuple[Endpoint, str | None]]) -> Tree:
+    """Return a balancer's services. Traefik has no counters for single tasks, so during a rollout
+    each revision gets a service. A sticky balancer stays whole, or its sessions would end."""
+    places: dict[int, list[str]] = {}
+    for task, place in tasks:
+        if place:
+            places.setdefault(task.revision, []).append(place)
+    if len(places) < 2 or balancer.url or "sticky" in balancer.options:
+        return {name: _service(balancer, chain(*places.values()))}
+    parts = {f"{revision}+{name}": some for revision, some in sorted(places.items())}
+    weighted: Tree = {"services": [{"name": k, "weight": str(len(x))} for k, x in parts.items()]}
+    if "healthcheck" in balancer.options:
+        weighted["healthcheck"] = {}
+    return {name: {"weighted": weighted}} | {k: _service(balancer, x) for k, x in parts.items()}
 
 
 def _service(balancer: Balancer, places: Iterable[str]) -> Tree:

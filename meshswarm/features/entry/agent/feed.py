@@ -10,14 +10,13 @@ from contextlib import suppress
 from functools import partial
 
 from attrs import evolve
-from prometheus_client.parser import text_string_to_metric_families
 
 from meshswarm.agent.files.file_store import place_of
 from meshswarm.agent.files.files_dir import FilesRoot
 from meshswarm.agent.probes.verdicts import address_of
 from meshswarm.agent.runtimes.interface import Runtime
 from meshswarm.agent.task_record import Held, HeldState, TaskRecord
-from meshswarm.entry.traffic import COUNTS, WAKE, Counts, NodeCounts
+from meshswarm.entry.traffic import CLIENTS, COUNTS, WAKE, Counts, NodeCounts
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.features.entry.agent.challenges import LOOPBACK, Challenges, own_address_for
 from meshswarm.features.entry.agent.document import certificates_file
@@ -30,10 +29,11 @@ from meshswarm.ids import ServiceId, TaskId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import serve_call
 from meshswarm.mesh.peers import Lane, Peer, PeerRole
-from meshswarm.mesh.requests import Reply, Request
+from meshswarm.mesh.requests import Reply, Request, in_parts
 from meshswarm.model.entry import ENTRY, KEYS, STATUS, EntryStatus
 from meshswarm.model.file import FileForm, FileUse
 from meshswarm.model.service import RuntimeKind
+from meshswarm.model.vitals import ANSWERS
 from meshswarm.network.routes import CertificateRoute, Routes
 
 log = logging.getLogger(__name__)
@@ -45,6 +45,9 @@ WAKE_S = 1.0
 """The time between two calls that tell the leader of waiting requests."""
 
 _DURATIONS = "traefik_service_request_duration_seconds_"
+_OF_ROUTERS = "traefik_router_request_duration_seconds_"
+_LABEL = re.compile(r'[{,](code|le|protocol)="([^"]*)"')
+_REVISION = re.compile(r'service="([0-9]+)\+')
 
 _SERVICE = re.compile(r'service="(?!held\+)[^"]*-([^"-]+)@file"')
 """The service's id in a balancer's name. A held request counts on its second pass only."""
@@ -84,6 +87,7 @@ class EntryFeed:
         self._obstacle = ""
         endpoint.on_call(f"task.{STATUS}", self._tell_status, roles={PeerRole.MANAGER})
         serve_call(endpoint, COUNTS, self._tell_counts)
+        serve_call(endpoint, ANSWERS, self._tell_answers)
 
     async def follow(self, routes: Routes) -> None:
         """Return once each started Traefik of this node has the routes, or cannot get them now."""
@@ -185,11 +189,22 @@ class EntryFeed:
             counts = await asyncio.to_thread(counts_in, page, services)
             waiting: Mapping[ServiceId, int] = {} if entries else self._holds.waiting
             entries[f"{task_id} {started_at(page)}"] = {
-                key: evolve(one, held=waiting.get(key, 0)) for key, one in counts.items()
+                # A leader of release 0.4 cannot decode `errors`.
+                key: evolve(one, held=waiting.get(key, 0), errors=0.0)
+                for key, one in counts.items()
             }
         if not entries:
             raise failure
         return Reply(None, (codec.encode(NodeCounts(entries=entries)),))
+
+    async def _tell_answers(self, _: Request) -> Reply:
+        """Return the counts of each Traefik that answers, by service and revision."""
+        entries = {}
+        for task_id, publisher in list(self._publishers.items()):
+            with suppress(Unavailable):  # it starts or stops
+                page = await publisher.traefik.metrics()
+                entries[task_id] = await asyncio.to_thread(answers_in, page)
+        return Reply(None, in_parts(codec.encode(entries)))
 
     async def _tell_status(self, request: Request) -> Reply:
         statuses = (one.status for one in self._publishers.values())
@@ -225,24 +240,45 @@ def counts_in(page: str, services: Collection[ServiceId]) -> dict[ServiceId, Cou
         raise Unavailable(f"Traefik's metrics cannot be read: {fault!r:.200}") from None
 
 
+def answers_in(page: str) -> list[tuple[str, int, Counts]]:
+    """Return the counts of each service: for `CLIENTS`, for each revision that has a balancer of
+    its own, and under revision 0 for the balancers that all its tasks share."""
+    lines: dict[tuple[str, int], list[str]] = defaultdict(list)
+    has_routers = _OF_ROUTERS in page  # an entry of release 0.4 counts only attempts
+    for line in page.splitlines():
+        is_final = line.startswith(_OF_ROUTERS)
+        if (is_final or line.startswith(_DURATIONS)) and (found := _SERVICE.search(line)):
+            if is_final or not (has_routers or 'code="502"' in line):
+                lines[found[1], CLIENTS].append(line.replace('code="502"', 'code="500"'))
+            if line.startswith(f"{_DURATIONS}count"):
+                revision = int(named[1]) if (named := _REVISION.search(line)) else 0
+                # Clients that give up (499) more often on one revision show that it hangs.
+                lines[found[1], revision].append(
+                    line.replace('code="499"', 'code="500"') if revision else line
+                )
+    return [(*key, _counts(some)) for key, some in lines.items()]
+
+
 def _counts(lines: list[str]) -> Counts:
     sums: dict[str, float] = defaultdict(float)
     buckets: dict[float, float] = defaultdict(float)
-    for family in text_string_to_metric_families("\n".join([*lines, ""])):
-        for sample in family.samples:
-            kind, labels = sample.name.removeprefix(_DURATIONS), sample.labels
-            is_reached = labels["code"] != "502"
-            if kind == "count":
-                sums["requests" if is_reached else "unreached"] += sample.value
-            if not is_reached or labels["protocol"] in _STREAMS:
-                continue
-            if kind != "bucket":
-                sums[kind] += sample.value
-            elif math.isfinite(bound := float(labels["le"])):
-                buckets[bound] += sample.value
+    for line in lines:  # the parser of prometheus_client takes seconds for a large page
+        kind, value = line.partition("{")[0].rpartition("_")[2], float(line.rpartition(" ")[2])
+        labels = dict(_LABEL.findall(line))
+        is_reached = labels["code"] != "502"
+        if kind == "count":
+            sums["requests" if is_reached else "unreached"] += value
+            sums["errors"] += value if is_reached and labels["code"].startswith("5") else 0
+        if not is_reached or labels["protocol"] in _STREAMS:
+            continue
+        if kind != "bucket":
+            sums[kind] += value
+        elif math.isfinite(bound := float(labels["le"])):
+            buckets[bound] += value
     return Counts(
         requests=sums["requests"],
         unreached=sums["unreached"],
+        errors=sums["errors"],
         busy_s=sums["sum"],
         timed=sums["count"],
         buckets=tuple(sorted(buckets.items())),

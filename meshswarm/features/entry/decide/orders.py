@@ -17,7 +17,7 @@ MAX_PAUSE_MS = 7 * DAY_MS
 MAX_ERROR = 500
 
 
-def obstacle_to(name: str, settings: EntrySettings) -> str:
+def obstacle_to(name: str, settings: EntrySettings, *, uses_dns: bool = False) -> str:
     """Return why no certificate can be ordered for the name; empty if one can."""
     if not settings.authority:
         return "the entry has no authority: meshswarm entry enable --authority letsencrypt"
@@ -26,6 +26,8 @@ def obstacle_to(name: str, settings: EntrySettings) -> str:
             f"{name} is a wildcard: set `meshswarm entry enable --dns-command PATH`, "
             "or name the hosts"
         )
+    if uses_dns and not settings.dns_command:
+        return f"{name} has `tls: dns`: set `meshswarm entry enable --dns-command PATH`"
     return ""
 
 
@@ -58,13 +60,14 @@ def useless(names: Collection[str], rows: Iterable[Certificate], now_ms: int) ->
         row.name
         for row in rows
         if row.name not in names
-        and max(row.next_try_ms, row.issued.not_after_ms if row.issued else 0) <= now_ms
+        if row.source
+        or max(row.next_try_ms, row.issued.not_after_ms if row.issued else 0) <= now_ms
     )
 
 
 def begun(row: Certificate, now_ms: int) -> Certificate:
     """Return the row during its order. A new leader leaves the old one time to finish."""
-    return evolve(row, next_try_ms=now_ms + BACKOFF_MS[0])
+    return evolve(row, next_try_ms=now_ms + BACKOFF_MS[0], source="")
 
 
 def succeeded(row: Certificate, issued: Issued, now_ms: int) -> Certificate:

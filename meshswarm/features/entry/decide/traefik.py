@@ -138,6 +138,7 @@ def _arguments(settings: EntrySettings) -> Iterator[str]:
     if not any(one.lower().startswith("--metrics.prometheus") for one in settings.arguments):
         yield "--metrics.prometheus.manualrouting=true"  # only the agent has a route to them
         yield "--metrics.prometheus.addentrypointslabels=false"
+        yield "--metrics.prometheus.addrouterslabels=true"
         yield f"--metrics.prometheus.buckets={','.join(f'{ms / 1_000:g}' for ms in BUCKETS_MS)}"
     yield f"--entrypoints.{HELD}.forwardedheaders.insecure=true"  # the first pass has checked them
     for name in (*PORTS, HELD):

@@ -90,7 +90,7 @@ def _attempt(order: Order, cleanup: ExitStack) -> Result:
     except errors.ValidationError as error:
         tried = (one for failed in error.failed_authzrs for one in failed.body.challenges)
         said = "; ".join(str(one.error.detail).rstrip(".") for one in tried if one.error)
-        if is_wildcard(order.name):
+        if order.uses_dns or is_wildcard(order.name):
             return Result(error=f"{said}. Does the DNS command wait until its record is public?")
         return Result(error=f"{said}. Does the name lead to this cluster?")
     except errors.IssuanceError as error:
@@ -133,7 +133,7 @@ def _obtain(order: Order, cleanup: ExitStack) -> Result:
     account, key = _jwk(order.account_key), _new_key()
     acme = _client(order, account, cleanup)
     placed = acme.new_order(crypto_util.make_csr(key, [order.name]))
-    kind = challenges.DNS01 if is_wildcard(order.name) else challenges.HTTP01
+    kind = challenges.DNS01 if order.uses_dns or is_wildcard(order.name) else challenges.HTTP01
     for body in (one.body for one in placed.authorizations):
         if body.status == messages.STATUS_VALID:
             continue

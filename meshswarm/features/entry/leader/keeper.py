@@ -8,15 +8,18 @@ task of the entry.
 
 import asyncio
 import logging
+from collections.abc import Mapping
 
 from attrs import evolve
 
 from meshswarm.cluster.manager_node import ManagerNode
-from meshswarm.entry.routing import route, sources_of
-from meshswarm.errors import Corrupt, Denied, MeshswarmError, Unavailable
+from meshswarm.entry.labels import Router
+from meshswarm.entry.routing import names_of_others, route, sources_of, wanting_routers
+from meshswarm.errors import Corrupt, Denied, Invalid, MeshswarmError, Unavailable
 from meshswarm.features.entry.decide import orders
 from meshswarm.features.entry.leader.order_process import Order, Result, carry_out
 from meshswarm.formats import codec
+from meshswarm.ids import digest_id
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import NODES
 from meshswarm.mesh.requests import Reply, Request
@@ -31,12 +34,14 @@ from meshswarm.model.entry import (
     Issued,
     SealedKey,
 )
+from meshswarm.model.file import Secret
 from meshswarm.model.task import Task
 from meshswarm.network.endpoints import Standing, standing_of
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.handlers.entry import MAX_CERTIFICATES
 from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.topics.entry import ForgetCertificate, PutAcmeAccount, PutCertificate
+from meshswarm.store.versions import WITH_VITALS, managers_know
 from meshswarm.store.view import View
 
 log = logging.getLogger("meshswarm.certificates")
@@ -56,7 +61,7 @@ class CertificateKeeper:
         self._proposals = manager.proposals
         self._encryption = manager.encryption
         self._routes = manager.sessions.routes
-        self._wanted: tuple[object, frozenset[str]] = (None, frozenset())
+        self._wanted: tuple[object, dict[str, Router]] = (None, {})
         self._unsaved: tuple[Order, Result] | None = None
         """A finished order that the cluster has not stored yet, such as during an election."""
         self._advice_at_ms = now_ms() + FIRST_ADVICE_MS
@@ -82,12 +87,18 @@ class CertificateKeeper:
         entry, rows = view.http_entries.get(ENTRY), view.certificates
         if entry is None or not any(_serves(view, task) for task in _entry_tasks(view)):
             return
+        names = await self._names(view, entry.settings)
+        for name in (name for name, router in names.items() if router.secrets):
+            await self._read_own(view, name, names)
         if is_held(view):  # orders would use up the limits of the original cluster's account
             return
-        names = await self._names(view, entry.settings)
         for name in orders.useless(names, rows.values(), now_ms()):
             await self._proposals.propose(ForgetCertificate(name=name))
-        due = orders.due(names, rows, entry.settings, now_ms())
+        has_dns = bool(entry.settings.dns_command)
+        ordered = (
+            k for k, one in names.items() if not one.secrets and (has_dns or not one.uses_dns)
+        )
+        due = orders.due(ordered, rows, entry.settings, now_ms())
         row = next((one for one in due if one.version or len(rows) < MAX_CERTIFICATES), None)
         if row is not None and entry.account is None:
             await self._make_account(row)
@@ -97,11 +108,43 @@ class CertificateKeeper:
             await self._routes.confirm(entry.version, everywhere=True)
             await self._proposals.propose(PutCertificate(certificate=orders.begun(row, now_ms())))
             order = Order(name=row.name, settings=entry.settings, account_key=key)
+            order = evolve(order, uses_dns=names[row.name].uses_dns)
             self._unsaved = order, await carry_out(order)
         elif entry.account is not None and now_ms() >= self._advice_at_ms:
             self._advice_at_ms = now_ms() + ADVICE_MS
             wanted = [rows[name] for name in sorted(names) if name in rows]
             await self._follow_advice(wanted, entry.settings, entry.account)
+
+    async def _read_own(self, view: View, name: str, routers: Mapping[str, Router]) -> None:
+        """Copy a certificate from its secrets if they have changed. A bad one replaces nothing."""
+        from meshswarm.entry.own_certificates import checked_certificate  # slow to import
+
+        names, row = routers[name].secrets, view.certificates.get(name) or Certificate(name=name)
+        secrets = [view.secrets[one] for one in names if one in view.secrets]
+        others = names_of_others(routers, view.certificates, names)
+        period = now_ms() // 300_000 if row.error else 0  # it may have become valid
+        source = digest_id("own", period, *names, *(one.digest for one in secrets), *sorted(others))
+        if row.source == source or not managers_know(view, WITH_VITALS):
+            return
+        row = evolve(row, source=source, error="", failures=0, next_try_ms=0)
+        try:
+            chain, key = (self._encryption.opened(_secret(view, one)) for one in names)
+            own = await asyncio.to_thread(checked_certificate, chain, key, name, others)
+        except Invalid as error:
+            row = evolve(row, error=error.message[: orders.MAX_ERROR])
+        else:
+            issued = Issued(
+                chain=own.chain,
+                key=await self._seal(_bound_to(name), own.key),
+                authority=f"secret {names[0]}",
+                not_before_ms=own.not_before_ms,
+                not_after_ms=own.not_after_ms,
+            )
+            if own.not_before_ms <= now_ms() < own.not_after_ms or row.issued is None:
+                row = evolve(row, issued=issued, names=own.names)
+            elif row.issued.chain != own.chain:
+                row = evolve(row, error="the new one has expired, or is not valid yet")
+        await self._proposals.propose(PutCertificate(certificate=row))
 
     async def _follow_advice(
         self, rows: list[Certificate], settings: EntrySettings, account: AcmeAccount
@@ -124,10 +167,10 @@ class CertificateKeeper:
                 PutCertificate(certificate=evolve(row, is_requested=True))
             )
 
-    async def _names(self, view: View, settings: EntrySettings) -> frozenset[str]:
+    async def _names(self, view: View, settings: EntrySettings) -> dict[str, Router]:
         if self._wanted[0] != (view.services, settings):
             parts = await asyncio.to_thread(lambda: route(sources_of(view.services.values())))
-            self._wanted = (view.services, settings), orders.wanted_names(parts, settings)
+            self._wanted = (view.services, settings), wanting_routers(parts, settings)
         return self._wanted[1]
 
     async def _make_account(self, needing: Certificate) -> None:
@@ -183,6 +226,12 @@ class CertificateKeeper:
 
     def _opened(self, name: str, key: SealedKey) -> bytes:
         return self._encryption.unsealed(name, key.sealed, key.key_id)
+
+
+def _secret(view: View, name: str) -> Secret:
+    if name not in view.secrets:
+        raise Invalid(f"there is no secret {name}")
+    return view.secrets[name]
 
 
 def _bound_to(name: str) -> str:

@@ -1,0 +1,163 @@
+"""Reboot the hosts of a cluster, one at a time. A node empties its host during the shutdown."""
+
+import socket
+import time
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from pathlib import Path
+
+from meshswarm.actions.events import Tell, info
+from meshswarm.actions.hosts.health import Health
+from meshswarm.actions.hosts.host import Ask, Host, Plan, refuse
+from meshswarm.client import Client
+from meshswarm.control.explain.why import is_down, why
+from meshswarm.control.rollouts.turns import policy_of
+from meshswarm.control.scheduling.filters import suits
+from meshswarm.errors import Unavailable, WaitTimedOut
+from meshswarm.formats.wording import listed
+from meshswarm.ids import NodeId
+from meshswarm.model.member import Member
+from meshswarm.model.node import Availability
+from meshswarm.model.rollout import UpdateOrder
+from meshswarm.model.standby import CopyState
+from meshswarm.store.lookups.backups import restores_under_way
+from meshswarm.store.lookups.standby import set_of, sorted_sets
+from meshswarm.store.view import View
+
+LOOK_S, STEADY_S = 1.0, 5.0
+"""The time between two looks, and how long all must be well before the next host goes."""
+
+_NEEDS_REBOOT = """
+booted=$(sed -n 's/^btime //p' /proc/stat)
+[ ! -e /run/reboot-required ] || echo yes
+find /boot -maxdepth 1 -type f -name 'vmlinu*' -newerct "@$booted" 2>/dev/null || true
+LC_ALL=C needs-restarting -r 2>/dev/null | grep 'Reboot is required' || true
+"""
+"""Prints something if Debian's marker exists, a kernel came after the boot, or dnf says so."""
+
+_REBOOT = "systemd-run --on-active=1 --timer-property=AccuracySec=100ms systemctl reboot"
+
+
+async def whole_health(client: Client) -> Health:
+    """Return the cluster's health, with all tables."""
+    return Health(await client.read(), await client.statuses())
+
+
+def plan_reboot(hosts: Sequence[Host], health: Health, *, if_needed: bool) -> Plan:
+    """Return the plan, with the leader last. Raises `Conflict` with all obstacles."""
+    members = health.members
+    strangers = (x for x in hosts if not x.facts.node or x.node.public_key not in members)
+    refuse((host, "it has no node of this cluster") for host in strangers)
+    due = [x for x in hosts if not if_needed or x.shell.run(_NEEDS_REBOOT, "look for updates")]
+    refuse((host, reason) for host in due for reason in _obstacles(host))
+    leader = health.leader.name if health.leader else ""
+    ordered = sorted(hosts, key=lambda host: host.node.name == leader)
+    warnings = [
+        text for host in due for text in _outages(health.view, members[host.node.public_key])
+    ]
+    if due and health.leader and len(health.leader.voters) < 3:
+        warnings.append("with fewer than three managers, nothing is repaired while one reboots")
+    return Plan(
+        steps={
+            one.name: ["move its tasks away, and reboot"] if one in due else [] for one in ordered
+        },
+        warnings=warnings,
+    )
+
+
+def _obstacles(host: Host) -> Iterator[str]:
+    if not host.facts.unit:
+        yield "its node is not the service meshswarm, so it would not start again"
+    own = Path("/proc/sys/kernel/random/boot_id")
+    is_same_kernel = own.exists() and own.read_text().strip() == host.facts.boot_id
+    if is_same_kernel and socket.gethostname().startswith(host.facts.hostname):
+        yield "this command runs on it: use another machine, or name only the other hosts"
+
+
+def _outages(view: View, member: Member) -> Iterator[str]:
+    """Yield a warning if services cannot leave the node."""
+    tasks = [one for one in view.tasks_on(member.id) if one.is_live and not set_of(view, one)]
+    others = [
+        x
+        for x in view.nodes.values()
+        if x.id != member.id and x.availability is Availability.ACTIVE
+    ]
+    bound = {one.service for one in view.held_volumes.values() if one.node_id == member.id}
+    stuck = {
+        one.service_name
+        for one in tasks
+        if one.service_name in bound or not list(filter(suits(view.spec_of(one).task), others))
+    }
+    if stuck:
+        names = listed(sorted(stuck))
+        yield f"the tasks of {names} cannot leave {member.name}, and stop while it reboots"
+    alone = (view.services.get(one.service_id) for one in tasks if one.service_name not in stuck)
+    for service in (x for x in alone if x and x.spec.replicas == 1 and not x.spec.mode.is_global):
+        if policy_of(view, service).order is UpdateOrder.STOP_FIRST:
+            yield f"the only task of {service.spec.name} may stop before its successor starts"
+
+
+def unrest(health: Health, before: View, rebooted: NodeId | None = None) -> Iterator[str]:
+    """Yield why no host should go now. `rebooted` must have restarted since `before`."""
+    view = health.view
+    for member in sorted(health.members.values(), key=lambda one: (one.id != rebooted, one.name)):
+        node, is_new = view.nodes.get(member.id), member.id == rebooted
+        trouble = health.trouble_of(member.id, before.nodes.get(member.id) if is_new else None)
+        if trouble or (node and (node.sickness or node.is_shutting_down)):
+            yield f"{member.name} does not work: {trouble or 'it is sick, or shuts down'}"
+    for row in (one for one in sorted_sets(view) if one.names):
+        whole = sum(one.state is CopyState.WHOLE and not one.obstacle for one in row.standbys)
+        if row.takeover or whole < min(row.policy.copies, len(view.nodes) - 1):
+            yield f"{row.title} lacks a whole copy"
+    if restores_under_way(view):
+        yield "a restore or a drill is under way"
+    for service in (one for one in view.sorted_services() if not one.spec.mode.is_job):
+        now, rollout = why(view, service, view.clock_ms), view.rollouts.get(service.id)
+        has_served = service.id in before.services and not is_down(
+            before, before.services[service.id]
+        )
+        is_short = now.healthy < now.desired and (has_served or now.healthy > 0)
+        if is_short or (rollout and rollout.phase.is_active):
+            yield f"not all replicas of {service.spec.name} are ready"
+
+
+def reboot(hosts: Sequence[Host], ask: Ask, timeout_s: float, tell: Tell) -> None:
+    """Reboot these hosts in order. Raises `WaitTimedOut` at the first that does not return."""
+    health = _await_calm(ask, partial(unrest, before=View()), hosts, timeout_s, tell)
+    for number, host in enumerate(hosts, start=1):
+        tell(info(f"{host.name}: reboot"))
+        host.shell.run(_REBOOT, "reboot the host")
+        reasons = partial(
+            unrest, before=health.view, rebooted=health.members[host.node.public_key].id
+        )
+        health = _await_calm(ask, reasons, hosts[number:], timeout_s, tell)
+        tell(info(f"{host.name}: {host.node.name} works again"))
+
+
+def _await_calm(
+    ask: Ask,
+    reasons: Callable[[Health], Iterator[str]],
+    left: Sequence[Host],
+    timeout_s: float,
+    tell: Tell,
+) -> Health:
+    began_s = troubled_s = time.monotonic()
+    told: set[str] = set()
+    while True:
+        try:
+            reason = next(reasons(health := ask(whole_health)), "")
+        except Unavailable as error:
+            reason = error.message
+        else:
+            if not reason and time.monotonic() - troubled_s >= STEADY_S:
+                return health
+        if reason and (troubled_s := time.monotonic()) - began_s > timeout_s:
+            again = f"; then go on: meshswarm cluster reboot {' '.join(x.name for x in left)}"
+            raise WaitTimedOut(
+                f"stopped after {timeout_s:g} s, since {reason}",
+                hint=f"`meshswarm doctor` says more{again if left else ''}",
+            )
+        if reason and reason not in told and troubled_s - began_s > 6 * STEADY_S:
+            told.add(reason)
+            tell(info(f"waiting, since {reason}"))
+        time.sleep(LOOK_S)

@@ -1,0 +1,73 @@
+"""Find and read the logs that nodes keep of removed tasks."""
+
+import asyncio
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import suppress
+
+from meshswarm.actions.events import Tell, note, warning
+from meshswarm.answers import TaskLines
+from meshswarm.client import Client
+from meshswarm.errors import MeshswarmError, NotFound
+from meshswarm.formats import codec
+from meshswarm.formats.wording import listed
+from meshswarm.ids import NodeId, TaskId
+from meshswarm.model.kept_logs import KEPT_DAYS, LIST_KEPT, READ_KEPT, KeptLog, KeptRequest
+from meshswarm.model.node import Node, NodeState
+from meshswarm.model.task import Task
+from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.store.view import View
+
+ANSWER_S, ASKED_TOGETHER = 5.0, 32
+
+
+async def find_kept_logs(
+    client: Client, view: View, targets: Sequence[str], since_ms: int | None, tell: Tell
+) -> dict[TaskId, KeptLog]:
+    """Return the kept logs of these names, and say where some may be missing.
+
+    A service that was removed and deployed again has its earlier logs only with `since_ms`.
+    """
+    body = codec.unstructure(KeptRequest(targets=tuple(targets), since_ms=since_ms or 0))
+    found: list[KeptLog] = []
+    silent, turns = {node.name for node in view.nodes.values()}, asyncio.Semaphore(ASKED_TOGETHER)
+
+    async def ask(node: Node) -> None:
+        with suppress(MeshswarmError, TimeoutError):  # the warning below names the node
+            async with turns, asyncio.timeout(ANSWER_S):
+                with suppress(NotFound):  # release 0.4 keeps no logs
+                    reply = await (await client.reach(node.id)).call(
+                        LIST_KEPT, body, timeout_s=ANSWER_S
+                    )
+                    found.extend(
+                        codec.decode(b"".join(reply.payloads), list[KeptLog], lenient=True)
+                    )
+            silent.discard(node.name)
+
+    away = (NodeState.DOWN, NodeState.SUSPECT)
+    async with asyncio.TaskGroup() as group:
+        for node in (one for one in view.nodes.values() if one.state not in away):
+            group.create_task(ask(node), name="kept logs")
+    if silent:
+        names = listed(sorted(silent), most=5)
+        tell(warning(f"the lines of removed tasks may be missing: no answer from {names}"))
+    if since_ms is not None and now_ms() - since_ms > KEPT_DAYS * 86_400_000 + 60_000:
+        tell(note(f"the lines of tasks that were removed more than {KEPT_DAYS} days ago are gone"))
+    return {
+        one.task.id: one
+        for one in found
+        if since_ms is not None
+        or view.service_ids.get(one.task.service_name) in (None, one.task.service_id)
+    }
+
+
+async def read_kept(
+    client: Client, task: Task, tail: int | None
+) -> AsyncGenerator[TaskLines, None]:
+    """Yield the lines of a kept log. Raises as `Client.task_logs` does."""
+    link, wanted = (
+        await client.reach(task.node_id or NodeId("")),
+        KeptRequest(targets=(task.id,), tail=tail),
+    )
+    async with link.stream(READ_KEPT, codec.unstructure(wanted)) as chunks:
+        async for chunk in chunks:
+            yield codec.structure(chunk.body, TaskLines, lenient=True)

@@ -1,0 +1,111 @@
+"""Resolve the tags of all services, and release new images as a deploy would."""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any
+
+from attrs import evolve
+
+from meshswarm.actions.events import Tell
+from meshswarm.actions.registries import pins
+from meshswarm.actions.registries.resolving import resolve_digests
+from meshswarm.actions.stacks.prefetch import prefetch_images
+from meshswarm.actions.standby.examination import examine_databases
+from meshswarm.actions.standby.snapshots import before_deploy
+from meshswarm.client import Client
+from meshswarm.errors import Conflict, MeshswarmError, NotFound
+from meshswarm.features.image_updates.decide import due_checks, due_releases
+from meshswarm.formats.wording import listed
+from meshswarm.model.service import Service, ServiceSpec
+from meshswarm.model.stack import StackSpec
+from meshswarm.model.stack_revision import RevisionNote
+from meshswarm.model.vitals import UPDATE
+from meshswarm.store.commands import PutStack
+from meshswarm.store.handlers.stack_revisions import present_stack
+from meshswarm.store.lookups.stack_revisions import latest_revision, migrations_of
+from meshswarm.store.lookups.vitals import new_digest, observation_of
+from meshswarm.store.topics.vitals import Observe
+from meshswarm.store.view import Table, View
+
+FETCH_S = 900.0
+KEPT_DIGESTS, MAX_PROBLEM = 20, 400
+
+
+async def update_images(client: Client, now_ms: int, tell: Tell) -> None:
+    """Do the checks and releases that are due. What fails is tried again on the next day."""
+    if due := due_checks(await client.read(), now_ms):
+        await _check(client, due, now_ms)
+    view = await client.read()
+    for stack in sorted(view.stacks):
+        if due := due_releases(view, stack, now_ms):
+            try:
+                await _release(client, stack, now_ms, tell)
+            except MeshswarmError as error:
+                problem = f"its release could not begin: {error.sentence}"[:MAX_PROBLEM]
+                for service in due:
+                    await _note(client, service, image_problem=problem)
+
+
+async def _check(client: Client, services: Sequence[Service], now_ms: int) -> None:
+    specs = [pins.pinned(one.spec, "") for one in services]
+    digests, warnings = await resolve_digests(client, specs, is_forced=True)
+    problems = {x.image: x.reason[:MAX_PROBLEM] for x in warnings if isinstance(x, pins.Unresolved)}
+    for service in services:
+        task, problem = service.spec.task, problems.get(str(service.spec.task.image), "")
+        found = {"checked_digest": task.image_digest, "newest_digest": digests[service.spec.name]}
+        await _note(
+            client,
+            service,
+            checked_at_ms=now_ms,
+            image_problem=problem,
+            **({} if problem else found),
+        )
+
+
+async def _release(client: Client, stack: str, now_ms: int, tell: Tell) -> None:
+    view = await client.read()
+    if not (due := due_releases(view, stack, now_ms)):
+        return
+    spec, latest = _renewed(view, stack, due), latest_revision(view, stack)
+    note = evolve(latest.note, rollback_on_failure=False) if latest else RevisionNote()
+    # A rollback must return to the stack as it is now, so changes by hand need a revision first.
+    by_hand = evolve(note, message="with the changes by hand")
+    put = PutStack(
+        spec=present_stack(view, stack), note=by_hand, builds_on=view.stacks[stack].revision
+    )
+    await client.propose(put)
+    if (await client.read(Table.STACKS)).stacks[stack].revision != put.builds_on:
+        return
+    await prefetch_images(client, view, spec, FETCH_S, tell)
+    await examine_databases(client, view, spec.services)
+    await before_deploy(client, view, spec, {}, tell)
+    if present_stack(await client.read(), stack) != put.spec:
+        return  # the next round begins with that change
+    images = sorted({str(one.spec.task.image) for one in due})
+    note = evolve(note, message=f"new image: {listed(images, most=3)}", rollback_on_failure=True)
+    await client.propose(evolve(put, spec=spec, note=note))
+    for service in due:
+        tried = (*observation_of(view, service).tried_digests, new_digest(view, service))
+        await _note(client, service, tried_digests=tried[-KEPT_DIGESTS:])
+
+
+def _renewed(view: View, stack: str, due: Sequence[Service]) -> StackSpec:
+    """Return the stack with the new digests. Migrations and jobs with the same image follow."""
+    present, names = present_stack(view, stack), {one.spec.name for one in due}
+    names |= {x.name for x in (*migrations_of(present), *(job.service for job in present.jobs))}
+    new = {one.spec.task.image: new_digest(view, one) for one in due}
+
+    def digest_of(spec: ServiceSpec) -> str:
+        follows = spec.name in names and spec.labels.get(UPDATE) != "off"
+        return (follows and new.get(spec.task.image)) or spec.task.image_digest
+
+    return pins.with_digests(present, digest_of)
+
+
+async def _note(client: Client, service: Service, **changes: Any) -> None:
+    while True:
+        row = observation_of(await client.read(Table.OBSERVATIONS), service)
+        with suppress(Conflict):  # the leader has just noted the service's requests
+            with suppress(NotFound):  # the service is gone
+                await client.propose(Observe(row=evolve(row, **changes)))
+            return

@@ -1,0 +1,19 @@
+"""Check and release images for the leader. `features/image_updates/leader.py` is the other side."""
+
+import asyncio
+
+from meshswarm.actions.child import Order, connected, serve
+from meshswarm.actions.events import Recorder, ignore
+from meshswarm.actions.registries.updates import update_images
+from meshswarm.pacing.wall_clock import now_ms
+
+
+async def _update(order: Order) -> list[tuple[str, object]]:
+    record = Recorder(ignore)
+    async with connected(order) as client:
+        await update_images(client, now_ms(), record)
+    return [("warning", text) for text in record.result.warnings]
+
+
+if __name__ == "__main__":
+    serve(lambda order: asyncio.run(_update(order)))

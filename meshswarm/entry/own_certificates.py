@@ -1,0 +1,71 @@
+"""Check a certificate and a key that a user provides. Importing this module is slow."""
+
+from collections.abc import Set
+from typing import NamedTuple
+
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import serialization as forms
+
+from meshswarm.entry.rules import wildcard_over
+from meshswarm.errors import Invalid
+from meshswarm.formats.plain_text import plain_line
+from meshswarm.formats.wording import listed
+
+MAX_BYTES = 64 << 10
+
+
+class OwnCertificate(NamedTuple):
+    """A chain and its key as PEM, with the times between which they are valid."""
+
+    chain: str
+    key: bytes
+    not_before_ms: int
+    not_after_ms: int
+    names: tuple[str, ...]
+
+
+def checked_certificate(chain: bytes, key: bytes, host: str, foreign: Set[str]) -> OwnCertificate:
+    """Return the certificate, if it serves this host and none of the `foreign` ones.
+
+    :raises Invalid: with the reason, which quotes nothing of the key.
+    """
+    try:
+        links = x509.load_pem_x509_certificates(chain[:MAX_BYTES])
+        public, leaf = links[0].public_key(), links[0]
+        subjects = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except (
+        ValueError,
+        UnsupportedAlgorithm,
+        x509.ExtensionNotFound,
+        x509.DuplicateExtension,
+        x509.InvalidVersion,
+        x509.UnsupportedGeneralNameType,
+    ):
+        raise Invalid(
+            "it must be a PEM file that begins with the certificate of the host"
+        ) from None
+    try:
+        private = forms.load_pem_private_key(key[:MAX_BYTES], None)
+    except (ValueError, TypeError, UnsupportedAlgorithm):
+        raise Invalid("its key must be a PEM file without a password") from None
+    if private.public_key() != public:
+        raise Invalid("its key belongs to another certificate")
+    names = {one.lower() for one in subjects.get_values_for_type(x509.DNSName)}
+    if not names & {host, wildcard_over(host)}:
+        raise Invalid(
+            f"it is only valid for {plain_line(listed(sorted(names), most=5)) or 'addresses'}"
+        )
+    # Traefik chooses among all certificates by these names, whichever router has brought them.
+    names |= {
+        str(x.value).lower() for x in leaf.subject.get_attributes_for_oid(x509.OID_COMMON_NAME)
+    }
+    if taken := sorted(names & foreign):
+        raise Invalid(f"it also names {taken[0]}, which has another certificate")
+    return OwnCertificate(
+        "".join(one.public_bytes(forms.Encoding.PEM).decode() for one in links),
+        private.private_bytes(forms.Encoding.PEM, forms.PrivateFormat.PKCS8, forms.NoEncryption()),
+        round(1_000 * leaf.not_valid_before_utc.timestamp()),
+        round(1_000 * leaf.not_valid_after_utc.timestamp()),
+        tuple(sorted(names)),
+    )

@@ -1,0 +1,76 @@
+"""Decide which tags to resolve, and which new images to release."""
+
+import math
+
+from meshswarm.control.explain.why import is_down
+from meshswarm.formats import cron
+from meshswarm.model.registry import is_tag
+from meshswarm.model.service import Service
+from meshswarm.model.stack_revision import RevisionOutcome
+from meshswarm.model.vitals import TIMEZONE, UPDATE, WINDOW
+from meshswarm.store.lookups.backups import restores_under_way
+from meshswarm.store.lookups.stack_revisions import latest_revision
+from meshswarm.store.lookups.stopped import is_stopped
+from meshswarm.store.lookups.vitals import new_digest, observation_of, was_tried
+from meshswarm.store.view import View
+
+DAY_MS, MORNING_MS = 86_400_000, 6 * 3_600_000
+"""The length of a day of checks, and the time at which it begins, in UTC."""
+
+
+def is_in_window(view: View, service: Service, now_ms: int) -> bool:
+    """Return whether the cluster may begin to release a new image of the service in this minute."""
+    labels, stack = service.spec.labels, service.spec.stack
+    if labels.get(UPDATE) != "auto" or stack not in view.stacks or stack in view.git_stacks:
+        return False
+    window, zone = labels.get(WINDOW, ""), labels.get(TIMEZONE, "UTC")
+    try:
+        cron.check(window, zone)
+    except cron.BadSchedule:  # only labels that were set by hand can be wrong
+        return False
+    return next(cron.fires_after(window, zone, now_ms - 60_000), math.inf) <= now_ms
+
+
+def due_checks(view: View, now_ms: int) -> list[Service]:
+    """Return the services whose tags are resolved now. Doing all together gives one message."""
+    today_ms = now_ms - (now_ms - MORNING_MS) % DAY_MS
+    left = [
+        one
+        for one in view.sorted_services()
+        if _follows_tag(view, one) and observation_of(view, one).checked_at_ms < today_ms
+    ]
+    is_due = (
+        x.created_at_ms < today_ms - MORNING_MS or is_in_window(view, x, now_ms) for x in left
+    )
+    return left if any(is_due) else []
+
+
+def _follows_tag(view: View, service: Service) -> bool:
+    spec, task = service.spec, service.spec.task
+    is_pulled = bool(task.image_digest) and task.image_digest not in view.images
+    is_wanted = not (spec.mode.is_job or is_stopped(spec) or spec.labels.get(UPDATE) == "off")
+    return is_pulled and is_wanted and task.pull_policy == "missing" and is_tag(task.image or "")
+
+
+def due_releases(view: View, stack: str, now_ms: int) -> list[Service]:
+    """Return the stack's services whose new images are released now."""
+    due = [
+        one
+        for one in view.services_of(stack)
+        if (digest := new_digest(view, one)) and not was_tried(view, one, digest)
+        if is_in_window(view, one, now_ms) and not observation_of(view, one).image_problem
+    ]
+    return due if due and _is_calm(view, stack) else []
+
+
+def _is_calm(view: View, stack: str) -> bool:
+    """Return whether the stack works, so that a failure would be that of the new image."""
+    latest = latest_revision(view, stack)
+    if latest is not None and latest.outcome is not RevisionOutcome.SUCCEEDED:
+        return False
+    return not restores_under_way(view) and not any(
+        is_down(view, one)
+        or is_stopped(one.spec)
+        or (one.id in view.rollouts and view.rollouts[one.id].is_under_way)
+        for one in view.services_of(stack)
+    )

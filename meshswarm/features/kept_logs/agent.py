@@ -1,0 +1,190 @@
+"""Copy a task's log before its container is removed, and serve these copies.
+
+`ID.gz` has one JSON array for each line. `ID.cbor` has the `KeptLog`, and is written last.
+"""
+
+import asyncio
+import gzip
+import json
+import zlib
+from collections import defaultdict, deque
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+
+from attrs import evolve
+
+from meshswarm.agent.runtimes.interface import LogLine, Runtime
+from meshswarm.agent.serving.logs import chunks_of
+from meshswarm.agent.task_record import HeldState, TaskRecord
+from meshswarm.errors import Corrupt, MeshswarmError, NotFound
+from meshswarm.formats import codec
+from meshswarm.formats.wording import size
+from meshswarm.ids import TaskId
+from meshswarm.mesh.requests import Chunk, Reply, Request, in_parts
+from meshswarm.model.kept_logs import (
+    KEPT_BYTES,
+    KEPT_DAYS,
+    KEPT_TASKS,
+    TASK_BYTES,
+    TASK_LINES,
+    KeptLog,
+    KeptRequest,
+)
+from meshswarm.model.task import Task
+from meshswarm.pacing.wall_clock import now_ms
+
+COPY_S = 30.0
+"""How long one copy may take."""
+
+TIDY_S, TOGETHER, PIECE_BYTES = 3_600.0, 4, 256 << 10
+
+
+class LogKeeper:
+    """The kept logs of one node. `low_disk` says why the disk has no room for more, or is empty."""
+
+    def __init__(self, folder: Path, low_disk: Callable[[], str]) -> None:
+        self._folder, self._low_disk = folder, low_disk
+        self._kept: dict[TaskId, KeptLog] = {}
+        self._tasks: dict[TaskId, Task] = {}
+        """The rows of the node's tasks. A row may be withdrawn before its container is removed."""
+        self._turns, self._is_loaded = asyncio.Semaphore(TOGETHER), asyncio.Event()
+
+    def look(self, record: TaskRecord) -> None:
+        """Note a changed record of a task. The output of `run` belongs to its client alone."""
+        if record.looked and record.held is None:
+            self._tasks.pop(record.task_id, None)
+        elif record.assignment is not None and not record.assignment.spec.is_one_off:
+            self._tasks[record.task_id] = record.assignment.task
+
+    async def run(self) -> None:
+        """Delete old logs until cancelled."""
+        try:
+            self._kept = await asyncio.to_thread(self._load)
+        finally:
+            self._is_loaded.set()
+        while True:
+            await self._tidy()
+            await asyncio.sleep(TIDY_S)
+
+    def _load(self) -> dict[TaskId, KeptLog]:
+        kept = {}
+        for path in self._folder.glob("*.cbor"):
+            with suppress(codec.Undecodable):  # a power cut came before its content
+                kept[TaskId(path.stem)] = codec.decode(path.read_bytes(), KeptLog, lenient=True)
+        for path in (one for one in self._folder.glob("*") if one.stem not in kept):
+            path.unlink()
+        return kept
+
+    async def keep(self, runtime: Runtime, record: TaskRecord) -> None:
+        """Copy the log of a task that has ended. A failure is recorded as a gap."""
+        task, held = self._tasks.get(record.task_id), record.held
+        if task is None or held is None or held.state is HeldState.CREATED:
+            return
+        await self._is_loaded.wait()
+        if task.id in self._kept and self._kept[task.id].size_bytes:  # the removal is repeated
+            return
+        data, gap = await self._compressed(runtime, task.id)
+        row = KeptLog(task=task, kept_at_ms=now_ms(), size_bytes=len(data), gap=gap)
+        if data and (low := self._low_disk()):
+            row, data = evolve(row, size_bytes=0, gap=f"its node was low on space: {low}"), b""
+        if data or row.gap:
+            await self._put(row, data)
+            await self._tidy()
+
+    async def _compressed(self, runtime: Runtime, task_id: TaskId) -> tuple[bytes, str]:
+        """Return the content of the task's file, and why lines are missing in it."""
+        packer, data, lines, gap = zlib.compressobj(1, wbits=31), bytearray(), 0, ""
+        try:
+            async with self._turns, asyncio.timeout(COPY_S):
+                async for group in runtime.logs(task_id, follow=False, tail=TASK_LINES, since_ms=0):
+                    rows = (json.dumps([x.stream, x.at_ms, x.text]) + "\n" for x in group)
+                    data += packer.compress("".join(rows).encode())
+                    if (lines := lines + len(group)) >= TASK_LINES:
+                        gap = f"only its last {TASK_LINES:,} lines were kept"
+                    if len(data) > TASK_BYTES:
+                        gap = f"it was cut off after {size(TASK_BYTES)}"
+                        break
+        except TimeoutError:
+            gap = f"its end was not copied within {COPY_S:g} s"
+        except MeshswarmError as error:
+            gap = f"it could not be copied: {error.message}"
+        return bytes(data + packer.flush()) if lines else b"", gap
+
+    async def _put(self, row: KeptLog, data: bytes) -> None:
+        def write() -> None:
+            self._folder.mkdir(0o700, exist_ok=True)
+            (self._folder / f"{row.task.id}.gz").write_bytes(data)
+            (self._folder / f"{row.task.id}.cbor").write_bytes(codec.encode(row))
+
+        try:
+            await asyncio.to_thread(write)
+        except OSError as error:
+            await self._delete(row)
+            row = evolve(row, size_bytes=0, gap=f"it could not be saved: {error.strerror}")
+        self._kept[row.task.id] = row
+
+    async def _delete(self, row: KeptLog) -> None:
+        self._kept.pop(row.task.id, None)
+        for ending in ("cbor", "gz"):
+            with suppress(OSError):  # the next start of the node deletes what is left
+                await asyncio.to_thread((self._folder / f"{row.task.id}.{ending}").unlink)
+
+    async def _tidy(self) -> None:
+        """Delete the logs beyond the limits. A description stays longer, to say so."""
+        room = KEPT_BYTES // 8 if self._low_disk() else KEPT_BYTES
+        oldest_ms = now_ms() - KEPT_DAYS * 86_400_000
+        for number, row in enumerate(_by_worth(self._kept.values())):
+            room -= row.size_bytes
+            if row.kept_at_ms < oldest_ms or number >= 2 * KEPT_TASKS:
+                await self._delete(row)
+            elif row.size_bytes and (room < 0 or number >= KEPT_TASKS):
+                await self._put(evolve(row, size_bytes=0, gap="newer logs needed the room"), b"")
+
+    async def _meant(self, wanted: KeptRequest) -> list[KeptLog]:
+        await self._is_loaded.wait()
+        return [
+            row
+            for row in self._kept.values()
+            if row.kept_at_ms >= wanted.since_ms and any(map(row.is_meant_by, wanted.targets))
+            if wanted.stacks is None or row.task.stack in wanted.stacks
+        ]
+
+    async def tell_list(self, request: Request) -> Reply:
+        """Answer `LIST_KEPT`."""
+        rows = await self._meant(codec.structure(request.body, KeptRequest))
+        return Reply(None, in_parts(await asyncio.to_thread(codec.encode, rows)))
+
+    async def tell_lines(self, request: Request) -> AsyncIterator[Chunk]:
+        """Answer `READ_KEPT` with the same chunks as the log of a present task has."""
+        wanted = codec.structure(request.body, KeptRequest)
+        if not (rows := await self._meant(wanted)):
+            raise NotFound("its log was removed from its node")
+        groups = _lines(self._folder / f"{rows[0].task.id}.gz", wanted.tail)
+        try:
+            while group := await asyncio.to_thread(next, groups, None):
+                for chunk in chunks_of(group):
+                    yield chunk
+        except (OSError, EOFError, ValueError, zlib.error) as error:
+            raise Corrupt(f"its kept log cannot be read: {error}") from error
+
+
+def _by_worth(rows: Iterable[KeptLog]) -> list[KeptLog]:
+    """Sort the logs so that the oldest ones of the stack that takes the most room come last."""
+    shares, ranked = defaultdict[str | None, float](float), []
+    for row in sorted(rows, key=lambda one: -one.kept_at_ms):
+        shares[row.task.stack] += 1 / KEPT_TASKS + row.size_bytes / KEPT_BYTES
+        ranked.append((shares[row.task.stack], row))
+    return [row for _, row in sorted(ranked, key=lambda pair: pair[0])]
+
+
+def _lines(path: Path, tail: int | None) -> Iterator[list[LogLine]]:
+    if not path.stat().st_size:  # as after a power cut
+        raise EOFError("its file is empty")
+    with gzip.open(path) as file:
+        skipped = 0 if tail is None else max(0, sum(1 for _ in file) - tail)
+        file.seek(0)
+        deque(islice(file, skipped), maxlen=0)
+        while some := file.readlines(PIECE_BYTES):
+            yield [LogLine(stream=x[0], at_ms=x[1], text=x[2]) for x in map(json.loads, some)]

@@ -1,0 +1,171 @@
+"""Judge a release by the answers of its new tasks.
+
+New and old tasks are compared within short rounds, by the Cochran-Mantel-Haenszel test. So a
+database that fails for both says nothing, however the shares of the requests shift meanwhile.
+"""
+
+import math
+from collections.abc import Mapping
+
+from attrs import evolve, frozen
+
+from meshswarm.control.explain.why import is_down
+from meshswarm.entry.services import has_option, is_routed
+from meshswarm.entry.traffic import CLIENTS, Counts
+from meshswarm.features.vitals.decide.requests import ENOUGH, total
+from meshswarm.model.rollout import FailureAction, Rollout
+from meshswarm.model.service import Service
+from meshswarm.network.endpoints import chosen, endpoint_of
+from meshswarm.store.lookups.vitals import observation_of
+from meshswarm.store.topics.vitals import JudgeRollout
+from meshswarm.store.view import View
+
+ROUND = 3
+"""How many requests both versions must have answered to end a round."""
+
+SURE, WORSE = 3.5, 0.1
+"""A release is rejected if its errors exceed the expected number by this many standard deviations,
+and if it fails this share of its requests more than the old version would have."""
+
+PROOF = 20
+"""After this many answers without excess errors, a release goes on."""
+
+QUIET_S, DOUBT_S = 15.0, 60.0
+"""How long a release waits for enough answers: without any error, and with errors."""
+
+
+@frozen(kw_only=True)
+class Comparison:
+    """The sums of the test over the rounds that have ended."""
+
+    new: Counts = Counts()
+    old: Counts = Counts()
+    excess: float = 0.0
+    """The errors of new tasks beyond those that old tasks would have had."""
+    deviation: float = 0.0
+    variance: float = 0.0
+
+    def after(self, new: Counts, old: Counts) -> "Comparison":
+        """Return the sums with one more round."""
+        both = new.requests + old.requests
+        share = (new.errors + old.errors) / both
+        return Comparison(
+            new=total([self.new, new]),
+            old=total([self.old, old]),
+            excess=self.excess + new.errors - new.requests * old.errors / old.requests,
+            deviation=self.deviation + new.errors - new.requests * share,
+            variance=self.variance + new.requests * old.requests * share * (1 - share) / (both - 1),
+        )
+
+    @property
+    def rejection(self) -> str:
+        """Return the finding if the new tasks are clearly worse; else ""."""
+        is_sure = self.new.errors >= ENOUGH / 2 and self.deviation > SURE * math.sqrt(self.variance)
+        if not is_sure or self.excess < WORSE * self.new.requests:
+            return ""
+        new, old = (f"{one.errors:.0f} of {one.requests:.0f}" for one in (self.new, self.old))
+        return f"the new version failed {new} requests, and the old one {old}"
+
+
+@frozen(kw_only=True)
+class Evidence:
+    """The leader's memory of one edition of a rollout."""
+
+    edition: int
+    before: Counts = Counts()
+    """The answers in the minute before the rollout."""
+    serving: frozenset[int] = frozenset()
+    """The revisions that got requests at the last look."""
+    compared: Comparison = Comparison()
+    new: Counts = Counts()
+    old: Counts = Counts()
+    """The answers of the open round."""
+    waited_s: float = 0.0
+    refused_s: float = 0.0
+    """For how long new tasks could have answered, and for how long they have taken no request."""
+
+
+def is_judged(service: Service, rollout: Rollout) -> bool:
+    """Return whether the answers of new tasks can still change the rollout."""
+    if not rollout.is_under_way or rollout.phase.goes_back or rollout.rejection:
+        return False
+    return rollout.awaits_answers or (rollout.phase.is_active and is_routed(service.spec))
+
+
+def gathered(
+    view: View, service: Service, known: Evidence, counts: Mapping[int, Counts], span_s: float
+) -> Evidence:
+    """Return the evidence with what was counted in the last `span_s`, by revision."""
+    tasks = [task for task in view.tasks_of(service.id) if task.is_live and task.is_healthy]
+    endpoints = [one for task in tasks if (one := endpoint_of(view, task))]
+    serving = frozenset(one.revision for one in chosen(endpoints) or tasks)
+    if known.new.requests or known.compared.new.requests:  # until then, it may still be starting
+        counts = _with_bad_gateways(counts)
+    is_sticky = has_option(service.spec, "sticky")
+    if is_sticky and serving != known.serving:
+        known = evolve(known, new=Counts(), waited_s=0.0)
+    is_shared = service.revision in serving and serving == known.serving
+    is_shared &= is_sticky or len(serving) == 1
+    fresh = total(x for k, x in counts.items() if k == service.revision or (is_shared and k == 0))
+    others = (one for key, one in counts.items() if key not in (CLIENTS, 0, service.revision))
+    fresh = fresh if _is_telling(view, service, serving) else Counts()
+    new, old, compared = total([known.new, fresh]), total([known.old, *others]), known.compared
+    answered = new.requests + compared.new.requests
+    is_asked = service.revision in serving and counts.get(CLIENTS, Counts()).requests > 0
+    # Traefik sends a task a few requests before its own health check takes the task out.
+    is_left_out = is_asked and answered < ENOUGH and has_option(service.spec, "healthcheck")
+    is_left_out &= not fresh.requests and _is_telling(view, service, serving)
+    if is_left_out or (fresh.unreached and not answered):
+        known = evolve(known, waited_s=0.0, refused_s=known.refused_s + known.waited_s + span_s)
+    elif service.revision in serving or not service.spec.replicas:
+        refused_s = 0.0 if fresh.requests else known.refused_s
+        known = evolve(known, waited_s=known.waited_s + span_s, refused_s=refused_s)
+    if min(new.requests, old.requests) >= ROUND:
+        new, old, compared = Counts(), Counts(), compared.after(new, old)
+    return evolve(
+        known, serving=serving, new=new, old=old if new.requests else Counts(), compared=compared
+    )
+
+
+def _with_bad_gateways(counts: Mapping[int, Counts]) -> dict[int, Counts]:
+    """Count attempts with 502 as errors, as far as no retry has hidden them from the clients."""
+    attempts = total(one for key, one in counts.items() if key != CLIENTS)
+    seen = counts.get(CLIENTS, Counts()).errors - attempts.errors
+    share = min(1.0, max(0.0, seen) / max(1.0, attempts.unreached))
+    more = {key: share * one.unreached for key, one in counts.items()}
+    return {k: total([one, Counts(requests=more[k], errors=more[k])]) for k, one in counts.items()}
+
+
+def verdict(view: View, service: Service, known: Evidence) -> JudgeRollout | None:
+    """Return the command that rejects the rollout or lets it go on; None while neither is due."""
+    rollout, policy, compared = view.rollouts[service.id], service.spec.update, known.compared
+    is_alone = rollout.awaits_answers and not (compared.old.requests or known.old.requests)
+    has_past, is_enough = known.before.requests >= ENOUGH, known.new.requests >= ENOUGH
+    if is_alone and is_enough and has_past:
+        compared = compared.after(known.new, known.before)
+    rejection = compared.rejection
+    began_ms = observation_of(view, service).failing_since_ms
+    if is_alone and is_enough and not has_past and began_ms > rollout.started_at_ms:
+        rejection = "most requests fail since the new version serves"
+    if rollout.awaits_answers and known.refused_s > policy.healthy_deadline_s:
+        is_checked = has_option(service.spec, "healthcheck") and not known.new.unreached
+        cause = "failed Traefik's `healthcheck`" if is_checked else "only caused 502 answers"
+        rejection = f"for {policy.healthy_deadline_s:g} s, the new version {cause}"
+    may_fail = policy.failure_action is not FailureAction.CONTINUE
+    if rejection and may_fail and rollout.revision != rollout.stable_revision:
+        return JudgeRollout(service_id=service.id, edition=rollout.edition, rejection=rejection)
+    if has_option(service.spec, "sticky") and known.serving != {service.revision}:
+        return None
+    new = total([known.compared.new, known.new])
+    is_good = not new.errors or compared.excess < WORSE / 2 * compared.new.requests
+    is_over = known.waited_s >= (QUIET_S if is_good else DOUBT_S)
+    if rollout.awaits_answers and (is_over or (is_good and new.requests >= PROOF)):
+        return JudgeRollout(service_id=service.id, edition=rollout.edition)
+    return None
+
+
+def _is_telling(view: View, service: Service, serving: frozenset[int]) -> bool:
+    """Return whether errors can be blamed on new tasks. Without old tasks to compare with, another
+    service of the stack that is down may explain them."""
+    others = (one for one in view.services_of(service.spec.stack or "") if one is not service)
+    return len(serving) > 1 or not any(is_down(view, one) for one in others)

@@ -1,0 +1,63 @@
+"""Keep a week of points in one file for each subject. All calls block.
+
+A file is a ring with one record for each step. A record names its step, so old ones need no
+deleting. Nothing is synced: a power cut may cost the last points.
+"""
+
+import operator
+import os
+import struct
+import time
+from collections.abc import Iterable
+from itertools import islice
+from pathlib import Path
+
+import attrs
+
+from meshswarm.ids import digest_id
+from meshswarm.model.vitals import STEP_MS, WEEK_MS, Point
+
+MAX_SUBJECTS = 1_000
+"""How many nodes and services have curves. The file of each has at most 48 kB."""
+
+_RECORD = struct.Struct("<IH4f2?")
+"""The number of the step and of its measurements, the sums of the four values, and two marks."""
+
+
+def add_points(folder: Path, points: Iterable[tuple[str, Point]]) -> None:
+    """Add these points, and delete the files that are a week old or beyond the limit."""
+    folder.mkdir(exist_ok=True)
+    for subject, point in islice(points, MAX_SUBJECTS):
+        path = folder / digest_id("curve", subject)
+        path.touch(0o600)
+        with path.open("r+b") as file:
+            _add(file.fileno(), point)
+    ages = sorted((time.time_ns() / 1e9 - path.stat().st_mtime, path) for path in folder.iterdir())
+    for number, (age_s, path) in enumerate(ages):
+        if number >= MAX_SUBJECTS or 1_000 * age_s > WEEK_MS:
+            path.unlink()
+
+
+def _add(descriptor: int, point: Point) -> None:
+    step, values = point.at_ms // STEP_MS, (1, *attrs.astuple(point)[1:])
+    place = step % (WEEK_MS // STEP_MS) * _RECORD.size
+    known, *sums = _RECORD.unpack(
+        os.pread(descriptor, _RECORD.size, place).ljust(_RECORD.size, b"\0")
+    )
+    if known == step:
+        values = tuple(map(operator.add, values, sums))
+    os.pwrite(descriptor, _RECORD.pack(step, *values), place)
+
+
+def read_points(folder: Path, subject: str, now_ms: int) -> list[Point]:
+    """Return the subject's points of the last week, the oldest first."""
+    path, points = folder / digest_id("curve", subject), []
+    data = path.read_bytes() if path.exists() else b""
+    whole = data[: len(data) - len(data) % _RECORD.size]
+    for step, number, *sums, has_release, has_takeover in sorted(_RECORD.iter_unpack(whole)):
+        if number and 0 <= now_ms - step * STEP_MS < WEEK_MS:
+            cores, memory, requests, errors = (one / number for one in sums)
+            points.append(
+                Point(step * STEP_MS, cores, memory, requests, errors, has_release, has_takeover)
+            )
+    return points

@@ -1,0 +1,121 @@
+"""Take the rows of other stacks out of what a client with `hides_others` reads."""
+
+from collections.abc import Collection, Iterable
+from typing import Any
+
+from attrs import evolve
+
+from meshswarm.entry.services import hosts_of, served_labels
+from meshswarm.model.access import Access
+from meshswarm.model.autoscale import Scaling
+from meshswarm.model.backup import Part, PartKind, Restore
+from meshswarm.model.config import Config
+from meshswarm.model.docker_objects import PostedService
+from meshswarm.model.entry import ENTRY, Certificate
+from meshswarm.model.file import FileKind, KeptFile, Secret
+from meshswarm.model.git import GitSource, GitStack
+from meshswarm.model.image import Image
+from meshswarm.model.job import Job, JobSpec, Run
+from meshswarm.model.last_words import LastWords
+from meshswarm.model.rollout import Rollout
+from meshswarm.model.service import Revision, Service
+from meshswarm.model.stack import Stack, StackSpec
+from meshswarm.model.stack_revision import StackRevision
+from meshswarm.model.standby import VolumeSet
+from meshswarm.model.task import Task
+from meshswarm.model.vitals import Observation
+from meshswarm.model.volume import HeldVolumes
+from meshswarm.model.volume_transfer import VolumeTransfer
+from meshswarm.store.feed import Delta
+from meshswarm.store.guards.restores import stack_of_trial
+from meshswarm.store.lookups.owners import VOLUME, Owners
+from meshswarm.store.tables import Row
+from meshswarm.store.view import Table, View, build_view
+
+SHARED = frozenset(
+    {Table.NODES, Table.MEMBERS, Table.CLUSTER_LOCKS, Table.SECRETS_KEYS, Table.REGISTRY_LOGINS}
+    | {Table.NETWORKS, Table.DECLARED_NETWORKS, Table.OWNERS, Table.HTTP_ENTRIES}
+    | {Table.BACKUP_PLANS}
+)
+"""The tables that describe the cluster itself. A row of any other table must be the client's."""
+
+
+def own_view(view: View, access: Access, tables: Collection[Table] = frozenset(Table)) -> View:
+    """Return the view with only those rows of these tables that the client may read."""
+    if not access.hides_others:
+        return view
+    reader, rows = _Reader(view, access.stacks), {}
+    for table in tables:
+        found = getattr(view, table.value).values()
+        if table is Table.REVISIONS:
+            found = (one for numbered in found for one in numbered.values())
+        rows[table.value] = reader.own(table, found)
+    return build_view(view, **rows)
+
+
+def own_delta(delta: Delta, view: View, access: Access) -> Delta:
+    """Return the delta that leads to this view, without the rows of other stacks."""
+    if not access.hides_others:
+        return delta
+    reader = _Reader(view, access.stacks)
+    rows: dict[str, Any] = {x.value: reader.own(x, getattr(delta, x.value)) for x in Table}
+    return evolve(delta, **rows)
+
+
+class _Reader:
+    def __init__(self, view: View, stacks: Collection[str]) -> None:
+        self._view, self._stacks, self._owners = view, stacks, Owners(view, stacks)
+
+    def own(self, table: Table, rows: Iterable[Any]) -> tuple[Row, ...]:
+        if table is Table.BACKUPS:
+            return tuple(
+                evolve(row, parts=tuple(filter(self._has_part, row.parts))) for row in rows
+            )
+        return tuple(row for row in rows if table in SHARED or self._is_own(row))
+
+    def _has_part(self, part: Part) -> bool:
+        return part.kind is not PartKind.DATA or self._has(VOLUME, part.name, *part.slots)
+
+    def _has(self, kind: str, *names: str) -> bool:
+        return any(self._owners.of(kind, name) in self._stacks for name in names)
+
+    def _has_service(self, name: str, stack: str | None) -> bool:
+        stack = stack or stack_of_trial(self._view, name) or self._owners.by_name(name)
+        return name == ENTRY or stack in self._stacks
+
+    def _is_own(self, row: object) -> bool:  # noqa: C901, PLR0912 -- a table
+        view = self._view
+        match row:
+            case Service(spec=spec) | Job(spec=JobSpec(service=spec)):
+                return self._has_service(spec.name, spec.stack)
+            case Task():
+                return self._has_service(row.service_name, row.stack)
+            case LastWords():
+                return row.task.service_name != ENTRY and self._is_own(row.task)
+            case Revision() | Rollout() | Run() | PostedService() | Scaling() | Observation():
+                service = view.services.get(row.service_id)
+                return any(
+                    map(self._is_own, [service] if service else view.tasks_of(row.service_id))
+                )
+            case Stack(name=name) | GitStack(name=name) | StackRevision(spec=StackSpec(name=name)):
+                return name in self._stacks
+            case GitSource():
+                return any(one.stack in self._stacks for one in row.spec.folders)
+            case Config() | KeptFile(kind=FileKind.CONFIG):
+                return self._has("config", row.name)
+            case Secret() | KeptFile():
+                return self._has("secret", row.name)
+            case HeldVolumes():
+                return self._owners.of_slot(row) in self._stacks
+            case VolumeSet():
+                return self._has(VOLUME, *row.volumes)
+            case VolumeTransfer() | Restore():
+                return self._has(VOLUME, *row.names)
+            case Image():
+                files = [row.manifest.files.stack] if row.manifest.files else []
+                stacks = {*files, *(one.stack for one in row.names)}
+                return not stacks or not stacks.isdisjoint(("", *self._stacks))
+            case Certificate():
+                own = filter(self._is_own, view.services.values())
+                return any(row.name in hosts_of(served_labels(one.spec)) for one in own)
+        return False

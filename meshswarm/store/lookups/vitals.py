@@ -1,0 +1,59 @@
+"""Look up what the leader has observed of a service, and put it into words."""
+
+from meshswarm.entry.services import has_option
+from meshswarm.model.image import short
+from meshswarm.model.service import Service
+from meshswarm.model.vitals import UPDATE, Observation
+from meshswarm.store.persistent_map import Map
+from meshswarm.store.view import View
+
+
+def observation_of(view: View, service: Service) -> Observation:
+    """Return the service's observation, which is empty if there is none."""
+    return view.observations.get(service.id) or Observation(service_id=service.id)
+
+
+def awaits_answers(view: View, service: Service) -> bool:
+    """Return whether the rollout's next step waits to see how the new tasks answer requests.
+
+    Sticky clients stay with the old tasks while these run, so then only the rollout's end waits.
+    """
+    rollout = view.rollouts.get(service.id)
+    is_open = rollout is not None and rollout.awaits_answers and rollout.is_under_way
+    return is_open and not has_option(service.spec, "sticky")
+
+
+def about_failures(view: View, service: Service) -> str:
+    """Return the sentence for a service that fails most requests; "" for any other."""
+    is_failing = observation_of(view, service).failing_since_ms > 0
+    return f"{service.spec.name} answers most requests with errors (5xx)" if is_failing else ""
+
+
+def new_digest(view: View, service: Service) -> str:
+    """Return the digest to which the service's tag has moved; "" if none is known."""
+    row, running = observation_of(view, service), service.spec.task.image_digest
+    is_valid = row.checked_digest == running and service.spec.labels.get(UPDATE) != "off"
+    return row.newest_digest if is_valid and row.newest_digest != running else ""
+
+
+def was_tried(view: View, service: Service, digest: str) -> bool:
+    """Return whether the service has had this digest before."""
+    kept = (one.task.image_digest for one in view.revisions.get(service.id, Map()).values())
+    return digest in (*kept, *observation_of(view, service).tried_digests)
+
+
+def about_image(view: View, service: Service) -> str:
+    """Return the sentence about a new image of the service, or a failed check; else ""."""
+    spec, problem = service.spec, observation_of(view, service).image_problem
+    if not (digest := new_digest(view, service)):
+        return problem and f"the daily check for a new image has failed: {problem}"
+    if was_tried(view, service, digest):
+        then = "the service has had it before, so the cluster does not try it again"
+    elif spec.stack in view.git_stacks:
+        then = "commit its digest to release it"
+    elif spec.labels.get(UPDATE) == "auto" and spec.stack:
+        then = problem or "it is released in the next window in which the stack is well"
+    else:
+        then = f"`meshswarm service update {spec.name} --pull` releases it"
+    shown = digest if spec.stack in view.git_stacks else short(digest)
+    return f"{spec.task.image} of {spec.name} has a new image ({shown}); {then}"

@@ -1,0 +1,83 @@
+"""A node keeps the logs of removed tasks within its limits, and says what is missing."""
+
+import asyncio
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+
+import pytest
+from attrs import evolve
+
+from meshswarm.agent.runtimes.interface import LogLine
+from meshswarm.agent.task_record import HeldState, TaskRecord
+from meshswarm.errors import Corrupt, NotFound
+from meshswarm.features.kept_logs import agent
+from meshswarm.formats import codec
+from meshswarm.model.kept_logs import KeptLog
+from meshswarm.model.service import TaskSpec
+from tests.support.builders import service, task
+
+
+@asynccontextmanager
+async def running(folder, low=""):
+    keeper = agent.LogKeeper(folder, lambda: low)
+    async with asyncio.TaskGroup() as group:
+        work = group.create_task(keeper.run(), name="keeper")
+        yield keeper
+        work.cancel()
+
+
+async def remove(keeper, slot, *lines):
+    async def logs(*_, **__):
+        yield [LogLine(stream="stdout", text=text, at_ms=1) for text in lines]
+
+    row = evolve(task(service("web"), slot), stack="shop")
+    assignment, held = (
+        SimpleNamespace(task=row, spec=TaskSpec()),
+        SimpleNamespace(state=HeldState.EXITED),
+    )
+    keeper.look(record := TaskRecord(task_id=row.id, assignment=assignment, held=held))
+    await keeper.keep(SimpleNamespace(logs=logs), evolve(record, assignment=None))
+
+
+async def gaps(keeper, **more):
+    reply = await keeper.tell_list(SimpleNamespace(body={"targets": ["web"], **more}))
+    return {x.task.slot: x.gap for x in codec.decode(b"".join(reply.payloads), list[KeptLog])}
+
+
+async def lines(keeper, **more):
+    chunks = keeper.tell_lines(SimpleNamespace(body={"targets": ["web.1"], **more}))
+    return [line async for chunk in chunks for line in chunk.body["lines"]]
+
+
+async def test_a_log_outlives_its_agent_and_stays_with_its_stack(tmp_path):
+    async with running(tmp_path) as keeper:
+        await remove(keeper, 1, "a", "ü\r", "c")
+    (tmp_path / "torn.cbor").touch()
+    async with running(tmp_path) as keeper:
+        assert (["a", "ü\r", "c"], ["c"]) == (await lines(keeper), await lines(keeper, tail=1))
+        assert {} == await gaps(keeper, stacks=["blog"])
+        with pytest.raises(NotFound):
+            await lines(keeper, stacks=["blog"])
+        next(tmp_path.glob("*.gz")).write_bytes(b"")
+        with pytest.raises(Corrupt):
+            await lines(keeper)
+
+
+async def test_old_logs_give_way_and_then_expire(tmp_path, monkeypatch):
+    monkeypatch.setattr(agent, "KEPT_BYTES", 50)
+    async with running(tmp_path) as keeper:
+        for day, expected in (
+            (1, {1: ""}),
+            (2, {1: "newer logs needed the room", 2: ""}),
+            (10, {10: ""}),
+        ):
+            monkeypatch.setattr(agent, "now_ms", lambda day=day: day * 86_400_000)
+            await remove(keeper, day, "line")
+            assert expected == await gaps(keeper)
+    assert 2 == len(list(tmp_path.iterdir()))
+
+
+async def test_a_full_disk_gets_no_lines(tmp_path):
+    async with running(tmp_path, low="1 MB free") as keeper:
+        await remove(keeper, 1, "line")
+        assert {1: "its node was low on space: 1 MB free"} == await gaps(keeper)

@@ -1,0 +1,60 @@
+"""Counters become rates, conclusions and a week of points."""
+
+from meshswarm.api.dashboard.models.week import week_of
+from meshswarm.entry.traffic import CLIENTS, Counts
+from meshswarm.features.entry.agent.feed import answers_in
+from meshswarm.features.vitals.decide.points import Measurement, points_of
+from meshswarm.features.vitals.decide.requests import Interval, growth, observed, remembered
+from meshswarm.features.vitals.week import add_points, read_points
+from meshswarm.model.vitals import STEP_MS, WEEK_MS, Observation, Point
+from tests.support.shop import Shop
+
+
+def after(*intervals):
+    row, past = Observation(service_id="s"), []
+    for number, (requests, errors) in enumerate(intervals):
+        past = remembered(
+            past, Interval(10 * number, 10 * number + 10, Counts(requests=requests, errors=errors))
+        )
+        row = observed(row, past, 10 * number, 1)
+    return row.is_busy, bool(row.failing_since_ms)
+
+
+def test_only_enough_failed_requests_make_a_service_fail():
+    assert (False, False) == after((3, 3))
+    assert (True, True) == after((30, 20))
+    assert (True, False) == after((30, 30), (30, 0))
+    assert (False, True) == after(*[(1, 1), *[(0, 0)] * 9] * 10)
+    assert (False, False) == after((30, 30), *[(0, 0)] * 181)
+
+
+def test_retries_are_not_errors_of_clients():
+    line = "traefik_{}_request_duration_seconds_count"
+    line += '{{code="{}",protocol="http",service="{}-s@file"}} {}'
+    rows = [("router", 200, "w", 9), ("router", 502, "w", 1), ("service", 502, "2+w", 7)]
+    found = answers_in("\n".join(line.format(*row) for row in rows))
+    assert [
+        ("s", CLIENTS, Counts(requests=10, errors=1, timed=10)),
+        ("s", 2, Counts(unreached=7)),
+    ] == found
+    assert [] == list(growth({("s", 0): Counts(requests=9)}, {("s", 0): Counts(requests=2)}))
+
+
+def test_a_week_is_kept_as_means_with_marks_and_gaps(tmp_path):
+    times = (0, STEP_MS, WEEK_MS + STEP_MS, WEEK_MS + STEP_MS + 1, WEEK_MS + 3 * STEP_MS)
+    for number, at_ms in enumerate(times):
+        add_points(tmp_path, [("node/../a", Point(at_ms, cores=number, has_takeover=number == 2))])
+    points = read_points(tmp_path, "node/../a", times[-1])
+    assert [Point(times[2], cores=2.5, has_takeover=True), Point(times[4], cores=4)] == points
+    drawn = week_of(points)
+    assert (["takeover"], 2) == ([one[0] for one in drawn.marks], drawn.curves[0][2].count("M"))
+
+
+def test_a_release_is_marked_once():
+    shop = Shop()
+    shop.begins()
+    shop.deploy("b")
+    for since_ms in (-1, 1):
+        before = Measurement(shop.rollout.started_at_ms + since_ms, {})
+        points = dict(points_of(shop.view, before, Measurement(shop.now_ms + 9, {}), {}))
+        assert (since_ms < 0) == points["service/web"].has_release

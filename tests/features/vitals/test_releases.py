@@ -1,0 +1,133 @@
+"""Releases are judged by their answers, and rollouts follow the verdict."""
+
+import random
+
+import pytest
+
+from meshswarm.entry.traffic import CLIENTS, Counts
+from meshswarm.features.vitals.decide.releases import Comparison, Evidence, gathered, verdict
+from meshswarm.model.rollout import FailureAction, RolloutPhase, UpdateOrder
+from meshswarm.model.task import Health, TaskState
+from meshswarm.model.vitals import Observation
+from meshswarm.store.commands import ResumeRollout
+from meshswarm.store.topics.vitals import Observe
+from tests.support.shop import Shop
+
+
+def answers(requests, errors=0):
+    return Counts(requests=requests, errors=errors)
+
+
+def waiting_shop(replicas=3, option="passhostheader", **policy):
+    shop = Shop(replicas, **policy)
+    shop.begins()
+    shop.do(Observe(row=Observation(service_id=shop.web.id, is_busy=True)))
+    shop.deploy("b", labels={f"traefik.http.services.w.loadbalancer.{option}": "true"})
+    shop.until(lambda: 2 in shop.running())
+    return shop
+
+
+def watch(shop, counts, seconds=400):
+    """Count the same in each second until there is a verdict. Return how long that took."""
+    known = Evidence(edition=shop.rollout.edition, before=answers(100))
+    for second in range(1, seconds):
+        shop.now_ms += 1_000
+        shop.until(lambda: not shop.movable())
+        known = gathered(shop.view, shop.web, known, counts, 1.0)
+        if command := verdict(shop.view, shop.web, known):
+            shop.do(command)
+            shop.ends()
+            return second
+    return None
+
+
+@pytest.mark.parametrize(
+    ("counts", "seconds", "running"),
+    [
+        ({1: answers(20), 2: answers(10)}, 2, [2, 2, 2]),
+        ({1: answers(20), 2: answers(10, 10)}, 1, [1, 1, 2]),
+        ({1: answers(2), 2: answers(1, 1)}, 6, [1, 1, 2]),
+        ({1: answers(20, 20), 2: answers(10, 10)}, 2, [2, 2, 2]),
+        ({}, 15, [2, 2, 2]),
+        ({1: answers(20), 2: Counts(unreached=5)}, 301, [1, 1, 2]),
+        (
+            {CLIENTS: answers(30, 9), 1: answers(20), 2: Counts(requests=1, unreached=9)},
+            2,
+            [1, 1, 2],
+        ),
+        ({CLIENTS: answers(30), 1: answers(29), 2: Counts(requests=1, unreached=9)}, 15, [2, 2, 2]),
+    ],
+    ids=[
+        "good",
+        "bad",
+        "bad and quiet",
+        "database down",
+        "no requests",
+        "never listens",
+        "502",
+        "retried",
+    ],
+)
+def test_a_rollout_goes_no_further_before_the_verdict(counts, seconds, running):
+    shop = waiting_shop()
+    assert (seconds, running) == (watch(shop, counts), shop.running())
+
+
+def test_a_resumed_rollout_is_judged_again():
+    shop = waiting_shop()
+    for _ in range(2):
+        watch(shop, {1: answers(2), 2: answers(1, 1)})
+        assert (True, [1, 1, 2]) == (shop.rollout.has_failed, shop.running())
+        shop.do(ResumeRollout(service_id=shop.web.id))
+
+
+def test_a_single_replica_is_compared_with_the_time_before():
+    shop = waiting_shop(1, failure_action=FailureAction.ROLLBACK)
+    watch(shop, {0: answers(5, 5)})
+    assert (RolloutPhase.ROLLED_BACK, [1]) == (shop.rollout.phase, shop.running())
+
+
+def test_a_checked_task_that_fails_requests_leaves_the_old_one_running():
+    shop = waiting_shop(1, order=UpdateOrder.START_FIRST)
+    shop.report(*shop.of_revision(2), TaskState.RUNNING, health=Health.HEALTHY)
+    watch(shop, {1: answers(1), 2: answers(1, 1)})
+    assert (True, [1]) == (shop.rollout.has_failed, shop.running())
+
+
+def test_a_database_that_fails_late_in_the_rollout_is_not_blamed_on_it():
+    known = Comparison().after(answers(100), answers(900))
+    assert "" == known.after(answers(900, 900), answers(100, 100)).rejection
+
+
+def test_chance_rarely_rejects_a_release_that_is_as_bad_as_the_old_one():
+    rng, rejected = random.Random(1), set()
+    for release in range(300):
+        known = Comparison()
+        for _ in range(30):
+            known = known.after(
+                *(answers(n, sum(rng.random() < 0.2 for _ in range(n))) for n in (3, 6))
+            )
+            rejected |= {release} if known.rejection else set()
+    assert len(rejected) <= 3
+
+
+def test_a_sticky_service_is_judged_after_its_last_step():
+    shop = waiting_shop(option="sticky.cookie", failure_action=FailureAction.ROLLBACK)
+    assert watch(shop, {0: answers(50)}, seconds=4) is None
+    shop.until_well(3)
+    shop.now_ms += 10_000
+    watch(shop, {0: answers(3, 3)})
+    assert (RolloutPhase.ROLLED_BACK, [1, 1, 1]) == (shop.rollout.phase, shop.running())
+
+
+@pytest.mark.parametrize("option", ["sticky.cookie", "healthcheck.path"])
+def test_a_good_release_ends_with_any_balancer(option):
+    shop = waiting_shop(option=option)
+    watch(shop, {CLIENTS: answers(3), 0 if "sticky" in option else 2: answers(1)})
+    assert RolloutPhase.COMPLETED == shop.rollout.phase
+
+
+def test_a_task_that_traefik_leaves_out_stops_the_rollout():
+    shop = waiting_shop(option="healthcheck.path")
+    watch(shop, {CLIENTS: answers(3), 1: answers(3)})
+    assert ([1, 1, 2], True) == (shop.running(), "`healthcheck`" in shop.rollout.message)

@@ -1,0 +1,32 @@
+"""A key with `hides_others` reads no row of another stack."""
+
+from attrs import evolve
+
+from meshswarm.formats import codec
+from meshswarm.model.access import Access, AccessRole
+from meshswarm.model.stack import StackSpec
+from meshswarm.model.stack_revision import RevisionNote
+from meshswarm.store.commands import PutConfig, PutStack
+from meshswarm.store.feed import delta_of
+from meshswarm.store.guards.own_stacks import own_delta
+from meshswarm.store.guards.variables import readable_view
+from meshswarm.store.view import Table
+from meshswarm.store.view_encoding import view_slices
+from tests.support.builders import node, service_spec
+from tests.support.model_world import ModelWorld
+
+KEY = Access(role=AccessRole.DEPLOY, stacks=("shop",), hides_others=True)
+
+
+def test_views_and_deltas_have_only_the_keys_stacks():
+    world = ModelWorld(node("n1"))
+    for stack in ("shop", "shop_two"):
+        spec = evolve(service_spec(f"{stack}_web", environment={"A": f"<{stack}>"}), stack=stack)
+        world.propose(PutConfig(name=f"{stack}_file", data=f"<{stack}>".encode()))
+        world.propose(PutStack(spec=StackSpec(name=stack, services=(spec,)), note=RevisionNote()))
+    world.settle()
+    view, tables = world.view, frozenset(Table)
+    keys = [(one, key) for one in tables - {Table.REVISIONS} for key in getattr(view, one.value)]
+    delta = codec.encode(own_delta(delta_of(view, keys, tables), view, KEY))
+    for data in (delta, b"".join(view_slices(readable_view(view, KEY), tables))):
+        assert [b"<shop>"] == [x for x in (b"<shop>", b"<shop_two>", b"shop_two_web") if x in data]
