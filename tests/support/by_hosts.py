@@ -22,7 +22,7 @@ LONGEST = (
 ON_SERVERS = tuple(
     f"tests/rig/test_{name}.py" for name in ("over_ssh", "upgrade", "sick_hosts", "sick_postgres")
 )
-"""They run one after the other, beside the tutorial. Each file's servers take 5 GB of memory."""
+"""They run one after the other, beside one more such file. Each takes 5 GB of memory."""
 
 
 def put_longest_first(items: list[pytest.Item]) -> None:
@@ -50,6 +50,8 @@ class ByHosts(LoadScopeScheduling):
             return "browser"
         if file in ON_SERVERS:
             return "servers"
+        if file in ("tests/rig/test_tutorial.py", "tests/rig/test_chores.py"):
+            return "other servers"
         is_apart = file.startswith(("tests/rig/", "tests/chaos/", "tests/features/backup/"))
         compares = file in ("tests/rig/test_engine.py", "tests/chaos/test_rig.py")
         return file if is_apart and not compares else "this machine"

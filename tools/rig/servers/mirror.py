@@ -17,6 +17,7 @@ from functools import partial
 from pathlib import Path
 
 import requests
+from attrs import evolve
 
 from meshswarm.model.entry import EntrySettings
 from tools import with_engine
@@ -84,6 +85,14 @@ def _await_listener(host: str, port: int) -> None:
                 return
         time.sleep(0.05)
     raise CannotRun(f"docker-registry does not listen on {host}:{port}")
+
+
+def push_busybox(url: str, name: str, **variables: str) -> None:
+    """Let the name mean a new image of busybox with these variables."""
+    plain = _busybox()
+    with requests.Session() as session:
+        session.trust_env = False
+        _push(session, url, name, evolve(plain, variables={**plain.variables, **variables}))
 
 
 def _push(session: requests.Session, url: str, name: str, pushed: Image) -> None:
