@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.task import TaskState, TaskStatus
+from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.commands import ReportTasks, TaskReport
 
 log = logging.getLogger(__name__)
@@ -92,11 +93,7 @@ class Reporter:
             self._urgent.clear()
             await self._news.wait()
         if not any(status.state >= TaskState.RUNNING for status in self._pending.values()):
-            try:
-                async with asyncio.timeout(LINGER_S):
-                    await self._urgent.wait()
-            except TimeoutError:
-                pass
+            await wait_at_most(LINGER_S, self._urgent.wait())
 
 
 def retry_delay_s(attempt: int, chance: float) -> float:

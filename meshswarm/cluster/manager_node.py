@@ -4,7 +4,6 @@ import asyncio
 import logging
 import random
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from pathlib import Path
 
 from attrs import frozen
@@ -48,6 +47,7 @@ from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.keys import KeyPair, raw
 from meshswarm.mesh.peers import Lane, Peer
 from meshswarm.mesh.requests import Reply, Request
+from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.raft.config import RaftConfig
 from meshswarm.raft.core import RaftCore
 from meshswarm.raft.messages import Message
@@ -258,9 +258,7 @@ class ManagerNode:
         with self.driver.feed.watching(frozenset({Table.MEMBERS, Table.JOIN_TOKENS})) as watch:
             while True:
                 pause_s = self._admit_members(watch.take()[0])
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(pause_s):
-                        await watch.wait()
+                await wait_at_most(pause_s, watch.wait())
 
     def _admit_members(self, view: View) -> float | None:
         """Follow the members of this view. Returns the longest time until the next look."""

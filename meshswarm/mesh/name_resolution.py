@@ -18,6 +18,8 @@ from pathlib import Path
 
 from attrs import define, field, frozen
 
+from meshswarm.pacing.waiting import wait_at_most
+
 logger = logging.getLogger(__name__)
 
 LOOK_UP_AGAIN_S = 2.0
@@ -107,9 +109,7 @@ class NameResolver:
         """Like `numeric`, but wait for the first lookup, at most `timeout_s` seconds."""
         if (numeric := self.numeric(address)) is not None:
             return numeric
-        with suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                await self._hosts[_split(address)[0]].is_answered.wait()
+        await wait_at_most(timeout_s, self._hosts[_split(address)[0]].is_answered.wait())
         return self.numeric(address)
 
     def is_known(self, address: str, dialed: str | None) -> bool:

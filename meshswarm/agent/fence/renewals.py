@@ -8,7 +8,6 @@ import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
 
 from attrs import evolve
 
@@ -18,6 +17,7 @@ from meshswarm.agent.task_record import HeldState, Records, TaskRecord
 from meshswarm.ids import TaskId
 from meshswarm.model.host_data import writes_through_host
 from meshswarm.model.task import Reason, TaskState
+from meshswarm.pacing.waiting import wait_at_most
 
 log = logging.getLogger(__name__)
 
@@ -141,9 +141,9 @@ class Renewals:
             if self._known:
                 await self.renew()
                 await asyncio.sleep(HURRY_S)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._pause_s - HURRY_S if self._known else None):
-                    await self._is_due.wait()
+            await wait_at_most(
+                self._pause_s - HURRY_S if self._known else None, self._is_due.wait()
+            )
 
     async def renew(self) -> bool:
         """Put the present deadlines in force, and return whether that has succeeded."""

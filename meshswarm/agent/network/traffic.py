@@ -38,6 +38,7 @@ from meshswarm.network.link_health import symptoms_of
 from meshswarm.network.outlook import Outlook
 from meshswarm.network.routes import NodeRoute, Routes
 from meshswarm.network.trial import HOLD_S, Tried
+from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.assignments import Assignment
 
 log = logging.getLogger(__name__)
@@ -296,9 +297,7 @@ class Traffic:
         clock = asyncio.get_running_loop().time
         began_s = repaired_s = clock()
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(LOOK_S):
-                    await self._is_due.wait()
+            await wait_at_most(LOOK_S, self._is_due.wait())
             if (is_on_trial := clock() < self._trial_ends_s) != self._host.is_on_trial:
                 self._host.is_on_trial = is_on_trial
                 self._is_due.set()
@@ -349,9 +348,7 @@ class Traffic:
     async def _ping(self) -> None:
         echoes, thread = self._echoes, Calls("network-ping", 1)
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(LOOK_S):
-                    await self.suspects_loss.wait()
+            await wait_at_most(LOOK_S, self.suspects_loss.wait())
             weight = MISSES if self.suspects_loss.is_set() else 1
             self.suspects_loss.clear()
             silent: frozenset[NodeId] = frozenset()

@@ -7,7 +7,7 @@ import re
 import time
 from collections import deque
 from collections.abc import AsyncGenerator
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from itertools import islice
 
 from meshswarm.actions.logs.order import REMOVED, gap_text, kept_lines, why_unreadable
@@ -18,6 +18,7 @@ from meshswarm.control.explain.why import silent_node
 from meshswarm.errors import MeshswarmError, NotFound
 from meshswarm.ids import TaskId
 from meshswarm.model.task import Task, TaskState
+from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.tasks import may_have_written
 from meshswarm.reports.wording import node_name
@@ -118,9 +119,7 @@ class Logs:
                         await self._backend.feed.turns.next(0.5)
                 for feed in self._feeds.values():
                     _note_silence(feed, view)
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(LOOK_S if self._feeds else None):
-                        await self._opened.wait()
+                await wait_at_most(LOOK_S if self._feeds else None, self._opened.wait())
 
     def _is_due(self, feed: _Feed, view: View) -> bool:
         has_room = feed.is_refused and self._reading + MAX_TASKS <= MAX_READERS

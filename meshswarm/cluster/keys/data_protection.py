@@ -26,6 +26,7 @@ from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import Lane, PeerRole
 from meshswarm.mesh.requests import Reply, Request
 from meshswarm.pacing import wall_clock
+from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.commands import encode_command
 from meshswarm.store.topics.locks import LockCluster
 from meshswarm.store.versions import WITH_ENCRYPTION, behind
@@ -178,9 +179,7 @@ class DataProtection:
             while True:
                 watch.take()
                 pause_s = await self._tried(self._journal.keys)
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(pause_s):
-                        await watch.wait()
+                await wait_at_most(pause_s, watch.wait())
 
     async def _tried(self, keys: KeyFile) -> float:
         """Carry out the due steps, and return the time until the next look."""

@@ -8,7 +8,6 @@ the state at every step, so a new leader continues where the last one stopped.
 import asyncio
 import logging
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
 
 from meshswarm.cluster.consensus.driver import Driver
 from meshswarm.cluster.consensus.proposals import Proposals
@@ -21,6 +20,7 @@ from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.ids import NodeId
 from meshswarm.model.member import Member, MemberRole
 from meshswarm.model.node import NodeRole, NodeState
+from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.raft.types import ConfChange, ConfChangeKind, ConfState
 from meshswarm.store.commands import Simple
 from meshswarm.store.lookups.volumes import running_spec
@@ -149,9 +149,7 @@ class MemberChanges:
             while True:
                 watch.take()
                 is_busy = self._driver.core.leads and await self._look()
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(LOOK_S if is_busy else REST_S):
-                        await watch.wait()
+                await wait_at_most(LOOK_S if is_busy else REST_S, watch.wait())
                 await asyncio.sleep(TOGETHER_S)
 
     async def _look(self) -> bool:

@@ -9,7 +9,6 @@ that the lost managers may have acknowledged together with this one is dropped.
 import asyncio
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 
 from attrs import frozen
 
@@ -19,6 +18,7 @@ from meshswarm.cluster.members.membership import Membership
 from meshswarm.errors import Denied, NotFound
 from meshswarm.ids import Index, NodeId, Term
 from meshswarm.model.node import LEFT_OUT
+from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.raft import confchange
 from meshswarm.raft.types import (
     ConfChange,
@@ -118,9 +118,7 @@ async def written(journal: Journal, write: JournalWrite) -> None:
     journal.submit(write, done.set)
     while not done.is_set():
         journal.raise_if_failed()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(LOOK_S):
-                await done.wait()
+        await wait_at_most(LOOK_S, done.wait())
 
 
 def _entries(survivor: Survivor, identity: Identity, address: str, now_us: int) -> Iterator[Entry]:

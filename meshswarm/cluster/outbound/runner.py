@@ -9,6 +9,7 @@ from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from typing import Any
 
 from meshswarm.formats.memory_files import in_memory
+from meshswarm.pacing.waiting import wait_at_most
 
 PIECE_BYTES = 256 << 10
 LOOK_S = 0.02
@@ -93,9 +94,7 @@ def kill(process: Process, number: int = signal.SIGKILL) -> None:
 async def _stop(process: Process, number: int, wait_s: float | None) -> None:
     if process.returncode is None or (process.stdout and not process.stdout.at_eof()):
         kill(process, number)
-    with suppress(TimeoutError):
-        async with asyncio.timeout(wait_s):
-            await _end_of(process)
+    await wait_at_most(wait_s, _end_of(process))
 
 
 async def _end_of(process: Process) -> None:

@@ -7,7 +7,6 @@ backup is that of the run, so the node keeps one file however often it gets the 
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 
 from attrs import evolve
 
@@ -18,6 +17,7 @@ from meshswarm.ids import NodeId, ServiceId
 from meshswarm.mesh.node_links import NodeLink
 from meshswarm.model.job import Run, RunPhase, RunReason
 from meshswarm.model.volume_backup import KEEP, TIMEOUT_S, BackupSpec, KeepOrder, backup_name
+from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.lookups.volume_backups import NodeDown, keeper_of, source_of
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.topics.jobs import SetRun
@@ -57,9 +57,7 @@ class BackupRunner:
                         working.pop(key).cancel()
                     for key in ours.keys() - working.keys():
                         working[key] = group.create_task(self._carry_out(*ours[key]), name="backup")
-                    with suppress(TimeoutError):
-                        async with asyncio.timeout(LOOK_S if due else None):
-                            await watch.wait()
+                    await wait_at_most(LOOK_S if due else None, watch.wait())
 
     async def _carry_out(self, run: Run, spec: BackupSpec, timeout_s: float) -> None:
         try:

@@ -6,7 +6,6 @@ A reminder may be late or repeated: the agent claims the work in the log before 
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 
 from meshswarm.cluster.consensus.driver import Driver
 from meshswarm.errors import MeshswarmError
@@ -16,6 +15,7 @@ from meshswarm.ids import NodeId
 from meshswarm.mesh.node_links import NodeLink
 from meshswarm.model.registry import images_needed
 from meshswarm.model.volume_transfer import WORK, VolumeTransfer
+from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.lookups.volume_transfers import specs_moved_by, unfinished
 from meshswarm.store.view import Table
 
@@ -41,9 +41,7 @@ class TransferReminders:
                     for row in rows if self._driver.core.leads else ():
                         if row.worker and is_due(self._driver.feed.view, row):
                             group.create_task(self._remind(row.worker, row), name="reminder")
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(REPEAT_S if rows else None):
-                        await watch.wait()
+                await wait_at_most(REPEAT_S if rows else None, watch.wait())
 
     async def _remind(self, node_id: NodeId, row: VolumeTransfer) -> None:
         specs = specs_moved_by(self._driver.feed.view, row)

@@ -5,6 +5,7 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping
 
 from meshswarm.agent.runtimes.interface import RuntimeFailure
+from meshswarm.pacing.waiting import wait_at_most
 
 log = logging.getLogger(__name__)
 
@@ -27,11 +28,7 @@ class Sweeper:
     async def run(self) -> None:
         """Sweep until cancelled."""
         while True:
-            try:
-                async with asyncio.timeout(SWEEP_S):
-                    await self._nudge.wait()
-            except TimeoutError:
-                pass
+            await wait_at_most(SWEEP_S, self._nudge.wait())
             self._nudge.clear()
             await self.sweep()
 

@@ -7,7 +7,6 @@ has accepted it, or a message that it was refused. Without receivers, this part 
 import asyncio
 import logging
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 
 from meshswarm.cluster.manager_node import ManagerNode
@@ -18,6 +17,7 @@ from meshswarm.features.alerts.leader.documents import check_json, notification_
 from meshswarm.features.alerts.leader.life_signs import LifeSigns
 from meshswarm.model.alert import DELIVERY_S, SEALED_RECEIVER, Notification, Receiver, ReceiverKind
 from meshswarm.model.alert_target import Payload, webhook_of
+from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.handlers.alerts import MAX_TEXT
 from meshswarm.store.lookups.alerts import queue_of
 from meshswarm.store.lookups.backups import is_held
@@ -108,9 +108,7 @@ class Notifier:
                 tests = (one.test_id != one.tested_id for one in view.alert_receivers.values())
                 pause_s = DUE_S if any(tests) or view.notifications else None
                 del view  # it would keep old tasks in memory
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(pause_s):
-                        await watch.wait()
+                await wait_at_most(pause_s, watch.wait())
 
     def _due(self, view: View, name: str) -> str | None:
         """Return the id of the test or notification that the receiver should get now."""

@@ -8,7 +8,6 @@ import asyncio
 import logging
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 
 from meshswarm.cluster.clients.rpc_handlers import USERS
 from meshswarm.cluster.manager_node import ManagerNode
@@ -25,6 +24,7 @@ from meshswarm.mesh.peers import PeerRole
 from meshswarm.mesh.requests import Reply, Request, in_parts
 from meshswarm.model.autoscale import Measures
 from meshswarm.model.service import Service
+from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.handlers.autoscale import scaling_of
 from meshswarm.store.topics.autoscale import StepReplicas
 from meshswarm.store.view import Table, View
@@ -91,9 +91,7 @@ class Autoscaler:
                 while self._driver.core.leads and self._services(self._driver.feed.view):
                     self._news.clear()
                     await self._look()
-                    with suppress(TimeoutError):
-                        async with asyncio.timeout(LOOK_S):
-                            await self._news.wait()
+                    await wait_at_most(LOOK_S, self._news.wait())
                 for poll in polls:
                     poll.cancel()
         finally:

@@ -23,6 +23,7 @@ from meshswarm.model.entry import ENTRY
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import Service
 from meshswarm.network.endpoints import PREFERENCE, standing_of
+from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.view import View
 
 ASK_S = 3.0
@@ -63,9 +64,7 @@ class EntrySource(Source):
 
     async def wait(self) -> None:
         """Return when the next measurement is due, or a request waits for a service at zero."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(LOOK_S):
-                await self._news.wait()
+        await wait_at_most(LOOK_S, self._news.wait())
 
     def forget(self) -> None:
         """Drop all counters."""

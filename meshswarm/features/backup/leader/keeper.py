@@ -3,7 +3,6 @@
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from functools import partial
 
 from meshswarm.errors import MeshswarmError
@@ -16,6 +15,7 @@ from meshswarm.features.backup.leader.session import Session
 from meshswarm.features.backup.leader.shipping import keep_shipping
 from meshswarm.model.backup import RestorePhase
 from meshswarm.pacing import wall_clock
+from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.lookups.backups import backup_under_way, plan_of, restores_under_way
 from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.topics.backups import BeginBackup, BeginRestores, CloseRestore
@@ -53,9 +53,7 @@ class BackupKeeper:
                     for key in due.keys() - working.keys():
                         working[key] = group.create_task(_attempt(key, due[key]), name="backup")
                     may_be_due = plan_of(view) or view.restores
-                    with suppress(TimeoutError):
-                        async with asyncio.timeout(LOOK_S if may_be_due else None):
-                            await watch.wait()
+                    await wait_at_most(LOOK_S if may_be_due else None, watch.wait())
 
     def _due(self, view: View) -> dict[str, Work]:
         session, now_ms = self._session, wall_clock.now_ms()

@@ -24,6 +24,7 @@ from meshswarm.formats.durable_file import replace_file
 from meshswarm.model.entry import AddressFacts
 from meshswarm.model.node import NodeDescription
 from meshswarm.network.routes import Routes
+from meshswarm.pacing.waiting import wait_at_most
 
 log = logging.getLogger(__name__)
 
@@ -97,9 +98,9 @@ class AddressKeeper:
             while True:
                 self._is_due.clear()
                 await self._look()
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(LOOK_S if self._duty or self._problem else None):
-                        await self._is_due.wait()
+                await wait_at_most(
+                    LOOK_S if self._duty or self._problem else None, self._is_due.wait()
+                )
 
     async def hand_over(self, limit_s: float = HAND_OVER_S) -> None:
         """Let another node take the address, and wait until one has."""

@@ -5,7 +5,7 @@ import logging
 import platform
 import time
 from collections.abc import AsyncIterator, Sequence
-from contextlib import ExitStack, asynccontextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
 
 from attrs import evolve
@@ -30,6 +30,7 @@ from meshswarm.model import image_messages as messages
 from meshswarm.model.image import DIGEST, Blob, Manifest, short
 from meshswarm.model.image_messages import Fetch, Inventory, Offer, Progress, Read
 from meshswarm.model.task import Reason
+from meshswarm.pacing.waiting import wait_at_most
 
 LOOKS_S = (0.002, 0.003, 0.005, *(0.02,) * 25)
 """The pauses after which a client's question looks for news of a transfer. Then it is answered."""
@@ -63,9 +64,7 @@ class Upkeep:
     async def run(self) -> None:
         """Do a round regularly, until cancelled."""
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(UPKEEP_S):
-                    await self.due.wait()
+            await wait_at_most(UPKEEP_S, self.due.wait())
             self.due.clear()
             try:
                 await self.round()

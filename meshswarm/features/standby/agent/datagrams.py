@@ -18,6 +18,7 @@ from meshswarm.formats.encryption.pair_box import PairBox
 from meshswarm.ids import NodeId, node_id_of
 from meshswarm.mesh.keys import KeyPair, raw
 from meshswarm.model.standby import SetPeer
+from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.assignments import SetAssignment
 
 log = logging.getLogger(__name__)
@@ -125,9 +126,7 @@ class OverlayDatagrams:
                     await asyncio.to_thread(self._save, peers)
                 except OSError as error:
                     log.warning("cannot save the peers of the volume sets: %s", error)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(KNOCK_S if self._peers else None):
-                    await self._is_changed.wait()
+            await wait_at_most(KNOCK_S if self._peers else None, self._is_changed.wait())
 
     def _save(self, peers: list[SetPeer]) -> None:
         self._path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)

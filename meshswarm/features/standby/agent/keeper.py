@@ -10,7 +10,6 @@ import logging
 import os
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
@@ -41,6 +40,7 @@ from meshswarm.model.registry import NeededImage
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.standby import VolumeSet
 from meshswarm.model.standby_messages import POLL, SEND, STATUS, CopyStatus
+from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.assignments import SetAssignment
 from meshswarm.store.topics.standby import (
     ReportDropped,
@@ -267,9 +267,7 @@ class SetKeeper:
                 await self._propose(report)
             is_urgent = row.takeover is not None or (row.owner == self._me and not row.is_ready)
             is_urgent &= (standby := row.standby(self._me)) is None or standby.offer is None
-            with suppress(TimeoutError):
-                async with asyncio.timeout(HURRY_S if is_urgent and failures < 50 else POLL_S * 2):
-                    await nudge.wait()
+            await wait_at_most(HURRY_S if is_urgent and failures < 50 else POLL_S * 2, nudge.wait())
 
     async def _work(self, row: VolumeSet) -> SetReport | None:
         _, owner, copies = self._parts[row.policy.streams]
@@ -375,9 +373,7 @@ class SetKeeper:
                 except (RuntimeFailure, MeshswarmError) as failure:
                     has_all = False
                     log.warning("a standby lacks the image %s: %s", image.image, failure.message)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(None if has_all else IMAGES_AGAIN_S):
-                    await self._new_images.wait()
+            await wait_at_most(None if has_all else IMAGES_AGAIN_S, self._new_images.wait())
 
     async def _tell_status(self, request: Request) -> Reply:
         rows = [row for row in self._saved.values() if row.standby(self._me) is not None]
