@@ -19,13 +19,13 @@ from meshswarm.formats import codec
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
 from meshswarm.model.host_data import LOOK_METHOD, SPECIAL_FILES, Content, PathLook, paths_in
-from meshswarm.model.node import Node, NodeRole, NodeState
+from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.store.apply import apply_command
 from meshswarm.store.lookups.disks import held_on
 from meshswarm.store.topics.volumes import BindPaths
-from meshswarm.store.versions import WITH_HOST_PATHS, behind, is_earlier
+from meshswarm.store.versions import WITH_HOST_PATHS, is_earlier, managers_know
 from meshswarm.store.view import View
 
 ANSWER_S = 5.0
@@ -133,8 +133,7 @@ async def _looks(client: Client, view: View, paths: list[str], tell: Tell) -> Lo
     """Return the answers of the nodes with an engine, and warn of those that gave none."""
     looks: dict[NodeId, dict[str, PathLook]] = {}
     silent: list[str] = []
-    managers = [node.id for node in view.nodes.values() if node.role is NodeRole.MANAGER]
-    is_upgraded = behind(view, managers, WITH_HOST_PATHS) is None
+    is_upgraded = managers_know(view, WITH_HOST_PATHS)
     turns = asyncio.Semaphore(MAX_TOGETHER)
 
     async def ask(node: Node) -> None:

@@ -18,7 +18,12 @@ def replace_file(path: Path, data: bytes, mode: int = 0o600) -> None:
         file.flush()
         os.fsync(descriptor)
     aside.rename(path)
-    directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    sync_folder(path.parent)
+
+
+def sync_folder(folder: Path) -> None:
+    """Make the names in the folder durable. Raises `OSError`."""
+    directory = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(directory)
     finally:

@@ -25,11 +25,10 @@ from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.model.image import Blob, Image, Manifest, short
 from meshswarm.model.image_messages import EXPORT, PIECE_BYTES
-from meshswarm.model.node import NodeRole
 from meshswarm.store.handlers.images import check_name
 from meshswarm.store.lookups.images import KEEPERS
 from meshswarm.store.topics.images import NameImage, PutImage
-from meshswarm.store.versions import WITH_SOURCES, behind
+from meshswarm.store.versions import WITH_SOURCES, managers_know
 from meshswarm.store.view import Table, View
 
 TABLES = (Table.NODES, Table.IMAGES, Table.MEMBERS)
@@ -101,8 +100,7 @@ async def push_from_node(
 
 def _with_sources(view: View, naming: NameImage, sources: str) -> NameImage:
     """Add the digest of the sources, unless a manager of an earlier release would refuse it."""
-    managers = (node.id for node in view.nodes.values() if node.role is NodeRole.MANAGER)
-    return naming if behind(view, managers, WITH_SOURCES) else evolve(naming, sources=sources)
+    return evolve(naming, sources=sources) if managers_know(view, WITH_SOURCES) else naming
 
 
 def _refuse_id(name: str, image_id: str) -> None:

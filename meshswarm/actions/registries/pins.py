@@ -5,7 +5,6 @@ from collections.abc import Callable, Sequence
 from attrs import evolve, frozen
 
 from meshswarm.model.image import DIGEST, familiar, short
-from meshswarm.model.node import NodeRole
 from meshswarm.model.registry import (
     EngineCopy,
     RegistryAnswer,
@@ -19,7 +18,7 @@ from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import Reason
 from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.lookups.images import image_named
-from meshswarm.store.versions import WITH_TRANSFERS, behind
+from meshswarm.store.versions import WITH_TRANSFERS, managers_know
 from meshswarm.store.view import View
 
 Copies = Sequence[EngineCopy | None]
@@ -74,8 +73,7 @@ def known_digest(view: View, spec: ServiceSpec, resolve: Resolve) -> str | None:
     task = spec.task
     if task.image_digest or not task.image or task.runtime is not RuntimeKind.DOCKER:
         return task.image_digest
-    managers = (node.id for node in view.nodes.values() if node.role is NodeRole.MANAGER)
-    if behind(view, managers, WITH_TRANSFERS) is not None:
+    if not managers_know(view, WITH_TRANSFERS):
         return present_digest(view, spec)
     if DIGEST.fullmatch(written := task.image.partition("@")[2]):
         return "" if runs_unpinned(view, spec) else written

@@ -37,7 +37,7 @@ from meshswarm.store.lookups.images import users_of
 from meshswarm.store.lookups.registries import engine_nodes
 from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.topics.images import PutImage
-from meshswarm.store.versions import WITH_PREFETCH, behind, is_earlier
+from meshswarm.store.versions import WITH_PREFETCH, is_earlier, managers_know
 from meshswarm.store.view import Table, View
 
 TABLES = (
@@ -191,8 +191,7 @@ async def refuse_missing_images(client: Client, view: View, specs: Sequence[Serv
 
 def searches_for(view: View, specs: Sequence[ServiceSpec]) -> list[Search]:
     """Return whom to ask for each image. Services with the same image and nodes share a search."""
-    managers = [node.id for node in view.nodes.values() if node.role is NodeRole.MANAGER]
-    if behind(view, managers, WITH_PREFETCH) is not None:
+    if not managers_know(view, WITH_PREFETCH):
         return []
     able = {node.id: node for node in engine_nodes(view) if not is_earlier(node, WITH_PREFETCH)}
     found: dict[object, Search] = {}

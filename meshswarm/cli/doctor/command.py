@@ -99,11 +99,8 @@ def examine(options: Options, config: Path | None) -> list[Finding]:
 
 def _context_of_node(settings_file: Path) -> Path | None:
     """Return a context of the node's cluster, if only a dev cluster would come before it."""
-    import os
-
     from meshswarm.contexts.connection import context_for
-    from meshswarm.contexts.files import choice, dev_context
-    from meshswarm.errors import MeshswarmError
+    from meshswarm.contexts.files import dev_context
     from meshswarm.settings import load_settings
 
     if choice() is not None or dev_context() is None:

@@ -15,7 +15,7 @@ from meshswarm.actions.stacks.report import (
     ServiceReport,
 )
 from meshswarm.cli.terminal.messages import say
-from meshswarm.cli.terminal.options import Format, Options
+from meshswarm.cli.terminal.options import Options
 from meshswarm.cli.terminal.output import Row, show_document
 from meshswarm.cli.terminal.progress import printing
 from meshswarm.compose.load import Loaded
@@ -42,7 +42,7 @@ def reported(options: Options, loaded: Loaded) -> Iterator[DeployRecorder]:
     """Yield the callback for a deploy's events, and print its end, however the block ends."""
 
     def tell(event: Event) -> None:
-        if not (isinstance(event, Accepted) and _is_for_programs(options)):
+        if not (isinstance(event, Accepted) and options.wants_document):
             print_event(event)
 
     record = DeployRecorder(loaded, tell)
@@ -64,14 +64,10 @@ def reported(options: Options, loaded: Loaded) -> Iterator[DeployRecorder]:
     _show(options, record.report())
 
 
-def _is_for_programs(options: Options) -> bool:
-    return options.format in (Format.JSON, Format.YAML)
-
-
 def _show(options: Options, report: DeployReport) -> None:
     for service in report.services:
         say_addresses(service.name, service.addresses)
-    if _is_for_programs(options):
+    if options.wants_document:
         show_document(options, document(report))
 
 

@@ -12,6 +12,7 @@ from typing import BinaryIO
 import typer
 
 from meshswarm.errors import Conflict, MeshswarmError
+from meshswarm.formats.durable_file import sync_folder
 
 STDOUT = Path("-")
 
@@ -72,11 +73,7 @@ def _aside(path: Path) -> Iterator[BinaryIO]:
             file.flush()
             os.fsync(file.fileno())
         aside.rename(path)
-    directory = os.open(path.parent, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)
+    sync_folder(path.parent)
 
 
 @contextmanager

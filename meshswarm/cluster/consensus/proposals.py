@@ -8,7 +8,6 @@ is `OutcomeUnknown` if the command may still be committed, or `Unavailable` if i
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 import attrs
 
@@ -36,8 +35,6 @@ from meshswarm.store.commands import Command, encode_command
 from meshswarm.store.log_entry import LogEntry, Request
 from meshswarm.store.outcome import Outcome, outcome_of
 from meshswarm.store.view import View
-
-T = TypeVar("T")
 
 HAND_OVER_S = 2.0
 """The shortest time to wait for a transfer of leadership."""

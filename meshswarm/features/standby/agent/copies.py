@@ -128,7 +128,7 @@ class Copies:
             copy.failures += 1
             log.info("set=%s cannot renew the copy: %s", row.id, error.message)
             if copy.failures >= ATTEMPTS or isinstance(error, Conflict):
-                copy.obstacle = f"{error.message}; {error.hint}" if error.hint else error.message
+                copy.obstacle = error.sentence
         finally:
             copy.listing, copy.received_bytes = None, 0
         return await self._report(row, copy)

@@ -16,6 +16,7 @@ from meshswarm.agent.volumes.dump_commands import BEFORE, run_in_task
 from meshswarm.errors import Conflict, Invalid, NotFound, Unavailable
 from meshswarm.features.volume_backups.file import END, PIECE_BYTES, Note, Packer, Unpacker
 from meshswarm.formats import codec
+from meshswarm.formats.durable_file import sync_folder
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import NodeLink, serve_call, serve_stream
@@ -109,11 +110,7 @@ class KeptBackups:
 
     def _rotate(self, newest: str, count: int) -> None:
         """Remove the oldest backups. `newest` stays even if a clock was set back."""
-        folder = os.open(self._folder, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            os.fsync(folder)
-        finally:
-            os.close(folder)
+        sync_folder(self._folder)
         volume = name_parts(newest)[0]
         names = [one.name for one in reversed(self._listed()) if one.name != newest]
         for name in [one for one in names if name_parts(one)[0] == volume][count - 1 :]:

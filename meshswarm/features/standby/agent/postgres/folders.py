@@ -4,7 +4,6 @@ A set has `sets/ID/live` on its owner, and `sets/ID/copy` on a standby. Each is 
 then renamed. Calls raise `OSError`, `RuntimeFailure` or `MeshswarmError`.
 """
 
-import logging
 import os
 import secrets
 import shutil
@@ -22,8 +21,6 @@ from meshswarm.features.standby.agent.btrfs.live_volumes import LiveVolume
 from meshswarm.features.standby.agent.btrfs.pool_health import PoolHealth
 from meshswarm.features.standby.agent.postgres.containers import Containers
 from meshswarm.features.standby.agent.postgres.set_folder import SetFolder
-
-log = logging.getLogger(__name__)
 
 
 class Folders:
