@@ -29,7 +29,6 @@ async def change_autoscale(
     tell: Tell,
 ) -> None:
     """Change the setting; without any change, remove it."""
-
     view = await client.read(Table.SERVICES, *git.TABLES)
     service = view.find_service(name)
     spec = evolve(service.spec, autoscale=None)
@@ -57,7 +56,6 @@ def _changed(
     present: Autoscale | None, fields: Mapping[str, Any], targets: Mapping[str, float | None]
 ) -> Autoscale:
     """Return the setting with these changes, or raise `Invalid`."""
-
     if present is None and "max" not in fields:
         raise Invalid("autoscaling needs a largest number of replicas", hint="add --max N")
     for name, least in (("min", 0), ("max", 1)):

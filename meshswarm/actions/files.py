@@ -46,7 +46,6 @@ async def put(
 
     With `content` None, the command keeps the content of `present`.
     """
-
     if content is not None:
         _check_size(kind, name, len(content))
     at = None if version is None else Version(version)
@@ -69,7 +68,6 @@ async def put(
 
 async def row_of(client: Client, kind: FileKind, name: str) -> Config | Secret | None:
     """Return the config or secret with this name, or None."""
-
     table = Table.CONFIGS if kind is FileKind.CONFIG else Table.SECRETS
     row = await client.row(table, name)
     assert row is None or isinstance(row, Config | Secret), f"{table} holds {row!r:.50}"
@@ -82,7 +80,6 @@ def _check_size(kind: FileKind, name: str, size: int) -> None:
     Content that is far too large cannot be sent at all. An empty secret means that the command that
     should write it has failed, as in `make-password | ...`.
     """
-
     if not size and kind is FileKind.SECRET:
         hint = f"printf %s PASSWORD | meshswarm secret create {name} -"
         raise Invalid(f"the content is empty, so secret {name} is not stored", hint=hint)

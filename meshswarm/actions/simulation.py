@@ -55,7 +55,6 @@ def question_of(
 
 async def state_and_managers(client: Client) -> tuple[View, list[Answer]]:
     """Return the whole state, and the status of each manager, read at the same time."""
-
     async with asyncio.TaskGroup() as group:
         view = group.create_task(client.read(), name="read everything")
         answers = group.create_task(client.statuses(), name="ask managers")
@@ -69,7 +68,6 @@ async def lags_of(client: Client, view: View) -> Lags:
 
 def _managers(view: View, answers: Sequence[Answer]) -> Managers:
     """Return the voters by the roles of nodes, and the leader that the managers report."""
-
     leader = leader_of(answers)
     statuses = [answer.status for answer in answers if answer.status]
     timeouts = [status.election_timeout_ms for status in statuses]
@@ -82,7 +80,6 @@ def _managers(view: View, answers: Sequence[Answer]) -> Managers:
 
 def _policy(answers: Sequence[Answer]) -> LivenessPolicy:
     """Return the leader's settings for silent nodes, or any manager's if there is no leader."""
-
     statuses = [answer.status for answer in answers if answer.status]
     first = leader_of(answers) or next(iter(statuses), None)
     known = {field.name for field in fields(LivenessPolicy)}

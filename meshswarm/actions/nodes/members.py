@@ -174,7 +174,6 @@ async def _unreached(client: Client, node_id: NodeId) -> list[tuple[str, str]]:
 
 async def _until_voting(client: Client, nodes: Sequence[NodeId]) -> None:
     """Return once the leader counts the votes of these managers."""
-
     while True:
         votes = votes_of(await client.statuses())
         if all(votes.has(node_id) for node_id in nodes):

@@ -148,7 +148,6 @@ def removed_by(
         because then it is another project with the same name.
         With `replace`, that project is removed instead.
     """
-
     present = {one.spec.name for one in view.services_of(spec.name) if not is_of_job(view, one)}
     present |= {job.spec.name for job in jobs_of(view, spec.name)}
     wanted = {one.name for one in spec.services} | {one.name for one in spec.jobs}

@@ -67,7 +67,6 @@ def refuse_other_project(record: Path, stack: Stack, project: "Project") -> None
     This concerns only stacks that are named after their folder, since two folders can have the same
     name by accident. A name in the file or after `-p` was chosen on purpose.
     """
-
     before = _remembered(record).get(_key(stack))
     now = project.files[0].path
     is_from_folder = project.name is None and normalised(Path(now).parent.name) == stack.name

@@ -105,7 +105,6 @@ async def _follow_within(
 
 async def follow(client: Client, transfer_id: str, tell: Tell = ignore) -> None:
     """Show the progress of a move or restore until the new data is in use; raise if it fails."""
-
     said = warned = ""
     async with aclosing(client.watch(Table.VOLUME_TRANSFERS, Table.NODES)) as views:
         async for view in views:

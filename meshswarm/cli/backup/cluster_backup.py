@@ -105,7 +105,6 @@ def _verify(
 
 def opened(file: Path) -> BinaryIO:
     """Open a backup for reading; `-` is standard input. Raises `NotFound` or `Denied`."""
-
     if file == Path("-"):
         return sys.stdin.buffer
     try:

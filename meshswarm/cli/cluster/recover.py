@@ -35,7 +35,6 @@ def recover(
 
     Example: `meshswarm cluster recover`
     """
-
     options = options_of(ctx, output)
     if not asyncio.run(_recover(options, settings_file(config), yes=yes)):
         say("nothing was changed")

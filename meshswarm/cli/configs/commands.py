@@ -79,7 +79,6 @@ def add_node(
 
 async def _add(client: Client, cluster: ClusterSection, new: NewNode, pair: KeyPair) -> None:
     """Write the files, then add the node to the cluster; remove the files if it is refused."""
-
     managers = [
         PeerRow(name=one.name, public_key=one.public_key, address=one.address)
         for one in await client.managers()

@@ -215,7 +215,6 @@ def _check_name(name: str) -> None:
 
 def _content(kind: FileKind, name: str, file: Path | None, literal: str | None) -> bytes:
     """Return the content. Of an input that is too large, only the allowed size is read."""
-
     if (file is None) == (literal is None):
         raise typer.BadParameter("name either a FILE (- for standard input), or --literal TEXT")
     if literal is not None:
@@ -292,7 +291,6 @@ def _row(row: FileRow) -> Row:
 
 def _shown(row: Config | Secret) -> dict[str, object]:
     """Return the content of a config, as text if possible; return nothing for a secret."""
-
     if not isinstance(row, Config):
         return {}
     try:

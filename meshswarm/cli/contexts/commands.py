@@ -99,7 +99,6 @@ def use(
 
     Example: `meshswarm context use prod`
     """
-
     if (context is None) is not auto:
         raise typer.BadParameter("name one context, or use --auto", param_hint="NAME|PATH")
     if context is None:

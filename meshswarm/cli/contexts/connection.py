@@ -60,5 +60,4 @@ def connect(
 
 def ask(options: Options, work: Callable[["Client"], Awaitable[T]]) -> T:
     """Connect to the cluster, and return the result of `work`."""
-
     return options.ask(work)

@@ -72,7 +72,6 @@ def dashboard(
 
 def _base_of(url: str, port: int | None) -> str:
     """Return the scheme, host and port. Raises a usage error if the link would not work there."""
-
     if port is not None:
         raise typer.BadParameter("--url forwards no port", param_hint="--port")
     try:
@@ -110,7 +109,6 @@ async def _forward(client: Client, listener: socket.socket, only_print: bool) ->
 
 def _show(link: str, only_print: bool) -> None:
     """Print the link, and open it if this machine has a screen."""
-
     say(f"This link logs one browser in, within {LINK_MS // 60_000} minutes:")
     print(link, flush=True)
     has_screen = any(os.environ.get(name) for name in ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER"))

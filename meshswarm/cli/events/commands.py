@@ -191,7 +191,6 @@ def _chooser(view: View, service: str | None) -> Callable[[Event], bool]:
 
 async def _asked(client: Client, view: View) -> list[Event]:
     """Return the users' commands near the end of the log, as events."""
-
     non_users = _non_users(view)
     async with aclosing(client.log(tail=LOG_ENTRIES)) as lines:
         return [

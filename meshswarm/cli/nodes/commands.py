@@ -253,7 +253,6 @@ def _set(
 
 async def nodes_and_managers(client: Client) -> tuple[View, list[Answer]]:
     """Return the nodes with their tasks, and the status of each manager, read at the same time."""
-
     async with asyncio.TaskGroup() as group:
         view = group.create_task(
             client.read(Table.NODES, Table.NETWORKS, Table.TASKS), name="read nodes"

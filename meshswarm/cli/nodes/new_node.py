@@ -163,7 +163,6 @@ def _with_port(host: str, port: int) -> str:
 
 def _refuse_taken_port(address: str) -> None:
     """Raise `Conflict` if another process listens on the port of this new node's address."""
-
     host, _, port = listen_address(address).rpartition(":")
     if not port.isdigit() or int(port) > PORT_MAX:
         return  # the address is checked together with the other settings
@@ -184,7 +183,6 @@ def write_first(place: Place, address: str, cluster: str) -> list[Path]:
 
     :raises Conflict: if one of them exists.
     """
-
     first = evolve(place.node(address), expects_data=True)
     key = place.client.with_suffix(".key")
     return write_cluster([first], name=cluster, client=place.client, client_key=key)

@@ -189,7 +189,6 @@ def dev(
 
     Example: `meshswarm node provider dev list`
     """
-
     require_linux()
     _serve(verb, DevHosts(data_dir))
 

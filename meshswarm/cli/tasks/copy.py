@@ -137,7 +137,6 @@ async def _fetch(client: Client, there: Place, parent: Path, name: str) -> int:
 
 async def _bring(client: Client, local: Path, name: str, there: Place) -> tuple[int, str]:
     """Copy files to the task, and return their number and the path of the copy."""
-
     view, task = await _task_of(client, there)
     async with pipe_to(
         client, view, task, PipeRequest(kind=PipeKind.STAT, path=there.path)
