@@ -295,15 +295,15 @@ def test_a_setting_that_breaks_the_promise_ends_it_aloud(db):
 
 
 def test_an_absent_repository_costs_the_archive_and_then_gets_a_new_base(db):
-    first, repository = db.based(), db.hosts.folder / "repository"
+    first, config = db.based(), db.hosts.folder / "repository" / "config"
     db.sql("alter system set wal_keep_size = 0")  # as if the disk had no more room
     db.sql("select pg_reload_conf()")
-    away = repository.rename(repository.with_name("away"))
+    away = config.rename(db.hosts.folder / "away")  # a running restic would recreate the folder
     for statement in ("select pg_switch_wal()", "checkpoint") * 3:
         db.sql(statement)
     db.sql("alter system reset all")
     db.sql("select pg_reload_conf()")
-    away.rename(repository)
+    away.rename(config)
     db.must("backup", "run")
 
     assert first.recovery.line != db.based().recovery.line
