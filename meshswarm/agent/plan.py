@@ -290,7 +290,7 @@ def _while_silent(record: TaskRecord, now_ms: int) -> Step:
 def _wind_down(record: TaskRecord, records: Records, now_ms: int) -> Step:
     """Return the next step to remove everything that is left of an unwanted task."""
     held, over = record.held, record.status.state.is_terminal
-    if held is None:
+    if held is None or (not over and _is_stuck_unstarted(record, held)):
         if not over:
             return Report(
                 status=statuses.stopped(record, "it was stopped before it started", None, now_ms)
@@ -311,6 +311,17 @@ def _wind_down(record: TaskRecord, records: Records, now_ms: int) -> Step:
             task = record.assignment.task if record.assignment else None
             kept = task is not None and task.desired < DesiredState.REMOVE
             return Wait() if kept else Remove()
+
+
+def _is_stuck_unstarted(record: TaskRecord, held: Held) -> bool:
+    """Return whether the runtime keeps refusing to remove a task that has never run.
+
+    An engine that was stopped in the middle of a start can leave such a container for good. The
+    slot's next task must not wait for its removal.
+    """
+    is_refused = record.status.reason is Reason.STOP_FAILED and record.silence is None
+    is_repeated = record.trouble is not None and record.trouble.count >= 3
+    return is_refused and is_repeated and held.state is HeldState.CREATED and not held.before_start
 
 
 def _is_succeeded(record: TaskRecord, held: Held, records: Records) -> bool:
