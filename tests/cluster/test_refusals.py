@@ -18,6 +18,7 @@ from meshswarm.cluster.consensus import wire
 from meshswarm.cluster.members.join_token import JoinToken
 from meshswarm.errors import Denied, KeyRefused, MeshswarmError
 from meshswarm.features.autoscale.leader.autoscaler import Autoscaler
+from meshswarm.features.vitals.leader import Vitals
 from meshswarm.mesh import keys
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.frames import Type
@@ -165,6 +166,7 @@ async def test_each_role_may_use_the_calls_and_streams_of_the_table(tmp_path: Pa
         assert leader.manager_node is not None
         assert leader.endpoint is not None
         Autoscaler(leader.manager_node, leader.endpoint, [])  # as `node` does; it registers a call
+        Vitals(leader.manager_node, leader.endpoint, None, tmp_path)
         verbs = verbs_of(leader, lambda roles: PeerRole.CLIENT in roles)
         assert NEEDS.keys() - {"unlock"} == {name for name, _ in verbs}, "a locked one unlocks"
         refused = 0
