@@ -198,7 +198,7 @@ def _check_touched(touched: Iterable[Touched], client: str, access: Access, owne
             owner = f"belongs to stack {stack}" if stack else "belongs to no stack"
             limit = f"{client} may only change {', '.join(access.stacks)}"
             raise Denied(
-                f"{limit}, not stack {one.name}"
+                f"{limit}, not {f'stack {one.name}' if one.name else 'the data of others'}"
                 if one.kind == "stack"
                 else f"{one.kind} {one.name} {owner}, and {limit}",
                 hint=f"an admin of the cluster can give {client} further stacks",

@@ -38,7 +38,7 @@ Cluster = Annotated[
     typer.Option(
         "--cluster",
         metavar="REPOSITORY",
-        help="Bring back the whole cluster on empty hosts. The options before --yes need it.",
+        help="Bring back the whole cluster on empty hosts. Only this takes the options for hosts.",
     ),
 ]
 Into = Annotated[

@@ -272,7 +272,7 @@ def newest_copy(
     raise NotFound(
         f"no backup{when} has the data of {title}",
         details=[f"the oldest copy is from {one}" for one in oldest],
-        hint="name a copy from `meshswarm backup ls`, or only the data that has one"
+        hint="name a copy from `meshswarm backup ls`, or choose another time or less data"
         if copies
         else first,
     )

@@ -230,7 +230,7 @@ def _targets(view: View, choice: Choice, sources: Sequence[Data], into: str) -> 
     except NotFound as error:
         is_service = into in view.service_ids or into in view.stacks
         if is_service or [one.name for one in sources] != [choice.name]:
-            way = "deploy it first, as with `meshswarm up -d -p stage`; or restore a single volume"
+            way = f"deploy it first; for a new volume, name one of {_names(sources)} as the source"
             raise NotFound(error.message, details=error.details, hint=way) from None
     if not VOLUME_NAME.fullmatch(into):
         raise Invalid(f"{into!r:.100} is not a valid name of a volume")
