@@ -203,17 +203,24 @@ def test_new_images_are_told_released_and_taken_back(site):
     push = partial(mirror.push_busybox, f"http://{site.rig.address(LAPTOP)}:{MIRROR_PORT}")
     tags = {stack: f"{stack}:{secrets.token_hex(4)}" for stack in ("good", "bad")}
     stacks = {name: {"web": web(f"{name}.test", image=tag)} for name, tag in tags.items()}
-    for stack, tag in tags.items():
-        push(tag, VERSION="old")
-        stacks[stack]["web"]["x-meshswarm"]["image"] = {"update": "off"}
-        deploy(site, stack, stacks[stack])
-        push(tag, VERSION="new", CRASH="yes" if stack == "bad" else "")
-        stacks[stack]["web"]["x-meshswarm"]["image"] = {"update": "auto", "window": "* * * * *"}
-        deploy(site, stack, stacks[stack], "--resolve-image", "never")
 
     def outcomes(stack):
         return sorted(one["outcome"] for one in site.rows("stack", "history", stack))
 
+    for stack, tag in tags.items():
+        push(tag, VERSION="old")
+        stacks[stack]["web"]["x-meshswarm"]["image"] = {"update": "off"}
+        deploy(site, stack, stacks[stack])
+        eventually(lambda: outcomes(stack) == ["succeeded"])  # noqa: B023 - it is used now
+        push(tag, VERSION="new", CRASH="yes" if stack == "bad" else "")
+        stacks[stack]["web"]["x-meshswarm"]["image"] = {"update": "auto", "window": "* * * * *"}
+        deploy(site, stack, stacks[stack], "--resolve-image", "never")
+
+    # The leader's child has a low priority, so on a busy machine each step needs its own patience.
+    eventually(lambda: bool(alerts(site)) or len(outcomes("good")) > 2)
+    eventually(lambda: ("new_image", "bad_web") in alerts(site) or len(outcomes("bad")) > 2)
+    eventually(lambda: len(outcomes("bad")) > 2)
+    eventually(lambda: len(outcomes("good")) > 2)
     eventually(lambda: outcomes("good") == ["succeeded"] * 3)
     eventually(lambda: outcomes("bad") == ["rolled_back", *["succeeded"] * 3])
     assert ["new", "old"] == [visit(site, f"{stack}.test").body for stack in tags]

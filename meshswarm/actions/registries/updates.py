@@ -1,12 +1,14 @@
 """Resolve the tags of all services, and release new images as a deploy would."""
 
+import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from attrs import evolve
 
-from meshswarm.actions.events import Tell
+from meshswarm.actions.events import Tell, warning
 from meshswarm.actions.registries import pins
 from meshswarm.actions.registries.resolving import resolve_digests
 from meshswarm.actions.stacks.prefetch import prefetch_images
@@ -16,6 +18,7 @@ from meshswarm.client import Client
 from meshswarm.errors import Conflict, MeshswarmError, NotFound
 from meshswarm.features.image_updates.decide import due_checks, due_releases
 from meshswarm.formats.wording import listed
+from meshswarm.model.registry import Verdict
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import RevisionNote
@@ -27,6 +30,9 @@ from meshswarm.store.lookups.vitals import new_digest, observation_of
 from meshswarm.store.topics.vitals import Observe
 from meshswarm.store.view import Table, View
 
+TRIES, AGAIN_S = 3, 5.0
+"""How often a tag is resolved while its registry or the nodes do not answer, and the pause."""
+
 FETCH_S = 900.0
 KEPT_DIGESTS, MAX_PROBLEM = 20, 400
 
@@ -34,7 +40,7 @@ KEPT_DIGESTS, MAX_PROBLEM = 20, 400
 async def update_images(client: Client, now_ms: int, tell: Tell) -> None:
     """Do the checks and releases that are due. What fails is tried again on the next day."""
     if due := due_checks(await client.read(), now_ms):
-        await _check(client, due, now_ms)
+        await _check(client, due, now_ms, tell)
     view = await client.read()
     for stack in sorted(view.stacks):
         if due := due_releases(view, stack, now_ms):
@@ -42,24 +48,35 @@ async def update_images(client: Client, now_ms: int, tell: Tell) -> None:
                 await _release(client, stack, now_ms, tell)
             except MeshswarmError as error:
                 problem = f"its release could not begin: {error.sentence}"[:MAX_PROBLEM]
+                tell(warning(f"stack {stack} has a new image, but {problem}"))
                 for service in due:
                     await _note(client, service, image_problem=problem)
 
 
-async def _check(client: Client, services: Sequence[Service], now_ms: int) -> None:
-    specs = [pins.pinned(one.spec, "") for one in services]
+async def _check(
+    client: Client, services: Sequence[Service], now_ms: int, tell: Tell, tries: int = TRIES
+) -> None:
+    specs, again = [pins.pinned(one.spec, "") for one in services], []
     digests, warnings = await resolve_digests(client, specs, is_forced=True)
-    problems = {x.image: x.reason[:MAX_PROBLEM] for x in warnings if isinstance(x, pins.Unresolved)}
+    failures = {one.image: one for one in warnings if isinstance(one, pins.Unresolved)}
     for service in services:
-        task, problem = service.spec.task, problems.get(str(service.spec.task.image), "")
-        found = {"checked_digest": task.image_digest, "newest_digest": digests[service.spec.name]}
-        await _note(
-            client,
-            service,
-            checked_at_ms=now_ms,
-            image_problem=problem,
-            **({} if problem else found),
-        )
+        note, task = partial(_note, client, service, checked_at_ms=now_ms), service.spec.task
+        if (failure := failures.get(str(task.image))) is None:
+            newest = digests[service.spec.name]
+            await note(checked_digest=task.image_digest, newest_digest=newest, image_problem="")
+            continue
+        tell(warning(failure.reason))
+        if (
+            tries > 1
+            and failure.answer.verdict is Verdict.NO_ANSWER
+            and not failure.answer.is_limited
+        ):
+            again.append(service)
+        else:
+            await note(image_problem=failure.reason[:MAX_PROBLEM])
+    if again:
+        await asyncio.sleep(AGAIN_S)
+        await _check(client, again, now_ms, tell, tries - 1)
 
 
 async def _release(client: Client, stack: str, now_ms: int, tell: Tell) -> None:

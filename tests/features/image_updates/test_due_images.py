@@ -1,8 +1,14 @@
 """Tags are resolved once a day, and a new digest is released once, within its window."""
 
+from unittest.mock import AsyncMock
+
 from attrs import evolve
 
+from meshswarm.actions.events import ignore
+from meshswarm.actions.registries import updates
+from meshswarm.actions.registries.pins import Unresolved
 from meshswarm.features.image_updates.decide import DAY_MS, due_checks, due_releases
+from meshswarm.model.registry import RegistryAnswer, Verdict
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.vitals import TIMEZONE, UPDATE, WINDOW, Observation
@@ -56,3 +62,16 @@ def test_a_stack_under_git_is_only_told():
     view = evolve(state(AUTO), git_stacks=Map({"shop": object()}))
     assert [] == release_hours(view)
     assert f"({NEW}); commit its digest" in about_image(view, view.find_service("shop_web"))
+
+
+async def test_one_missing_answer_does_not_cost_the_days_check(monkeypatch):
+    silent = Unresolved(
+        image="web:1", answer=RegistryAnswer(Verdict.NO_ANSWER, "late"), fallback=OLD
+    )
+    answers = [({"shop_web": OLD}, [silent]), ({"shop_web": NEW}, [])]
+    monkeypatch.setattr(updates, "resolve_digests", AsyncMock(side_effect=answers))
+    monkeypatch.setattr(updates, "AGAIN_S", 0)
+    client = AsyncMock(**{"read.return_value": state({})})
+    await updates.update_images(client, MIDNIGHT_MS, ignore)
+    (row,) = (call.args[0].row for call in client.propose.call_args_list)
+    assert (NEW, "") == (row.newest_digest, row.image_problem)
