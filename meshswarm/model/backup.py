@@ -213,7 +213,7 @@ class Opening:
     """When the copy is closed, unless its client renews it."""
     is_ready: bool = False
     remark: str = ""
-    """What the user must know about the trial."""
+    """The facts about the trial that the user must know."""
 
 
 class RestorePhase(Enum):

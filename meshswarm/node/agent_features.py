@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 
 
 class _Standby(NamedTuple):
-    """What backups need of the feature `standby`."""
+    """The parts of the feature `standby` that backups need."""
 
     snapshot_of: Callable[[str], AbstractAsyncContextManager[Path]]
     copies: InPool

@@ -56,7 +56,7 @@ class Following:
 
 @define(eq=False)
 class Postgres:
-    """What a host has of PostgreSQL. It outlives the node's process."""
+    """The state of PostgreSQL on a host. It outlives the node's process."""
 
     host: SetHost
     waiting: dict[Live, Waiting] = Factory(dict)

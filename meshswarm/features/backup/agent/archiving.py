@@ -26,12 +26,12 @@ _TRANSIENT = (
     *("pg_wal", "pg_replslot", "pg_dynshmem", "pg_notify", "pg_serial", "pg_snapshots"),
     *("pg_stat_tmp", "pg_subtrans", "base/pgsql_tmp", "postmaster.pid", "postmaster.opts"),
 )
-"""What a base leaves out, as PostgreSQL's manual says under "Backing Up the Data Directory"."""
+"""The files that a base leaves out. See PostgreSQL's manual, "Backing Up the Data Directory"."""
 
 
 @define
 class _Sent:
-    """What this process has sent of one volume."""
+    """The record of this process's shipments for one volume."""
 
     turn: asyncio.Lock = Factory(asyncio.Lock)
     batch: Batch | None = None

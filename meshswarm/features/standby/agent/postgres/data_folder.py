@@ -33,7 +33,7 @@ SHUT_DOWN, IN_PRODUCTION = 1, 6
 
 @frozen
 class Control:
-    """What the file `pg_control` says."""
+    """The values in the file `pg_control`."""
 
     system: int
     state: int
