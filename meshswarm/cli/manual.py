@@ -18,64 +18,52 @@ from meshswarm.cli.terminal.plain_streams import unfiltered
 from meshswarm.errors import NotFound
 
 PARTS = {
-    "Start": (
+    "Guide": (
         "start",
+        "servers",
         "tutorial",
-        "concepts",
-        "hosts",
-        "from-compose",
-        "from-swarm",
+        "move-in",
+        "release",
+        "staging",
+        "password",
+        "keep-data",
+        "restore",
+        "outage",
+        "upgrade",
     ),
-    "Run apps": (
+    "Apps": (
+        "concepts",
         "compose",
+        "from-compose",
         "build",
         "images",
-        "registries",
         "domains",
         "networks",
         "secrets",
-        "volumes",
-        "standby",
-        "postgres",
-        "volume-moves",
         "rollouts",
         "revisions",
-        "git",
         "health",
-        "sick-hosts",
         "logs",
         "jobs",
         "autoscale",
         "placement",
     ),
-    "Run the cluster": (
+    "Data": ("volumes", "standby", "postgres", "backup", "copies"),
+    "The cluster": (
+        "hosts",
         "clients",
-        "logins",
+        "security",
         "dashboard",
         "alerts",
         "metrics",
-        "backup",
-        "databases",
-        "restore",
-        "backup-files",
-        "upgrade",
-        "disks",
         "simulate",
-        "security",
-    ),
-    "When it breaks": (
-        "troubleshooting",
         "operations",
-        "recovery",
+        "troubleshooting",
+        "upgrade-notes",
     ),
-    "Automate": (
-        "ci",
-        "python",
-        "controllers",
-        "docker-api",
-        "node-autoscale",
-    ),
-    "Reference": (
+    "Automation": ("git", "ci", "python", "from-swarm", "docker-api", "node-autoscale"),
+    "Look-up": (
+        "contents",
         "commands",
         "attributes",
         "settings",
@@ -86,7 +74,7 @@ PARTS = {
         "contributing",
     ),
 }
-"""The pages of each part of the manual, in the order of reading. The README has the same order."""
+"""The pages of each part, in the order of reading. All parts after the guide are reference."""
 
 FORMER_NAMES = {
     "configs": "secrets",
@@ -96,6 +84,21 @@ FORMER_NAMES = {
 }
 """The present name of each renamed page. Hints of older nodes still use the former names."""
 
+SECTIONS = {
+    "backup-files": ("copies", "Backup files"),
+    "controllers": ("python", "Your own controller"),
+    "databases": ("backup", "Databases"),
+    "disks": ("operations", "Disks"),
+    "logins": ("clients", "Logins over HTTP"),
+    "recovery": ("operations", "Lost managers"),
+    "registries": ("images", "Registries"),
+    "sick-hosts": ("health", "Sick hosts"),
+    "volume-moves": ("volumes", "Move a volume"),
+}
+"""The topics that are one section of a page, each with that page and the section's heading."""
+
+FOUND_MAX = 10
+
 WIDTH = 80
 """The number of columns of a page in a pipe."""
 
@@ -104,6 +107,8 @@ WIDTH_MAX = 100
 
 STYLES = {"markdown.code": "bold", "markdown.table.header": "bold", "markdown.table.border": "dim"}
 """Rich's own styles have a black background, which is hard to read on a light terminal."""
+
+_EXAMPLE = re.compile(r"^```.*?^```$", re.MULTILINE | re.DOTALL)
 
 _LINK_HERE = re.compile(r"\[([^\]]+)\]\(#[\w-]+\)")
 
@@ -115,14 +120,16 @@ def help_(
     topic: Annotated[
         str | None,
         typer.Argument(
-            help="The name of a page.", metavar="[TOPIC]", show_default="list the pages"
+            help="The name of a page, or a word to search for.",
+            metavar="[TOPIC]",
+            show_default="list the pages",
         ),
     ] = None,
     every: Annotated[bool, typer.Option("--all", "-a", help="List all commands.")] = False,
 ) -> None:
-    """Show a page of the manual, or list its pages.
+    """Show a page of the manual, search it, or list its pages.
 
-    Example: `meshswarm help volumes`
+    Example: `meshswarm help volumes`, `meshswarm help migrate`
     """
     if every:
         write_groups(outlined().commands, formatter := ctx.make_formatter(), is_whole=True)
@@ -134,16 +141,49 @@ def help_(
         return
     name = topic.lower().removesuffix(".md")
     name = FORMER_NAMES.get(name, name)
-    if name not in pages:
-        commands = getattr(ctx.find_root().command, "commands", {})
-        raise _no_such_topic(topic, pages, is_command=name in commands)
-    _print_page(options_of(ctx), pages[name])
+    if name in pages or name in SECTIONS:
+        _print_page(options_of(ctx), text_of(name, pages))
+        return
+    is_command = name in getattr(ctx.find_root().command, "commands", {})
+    if not (found := search(name, pages)[:FOUND_MAX]):
+        raise _no_such_topic(topic, pages, is_command=is_command)
+    for page, line in found:
+        print(f"meshswarm help {page:{max(len(one) for one, _ in found)}}  {line}")
+    if is_command:
+        print(f"meshswarm {name} --help")
 
 
 def read_pages() -> dict[str, str]:
     """Return the text of each page by topic, in alphabetical order."""
     folder = Path(meshswarm.__file__).parent / "docs"
     return {page.stem: page.read_text(encoding="utf-8") for page in sorted(folder.glob("*.md"))}
+
+
+def text_of(topic: str, pages: Mapping[str, str]) -> str:
+    """Return the text of a page, or of one of the `SECTIONS`."""
+    if topic in pages:
+        return pages[topic]
+    page, heading = SECTIONS[topic]
+    text = pages[page].partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    return f"# {heading}\n{text}"
+
+
+def search(word: str, pages: Mapping[str, str]) -> list[tuple[str, str]]:
+    """Return the pages that have the word, the best first, each with a heading that says why.
+
+    A hit in the title or summary counts most, then one in a heading, then one in the guide.
+    """
+    stem = re.sub(r"(?<=\w{4})(ing|ion|e|es|s)$", "", word)
+    pattern = re.compile(rf"(?<!\w){re.escape(stem)}", re.IGNORECASE)
+    ranked = []
+    for name, text in pages.items():
+        title, *headings = re.findall(r"^#+ (.*)", _EXAMPLE.sub("", text), re.MULTILINE)
+        is_about = bool(pattern.search(f"{name} {title} {summary(text)}"))
+        heading = next(filter(pattern.search, headings), "")
+        if hits := len(pattern.findall(text)):
+            line = f"{title}: {heading}" if heading and not is_about else title
+            ranked.append(((is_about, bool(heading), name in PARTS["Guide"], hits), name, line))
+    return [(name, line) for _, name, line in sorted(ranked, reverse=True)]
 
 
 def summary(text: str) -> str:

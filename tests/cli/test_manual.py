@@ -16,9 +16,10 @@ from typer.main import get_command
 import meshswarm
 from meshswarm.cli.contexts.connection import connect
 from meshswarm.cli.main import app, main
-from meshswarm.cli.manual import FORMER_NAMES, PARTS, read_pages
+from meshswarm.cli.manual import FORMER_NAMES, PARTS, SECTIONS, read_pages, text_of
 from meshswarm.cli.terminal.options import Options
 from meshswarm.compose.load import load
+from tests.support.guide import sections
 
 ROOT = Path(__file__).parents[2]
 DOCS = Path(meshswarm.__file__).parent / "docs"
@@ -160,18 +161,88 @@ def test_every_page_is_in_one_part() -> None:
     assert sorted(PAGES) == sorted(ORDER)
 
 
-def test_the_readme_lists_the_pages_in_their_order() -> None:
-    text = TEXTS["README"]
-    assert re.findall(r"^\| \[([\w-]+)\]\(meshswarm/docs/\1\.md\)", text, re.MULTILINE) == ORDER
+def test_the_readme_links_to_each_page_of_the_guide_and_to_each_other_part() -> None:
+    _, *others = PARTS
+    links = [f"{topic}.md" for topic in PARTS["Guide"]]
+    links += [f"contents.md#{part.lower().replace(' ', '-')}" for part in others]
+    assert [] == [link for link in links if f"(meshswarm/docs/{link})" not in TEXTS["README"]]
 
 
-@pytest.mark.parametrize(("former", "present"), FORMER_NAMES.items())
+def test_the_manual_begins_with_a_short_guide() -> None:
+    assert "Guide" == next(iter(PARTS))
+    assert len(PARTS["Guide"]) <= 12
+    assert sum(len(PAGES[topic].split()) for topic in PARTS["Guide"]) <= 15_000
+
+
+def test_a_test_runs_each_block_of_commands_in_the_guide() -> None:
+    call = re.compile(r'\.follow\(\s*"([\w-]+)",\s*"([^"]+)"')
+    tests = (ROOT / "tests/rig").glob("test_*.py")
+    followed = {found for test in tests for found in call.findall(test.read_text())}
+    with_commands = {
+        (topic, heading)
+        for topic in PARTS["Guide"]
+        for heading, blocks in sections(topic).items()
+        if any(block.has_commands for block in blocks)
+    }
+    assert ("start", "Break it") in with_commands
+    assert set() == with_commands - followed
+
+
+@pytest.mark.parametrize("topic", PARTS["Guide"])
+def test_the_guide_runs_neither_docker_nor_restic(topic: str) -> None:
+    blocks = [one for blocks in sections(topic).values() for one in blocks if one.has_commands]
+    assert len(blocks) == len(re.findall(r"^ *```\n(?!\n|\Z)", PAGES[topic], re.MULTILINE))
+    assert [] == [one for one in blocks if re.search(r"(?<![\w-])(docker|restic) ", one.text)]
+
+
+@pytest.mark.parametrize("former", [*FORMER_NAMES, *SECTIONS])
 def test_the_former_name_of_a_page_shows_it(
-    former: str, present: str, capsys: pytest.CaptureFixture[str]
+    former: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert former not in PAGES
     assert main(["help", former]) == 0
-    assert PAGES[present].startswith(f"# {capsys.readouterr().out.splitlines()[0].strip()}\n")
+    title, *lines = capsys.readouterr().out.splitlines()
+    assert text_of(FORMER_NAMES.get(former, former), PAGES).startswith(f"# {title.strip()}\n")
+    assert len(lines) > 30
+
+
+def test_a_section_ends_before_the_next_one() -> None:
+    text = text_of("recovery", PAGES)
+    assert (True, False) == ("cluster recover" in text, "meshswarm prune" in text)
+
+
+def test_messages_name_only_topics_that_exist() -> None:
+    sources = (path for path in DOCS.parent.rglob("*.py") if path.name != "manual.py")
+    hint = re.compile(r"meshswarm help ([a-z][\w-]*)")
+    named = {topic for path in sources for topic in hint.findall(path.read_text())}
+    assert set() == named - {*PAGES, *SECTIONS}
+
+
+@pytest.mark.parametrize(
+    ("word", "page"),
+    [
+        ("move", "move-in"),
+        ("migrate", "move-in"),
+        ("passwords", "password"),
+        ("Rotate", "password"),
+        ("upgrades", "upgrade"),
+        ("dropped", "restore"),
+        ("rollback", "revisions"),
+        ("--into", "staging"),
+    ],
+)
+def test_help_searches_for_a_word_that_names_no_page(
+    word: str, page: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main(["help", "--", word]) == 0
+    assert capsys.readouterr().out.startswith(f"meshswarm help {page} ")
+
+
+def test_a_search_names_headings_and_the_command(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["help", "prune"]) == 0
+    assert capsys.readouterr().out.endswith("\nmeshswarm prune --help\n")
+    assert main(["help", "move"]) == 0
+    assert "  Volumes: Move a volume\n" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("topic", PAGES)
@@ -213,8 +284,8 @@ def test_help_shows_a_link_as_the_command_that_follows_it(
 @pytest.mark.parametrize(
     ("typed", "hint"),
     [
-        ("upgrades", "meshswarm help upgrade"),
-        ("deploy", "meshswarm deploy --help"),
+        ("upgarde", "meshswarm help upgrade"),
+        ("(zebra", "`meshswarm help` lists them"),
         ("zebra", "`meshswarm help` lists them"),
     ],
 )

@@ -16,7 +16,7 @@ from attrs import evolve
 
 import meshswarm
 from meshswarm.actions.events import Accepted
-from meshswarm.cli.manual import read_pages
+from meshswarm.cli.manual import read_pages, text_of
 from meshswarm.errors import Conflict, Denied, Invalid, NotFound, WaitTimedOut
 from tests.support.dev import dev_cluster, eventually, is_alive, until_serving
 
@@ -33,7 +33,8 @@ SERVICE = {
 
 
 def examples(page, language="python"):
-    blocks = re.findall(r"^```(\w*)\n(.*?)^```", read_pages()[page], re.DOTALL | re.MULTILINE)
+    whole = text_of(page, read_pages())
+    blocks = re.findall(r"^```(\w*)\n(.*?)^```", whole, re.DOTALL | re.MULTILINE)
     return [text for kind, text in blocks if kind == language]
 
 

@@ -1,4 +1,4 @@
-"""The recipes of the manual's page `databases` work with the real programs.
+"""The recipes of the manual's topic `databases` work with the real programs.
 
 All recipes run as one stack on one node, and share one backup. Only the timing of the health checks
 differs from the page. `plain` is a further service with PostgreSQL's image, which has no dump.
@@ -8,19 +8,18 @@ import os
 import re
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 import yaml
 
-import meshswarm
+from meshswarm.cli.manual import read_pages, text_of
 from tests.support.dev import Dev, eventually
 from tools.rig import database_images, postgres
 from tools.rig.fleet import fleet
 
 pytestmark = pytest.mark.engines
 
-PAGE = (Path(meshswarm.__file__).parent / "docs/databases.md").read_text()
+PAGE = text_of("databases", read_pages())
 PASSWORD = "the password"
 
 INIT_SCRIPT = """

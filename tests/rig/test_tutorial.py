@@ -1,27 +1,27 @@
-"""The tutorial's own commands and files on three empty servers, and what users do next.
+"""The guide's own commands and files on three empty servers, and what users do next.
 
-Only what needs the internet is replaced: the domain, the bucket and the authority. The test does by
-itself what the page asks for in prose: it sets DNS, waits, and pulls the plug. The tests of this
-file build on each other.
+Only what needs the internet is replaced: the domains, the bucket, the webhook and the authority.
+The test does by itself what the pages ask for in prose: it sets DNS, waits, and pulls the plug.
+The tests of this file build on each other.
 """
 
 import logging
-import os
-import pty
-import re
+import shutil
 import ssl
-import subprocess
-import sys
+import sysconfig
+import threading
 from collections.abc import Iterator
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
+from datetime import datetime
 from functools import partial
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
-from attrs import Factory, define
+from attrs import define
 
-from meshswarm.cli.manual import read_pages
 from tests.support.dev import eventually
+from tests.support.guide import Reader
 from tests.support.http_entry import Authority, authority, connected, get, load
 from tests.support.servers import all_ready, database_node, has_whole_copy, reporting
 from tools.rig import s3
@@ -36,69 +36,68 @@ pytestmark = [pytest.mark.servers, pytest.mark.engines, pytest.mark.traefik]
 log = logging.getLogger(__name__)
 
 NAMES = tuple(RELEASES)
-DOMAIN, FLOATING = "shop.test", f"{SUBNET}.100"
-BLOCK = re.compile(r"(?:Save this as `(\S+)`:\n\n)?^```\w*\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+DOMAIN, STAGE, BLOG, FLOATING = "shop.test", "stage.test", "blog.test", f"{SUBNET}.100"
+
+BLOG_FILE = """
+services:
+  web:
+    image: busybox:1
+    command: httpd -f -p 8000 -h /uploads
+    stop_grace_period: 100ms
+    volumes: [uploads:/uploads]
+  db:
+    image: postgres:17
+    environment: {POSTGRES_PASSWORD: secret}
+    healthcheck: {test: pg_isready -h 127.0.0.1, interval: 1s, start_period: 1m}
+    volumes: [data:/var/lib/postgresql/data]
+volumes:
+  uploads:
+  data:
+"""
 
 
-def sections(topic: str) -> dict[str, list[tuple[str, str]]]:
-    """Return a page's blocks by heading: each has its file's name, or "" if it has commands."""
-    _, *parts = re.split(r"^###? (?:\d+\. )?(.*)$", read_pages()[topic], flags=re.MULTILINE)
-    return dict(zip(parts[::2], map(BLOCK.findall, parts[1::2]), strict=True))
-
-
-@define
-class Reader:
-    """Somebody who follows the manual on the laptop, and answers its questions with yes."""
+@define(kw_only=True)
+class Owner(Reader):
+    """The shop's owner, who follows the guide on the laptop."""
 
     site: Site
     pebble: Authority
-    replaced: dict[str, str]
-    folder: Path
-    followed: list[str] = Factory(list)
-    saved_rows: list[str] = Factory(list)
-    """The visits that the backup has."""
+    alerts: list[bytes]
     first_certificate: bytes | None = None
 
-    def follow(self, heading: str, topic: str = "tutorial") -> str:
-        """Save the files of a section and run its commands. Return all that they print."""
-        self.followed.append(heading)
-        output = ""
-        for file, block in sections(topic)[heading]:
-            text = block
-            for old, new in self.replaced.items():
-                text = text.replace(old, new)
-            assert "example." not in text, "an address is not replaced"
-            if file:
-                (self.folder / file).write_text(text)
-            else:
-                output += self._shell(text)
-        return output
+    def visit(self, domain: str = DOMAIN, path: str = "") -> str:
+        """Return the page, or curl's error."""
+        return self.shell(f"curl https://{domain}/{path} || true")
 
-    def _shell(self, commands: str) -> str:
-        keyboard, terminal = pty.openpty()
-        with os.fdopen(keyboard, "wb", buffering=0) as keys, os.fdopen(terminal, "rb") as typed:
-            keys.write(b"y\n")
-            done = subprocess.run(
-                ["bash", "-evc", f"{commands}pwd"],
-                cwd=self.folder,
-                env=self.site.variables,
-                stdin=typed,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.STDOUT,
-                text=True,
-            )
-        sys.stderr.write(done.stdout)
-        assert 0 == done.returncode, commands
-        output, _, folder = done.stdout.rstrip().rpartition("\n")
-        self.folder = Path(folder)
-        return output
+    def sql(self, statement: str, service: str = "shop_db") -> str:
+        return self.site.meshswarm("exec", service, "--", "psql", "-Upostgres", "-Atc", statement)
+
+    def mark_time(self) -> None:
+        """Let the pages' example of a time mean the present second, and wait for its end."""
+        second = datetime.now().astimezone().replace(microsecond=0)
+        self.replaced["yesterday 14:00"] = second.isoformat()
+        eventually(lambda: datetime.now().astimezone().replace(microsecond=0) > second)
+
+    def tasks(self, service: str) -> set[str]:
+        return {one["id"] for one in self.site.rows("ps", service) if one["state"] == "running"}
+
+    def password(self) -> str:
+        return (self.folder / "db_password.txt").read_text().strip()
+
+    def logs_in(self, user: str, password: str) -> bool:
+        """Return whether the database accepts the login. On loopback, it would ask for none."""
+        psql = f"PGPASSWORD={password} psql -h $(hostname) -U {user} postgres -c ''"
+        done = self.site.try_("exec", "shop_db", "--", "sh", "-c", psql)
+        assert done.returncode == 0 or "authentication failed" in done.stderr, done.stderr
+        return done.returncode == 0
 
     def resolve(self, *names: str) -> None:
-        """Let curl try these servers for the domain in this order, and trust the authority."""
+        """Let curl try these servers for the domains in this order, and trust the authority."""
         (root,) = self.pebble.trust.get_ca_certs(binary_form=True)
         (roots := self.site.home / "root.pem").write_text(ssl.DER_cert_to_PEM_cert(root))
         addresses = ",".join(self.site[name].address for name in names)
-        settings = f'resolve "{DOMAIN}:443:{addresses}"\ncacert {roots}\nno-progress-meter\n'
+        settings = "".join(f'resolve "{one}:443:{addresses}"\n' for one in (DOMAIN, STAGE, BLOG))
+        settings += f"cacert {roots}\nno-progress-meter\n"
         (self.site.home / ".curlrc").write_text(settings)
 
     def certificate(self, name: str) -> bytes | None:
@@ -118,78 +117,212 @@ class Reader:
         return [one for one in NAMES if f" {FLOATING}/" in self.site.rig.run(one, "ip", "address")]
 
 
+@contextmanager
+def webhook(address: str) -> Iterator[tuple[str, list[bytes]]]:
+    """Yield the URL of a receiver of alerts, and the messages that it has got."""
+    messages: list[bytes] = []
+
+    class Chat(BaseHTTPRequestHandler):
+        timeout = 5  # a sender may lose its power
+
+        def do_POST(self) -> None:
+            messages.append(self.rfile.read(int(self.headers["Content-Length"])))
+            self.send_response(204)
+            self.end_headers()
+
+    with HTTPServer((address, 0), Chat) as server:
+        thread = threading.Thread(target=server.serve_forever, name="webhook")
+        thread.start()
+        try:
+            yield f"http://{address}:{server.server_port}/", messages
+        finally:
+            server.shutdown()
+            thread.join()
+
+
 @pytest.fixture(scope="module")
-def first_reader(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Reader]:
+def first_reader(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Owner]:
     assert s3.install() is None
     with (
         raised(**{name: disks.fresh(release) for name, release in RELEASES.items()}) as site,
         s3.server(site.rig.address(LAPTOP)) as storage,
         authority(tmp_path_factory.mktemp("pebble"), site.rig.address(LAPTOP), 80) as pebble,
+        webhook(site.rig.address(LAPTOP)) as (chat, alerts),
     ):
         replaced = {
             "shop.example.org": DOMAIN,
+            "stage.example.org": STAGE,
+            "https://chat.example.com/hooks/KEY": chat,
             "10.0.0.100": FLOATING,
             "s3:https://s3.example.com/shop": storage.repository("shop"),
             **{f"{name}=...": f"{name}={value}" for name, value in storage.login.items()},
             "entry enable\n": f"entry enable {' '.join(pebble.options)}\n",
         }
-        yield Reader(site, pebble, replaced, site.home)
+        yield Owner(site.home, site.variables, replaced, site=site, pebble=pebble, alerts=alerts)
 
 
 @pytest.fixture
-def reader(first_reader: Reader) -> Iterator[Reader]:
+def reader(first_reader: Owner) -> Iterator[Owner]:
     with reporting(first_reader.site):
         yield first_reader
 
 
-def test_three_empty_servers_become_a_cluster(reader: Reader) -> None:
-    created = reader.follow("Create the cluster")
+def test_three_empty_servers_become_a_cluster(reader: Owner) -> None:
+    created = reader.follow("servers", "Create the cluster")
     assert ["ready"] * 3 == [one["state"] for one in reader.site.rows("node", "ls")]
     assert 3 == created.count("install the package docker.io\n  ")
 
 
-def test_the_app_is_built_and_answers_over_https(reader: Reader) -> None:
-    reader.follow("Write the app")
-    reader.follow("Point the domain at the cluster")
-    for name in NAMES:
-        reader.pebble.point(DOMAIN, reader.site[name].address)
+def test_the_app_is_built_and_answers_over_https(reader: Owner) -> None:
+    reader.follow("servers", "Serve HTTP and HTTPS")
+    reader.follow("tutorial", "Write the app")
+    for domain in (DOMAIN, STAGE, BLOG):
+        for name in NAMES:
+            reader.pebble.point(domain, reader.site[name].address)
     reader.resolve(*NAMES)
-    reader.follow("Deploy")
+    reader.follow("tutorial", "Deploy")
     eventually(lambda: all(map(reader.certificate, NAMES)))
     (reader.first_certificate,) = set(map(reader.certificate, NAMES))
-    visit = reader.follow("Visit the app")
+    visit = reader.follow("tutorial", "Visit the app")
     assert all(words in visit for words in ("Visit number 1\n", '"GET / HTTP', "(1 row)"))
 
 
-def test_the_backup_passes_its_drill(reader: Reader) -> None:
-    reader.saved_rows = reader.rows()
-    assert 1 == len(reader.saved_rows)
-    assert "whole" in reader.follow("Back it up")
+def test_the_backup_passes_its_drill_and_alerts_arrive(reader: Owner) -> None:
+    assert "whole" in reader.follow("keep-data", "Back it up")
+    reader.follow("keep-data", "Get alerts")
+    assert any(b"test" in message for message in reader.alerts)
 
 
-def test_the_database_survives_a_power_cut(reader: Reader) -> None:
+def test_a_running_compose_project_moves_in_with_its_data(reader: Owner) -> None:
+    server, folder = reader.site["a"], "/srv/blog"
+    shutil.copy(Path(sysconfig.get_path("scripts"), "docker-compose"), server.path("/srv/compose"))
+    server.path(folder).mkdir()
+    server.path(f"{folder}/compose.yaml").write_text(BLOG_FILE)
+    server.run(
+        f"""cd {folder}; ../compose up -d --wait
+        ../compose exec -T web sh -c 'echo a logo > /uploads/logo.png'
+        ../compose exec -T db psql -U postgres -c 'create table posts as select 7'"""
+    )
+    on_server = Reader(
+        server.path(folder),
+        reader.variables,
+        {"blog.example.org": BLOG},
+        login=("ssh", "-tt", "root@a", f"cd {folder};"),
+    )
+    on_server.follow("move-in", "Edit the file")
+    on_server.follow("move-in", "Move")
+    assert "" == server.run("docker ps -aq --filter name=blog-db-1 --filter name=blog-web-1")
+    eventually(lambda: "a logo" in reader.visit(BLOG, "logo.png"))
+    assert "7\n" == reader.sql("table posts", "blog_db")
+
+
+def test_staging_gets_the_data_and_a_password_of_its_own(reader: Owner) -> None:
+    rows, tasks = reader.rows(), reader.tasks("shop_web") | reader.tasks("shop_db")
+    reader.follow("staging", "Make the differences variables")
+    reader.follow("staging", "Deploy it")
+    eventually(lambda: "Visit number" in reader.visit(STAGE))
+    reader.sql("insert into visits select now() from generate_series(1, 99)", "stage_db")
+    copied = reader.follow("staging", "Copy production's data")
+    assert f"Visit number {len(rows) + 1}\n" in copied
+    assert "msc1-" in reader.follow("staging", "Let a colleague use it")
+    reader.follow("staging", "Remove it")
+    assert (rows, tasks) == (reader.rows(), reader.tasks("shop_web") | reader.tasks("shop_db"))
+
+
+def test_a_deleted_file_comes_back(reader: Owner) -> None:
+    reader.site.meshswarm("exec", "blog_web", "--", "rm", "/uploads/logo.png")
+    reader.replaced["restore web "] = "restore blog_web "
+    reader.follow("restore", "A file was deleted")
+    eventually(lambda: "a logo" in reader.visit(BLOG, "logo.png"))
+    reader.site.meshswarm("down", "-v", "-p", "blog", "--yes")
+
+
+def test_a_dropped_table_and_the_whole_database_come_back(reader: Owner) -> None:
+    reader.visit()  # no backup has this row, only the WAL
+    rows = reader.rows()
+    reader.mark_time()
+    reader.sql("drop table visits")
+    assert "KIND" in reader.follow("restore", "See what you have")
+    reader.follow("restore", "A table was dropped")
+    assert rows == reader.rows()
+    reader.sql("truncate visits")
+    reader.follow("restore", "The whole database must go back")
+    assert rows == reader.rows()
+
+
+def test_a_release_goes_back_without_and_with_its_data(reader: Owner) -> None:
+    app = reader.folder / "web/app.py"
+    source = app.read_text()
+    app.write_text(source.replace("Visit number", "Hello number"))
+    reader.follow("release", "Release a change")
+    assert "Hello number" in reader.visit()
+    assert "Say hello" in reader.follow("release", "Go back")
+    assert "Visit number" in reader.visit()
+
+    rows = reader.rows()
+    reader.follow("release", "Release a change")
+    reader.sql("truncate visits")
+    reader.follow("restore", "A release has damaged the data")
+    assert rows == reader.rows()
+    assert "Visit number" in reader.visit()
+    app.write_text(source)
+
+
+def test_the_password_changes_the_quick_way(reader: Owner) -> None:
+    old = reader.password()
+    assert reader.logs_in("postgres", old)
+    reader.follow("password", "PostgreSQL, the quick way")
+    assert not reader.logs_in("postgres", old)
+    assert "Visit number" in reader.visit()
+
+
+def test_the_password_changes_without_a_failed_request(reader: Owner) -> None:
+    reader.follow("password", "PostgreSQL, without a failed request")
+    old, database = reader.password(), reader.tasks("shop_db")
+    address, trust = (reader.site["a"].address, 443), reader.pebble.trust
+    with load(partial(get, address, DOMAIN, tls=trust, timeout_s=30)) as answers:
+        eventually(lambda: len(answers) > 0)
+        reader.follow("password", "Switch to a new user")
+        seen = len(answers)
+        eventually(lambda: len(answers) > seen + 6)
+    assert ({200}, database) == ({one.status for one in answers}, reader.tasks("shop_db"))
+    assert reader.logs_in("app2", reader.password())
+    assert not reader.logs_in("postgres", old)
+
+
+def test_the_commands_for_a_bad_night_answer(reader: Owner) -> None:
+    assert "GET / HTTP" in reader.follow("outage", "The app crashes, or answers with errors")
+    tasks = reader.tasks("shop_web")
+    reader.follow("outage", "A disk is full")
+    reader.follow("upgrade", "Update the servers")
+    assert tasks == reader.tasks("shop_web")
+
+
+def test_the_database_survives_a_power_cut(reader: Owner) -> None:
     site = reader.site
-    lost = database_node(site, "shop_db")
+    lost, rows = database_node(site, "shop_db"), reader.rows()
     reader.replaced["--kill a"] = f"--kill {lost}"
     eventually(partial(has_whole_copy, site))
-    assert "shop_db" in reader.follow("Check the standby")
+    assert "shop_db" in reader.follow("keep-data", "Check the standby")
     site[lost].cut_power()
     reader.resolve(lost, *(name for name in NAMES if name != lost))
-    eventually(lambda: reader.saved_rows == reader.rows())
-    after = reader.follow("Pull the plug")
-    assert all(words in after for words in ("Visit number 2\n", " down ", f"over from {lost}"))
-    assert [name for name, blocks in sections("tutorial").items() if blocks] == reader.followed
+    eventually(lambda: rows == reader.rows())
+    after = reader.follow("keep-data", "Pull the plug")
+    wanted = (f"Visit number {len(rows) + 1}\n", " down ", f"over from {lost}")
+    assert all(words in after for words in wanted)
+    assert f"over from {lost}" in reader.follow("outage", "Look first")
+    assert " down " in reader.follow("outage", "A server is down")
 
     successor = database_node(site, "shop_db")
     site.boot(lost)
     eventually(partial(all_ready, site))
     eventually(lambda: reader.first_certificate == reader.certificate(lost))
-    assert (successor, 2) == (database_node(site, "shop_db"), len(reader.rows()))
+    assert (successor, len(rows) + 1) == (database_node(site, "shop_db"), len(reader.rows()))
 
 
-def test_the_floating_address_leaves_a_drained_holder_on_debian_13(reader: Reader) -> None:
+def test_the_floating_address_leaves_a_drained_holder_on_debian_13(reader: Owner) -> None:
     site = reader.site
-    reader.follow("One address that survives a host", "domains")
+    reader.follow("domains", "One address that survives a host")
 
     def is_settled() -> bool:
         (row,) = site.rows("entry", "ls")["floating"]
@@ -208,7 +341,7 @@ def test_the_floating_address_leaves_a_drained_holder_on_debian_13(reader: Reade
     assert 200 == get((FLOATING, 443), DOMAIN, tls=reader.pebble.trust).status
 
 
-def test_a_reboot_of_the_databases_server_loses_no_visit(reader: Reader) -> None:
+def test_a_reboot_of_the_databases_server_loses_no_visit(reader: Owner) -> None:
     site = reader.site
     eventually(partial(has_whole_copy, site))
     going, before = database_node(site, "shop_db"), len(reader.rows())
@@ -228,15 +361,15 @@ def test_a_reboot_of_the_databases_server_loses_no_visit(reader: Reader) -> None
     assert "" == site[going].run("systemctl --failed --no-legend")
 
 
-def test_the_backup_brings_everything_back_on_new_servers(reader: Reader) -> None:
+def test_the_backup_brings_everything_back_on_new_servers(reader: Owner) -> None:
     site = reader.site
-    rows = reader.rows()
+    rows, issued = reader.rows(), reader.pebble.issued
     site.meshswarm("backup", "drill")  # like each restore, it first sends the newest WAL
     site.replace(**{name: disks.with_docker(release) for name, release in RELEASES.items()})
-    reader.follow("All hosts are lost", "restore")
+    reader.follow("restore", "All hosts are lost")
     assert rows == reader.rows()
     eventually(lambda: all(map(reader.certificate, NAMES)))
-    assert f"Visit number {len(rows) + 1}\n" in reader.follow("Visit the app")
+    assert f"Visit number {len(rows) + 1}\n" in reader.follow("tutorial", "Visit the app")
     eventually(partial(has_whole_copy, site))
     certificates = set(map(reader.certificate, NAMES))
-    assert ({reader.first_certificate}, 1) == (certificates, reader.pebble.issued)
+    assert ({reader.first_certificate}, issued) == (certificates, reader.pebble.issued)

@@ -17,6 +17,7 @@ from meshswarm.actions.hosts.build import this_build
 from meshswarm.actions.hosts.layout import GO_BACK, UNIT
 from tests.rig.test_hosts import PORT, Visitors
 from tests.support.dev import eventually
+from tests.support.guide import Reader
 from tests.support.released import ROOT, released
 from tests.support.servers import (
     all_ready,
@@ -117,7 +118,7 @@ def test_it_restarts_no_container_and_loses_no_request_or_write(site: Site) -> N
 
     with Visitors(addresses, 1, 0.05).visiting() as visitors, Writer(addresses).writing() as writer:
         more_writes(writer)
-        site.meshswarm("cluster", "upgrade", "--yes")
+        Reader(site.home, site.variables).follow("upgrade", "Upgrade meshswarm")
         last = more_writes(writer)
 
     log.info("requests=%d rows=%d", len(visitors.pages), len(writer.confirmed))

@@ -7,12 +7,13 @@ from collections.abc import Callable
 from pathlib import Path
 
 from meshswarm.cli.stacks import compose
-from tools.references import commands, json_keys, limits, metrics, settings, tables
+from tools.references import commands, contents, json_keys, limits, metrics, settings, tables
 
 DOCS = Path(__file__).parents[2] / "meshswarm" / "docs"
 
 GENERATED: dict[Path, Callable[[], str]] = {
     DOCS / "commands.md": commands.markdown,
+    DOCS / "contents.md": contents.markdown,
     DOCS / "attributes.md": compose.markdown,
     DOCS / "json.md": json_keys.markdown,
     DOCS / "limits.md": limits.markdown,
