@@ -22,7 +22,7 @@ class KnownTables:
     def forgo_new(self, error: Invalid) -> None:
         """Request only the tables of the release before. Raises `error` again if new tables were
         not its cause."""
-        from meshswarm.store.versions import RELEASES  # slow, because it loads all commands
+        from meshswarm.store.news.releases import RELEASES  # slow, because it loads all commands
 
         left = [release for release, news in RELEASES.items() if news.tables - self._unknown]
         if not left:

@@ -17,8 +17,9 @@ from meshswarm.mesh.requests import Reply
 from meshswarm.model.image import Blob, Manifest
 from meshswarm.model.registry import EngineCopy
 from meshswarm.model.task import TaskState
+from meshswarm.store.news.releases import known_to
 from meshswarm.store.topics.images import NameImage, PutImage
-from meshswarm.store.versions import Behind, known_to
+from meshswarm.store.versions import Behind
 from tests.actions.registries.engines import with_engine
 from tests.support.build_projects import write
 from tests.support.fake_cluster import FakeClient, cluster_of, then, with_task

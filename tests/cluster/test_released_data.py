@@ -46,7 +46,8 @@ from meshswarm.formats.encryption.key_file import KeyFile, wrapping_key
 from meshswarm.mesh import keys
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.node.datadir import Owner
-from meshswarm.store.versions import RELEASE, RELEASES
+from meshswarm.store.news.releases import RELEASES
+from meshswarm.store.versions import RELEASE
 from meshswarm.store.view import View
 from meshswarm.store.view_encoding import encode_view, view_slices
 from tests.support.released_data import (
@@ -86,6 +87,7 @@ OLD_NODES = {"0.3": ["old-n1"], "0.4": ["old-n1", "old-n2"]}
 
 
 def test_data_of_each_earlier_release_is_kept():
+    assert max(RELEASES) == RELEASE
     earlier = {(0, 1), *RELEASES} - {RELEASE}
     assert set(STATES) == {f"{major}.{minor}" for major, minor in earlier}
 

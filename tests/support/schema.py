@@ -7,7 +7,7 @@ from typing import Any, get_args
 import attrs
 
 from meshswarm.store.commands import Command
-from meshswarm.store.versions import NEWS
+from meshswarm.store.news.releases import NEWS
 from meshswarm.store.view import Row
 
 

@@ -1,1 +1,1 @@
-"""List the additions of each release to logs and snapshots, for `store.versions`."""
+"""List the additions of each release to logs and snapshots, for `releases`."""

@@ -15,7 +15,8 @@ from meshswarm.model.network import Wire
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.reports.event_history import changes
 from meshswarm.store.commands import PutService, PutStack, SetNodeState
-from meshswarm.store.versions import Behind, known_to
+from meshswarm.store.news.releases import known_to
+from meshswarm.store.versions import Behind
 from tests.support.fake_cluster import then
 from tests.support.wired import KEYED, LOOPBACK, PLAIN, ROOTLESS, WiredClient, rewired, wired
 

@@ -17,8 +17,9 @@ from meshswarm.network.traffic_report import endpoint_reports
 from meshswarm.reports.event_history import node_past
 from meshswarm.reports.wording import state_in_words
 from meshswarm.store.commands import CreateTask, RegisterNode, SetDesired
+from meshswarm.store.news.releases import known_to
 from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown
-from meshswarm.store.versions import Behind, known_to
+from meshswarm.store.versions import Behind
 from meshswarm.store.view import View
 from tests.control.volumes.test_homes import database, held
 from tests.support.builders import NOW_MS, commit, node, service, task, view

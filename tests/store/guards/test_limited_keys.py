@@ -20,10 +20,11 @@ from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store import commands
 from meshswarm.store.command_access import Touched, check_command, check_stacks
 from meshswarm.store.commands import Batch, PutService, PutStack, RemoveStack, RollBackService
+from meshswarm.store.news.releases import known_to
 from meshswarm.store.topics.docker_objects import DeclareNetwork, PostService, RemoveNetwork
 from meshswarm.store.topics.owners import RecordOwners
 from meshswarm.store.topics.volumes import ForgetVolumes, HoldVolumes
-from meshswarm.store.versions import Behind, known_to
+from meshswarm.store.versions import Behind
 from meshswarm.store.view import Table
 from tests.support.builders import service_spec
 from tests.support.deciding import decided, of_kind
