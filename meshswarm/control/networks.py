@@ -4,7 +4,7 @@ The store gives a task its addresses when it binds the task to a node. So this s
 task is placed.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 
 from attrs import evolve
 
@@ -12,12 +12,10 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.ids import ServiceId
 from meshswarm.model import addresses
 from meshswarm.model.network import Network, NetworkUse
-from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import Service
+from meshswarm.store.lookups.networks import Users, pool_of
 from meshswarm.store.topics.networks import ForgetNetwork, NumberNode, PutNetwork
 from meshswarm.store.view import Key, Table, View
-
-Users = Sequence[tuple[Service, NetworkUse]]
 
 _AGAIN = (Table.NETWORKS, "")
 """Makes the next pass look at all networks."""
@@ -43,21 +41,6 @@ def keep_networks(state: PassState, changed: frozenset[Key] | None) -> None:
     if state.is_full and is_concerned and pool_of(view):
         state.revisit.add(_AGAIN)
         state.wake(state.now_ms)
-
-
-def pool_of(view: View) -> str:
-    """Return the cluster's pool of addresses; empty if no node can join networks across hosts.
-
-    The pool stays while there are networks. Before that, the node with the smallest number decides.
-    """
-    for network in view.networks.values():
-        return network.pool
-    able = [node for node in view.nodes.values() if node.description.wire.is_usable]
-    return min(able, key=_seniority).description.wire.pool if able else ""
-
-
-def _seniority(node: Node) -> tuple[bool, bool, int, str]:
-    return node.state is NodeState.DOWN, not node.number, node.number, node.name
 
 
 def _numberings(view: View, pool: str) -> Iterator[NumberNode]:

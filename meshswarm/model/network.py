@@ -196,3 +196,8 @@ def about_closed_port(port: int, protocol: Protocol, owner: str, reason: str) ->
 
 def _cannot_listen(port: int, protocol: Protocol) -> str:
     return f"it cannot listen on port {port}/{protocol.value} "
+
+
+def is_ndots(option: str) -> bool:
+    """Return whether this item of `dns_opt` sets `ndots`."""
+    return option.partition(":")[0].strip() == "ndots"

@@ -6,7 +6,7 @@ from typing import Any
 from attrs import evolve
 
 from meshswarm.model import addresses
-from meshswarm.model.network import MTU, Network, NetworkUse
+from meshswarm.model.network import MTU, Network, NetworkUse, is_ndots
 from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.network.devices import bridge_of
 from meshswarm.network.endpoints import Standing
@@ -91,11 +91,6 @@ def _resolver_options(spec: TaskSpec) -> list[str]:
     without a dot. An empty list would bring in the options of the host, so it gets a default."""
     kept = [one for one in spec.options.get("dns_opt", ()) if not is_ndots(one)]
     return kept or ["attempts:2"]
-
-
-def is_ndots(option: str) -> bool:
-    """Return whether this item of `dns_opt` sets `ndots`."""
-    return option.partition(":")[0].strip() == "ndots"
 
 
 def _with_ports(spec: TaskSpec, *, is_wired: bool) -> TaskSpec:

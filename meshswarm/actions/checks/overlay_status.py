@@ -5,11 +5,11 @@ The view needs the tables of nodes and networks; for `why_local` also that of se
 
 from enum import Enum
 
-from meshswarm.control.networks import Users, pool_of
 from meshswarm.model.addresses import MAX_WIRED_NODES, network_numbers
 from meshswarm.model.network import NetworkUse
 from meshswarm.model.node import Node, NodeRole, NodeState
 from meshswarm.model.service import Service
+from meshswarm.store.lookups.networks import Users, pool_of
 from meshswarm.store.versions import WITH_NETWORKS, Behind, behind, is_earlier
 from meshswarm.store.view import View
 

@@ -15,7 +15,6 @@ from meshswarm.actions.hosts.layout import CREATING, PORT, PROGRAM, SETTINGS
 from meshswarm.actions.hosts.steps import NewMember
 from meshswarm.client import Client
 from meshswarm.cluster.members.join_token import JoinToken
-from meshswarm.control.networks import pool_of
 from meshswarm.errors import Invalid
 from meshswarm.formats.wording import count
 from meshswarm.mesh.peers import Peer, PeerRole, check_address
@@ -23,6 +22,7 @@ from meshswarm.model.addresses import DEFAULT_POOL
 from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeRole
 from meshswarm.settings import PeerRow
+from meshswarm.store.lookups.networks import pool_of
 from meshswarm.store.view import Table
 
 TOKEN_S = 900.0

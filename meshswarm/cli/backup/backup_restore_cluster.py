@@ -33,7 +33,6 @@ from meshswarm.cli.terminal.progress import printing
 from meshswarm.contexts import named
 from meshswarm.contexts.files import named_contexts, named_folder
 from meshswarm.contexts.line import context_in
-from meshswarm.control.networks import pool_of
 from meshswarm.errors import Conflict
 from meshswarm.features.backup.keys import Secret
 from meshswarm.formats.wording import count, span
@@ -41,6 +40,7 @@ from meshswarm.model.backup_messages import Repository
 from meshswarm.pacing import wall_clock
 from meshswarm.settings import load_settings
 from meshswarm.store.lookups.backups import RESUME, is_held, time_of
+from meshswarm.store.lookups.networks import pool_of
 
 
 class Rebuilder:

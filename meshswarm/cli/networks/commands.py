@@ -6,7 +6,7 @@ from meshswarm.actions.checks.overlay_status import Overlay, Transport, users_by
 from meshswarm.cli.terminal.listing import list_command
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.client import Client
-from meshswarm.control.networks import Users
+from meshswarm.store.lookups.networks import Users
 from meshswarm.store.view import Table, View
 
 app = typer.Typer(no_args_is_help=True)
