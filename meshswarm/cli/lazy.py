@@ -38,10 +38,18 @@ class Commands(MutableMapping[str, "Command"]):
     ) -> None:
         self._places, self._make = dict(places), make or _load
         self._made: dict[str, Command] = {}
+        self._prepare: Callable[[Command], None] = lambda _: None
+
+    def prepare(self, change: "Callable[[Command], None]") -> None:
+        """Apply the change to the commands that are made, and to the others when they are made."""
+        self._prepare = change
+        for command in self._made.values():
+            change(command)
 
     def __getitem__(self, name: str) -> "Command":
         if name not in self._made:
             self._made[name] = self._make(name, self._places[name])
+            self._prepare(self._made[name])
         return self._made[name]
 
     def __setitem__(self, name: str, command: "Command") -> None:
@@ -108,18 +116,34 @@ def _means_compose_config(words: list[str]) -> bool:
     return option.startswith("-") and option not in ("-h", "--help", "--context")
 
 
+class _Deferred(TyperCommand):
+    """Keeps the position of a command in its group. Its `help` is the place of the command."""
+
+
+def defer(app: typer.Typer, name: str, place: str) -> None:
+    """Add the command or group at `module:name` to a group, and import it only on first use."""
+    app.command(name, cls=_Deferred, help=place)(lambda: None)
+
+
 def _load(name: str, place: str) -> "Command":
     module, _, attribute = place.partition(":")
     found = getattr(_imported(module), attribute)
     app = typer.Typer(add_completion=False, rich_markup_mode=None)
-    if isinstance(found, typer.Typer):
-        app.add_typer(found, name=name)
-        group = cast("TyperGroup", get_command(app))
-        for key, command in cast("TyperGroup", group.commands[name]).commands.items():
-            command.hidden |= f"{name} {key}" in OTHER_NAMES
-        return cast("Command", group.commands[name])
-    app.command(name=name, cls=getattr(sys.modules[module], "COMMAND_CLASS", None))(found)
-    return cast("Command", get_command(app))
+    if not isinstance(found, typer.Typer):
+        app.command(name=name, cls=getattr(sys.modules[module], "COMMAND_CLASS", None))(found)
+        return cast("Command", get_command(app))
+    app.add_typer(found, name=name)
+    group = cast("TyperGroup", cast("TyperGroup", get_command(app)).commands[name])
+    made = cast("dict[str, Command]", group.commands)
+
+    def make(key: str, its_place: str) -> "Command":
+        command = _load(key, its_place) if its_place else made[key]
+        command.hidden |= f"{name} {key}" in OTHER_NAMES
+        return command
+
+    places = {key: str(one.help) if type(one) is _Deferred else "" for key, one in made.items()}
+    group.commands = cast("MutableMapping[str, Any]", Commands(places, make))
+    return group
 
 
 def _imported(module: str) -> ModuleType:
@@ -178,8 +202,12 @@ def add_context_option(command: Any) -> None:
             callback=_choose,
         )
         command.params.append(option)
-    for below in getattr(command, "commands", {}).values():
-        add_context_option(below)
+    below = getattr(command, "commands", {})
+    if isinstance(below, Commands):
+        below.prepare(add_context_option)
+    else:
+        for one in below.values():
+            add_context_option(one)
 
 
 def _choose(ctx: typer.Context, _: object, named: str | None) -> None:

@@ -11,14 +11,9 @@ from meshswarm.actions.nodes.lock import give_key, is_locked, late_managers, unl
 from meshswarm.answers import Answer, Elected, LogLine, leader_of
 from meshswarm.calls.attempts import denied
 from meshswarm.calls.status_request import STATUS_S
-from meshswarm.cli.backup.cluster_backup import backup
-from meshswarm.cli.backup.cluster_restore import restore
-from meshswarm.cli.cluster import join_tokens
 from meshswarm.cli.cluster import status_tables as cluster_status
-from meshswarm.cli.cluster.recover import recover
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.hosts import commands as hosts
-from meshswarm.cli.nodes.joining import init
+from meshswarm.cli.lazy import defer
 from meshswarm.cli.terminal.complete import complete_node
 from meshswarm.cli.terminal.messages import say, say_notice
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of
@@ -32,7 +27,6 @@ from meshswarm.cli.terminal.output import (
     terminal_width,
 )
 from meshswarm.cli.terminal.pasted_argument import payload_of
-from meshswarm.cli.terminal.rows import instant
 from meshswarm.cli.terminal.tables import hanging
 from meshswarm.client import Client
 from meshswarm.contexts.known_managers import doubt_managers
@@ -44,6 +38,7 @@ from meshswarm.mesh.peers import Lane
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.git import troubles
 from meshswarm.reports.managers import differences, fenced_sentences, without_leader
+from meshswarm.reports.wording import instant
 from meshswarm.store.lookups import git
 from meshswarm.store.view import Table
 
@@ -51,14 +46,13 @@ app = typer.Typer(
     no_args_is_help=True,
     help="Create or init a cluster, upgrade it, and show its managers.",
 )
-app.command("create")(hosts.create)
-app.command("upgrade")(hosts.upgrade)
-app.command("reboot")(hosts.reboot)
-app.command("init")(init)
-app.add_typer(join_tokens.app, name="token")
-app.command("backup")(backup)
-app.command("restore")(restore)
-app.command("recover")(recover)
+defer(app, "create", "meshswarm.cli.hosts.commands:create")
+defer(app, "upgrade", "meshswarm.cli.hosts.commands:upgrade")
+defer(app, "reboot", "meshswarm.cli.hosts.commands:reboot")
+defer(app, "init", "meshswarm.cli.nodes.joining:init")
+defer(app, "backup", "meshswarm.cli.backup.cluster_backup:backup")
+defer(app, "restore", "meshswarm.cli.backup.cluster_restore:restore")
+defer(app, "recover", "meshswarm.cli.cluster.recover:recover")
 
 
 @app.command("lock")
@@ -270,6 +264,9 @@ def elect(
     row = {"leader": elected.leader, "term": elected.term}
     columns = (Column("LEADER", "leader"), Column("TERM", "term"))
     show(options, Listing(columns=columns, rows=[row], name_key="leader", document=row))
+
+
+defer(app, "token", "meshswarm.cli.cluster.join_tokens:app")
 
 
 async def _elect(client: Client, node: str | None) -> Elected:

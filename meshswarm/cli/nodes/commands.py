@@ -11,12 +11,8 @@ import typer
 
 from meshswarm.answers import Answer, leader_of
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.hosts import commands as hosts
-from meshswarm.cli.nodes import members
-from meshswarm.cli.nodes.joining import join
+from meshswarm.cli.lazy import defer
 from meshswarm.cli.nodes.node_home import settings_file
-from meshswarm.cli.pools import providers
-from meshswarm.cli.pools.commands import autoscale
 from meshswarm.cli.tasks.ps import Every, show_tasks
 from meshswarm.cli.terminal import rows
 from meshswarm.cli.terminal.arguments import LabelAdd, LabelRm, Node, Nodes, ThisNode
@@ -35,7 +31,6 @@ from meshswarm.cli.terminal.rows import effects
 from meshswarm.client import Client
 from meshswarm.model.node import Availability
 from meshswarm.model.task import Task
-from meshswarm.node.process_files import die_with_parent
 from meshswarm.reports.managers import votes_of
 from meshswarm.reports.plain import plain
 from meshswarm.settings import load_settings
@@ -63,6 +58,8 @@ def start(
 
     Example: `meshswarm node start --config /etc/meshswarm/node.toml`
     """
+    from meshswarm.node.process_files import die_with_parent
+
     gc.disable()  # objects made now live as long as the node, which enables it again
     from meshswarm.node import lifecycle as node
 
@@ -71,8 +68,8 @@ def start(
     raise typer.Exit(node.run(load_settings(settings_file(config), os.environ)))
 
 
-app.command("add")(hosts.add)
-app.command("join")(join)
+defer(app, "add", "meshswarm.cli.hosts.commands:add")
+defer(app, "join", "meshswarm.cli.nodes.joining:join")
 
 
 @app.command("ls")
@@ -222,12 +219,12 @@ def activate(ctx: typer.Context, nodes: Nodes, output: Output = None) -> None:
     _set(ctx, nodes, "active", 0.0, True, 0.0, output)
 
 
-app.command("promote")(members.promote)
-app.command("demote")(members.demote)
-app.command("leave")(members.leave)
-app.command("rm")(members.remove)
-app.command("autoscale")(autoscale)
-app.add_typer(providers.app, name="provider")
+defer(app, "promote", "meshswarm.cli.nodes.members:promote")
+defer(app, "demote", "meshswarm.cli.nodes.members:demote")
+defer(app, "leave", "meshswarm.cli.nodes.members:leave")
+defer(app, "rm", "meshswarm.cli.nodes.members:remove")
+defer(app, "autoscale", "meshswarm.cli.pools.commands:autoscale")
+defer(app, "provider", "meshswarm.cli.pools.providers:app")
 
 
 def _set(

@@ -6,12 +6,9 @@ from typing import Annotated
 import typer
 from attrs import evolve
 
-from meshswarm.actions.services import verbs
 from meshswarm.actions.services.names import full_name
-from meshswarm.actions.waiting.wait import TABLES
-from meshswarm.cli.autoscale.command import autoscale
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.events import commands as events
+from meshswarm.cli.lazy import defer
 from meshswarm.cli.logs.stream import (
     LogFollow,
     LogGrep,
@@ -23,7 +20,6 @@ from meshswarm.cli.logs.stream import (
     request_of,
 )
 from meshswarm.cli.project.choice import resolved
-from meshswarm.cli.services.update import update_command
 from meshswarm.cli.tasks.ps import Every, show_tasks
 from meshswarm.cli.terminal import rows
 from meshswarm.cli.terminal.arguments import Service, Services
@@ -32,7 +28,6 @@ from meshswarm.cli.terminal.key_value_options import split_count
 from meshswarm.cli.terminal.listing import Filters, Watch, list_command
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Stale, Timeout, options_of
 from meshswarm.cli.terminal.output import Listing, show_document
-from meshswarm.cli.terminal.progress import act
 from meshswarm.client import Client
 from meshswarm.model.task import Task
 from meshswarm.store.view import Table, View
@@ -77,6 +72,8 @@ def inspect(ctx: typer.Context, service: Service, output: Output = None) -> None
 
     Example: `meshswarm service inspect shop_web -o json`
     """
+    from meshswarm.actions.waiting.wait import TABLES
+
     options = options_of(ctx, output)
     view = ask(options, lambda client: client.read(*TABLES, Table.STACKS))
     found = view.find_service(full_name(view, service))
@@ -115,7 +112,7 @@ def logs(
     ask(options, lambda client: print_logs(client, options, request))
 
 
-app.command("events")(events.service_events)
+defer(app, "events", "meshswarm.cli.events.commands:service_events")
 
 
 @app.command("scale")
@@ -137,6 +134,9 @@ def scale(
 
     Example: `meshswarm service scale shop_web=5 shop_api=2`, `meshswarm scale web=3`
     """
+    from meshswarm.actions.services import verbs
+    from meshswarm.cli.terminal.progress import act
+
     wanted = [split_count(text, "SERVICE=N", "SERVICE=N") for text in counts]
     names = resolved(options_of(ctx), *(name for name, _ in wanted))
     wanted = [(name, count) for name, (_, count) in zip(names, wanted, strict=True)]
@@ -144,15 +144,9 @@ def scale(
     act(options_of(ctx, output), partial(verbs.scale, counts=wanted, wait_s=wait_s))
 
 
-for command in (
-    autoscale,
-    update_command.update,
-    update_command.rollback,
-    update_command.pause,
-    update_command.resume,
-    update_command.restart,
-):
-    app.command(command.__name__)(command)
+defer(app, "autoscale", "meshswarm.cli.autoscale.command:autoscale")
+for verb in ("update", "rollback", "pause", "resume", "restart"):
+    defer(app, verb, f"meshswarm.cli.services.update.update_command:{verb}")
 
 
 @app.command("rm")
@@ -167,6 +161,9 @@ def rm(
 
     Example: `meshswarm service rm shop_web`
     """
+    from meshswarm.actions.services import verbs
+    from meshswarm.cli.terminal.progress import act
+
     wait_s = None if detach else timeout
     services = resolved(options_of(ctx), *services)
     act(options_of(ctx, output), partial(verbs.remove, names=services, wait_s=wait_s))

@@ -6,8 +6,8 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.actions.services import verbs
 from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.lazy import defer
 from meshswarm.cli.logs.stream import (
     LogFollow,
     LogGrep,
@@ -19,7 +19,6 @@ from meshswarm.cli.logs.stream import (
     request_of,
 )
 from meshswarm.cli.project.choice import folder_of, stack_of
-from meshswarm.cli.stacks import revisions
 from meshswarm.cli.tasks.ps import Every, show_tasks, tasks_of_stack
 from meshswarm.cli.terminal import rows
 from meshswarm.cli.terminal.arguments import Stack
@@ -28,7 +27,6 @@ from meshswarm.cli.terminal.listing import Filters, Watch, list_command
 from meshswarm.cli.terminal.messages import confirm, say
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Stale, Timeout, options_of
 from meshswarm.cli.terminal.output import Listing
-from meshswarm.cli.terminal.progress import act
 from meshswarm.client import Client
 from meshswarm.model.task import Task
 from meshswarm.store.lookups.names import no_stack
@@ -99,8 +97,8 @@ def logs(
     ask(options, run)
 
 
-for command in (revisions.history, revisions.diff, revisions.rollback):
-    app.command(command.__name__)(command)
+for verb in ("history", "diff", "rollback"):
+    defer(app, verb, f"meshswarm.cli.stacks.revisions:{verb}")
 
 
 @app.command("rm")
@@ -125,6 +123,9 @@ def rm(
 
     Example: `meshswarm stack rm shop`
     """
+    from meshswarm.actions.services import verbs
+    from meshswarm.cli.terminal.progress import act
+
     if not stacks and sys.stdin.isatty():
         view = ask(options_of(ctx), lambda client: client.read(Table.STACKS))
         stacks = [stack_of(view, folder_of())]

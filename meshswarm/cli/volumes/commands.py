@@ -5,16 +5,12 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.actions.volumes import survey
 from meshswarm.cli.disks import commands as disks
 from meshswarm.cli.disks.commands import Lister
+from meshswarm.cli.lazy import defer
 from meshswarm.cli.terminal.complete import complete_node
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.options import Output, Stale, options_of
-from meshswarm.cli.terminal.progress import act
-from meshswarm.cli.volume_backups import commands as backups
-from meshswarm.cli.volume_transfers import commands as volume_move
-from meshswarm.cli.volumes import standby, standby_asides
 from meshswarm.store.lookups.disks import TABLES
 from meshswarm.store.view import Table
 
@@ -46,9 +42,9 @@ def ls(
     show_list(options, tables, Lister(size_timeout), filters=filters, watch=watch)
 
 
-app.command("inspect")(disks.inspect_volumes)
-app.command("rm")(disks.remove_volumes)
-app.command("prune")(disks.prune_volumes)
+defer(app, "inspect", "meshswarm.cli.disks.commands:inspect_volumes")
+defer(app, "rm", "meshswarm.cli.disks.commands:remove_volumes")
+defer(app, "prune", "meshswarm.cli.disks.commands:prune_volumes")
 
 
 @app.command("forget")
@@ -86,15 +82,18 @@ def forget(
 
     Example: `meshswarm volume forget shop_data --node n1`
     """
+    from meshswarm.actions.volumes import survey
+    from meshswarm.cli.terminal.progress import act
+
     action = partial(survey.forget, volumes=volumes, nodes=node, force=force)
     act(options_of(ctx, output), action, "meshswarm volume ls")
 
 
-app.command("move")(volume_move.move)
-app.command("moves")(volume_move.moves)
-app.command("takeover")(standby.takeover)
-app.add_typer(standby.snapshot_app, name="snapshot")
-app.add_typer(standby_asides.app, name="aside")
-app.command("backup")(backups.backup)
-app.command("restore")(backups.restore)
-app.add_typer(backups.kept_app, name="backups")
+defer(app, "move", "meshswarm.cli.volume_transfers.commands:move")
+defer(app, "moves", "meshswarm.cli.volume_transfers.commands:moves")
+defer(app, "takeover", "meshswarm.cli.volumes.standby:takeover")
+defer(app, "backup", "meshswarm.cli.volume_backups.commands:backup")
+defer(app, "restore", "meshswarm.cli.volume_backups.commands:restore")
+defer(app, "snapshot", "meshswarm.cli.volumes.standby:snapshot_app")
+defer(app, "aside", "meshswarm.cli.volumes.standby_asides:app")
+defer(app, "backups", "meshswarm.cli.volume_backups.commands:kept_app")
