@@ -42,8 +42,6 @@ from meshswarm.model.member import Member
 from meshswarm.model.pipe import PipeRequest
 from meshswarm.model.roster import KnownManager, Roster
 from meshswarm.pacing import wall_clock
-from meshswarm.store.feed import Copy, Delta, looked_up
-from meshswarm.store.log_entry import Request, proposal_of
 from meshswarm.store.outcome import Outcome, outcome_of
 from meshswarm.store.view import Key, Table, View
 from meshswarm.store.view_encoding import decode_view
@@ -215,6 +213,8 @@ class Client(ManagerCalls):
         The stream moves to another manager when one fails, and never goes back to an older state.
         Raises `Unavailable` when no manager serves it any longer.
         """
+        from meshswarm.store.feed import Copy
+
         newest = Index(0)
         while True:
             chunks = self.chunks(Lane.DATA, "watch", lambda: self._tables.asked(tables))
@@ -384,6 +384,8 @@ class Client(ManagerCalls):
 
     async def _propose_one(self, encoded: bytes) -> Outcome:
         """Send one request, and repeat it until it is answered."""
+        from meshswarm.store.log_entry import Request, proposal_of
+
         self._sequence += 1
         sequence = self._sequence
         self._unanswered.add(sequence)
@@ -419,6 +421,8 @@ class Client(ManagerCalls):
         self._opened_at = None
 
     async def _look_up_all(self, keys: list[Key]) -> Sequence[object | None]:
+        from meshswarm.store.feed import Delta, looked_up
+
         pairs = [[table.value, key] for table, key in keys]
         body = {"keys": pairs, "knows_fetched": True, "knows_vitals": True}
         reply = await self.call(Lane.DATA, "rows", body, repeatable=True)

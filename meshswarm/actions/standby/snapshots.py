@@ -6,7 +6,6 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 from attrs import evolve
 
-from meshswarm.actions.backups.opening import opened
 from meshswarm.actions.events import Tell, ignore, info, warning
 from meshswarm.actions.standby.takeovers import accepted, follow, follow_switch, set_with
 from meshswarm.actions.waiting.wait import WAIT_S
@@ -14,7 +13,6 @@ from meshswarm.client import Client
 from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.errors import Conflict, Denied, NotFound, WaitTimedOut
-from meshswarm.features.backup.decide.copies import snapshot_name
 from meshswarm.formats.wording import listed, seconds
 from meshswarm.ids import Version
 from meshswarm.model.backup import Opening, Restore
@@ -89,6 +87,8 @@ async def replayed(
     client: Client, snapshots: Iterable[tuple[VolumeSet, str]], tell: Tell
 ) -> AsyncIterator[None]:
     """Let the owners of streamed sets have these snapshots ready during the block."""
+    from meshswarm.actions.backups.opening import opened  # most deploys need no backups
+
     async with AsyncExitStack() as stack:
         for row, name in (one for one in snapshots if one[0].policy.streams):
             view, kept = await client.read(Table.BACKUPS, Table.SERVICES), find_kept(row, name)
@@ -202,6 +202,8 @@ async def _before_release(
 ) -> None:
     """Take a release's snapshot. It belongs to the stack's revision only if the set's services
     still run as that says, so that a rollback never pairs it with other code."""
+    from meshswarm.features.backup.decide.copies import snapshot_name
+
     command = KeepSnapshot(id=row.id, label=label, stack_revision=1)
     if (revision := latest_revision(view, stack)) is not None:
         recorded = {spec.name: spec.task for spec in revision.spec.services}

@@ -7,8 +7,6 @@ import typer
 
 from meshswarm.actions.checks.after import warn_of_volumes
 from meshswarm.actions.stacks.deploy import deploy as deploy_stack
-from meshswarm.actions.stacks.dry_run import Planned
-from meshswarm.actions.stacks.dry_run import dry_run as try_out
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.project import find_project, load
 from meshswarm.cli.contexts.connection import ask
@@ -129,6 +127,9 @@ def show_changes(options: Options, loaded: Loaded, choices: Choices) -> None:
 
     Without a cluster, print what the file describes.
     """
+    from meshswarm.actions.stacks.dry_run import Planned
+    from meshswarm.actions.stacks.dry_run import dry_run as try_out  # loads the forecast
+
     if options.format in (Format.JSON, Format.YAML):
         show_document(options, plain(loaded.spec))
         return

@@ -11,7 +11,6 @@ import typer
 from attrs import evolve, frozen
 
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.terminal.key_value_options import split_pair
 from meshswarm.cli.terminal.options import Format, Options, Output, Stale, When, options_of
 from meshswarm.cli.terminal.output import (
     Drawn,
@@ -82,8 +81,12 @@ class Filter:
 
 def parse_filters(texts: Sequence[str] | None) -> tuple[Filter, ...]:
     """Parse the values of `--filter`; raise a usage error for a text that is not KEY=VALUE."""
+    if not texts:
+        return ()
+    from meshswarm.cli.terminal.key_value_options import split_pair
+
     found = []
-    for text in texts or ():
+    for text in texts:
         key, value = split_pair(text, "KEY=VALUE", "--filter")
         if not key.strip("!"):
             message = f"{text!r} is not KEY!=VALUE: KEY is missing"

@@ -12,7 +12,6 @@ from meshswarm.cluster.outbound.children import Acting, ChildDied, Take, Work, r
 from meshswarm.errors import Invalid, Unavailable
 from meshswarm.features.git.leader.keys import AGE, FINGERPRINTS
 from meshswarm.formats import codec
-from meshswarm.formats.age_keys import identity_of
 from meshswarm.mesh import keys
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import Peer, PeerRole
@@ -95,6 +94,8 @@ class Children:
     async def _run(
         self, work: Work, root: Path, order: Mapping[str, object], take: Take, acting: Acting | None
     ) -> None:
+        from meshswarm.formats.age_keys import identity_of  # it loads a large library
+
         identity = identity_of(await self._manager.encryption.derived(AGE))
         order = {**order, "root": str(root), "identity": identity}
         try:
