@@ -24,6 +24,10 @@ class ManagerCalls:
         """The name of the manager that is asked first: the leader, as far as this client knows."""
         return self.links[0].peer.name
 
+    def dial(self, lane: Lane) -> None:
+        """Connect the lane of a later request now, while the requests before it are under way."""
+        self.links[0].open(lane)
+
     async def call(
         self,
         lane: Lane,

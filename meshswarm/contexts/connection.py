@@ -1,14 +1,20 @@
 """Connect to the cluster of a client context."""
 
 import os
-from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    asynccontextmanager,
+    nullcontext,
+    suppress,
+)
 from pathlib import Path
 
 from meshswarm.actions.user_folders import hosts_folder, state_home
 from meshswarm.client import Client, connected
 from meshswarm.contexts.files import SYSTEM, USER, built_in_contexts, current, existing
-from meshswarm.contexts.known_managers import present_managers
+from meshswarm.contexts.known_managers import connected_to_present
 from meshswarm.contexts.line import context_in
 from meshswarm.errors import MeshswarmError, NotFound
 from meshswarm.mesh.peers import Peer, PeerRole
@@ -42,16 +48,18 @@ async def connect_by(
         )
         for manager in context.managers
     ]
-    pair, name = context.keys, context.client
-    with _route_to(context.cluster.id) as route:
-        managers = await present_managers(context.cluster.id, pair, name, managers, route)
-        async with connected(
-            pair,
-            name=name,
-            managers=managers,
+
+    def connect(peers: Sequence[Peer]) -> AbstractAsyncContextManager[Client]:
+        return connected(
+            context.keys,
+            name=context.client,
+            managers=peers,
             on_wait=on_wait,
             addresses_file=state_home() / "addresses",
-        ) as client:
+        )
+
+    with _route_to(context.cluster.id) as route:
+        async with connected_to_present(context.cluster.id, connect, managers, route) as client:
             yield client
 
 

@@ -7,14 +7,14 @@ the others, and keeps the answer for some time. If no manager answers, the conte
 import asyncio
 import os
 import time
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
 from attrs import evolve, frozen
 
 from meshswarm.actions.user_folders import state_home
-from meshswarm.client import connected, manager_peers
+from meshswarm.client import Client, connected, manager_peers
 from meshswarm.errors import MeshswarmError
 from meshswarm.formats import codec
 from meshswarm.ids import ClusterId
@@ -29,6 +29,11 @@ FRESH_S = 60.0
 ASK_S = 0.5
 """How long one manager may take to name the others."""
 
+Connect = Callable[[Sequence[Peer]], AbstractAsyncContextManager[Client]]
+
+Route = Callable[[str], str]
+"""Turns the address of a manager into the one at which this machine reaches it."""
+
 
 @frozen
 class Known:
@@ -37,18 +42,43 @@ class Known:
     managers: tuple[KnownManager, ...]
 
 
+class _Clients:
+    """Keeps one client open, so that a command goes on with the connections of its question."""
+
+    def __init__(self, connect: Connect, stack: AsyncExitStack) -> None:
+        self._connect, self._stack = connect, stack
+        self._last: tuple[Sequence[Peer], Client] | None = None
+
+    async def of(self, managers: Sequence[Peer]) -> Client:
+        """Return a client of these managers. A client of other managers is closed first."""
+        if self._last is None or self._last[0] != managers:
+            await self._stack.aclose()
+            self._last = managers, await self._stack.enter_async_context(self._connect(managers))
+        return self._last[1]
+
+
+@asynccontextmanager
+async def connected_to_present(
+    cluster_id: ClusterId, connect: Connect, managers: Sequence[Peer], route: Route = str
+) -> AsyncIterator[Client]:
+    """Yield a client of the managers that `present_managers` returns."""
+    async with AsyncExitStack() as stack:
+        clients = _Clients(connect, stack)
+        yield await clients.of(await _present(cluster_id, clients, managers, route))
+
+
 async def present_managers(
-    cluster_id: ClusterId,
-    pair: KeyPair,
-    name: str,
-    managers: Sequence[Peer],
-    route: Callable[[str], str] = str,
+    cluster_id: ClusterId, pair: KeyPair, name: str, managers: Sequence[Peer], route: Route = str
 ) -> list[Peer]:
-    """Return the present managers of the cluster. Those that the context names come first.
+    """Return the present managers of the cluster. Those that the context names come first."""
+    async with AsyncExitStack() as stack:
+        clients = _Clients(lambda peers: connected(pair, name=name, managers=peers), stack)
+        return await _present(cluster_id, clients, managers, route)
 
-    `route` turns the address of a manager into the one at which this machine reaches it.
-    """
 
+async def _present(
+    cluster_id: ClusterId, clients: _Clients, managers: Sequence[Peer], route: Route
+) -> list[Peer]:
     def routed(peers: Iterable[Peer]) -> list[Peer]:
         return [evolve(one, address=one.address and route(one.address)) for one in peers]
 
@@ -56,10 +86,10 @@ async def present_managers(
     known = _load(file)
     if known is None or time.time_ns() - file.stat().st_mtime_ns > 1e9 * FRESH_S:
         first = managers if known is None else merged(managers, known)
-        asked = await _ask(pair, name, routed(first))
+        asked = await _ask(clients, routed(first))
         # In its first moment, a restored manager still names the managers of its backup.
         if asked is None and (others := [one for one in managers if one not in first]):
-            asked = await _ask(pair, name, routed(others))
+            asked = await _ask(clients, routed(others))
         if asked is not None:
             _save(file, asked)
             known = asked
@@ -83,23 +113,22 @@ def merged(managers: Sequence[Peer], known: Known) -> list[Peer]:
     return [*first, *peers.values()] or list(managers)
 
 
-async def _ask(pair: KeyPair, name: str, managers: Sequence[Peer]) -> Known | None:
+async def _ask(clients: _Clients, managers: Sequence[Peer]) -> Known | None:
     """Ask these managers at the same time for all managers, and return the first answer. Return
     None if none of them answers: the first one may be gone for good."""
     answers: asyncio.Queue[Known | None] = asyncio.Queue()
 
     async def ask(link: Link) -> None:
         try:
-            reply = await link.call(Lane.CONTROL, "managers", None, timeout_s=ASK_S)
+            # On the lane of reads, so that the command needs no further handshake.
+            reply = await link.call(Lane.DATA, "managers", None, timeout_s=ASK_S)
             roster = codec.decode(b"".join(reply.payloads), Roster, lenient=True)
             answers.put_nowait(Known(roster.managers))
         except MeshswarmError:
             answers.put_nowait(None)
 
-    async with (
-        connected(pair, name=name, managers=managers) as client,
-        asyncio.TaskGroup() as group,
-    ):
+    client = await clients.of(managers)
+    async with asyncio.TaskGroup() as group:
         asked = [group.create_task(ask(link), name=link.peer.name) for link in client.links]
         try:
             async with asyncio.timeout(ASK_S):

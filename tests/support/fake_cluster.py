@@ -75,6 +75,9 @@ class FakeClient:
         self.contexts.append(context)
         yield cast(Client, self)
 
+    def dial(self, lane: Lane) -> None:
+        """Do nothing, since the fake has no connections."""
+
     async def propose(self, command: Command) -> Outcome:
         self._refuse()
         self.proposed.append(command)

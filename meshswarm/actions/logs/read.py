@@ -78,14 +78,17 @@ class LogRequest:
         return self.grep is None or self.grep.search(text) is not None
 
 
-async def read_logs(client: Client, request: LogRequest, deliver: Deliver, tell: Tell) -> None:
+async def read_logs(
+    client: Client, request: LogRequest, deliver: Deliver, tell: Tell, view: View | None = None
+) -> None:
     """Deliver the lines, and warn of each task whose lines are missing.
 
-    With `follow`, go on until cancelled, and include new tasks.
+    With `follow`, go on until cancelled, and include new tasks. A caller that has just read
+    `TABLES` passes its `view`, which saves a request.
 
     :raises NotFound: if a target does not exist.
     """
-    view = await client.read(*TABLES)
+    view = view or await client.read(*TABLES)
     kept = await _kept_for(client, view, request, tell)
     unknown = [one for one in request.targets if not any(x.is_meant_by(one) for x in kept.values())]
     chosen_tasks(view, unknown)

@@ -8,6 +8,7 @@ from attrs import evolve
 from meshswarm.actions.events import ignore
 from meshswarm.actions.logs.choice import services_of, services_with_logs
 from meshswarm.actions.logs.kept import find_kept_logs
+from meshswarm.actions.logs.read import TABLES
 from meshswarm.actions.services.names import full_name
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.logs.stream import (
@@ -27,6 +28,7 @@ from meshswarm.cli.terminal.complete import complete_log
 from meshswarm.cli.terminal.options import Output, Stale, When, options_of
 from meshswarm.client import Client
 from meshswarm.errors import NotFound
+from meshswarm.mesh.peers import Lane
 from meshswarm.store.view import Table, View
 
 
@@ -61,16 +63,22 @@ def logs(
     options = evolve(options, color=When.NEVER) if no_color else options
 
     async def run(client: Client) -> None:
-        view = await client.read(Table.STACKS, Table.SERVICES, Table.JOBS, Table.RUNS)
+        client.dial(Lane.BULK)
+        view = await client.read(*TABLES, Table.STACKS, Table.JOBS, Table.RUNS)
         meant = [await _meant(client, view, one) for one in targets or ()]
         names = [name for target in meant for name in services_of(view, target)]
         stacks = [one for one in meant if one in view.stacks and one not in view.service_ids]
-        if folder and folder.stack not in view.stacks and await _has_kept(client, folder.stack):
+        if (
+            folder
+            and folder.stack not in view.stacks
+            and await _has_kept(client, view, folder.stack)
+        ):
             names = [folder.stack]
         elif folder is not None:
             names, stacks = services_with_logs(view, stack_of(view, folder)), [folder.stack]
         request = request_of(names, follow, tail, since, until, timestamps, grep)
-        await print_logs(client, options, evolve(request, stacks=stacks, has_prefix=not no_prefix))
+        request = evolve(request, stacks=stacks, has_prefix=not no_prefix)
+        await print_logs(client, options, request, view)
 
     ask(options, run)
 
@@ -81,10 +89,10 @@ async def _meant(client: Client, view: View, text: str) -> str:
         return text if text in view.stacks else full_name(view, text)
     except NotFound:
         for name in (text, f"{folder_of().stack}_{text}"):
-            if await _has_kept(client, name):
+            if await _has_kept(client, view, name):
                 return name
         raise
 
 
-async def _has_kept(client: Client, name: str) -> bool:
-    return bool(await find_kept_logs(client, await client.read(Table.NODES), [name], None, ignore))
+async def _has_kept(client: Client, view: View, name: str) -> bool:
+    return bool(await find_kept_logs(client, view, [name], None, ignore))

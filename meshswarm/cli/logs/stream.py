@@ -19,15 +19,18 @@ from meshswarm.client import Client
 from meshswarm.ids import TaskId
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.wording import instant
+from meshswarm.store.view import View
 
 COLORS = (36, 33, 32, 35, 34, 96, 93, 92, 95, 94)
 """The terminal's codes of the colours that tasks get in turn."""
 
 
-async def print_logs(client: Client, options: Options, request: LogRequest) -> None:
+async def print_logs(
+    client: Client, options: Options, request: LogRequest, view: View | None = None
+) -> None:
     """Print the lines. With `follow`, go on until interrupted, and include new tasks."""
     printer = _Printer(options, request)
-    await read_logs(client, request, printer.deliver, lambda notice: say(str(notice)))
+    await read_logs(client, request, printer.deliver, lambda notice: say(str(notice)), view)
 
 
 class _Printer:

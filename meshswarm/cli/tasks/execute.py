@@ -22,6 +22,7 @@ from meshswarm.cli.terminal.complete import complete_task
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import options_of
 from meshswarm.client import Client
+from meshswarm.mesh.peers import Lane
 from meshswarm.model.pipe import PipeKind, PipeRequest
 from meshswarm.model.task import Task
 from meshswarm.store.view import Table, View
@@ -152,6 +153,7 @@ def exec_(
     target = target if index is None else f"{target}.{index}"
 
     async def work(client: Client) -> int:
+        client.dial(Lane.BULK)
         view = await client.read(*TABLES)
         name, argv, flags = names.full_name(view, target), tuple(command), given
         if name != target:

@@ -35,7 +35,7 @@ async def test_the_context_is_asked_again_if_no_remembered_manager_answers(monke
     )
     context, answers = known_managers.manager_peers([new]), [old, new]
 
-    async def ask(_pair, _name, managers):
+    async def ask(_clients, managers):
         return known_managers.Known((answers.pop(0),)) if managers == context else None
 
     monkeypatch.setattr(known_managers, "_ask", ask)
