@@ -6,9 +6,12 @@ ps     `ps` beside `docker stack ps`, with three containers
 logs   `logs --tail 10` beside `docker service logs --tail 10`
 exec   `exec` of `true` beside `docker exec`
 plan   `plan` beside `docker stack config`, which only reads the file: Docker has no plan
-floor  Python imports the libraries that `ps` needs and does nothing, beside `docker stack ps`
+up     `up -d` of an unchanged file, beside `docker stack ps`: Docker's deploy would change it
+nodes  `node ls` beside `docker node ls`
+floor  Python imports all libraries that `ps` needs and does nothing, beside `docker stack ps`
 
-Each line has the medians of one program's wall and processor time, and their ratios to Docker's.
+Each line has the medians of one program's wall and processor time, their ratios to Docker's, and as
+`import_ratio` the processor time divided by that of `python -c "import zmq, cbor2, typer"`.
 The programs take turns, so that other load hits all alike. A first run caches the bytecode and is
 not counted. `--against` adds the command line of other commits. This needs an engine and busybox.
 """
@@ -39,6 +42,8 @@ services:
     deploy: {{replicas: 3}}
 """
 
+IMPORTS = [sys.executable, "-c", "import zmq, cbor2, typer"]
+
 FLOOR = "import gc; gc.disable(); import asyncio, attrs, cattrs, cbor2, typer, zmq; gc.freeze()"
 
 Program = tuple[Sequence[str], Path]
@@ -57,6 +62,7 @@ def timed_ms(program: Program) -> tuple[float, float]:
 
 def compare(case: str, programs: Mapping[str, Program], runs: int) -> None:
     """Run the programs in turns, and print the figures of each."""
+    programs = {**programs, "imports": (IMPORTS, ROOT)}
     rounds = [{name: timed_ms(one) for name, one in programs.items()} for _ in range(1 + runs)][1:]
     wall = {name: median(one[name][0] for one in rounds) for name in programs}
     cpu = {name: median(one[name][1] for one in rounds) for name in programs}
@@ -69,6 +75,7 @@ def compare(case: str, programs: Mapping[str, Program], runs: int) -> None:
             cpu_ms=round(cpu[name]),
             wall_ratio=round(wall[name] / wall["docker"], 1),
             cpu_ratio=round(cpu[name] / cpu["docker"], 1),
+            import_ratio=round(cpu[name] / cpu["imports"], 2),
             runs=runs,
         )
 
@@ -91,15 +98,17 @@ def measure(lab: Lab, trees: Mapping[str, Path], runs: int) -> None:
     find = [*docker, "ps", "--quiet", "--filter", f"name={web}.1"]
     container = subprocess.check_output(find, text=True, timeout=PATIENCE_S).strip()
     listing = ["stack", "ps", stack]
-    for ours, theirs in (
-        (["ps"], listing),
-        (["logs", "--tail", "10", web], ["service", "logs", "--tail", "10", web]),
-        (["exec", f"{web}.1", "true"], ["exec", container, "true"]),
-        (["plan", str(file), "--name", stack], ["stack", "config", "-c", str(file)]),
+    for case, ours, theirs in (
+        ("ps", ["ps"], listing),
+        ("logs", ["logs", "--tail", "10", web], ["service", "logs", "--tail", "10", web]),
+        ("exec", ["exec", f"{web}.1", "true"], ["exec", container, "true"]),
+        ("plan", ["plan", str(file), "--name", stack], ["stack", "config", "-c", str(file)]),
+        ("up", ["up", "-d", "-f", str(file), "--name", stack], listing),
+        ("nodes", ["node", "ls"], ["node", "ls"]),
     ):
         line = command("--context", str(lab.context), *ours)
         programs = {name: (line, tree) for name, tree in trees.items()}
-        compare(ours[0], {"docker": (docker + theirs, ROOT), **programs}, runs)
+        compare(case, {"docker": (docker + theirs, ROOT), **programs}, runs)
     floor = [sys.executable, "-c", FLOOR]
     compare("floor", {"docker": (docker + listing, ROOT), "python": (floor, ROOT)}, runs)
 
