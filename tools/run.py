@@ -151,7 +151,7 @@ def screenshots(arguments: Sequence[str]) -> int:
     folder = ROOT / "build" / "screenshots"
     os.environ |= {"SCREENSHOTS": str(folder), "CI": "true"}  # without Chromium, fail
     code = run("-m", "pytest", "-q", "-m", "browser", "tests/api/dashboard")
-    for name in ("overview", "hosts") if code == 0 else ():
+    for name in ("overview", "hosts", "data") if code == 0 else ():
         picture = (folder / f"{name}-manual.png").read_bytes()
         (ROOT / "meshswarm" / "docs" / f"dashboard-{name}.png").write_bytes(picture)
     return code

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 
 from meshswarm.actions import jobs
-from meshswarm.actions.backups import restoring
+from meshswarm.actions.backups import restoring, running
 from meshswarm.actions.events import Tell
 from meshswarm.actions.git import sources
 from meshswarm.actions.nodes.availability import set_availability
@@ -26,6 +26,11 @@ async def restore(client: Client, name: str) -> None:
     if outage is None or outage.is_restoring:
         raise Conflict(f"{name} does not wait for you any more", hint=f"meshswarm why {name}")
     await restoring.begin(client, restoring.planned(view, name))
+
+
+async def drill(client: Client) -> None:
+    """Begin the drills of the newest backup."""
+    await restoring.begin(client, restoring.planned_drills(await client.read(*restoring.TABLES)))
 
 
 async def take_over(client: Client, name: str) -> None:
@@ -75,6 +80,8 @@ def actions_for(
         "node-drain": lambda: set_node(Availability.DRAIN),
         "node-pause": lambda: set_node(Availability.PAUSE),
         "node-activate": lambda: set_node(Availability.ACTIVE),
+        "backup-run": lambda: running.run(client, detach=True, tell=tell),
+        "backup-drill": lambda: drill(client),
         "backup-restore": lambda: restore(client, service),
         "volume-takeover": lambda: take_over(client, fields["volume"]),
         "volume-forget": lambda: forget(client, fields["volumes"].split(), [node], tell=tell),

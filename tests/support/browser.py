@@ -37,7 +37,7 @@ FLAGS = (
     "--remote-debugging-port=0",
 )
 
-DESK = {"width": 1440, "height": 900}
+DESK = {"width": 1280, "height": 900}
 PHONE = {"width": 390, "height": 844}
 
 

@@ -15,6 +15,7 @@ from meshswarm.model.resources import Resources
 from meshswarm.model.rollout import Rollout, RolloutPhase, UpdateOrder, UpdatePolicy
 from meshswarm.model.service import Mode, Revision, RuntimeKind, Service
 from meshswarm.model.task import DesiredState, Health, Reason, Task, TaskState
+from meshswarm.model.vitals import Requests
 from meshswarm.model.volume import HeldVolumes, Mount, MountKind
 from meshswarm.store.view import Row, View, build_view
 from tests.support import builders
@@ -267,4 +268,5 @@ def usage_of(view: View, rounds: int = 60) -> Usage:
         up = {key: one for key, one in answers.items() if view.nodes[key].state is NodeState.READY}
         at_ms = view.clock_ms - (rounds - number) * step_ns // 10**6
         usage = with_round(usage, view, up, list(view.services), at_ms)
-    return usage
+    busy = Requests(per_s=28.4, error_share=0.002, p95_ms=41)
+    return evolve(usage, requests={"id-shop_web": busy})

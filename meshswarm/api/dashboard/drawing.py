@@ -9,6 +9,7 @@ from markupsafe import Markup
 
 from meshswarm.api.dashboard.lists.choice import LISTS, list_page
 from meshswarm.api.dashboard.models import words
+from meshswarm.api.dashboard.models.data import about_losses
 from meshswarm.api.dashboard.models.host_map import host_map
 from meshswarm.api.dashboard.models.host_page import host_page
 from meshswarm.api.dashboard.models.job_page import job_page
@@ -97,7 +98,8 @@ def sources_of(scene: Scene, subject: Subject) -> tuple[object, ...]:
     run = survey.view.runs.get(service.id)
     job = survey.view.jobs.get(run.job_id) if run and run.job_id else None
     state, sets = survey.states[service.id], sets_of(survey.view, subject.name)
-    return flag(scene), scene.quorum, scene.usage, state, job, sets
+    losses = [*about_losses(survey.view, sets, survey.at_ms)]
+    return flag(scene), scene.quorum, scene.usage, state, job, sets, losses
 
 
 def drawn(scene: Scene, subject: Subject, before: Drawing | None = None) -> Drawing:

@@ -39,8 +39,9 @@ REST_AFTER_TIME = 50
 """How many times as long as it has worked the dashboard rests: after a change of the cluster, and
 after new measurements or the mere passing of time."""
 
-RETELL_MS = 2_000
-"""How old the words on a service in trouble may get, such as `starts in 4 s`."""
+RETELL_MS, CALM_RETELL_MS = 2_000, 20_000
+"""How old the words on a service in trouble may get, such as `starts in 4 s`, and all others. Time
+alone makes a backup too old, and ends the alert on lost writes."""
 
 FORGET_S = 600.0
 """How long the survey is kept after the last page was closed."""
@@ -193,7 +194,7 @@ class Dashboard:
         if before is None:
             return Scene(await self._work(partial(surveyed, view, now_ms())), quorum, usage)
         survey, now_s = before.survey, time.monotonic()
-        is_old = not survey.is_calm and now_ms() - survey.at_ms >= RETELL_MS
+        is_old = now_ms() - survey.at_ms >= (CALM_RETELL_MS if survey.is_calm else RETELL_MS)
         if now_s < self._time_at:
             usage, is_old = before.usage, False
         if now_s >= self._news_at and (is_old or view is not survey.view):

@@ -23,7 +23,7 @@ from meshswarm.store.view import Table
 MAX_VALUE_CHARS = 256
 """The longest value in the address of a page."""
 
-_TITLES = {Kind.HOSTS: "Nodes", Kind.ADD_NODE: "Add a node"}
+_TITLES = {Kind.HOSTS: "Nodes", Kind.VOLUMES: "Data", Kind.ADD_NODE: "Add a node"}
 
 _BELOW = {
     Kind.SERVICE: Kind.OVERVIEW,
@@ -32,7 +32,7 @@ _BELOW = {
     Kind.ADD_NODE: Kind.HOSTS,
     Kind.STACK: Kind.STACKS,
 }
-"""The page of the top line to which each other page belongs."""
+"""The page of the navigation to which each other page belongs."""
 
 
 def _dashboard(request: Request) -> Dashboard:

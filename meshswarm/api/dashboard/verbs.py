@@ -94,6 +94,14 @@ VERBS: Mapping[str, Verb] = {
     ),
     "node-pause": Verb("node pause {node}", "{node} takes no new tasks.", _ADMIN, waits=False),
     "node-activate": Verb("node activate {node}", "{node} takes tasks again.", _ADMIN, waits=False),
+    "backup-run": Verb("backup run", "The backup has begun.", _ADMIN),
+    "backup-drill": Verb(
+        "backup drill",
+        "The drill has begun.",
+        _ADMIN,
+        waits=False,
+        question="Try the newest backup? That takes disk space and processor time from the apps.",
+    ),
     "backup-restore": Verb(
         "backup restore {service} --yes", "The restore of {service} has begun.", _ADMIN
     ),

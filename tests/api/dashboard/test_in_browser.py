@@ -57,7 +57,7 @@ async def test_a_page_follows_the_cluster_and_is_used_by_keyboard(tmp_path, chro
         await page.keyboard.press("?")
         await expect(page.get_by_role("dialog", name="Keys")).to_be_visible()
         await page.keyboard.press("Escape")
-        await page.keyboard.press("2")
+        await page.keyboard.press("4")
         await page.wait_for_url("/ui/hosts")
         await page.keyboard.type("/thumbs")
         await expect(page.locator("a.tile:not(.dim)")).to_have_count(2)
@@ -107,6 +107,7 @@ async def test_roles_see_their_buttons_and_users_text_stays_text(tmp_path, chrom
             await page.goto(await login_path(stage.manager, client, access))
             await page.wait_for_url("/ui/")
             assert labels == await page.locator("main button").all_inner_texts()
+            await page.goto("/ui/stacks")
             assert bool(labels) == await page.get_by_role("link", name="Deploy").is_visible()
         for path in ("", f"services/{name}", "hosts/desk", "services/plain"):
             await page.goto(f"/ui/{path}")

@@ -225,6 +225,12 @@ async def test_each_list_answers_fits_a_phone_and_refuses_in_words(tmp_path, chr
         await page.fill("#q", "secret")
         await expect(page.locator("td.name")).to_have_text(["api_key"])
 
+        await page.goto("/ui/stacks/shop")
+        await page.click("summary")
+        stage.view = evolve(view, tasks=Map(), tasks_by_service=Map(), tasks_by_node=Map())
+        await expect(page.locator("#services")).to_contain_text("0 of 1")
+        await expect(page.locator("details pre")).to_be_visible()
+
         await page.goto(await login_path(stage.manager, "eve", VIEWER))
         await page.wait_for_url("/ui/")
         for path, status in {

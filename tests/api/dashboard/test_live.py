@@ -16,10 +16,12 @@ from meshswarm.api.dashboard.models.survey import Scene, surveyed
 from meshswarm.model.access import Access
 from meshswarm.model.last_words import KeptLine, LastWords
 from meshswarm.model.task import TaskState, TaskStatus
-from tests.support.clusters_shown import LED, calm, troubled, with_jobs
+from tests.support.builders import NOW_MS
+from tests.support.clusters_shown import DAY_S, LED, calm, troubled, with_jobs
 from tests.support.http_api import on_socket
 from tests.support.managers import until
 from tests.support.patience import PATIENCE_S
+from tests.support.shop_shown import shop
 from tests.support.stage import staged
 
 OVERVIEW = Subject(kind=Kind.OVERVIEW, access=Access())
@@ -68,6 +70,18 @@ async def test_browsers_share_one_drawing_and_a_slow_one_gets_the_whole_page(tmp
         stage.show(calm())
         await next_with(quick[0], "All is well")
         assert "data-same" not in await next_with(slow, "All is well")
+
+
+async def test_time_alone_ends_the_safety_of_data_on_an_open_page(tmp_path, monkeypatch):
+    monkeypatch.setattr(live, "now_ms", lambda: NOW_MS)
+    async with staged(tmp_path) as stage, on_socket(stage.backend) as http:
+        await http.get("/healthz")
+        stage.show(shop())
+        subject = Subject(kind=Kind.VOLUMES, access=Access())
+        async with aclosing(stage.dashboard.events(subject)) as events:
+            await next_with(events, "Your data is safe.")
+            monkeypatch.setattr(live, "now_ms", lambda: NOW_MS + 3_000 * DAY_S)
+            assert "No whole backup was made since" in await next_with(events, "at risk")
 
 
 @pytest.mark.parametrize(

@@ -13,6 +13,7 @@ from playwright.async_api import expect
 from meshswarm.pacing.wall_clock import now_ms
 from tests.support.browser import DESK, PHONE, browsing
 from tests.support.clusters_shown import LED, LOST, calm, empty, large, troubled, with_jobs
+from tests.support.shop_shown import after_bad_release, after_power_cut, shop
 from tests.support.stage import staged
 
 pytestmark = pytest.mark.browser
@@ -40,6 +41,7 @@ STATES = (
             "hosts": ("/ui/hosts", "ago. 4 of 5 nodes are up."),
             "host": ("/ui/hosts/cellar", "cellar is well, and leads. It has 9 tasks."),
             "host-down": ("/ui/hosts/garage", "Its 5 tasks already run elsewhere."),
+            "no-backup": ("/ui/volumes", "Your data is at risk."),
             "missing": ("/ui/services/gone", "There is no service gone."),
         },
     ),
@@ -49,6 +51,34 @@ STATES = (
         {
             "job-new": ("/ui/jobs/s_report", "s_report has not run yet. Its next run is on"),
             "job": ("/ui/jobs/s_backup", "Run 2 of s_backup has failed."),
+        },
+    ),
+    (
+        shop,
+        LED,
+        {
+            "shop": ("/ui/", "All is well. 3 services run on 3 nodes."),
+            "shop-data": ("/ui/volumes", "Your data is safe."),
+            "shop-stack": ("/ui/stacks/shop", "shop is well. 2 of 2 services serve."),
+        },
+    ),
+    (
+        after_power_cut,
+        LED,
+        {
+            "cut": ("/ui/", "shop_db lost at most 12 s of writes"),
+            "data": ("/ui/volumes", "shop_db lost at most 12 s of writes"),
+            "cut-service": ("/ui/services/shop_db", "shop_db lost at most 12 s of writes"),
+            "cut-stacks": ("/ui/stacks", "There is trouble in shop."),
+        },
+    ),
+    (
+        after_bad_release,
+        LED,
+        {
+            "bad": ("/ui/", "shop_web cannot start its new version."),
+            "bad-stack": ("/ui/stacks/shop", "shop_web cannot start its new version."),
+            "bad-service": ("/ui/services/shop_web", "shop_web cannot start its new version."),
         },
     ),
     (
@@ -67,7 +97,7 @@ LOOKS = (
     ("", DESK, "light", "rgb(255, 255, 255)"),
     ("-dark", DESK, "dark", "rgb(18, 20, 22)"),
     ("-phone", PHONE, "light", "rgb(255, 255, 255)"),
-    ("-manual", {"width": 1280, "height": 600}, "light", "rgb(255, 255, 255)"),
+    ("-manual", {"width": 1280, "height": 680}, "light", "rgb(255, 255, 255)"),
 )
 
 

@@ -37,7 +37,8 @@ def events_page(reading: Reading) -> ListPage:
         elif one.kind == "git":
             name = stack_link(one.stack) if one.stack else Link(one.name, "/ui/git")
         rows.append(Row((name, ago(one.at_ms), one.kind, one.words)))
-    says = Sentence(Tone.OK, (f"The cluster remembers {counted(len(rows), 'event')}.",))
+    lead = ("The last event was ", *rows[0].parts[1], ".") if rows else ("Nothing has happened.",)
+    says = Sentence(Tone.OK, lead, f"The cluster remembers {counted(len(rows), 'event')}.")
     note = "The search narrows this list. `meshswarm cluster log` shows who changed what."
     return ListPage([says], [Section("Events", ("Name", "When", "Kind", "Event"), rows, note)])
 

@@ -15,7 +15,8 @@ def git_page(reading: Reading) -> ListPage:
     """Return the page of all sources and their stacks."""
     view = reading.view
     has = f"The cluster has {counted(len(view.git_sources), 'git source')}."
-    says = about_git(view) or [Sentence(Tone.OK, (has,))]
+    follow = counted(len(view.git_stacks), "stack is", "stacks are")
+    says = about_git(view) or [Sentence(Tone.OK, (f"{follow} deployed from git.",), has)]
     return ListPage(says, [*git_sections(reading, sorted(view.git_stacks))])
 
 

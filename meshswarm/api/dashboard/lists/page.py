@@ -6,7 +6,15 @@ from attrs import evolve, frozen
 
 from meshswarm.api.dashboard.buttons import Button
 from meshswarm.api.dashboard.models.survey import Survey
-from meshswarm.api.dashboard.models.words import Age, Part, Sentence, Tone, job_link, service_link
+from meshswarm.api.dashboard.models.words import (
+    Age,
+    Link,
+    Part,
+    Sentence,
+    Tone,
+    job_link,
+    service_link,
+)
 from meshswarm.model.access import Access
 from meshswarm.store.view import View
 
@@ -37,6 +45,8 @@ class Row:
     tone: Tone = Tone.OK
     button: Button | None = None
     second_button: Button | None = None
+    is_past: bool = False
+    """Whether its trouble is over. Then only its glyph and its stressed words have the colour."""
 
     @property
     def parts(self) -> tuple[tuple[Part, ...], ...]:
@@ -60,6 +70,15 @@ class Section:
     text: str = ""
     total: int = 0
     """The number of rows before `narrowed`."""
+    is_aside: bool = False
+    """Whether it stands in the rail, with a line for each cell."""
+    is_folded: bool = False
+    """Whether it shows only its title until somebody clicks on that."""
+
+    @property
+    def columns(self) -> list[int]:
+        """The numbers of the columns in which some row has content."""
+        return [at for at in range(len(self.heads)) if any(row.cells[at] for row in self.rows)]
 
     def narrowed(self, search: str) -> "Section":
         """Return the section with the first `MAX_ROWS` rows that contain all words of a search."""
@@ -75,6 +94,7 @@ class ListPage:
     says: Sequence[Sentence]
     sections: Sequence[Section]
     buttons: Sequence[Button] = ()
+    links: Sequence[Link] = ()
 
 
 def ago(at_ms: int) -> tuple[Part, ...]:

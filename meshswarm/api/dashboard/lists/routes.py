@@ -73,6 +73,9 @@ def routes_page(reading: Reading) -> ListPage:
     certificates = worst_first([*_certificates(reading, settings, wanted)])
     has = f"{counted(len(addresses), 'service has', 'services have')} an address."
     says = Sentence(Tone.OK, (has,))
+    if names := sorted({str(row.cells[0]) for row in problems}):
+        lead: tuple[Part, ...] = (f"The routes of {in_words(names)} have ", Stress("problems"), ".")
+        says = Sentence(Tone.WARN, lead, has)
     if names := [str(row.cells[0]) for row in certificates if row.tone is Tone.DOWN]:
         lead = ("There is ", Stress("no valid certificate"), f" for {in_words(names)}.")
         says = Sentence(Tone.DOWN, lead, has)

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from urllib.parse import urlencode
 
 import yaml
+from attrs import evolve
 
 from meshswarm.actions.checks.effect import effect_of
 from meshswarm.actions.stacks.addresses import addresses_of
@@ -11,9 +12,20 @@ from meshswarm.actions.stacks.revision_changes import differences
 from meshswarm.actions.stacks.spec_changes import is_confidential
 from meshswarm.api.dashboard.buttons import Button, about_data
 from meshswarm.api.dashboard.lists.git import commit_row, git_sections
-from meshswarm.api.dashboard.lists.page import ListPage, Reading, Row, Section, ago, worst_first
+from meshswarm.api.dashboard.lists.page import (
+    Cell,
+    ListPage,
+    Reading,
+    Row,
+    Section,
+    ago,
+    worst_first,
+)
 from meshswarm.api.dashboard.lists.routes import address_links
 from meshswarm.api.dashboard.lists.volumes import volume_section
+from meshswarm.api.dashboard.models.data import about_losses
+from meshswarm.api.dashboard.models.overview import predicate
+from meshswarm.api.dashboard.models.replicas import plainly
 from meshswarm.api.dashboard.models.services import Condition, ServiceState
 from meshswarm.api.dashboard.models.words import (
     Link,
@@ -23,6 +35,7 @@ from meshswarm.api.dashboard.models.words import (
     counted,
     in_words,
     job_link,
+    listed,
     next_run,
     service_link,
     stack_link,
@@ -30,6 +43,7 @@ from meshswarm.api.dashboard.models.words import (
 from meshswarm.formats.plain_text import plain_line
 from meshswarm.model.access import AccessRole
 from meshswarm.model.git import SHORT_COMMIT
+from meshswarm.model.job import Job
 from meshswarm.model.stack import specs_of
 from meshswarm.model.stack_revision import RevisionOutcome, StackRevision
 from meshswarm.reports.git import stack_state
@@ -43,9 +57,10 @@ from meshswarm.store.lookups.stack_revisions import (
     revisions_of,
     secrets_brought_back,
 )
+from meshswarm.store.lookups.standby import sets_of
 from meshswarm.store.view import View
 
-_TONES = {RevisionOutcome.DEPLOYING: Tone.MOVE, RevisionOutcome.FAILED: Tone.WARN}
+_FAILED = (RevisionOutcome.FAILED, RevisionOutcome.ROLLED_BACK)
 
 
 def stacks_page(reading: Reading) -> ListPage:
@@ -53,18 +68,17 @@ def stacks_page(reading: Reading) -> ListPage:
     view, rows = reading.view, []
     for name in sorted(stack_names(view)):
         states, stack = _states(reading, name), view.stacks.get(name)
-        tone, state = _verdict(reading, name, states)
+        said = _verdict(reading, name, states)
+        state = "Well" if said.tone is Tone.OK else said.lead
         deployed = (str(stack.revision or ""), ago(stack.updated_at_ms)) if stack else ("", "")
-        rows.append(Row((stack_link(name), str(len(states)), state, *deployed), tone))
+        rows.append(Row((stack_link(name), state, str(len(states)), *deployed), said.tone))
     rows = worst_first(rows)
-    ill = [str(row.cells[0]) for row in rows if row.tone in (Tone.DOWN, Tone.WARN)]
     has = f"The cluster has {counted(len(rows), 'stack')}."
-    says = Sentence(Tone.OK, (has,))
-    if ill:
-        says = Sentence(
-            rows[0].tone, ("There is ", Stress("trouble"), f" in {in_words(ill)}."), has
-        )
-    heads = ("Stack", "Services", "State", "Revision", "Deployed")
+    says = Sentence(Tone.OK, ("No stack is in trouble." if rows else "Nothing is deployed.",), has)
+    if ill := [str(row.cells[0]) for row in rows if row.tone in (Tone.DOWN, Tone.WARN)]:
+        lead = ("There is ", Stress("trouble"), f" in {in_words(ill)}.")
+        says = Sentence(rows[0].tone, lead, has)
+    heads = ("Stack", "State", "Services", "Revision", "Deployed")
     note = "" if rows else "`meshswarm up` makes a stack from a Compose file."
     return ListPage([says], [Section("Stacks", heads, rows, note)])
 
@@ -81,29 +95,46 @@ def stack_page(reading: Reading) -> ListPage | None:
         return None
     states, jobs = _states(reading, name), jobs_of(view, name)
     own = {state.name for state in states} | {job.spec.name for job in jobs}
-    tone, verdict = _verdict(reading, name, states)
-    has = f"{name} has {counted(len(states), 'service')}."
-    logs = Link("Search its logs", f"/ui/logs?{urlencode({'of': name})}")
-    events = Link("read its events", f"/ui/events?{urlencode({'q': name})}")
-    says = [
-        Sentence(tone, (has,), verdict) if tone is Tone.OK else Sentence(tone, (verdict,), has),
-        Sentence(Tone.OK, (logs, ", or ", events, ".")),
-    ]
+    kept, said = revisions_of(view, name), _verdict(reading, name, states)
+    serving = sum(one.serving > 0 for one in states)
+    serve = "serves" if serving == 1 else "serve"
+    says = [evolve(said, rest=f"{serving:,} of {counted(len(states), 'service')} {serve}.")]
+    buttons = []
+    if kept and kept[-1].outcome in _FAILED:
+        why = plainly(plain_line(kept[-1].reason))
+        says.append(Sentence(Tone.OK, (Stress(f"Revision {kept[-1].number} failed:"), f" {why}")))
+        if good := [one for one in kept if one.outcome is RevisionOutcome.SUCCEEDED]:
+            buttons.append(evolve(_rollback(view, good[-1]), is_advised=True))
+    if name in view.stacks:
+        buttons.append(Button(verb="stack-rm", label="Remove", fields={"stack": name}, stack=name))
+    data = volume_section(view, [one for one in data_in(view) if own.intersection(one.services)])
+    job_rows = [_job(reading, job) for job in jobs]
     sections = [
         Section(
-            "Services", ("Service", "Serving", "State", "Answers at"), [*_services(reading, states)]
-        ),
-        Section(
-            "Jobs",
-            ("Job", "Schedule"),
-            [Row((job_link(job.spec.name), next_run(job))) for job in jobs],
+            "Services", ("Service", "Run", "State", "Answers at"), [*_services(reading, states)]
         ),
         *(git_sections(reading, [name]) if name in view.git_stacks else ()),
-        volume_section(view, [one for one in data_in(view) if own.intersection(one.services)]),
         *revision_sections(reading),
+        evolve(data, is_aside=True),
+        Section("Jobs", ("Job", "Last run", "Schedule"), job_rows, is_aside=True),
     ]
-    remove = Button(verb="stack-rm", label="Remove", fields={"stack": name}, stack=name)
-    return ListPage(says, sections, [remove] if name in view.stacks else [])
+    links = (
+        Link("Search its logs", f"/ui/logs?{urlencode({'of': name})}"),
+        Link("Its events", f"/ui/events?{urlencode({'q': name})}"),
+    )
+    return ListPage(says, sections, buttons, links)
+
+
+def _job(reading: Reading, job: Job) -> Row:
+    last = reading.survey.last_runs.get(job.id)
+    cells = (job_link(job.spec.name), _why(last) if last else "", next_run(job))
+    return Row(cells, last.condition.tone if last else Tone.OK)
+
+
+def _why(state: ServiceState) -> Cell:
+    if not state.cause:
+        return state.detail
+    return Stress(state.cause + (":" if state.detail else "")), f" {state.detail}"
 
 
 def _states(reading: Reading, stack: str) -> list[ServiceState]:
@@ -115,16 +146,28 @@ def _states(reading: Reading, stack: str) -> list[ServiceState]:
     return sorted(own, key=lambda state: list(Condition).index(state.condition))
 
 
-def _verdict(reading: Reading, stack: str, states: Sequence[ServiceState]) -> tuple[Tone, str]:
-    """Return the tone of the worst services, and a sentence that names them; else git's trouble."""
-    if not states or (worst := states[0].condition) is Condition.QUIET:
-        row = reading.view.git_stacks.get(stack)
-        if row is not None and commit_row(reading, row).tone is Tone.WARN:
-            return Tone.WARN, f"{stack} differs from git: {stack_state(row)}."
-        return Tone.OK, "No service is in trouble."
-    names = [state.name for state in states if state.condition is worst]
-    word = "short of replicas" if worst is Condition.SHORT else worst.value
-    return worst.tone, f"{in_words(names)} {'is' if len(names) == 1 else 'are'} {word}."
+def _verdict(reading: Reading, stack: str, states: Sequence[ServiceState]) -> Sentence:
+    """Return the worst that is true of the stack's services, data, jobs, git and last revision."""
+    view, found = reading.view, []
+    if states and (worst := states[0].condition) is not Condition.QUIET:
+        names = [service_link(state.name) for state in states if state.condition is worst]
+        word = "short of replicas" if worst is Condition.SHORT else worst.value
+        verb = predicate(states[0])
+        if len(names) > 1 or worst is Condition.CHANGING:
+            verb = (" is " if len(names) == 1 else " are ", Stress(word), ".")
+        found.append(Sentence(worst.tone, (*listed(names), *verb)))
+    sets = [row for state in states for row in sets_of(view, state.name)]
+    found += about_losses(view, sets, reading.survey.at_ms)
+    for job in jobs_of(view, stack):
+        if (last := reading.survey.last_runs.get(job.id)) and last.cause:
+            found.append(Sentence(Tone.WARN, (job_link(job.spec.name), *predicate(last))))
+    row = view.git_stacks.get(stack)
+    if row is not None and commit_row(reading, row).tone is Tone.WARN:
+        found.append(Sentence(Tone.WARN, (f"{stack} differs from git: {stack_state(row)}.",)))
+    if any(one.outcome in _FAILED for one in revisions_of(view, stack)[-1:]):
+        found.append(Sentence(Tone.WARN, (f"The last release of {stack} ", Stress("failed"), ".")))
+    well = Sentence(Tone.OK, (f"{stack} is well.",))
+    return min(found, key=lambda one: list(Tone).index(one.tone), default=well)
 
 
 def _services(reading: Reading, states: Sequence[ServiceState]) -> Iterator[Row]:
@@ -132,8 +175,7 @@ def _services(reading: Reading, states: Sequence[ServiceState]) -> Iterator[Row]
     for state in states:
         links = address_links(addresses.get(state.name, ()))
         serving = f"{state.serving} of {state.desired}"
-        why = ": ".join(filter(None, (state.cause, state.detail)))
-        yield Row((service_link(state.name), serving, why, links), state.condition.tone)
+        yield Row((service_link(state.name), serving, _why(state), links), state.condition.tone)
 
 
 def revision_sections(reading: Reading) -> Iterator[Section]:
@@ -148,10 +190,10 @@ def revision_sections(reading: Reading) -> Iterator[Section]:
             why = "Your key is limited to other stacks, so it cannot read these revisions."
         yield Section("Revisions", note=why)
         return
-    latest, heads = kept[0], ("Revision", "Made", "By", "Commit", "Outcome", "Message")
-    yield Section("Revisions", heads, [_row(view, one, is_latest=one is latest) for one in kept])
-    number = reading.revision or latest.number
+    latest, number = kept[0], reading.revision or kept[0].number
     chosen = next((one for one in kept if one.number == number), None)
+    rows = [_row(view, one, is_latest=one is latest, is_chosen=one is chosen) for one in kept]
+    yield Section("Revisions", ("Revision", "Outcome", "Made", "By", "Commit"), rows)
     if chosen is None:
         yield Section(f"Revision {number}", note="The cluster does not have this revision.")
         return
@@ -166,24 +208,29 @@ def revision_sections(reading: Reading) -> Iterator[Section]:
         note="The cluster keeps the Compose file in this resolved form. "
         "The values of variables and options are hidden.",
         text=yaml.safe_dump(shown, sort_keys=False, allow_unicode=True),
+        is_folded=True,
     )
 
 
-def _row(view: View, revision: StackRevision, *, is_latest: bool) -> Row:
-    number, note = revision.number, revision.note
+def _row(view: View, revision: StackRevision, *, is_latest: bool, is_chosen: bool) -> Row:
+    """Return a revision's row. A failed revision offers its rollback only once it is opened."""
+    number, note, has_failed = revision.number, revision.note, revision.outcome in _FAILED
     address = f"{stack_link(revision.spec.name).address}?revision={number}"
     restores = f"rollback to {revision.restores}" if revision.restores else ""
+    why = plain_line("; ".join(filter(None, (restores, note.message, plainly(revision.reason)))))
+    word = revision.outcome.value.replace("_", " ").capitalize() + (why and ":")
     cells = (
         Link(f"{number} (present)" if is_latest else str(number), address),
+        (Stress(word) if has_failed else word, f" {why}"),
         ago(revision.created_at_ms),
         revision.by or ("the cluster" if revision.restores else ""),
         " by ".join(filter(None, (note.commit[:SHORT_COMMIT], plain_line(revision.origin.author)))),
-        revision.outcome.value.replace("_", " "),
-        plain_line("; ".join(filter(None, (restores, note.message, revision.reason)))),
     )
+    tone = Tone.WARN if has_failed else Tone.OK
     if is_latest:
-        return Row(cells, _TONES.get(revision.outcome, Tone.OK))
-    return Row(cells, button=_rollback(view, revision))
+        return Row(cells, Tone.MOVE if revision.outcome is RevisionOutcome.DEPLOYING else tone)
+    button = _rollback(view, revision) if is_chosen or not has_failed else None
+    return Row(cells, tone, button, is_past=True)
 
 
 def _rollback(view: View, revision: StackRevision) -> Button:
@@ -200,7 +247,7 @@ def _rollback(view: View, revision: StackRevision) -> Button:
     said.append(f"Services that differ get new tasks. {about_data(effect)}")
     return Button(
         verb="stack-rollback-secrets" if secrets else "stack-rollback",
-        label=f"Roll back to {number}",
+        label=f"Roll back to {number}" + (" anyway" if revision.outcome in _FAILED else ""),
         fields={"stack": spec.name, "to": str(number)},
         stack=spec.name,
         question=" ".join(said),

@@ -1,9 +1,11 @@
-"""The page of volumes, with their standby copies and their backups."""
+"""The page on data: volumes, copies, takeovers, drills, backups and snapshots."""
 
 from collections.abc import Sequence
 
 from attrs import evolve
 
+from meshswarm.actions.backups.opening import state_of
+from meshswarm.api.dashboard.buttons import Button
 from meshswarm.api.dashboard.lists.page import (
     Cell,
     ListPage,
@@ -15,8 +17,8 @@ from meshswarm.api.dashboard.lists.page import (
     workload_link,
     worst_first,
 )
+from meshswarm.api.dashboard.models.data import about_data
 from meshswarm.api.dashboard.models.words import (
-    Sentence,
     Stress,
     Tone,
     as_sentence,
@@ -24,45 +26,70 @@ from meshswarm.api.dashboard.models.words import (
     host_link,
     in_words,
 )
+from meshswarm.control.explain.standby_losses import switched
 from meshswarm.formats.wording import size
 from meshswarm.ids import NodeId
-from meshswarm.model.backup import Backup
-from meshswarm.model.standby import CopyState
+from meshswarm.model.backup import Backup, Restore
+from meshswarm.model.standby import CopyState, Switch, VolumeSet
 from meshswarm.store.lookups import backups
-from meshswarm.store.lookups.standby import set_among
+from meshswarm.store.lookups.standby import set_among, sorted_sets
 from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 
 
 def volumes_page(reading: Reading) -> ListPage:
-    """Return the page of all volumes that tasks have used, and of the cluster's backups."""
-    view = reading.view
-    data, unsaved = backups.data_in(view), len(backups.unsaved(view))
-    rest = (
-        f"{counted(unsaved, 'volume in use has', 'volumes in use have')} no backup."
-        if unsaved
-        else ""
+    """Return the page that says whether the data is safe, with the evidence."""
+    view, sets = reading.view, sorted_sets(reading.view)
+    note = "`meshswarm backup ls` also asks the nodes for backup files, and for data kept aside."
+    switches = sorted(
+        ((one, row) for row in sets for one in row.history), key=lambda x: -x[0].at_ms
     )
-    says = [Sentence(Tone.OK, (f"The cluster has {counted(len(data), 'volume')}.",), rest)]
-    if lost := [
-        one.name for one in data if one.services and one.node_id and is_lost(view, one.node_id)
-    ]:
-        lead = (f"The data in {in_words(lost)} is ", Stress("out of reach"), ".")
-        says = [Sentence(Tone.DOWN, lead, rest)]
-    for one in backups.troubles(view, reading.survey.at_ms):
-        text = as_sentence(one.text, (own.name for own in data))
-        says.append(Sentence(Tone.WARN, (text,), f"`{one.command}`"))
-    note = "`meshswarm volume ls` also asks the nodes for present sizes, and for the lag of copies."
-    rows = [_backup(one) for one in backups.newest_first(view)]
-    heads = ("Backup", "Began", "Size", "Contains", "State")
-    volumes = evolve(volume_section(view, data), note=note)
-    return ListPage(says, [volumes, Section("Backups", heads, rows, _about_plan(view))])
+    takeovers = [_takeover(view, row, one) for one, row in switches]
+    drills = [_drill(view, one) for _, one in sorted(view.restores.items()) if one.is_drill]
+    made = [_backup(one) for one in backups.newest_first(view)]
+    snapshots = [
+        Row((row.title, ago(one.at_ms), one.label))
+        for row in sets
+        for one in reversed(row.kept)
+        if one.is_taken
+    ]
+    sections = [
+        evolve(volume_section(view, backups.data_in(view)), note=note),
+        Section("Takeovers", ("Volume", "When", "Outcome"), takeovers),
+        Section("Last drill", ("Data", "When", "Outcome"), worst_first(drills)),
+        Section("Backups", ("Backup", "When", "Outcome", "Size"), made, _about_plan(view)),
+        Section("Snapshots", ("Volume", "When", "Label"), snapshots),
+    ]
+    return ListPage(about_data(reading.survey.view, reading.survey.at_ms), sections, _buttons(view))
+
+
+def _buttons(view: View) -> list[Button]:
+    if backups.plan_of(view) is None or backups.is_held(view) or backups.backup_under_way(view):
+        return []
+    found = [Button(verb="backup-run", label="Back up now")]
+    if view.backups and not backups.restores_under_way(view):
+        found.append(Button(verb="backup-drill", label="Run a drill"))
+    return found
+
+
+def _takeover(view: View, row: VolumeSet, switch: Switch) -> Row:
+    said: Cell = f"{switched(view, row, switch)}."
+    if switch.lost_ms != 0:
+        said = (Stress("Lost writes:"), f" {said}")
+    tone = Tone.OK if switch.lost_ms == 0 else Tone.WARN
+    return Row((row.title, ago(switch.at_ms), said), tone, is_past=True)
+
+
+def _drill(view: View, drill: Restore) -> Row:
+    tone = Tone.WARN if drill.failure else Tone.OK if drill.is_over else Tone.MOVE
+    return Row((drill.title, ago(drill.ended_at_ms), as_sentence(state_of(view, drill))), tone)
 
 
 def volume_section(view: View, data: Sequence[backups.Data]) -> Section:
     """Return the table of these volumes."""
     made, rows = backups.newest_first(view), []
+    filed = {spec.volume for job in view.jobs.values() if (spec := job.spec.service.backup)}
     for one in data:
         tone, copies = _copies(view, one)
         if not one.services:
@@ -71,8 +98,11 @@ def volume_section(view: View, data: Sequence[backups.Data]) -> Section:
             tone = Tone.DOWN
         node = _node(view, one.node_id) if one.node_id else "shared"
         users = joined([workload_link(view, name) for name in one.services]) or "no service"
-        rows.append(Row((one.name, node, users, copies, _last_backup(made, one)), tone))
-    heads = ("Volume", "Node", "Used by", "Standby copies", "Last backup")
+        last = _last_backup(made, one)
+        if last == "none" and tone is Tone.OK and one.name not in filed:
+            tone, last = Tone.WARN, Stress("none")
+        rows.append(Row((one.name, node, users, copies, last), tone))
+    heads = ("Volume", "Node", "Used by", "Standby", "Last backup")
     return Section("Volumes", heads, worst_first(rows))
 
 
@@ -110,11 +140,14 @@ def _last_backup(made: Sequence[Backup], data: backups.Data) -> Cell:
 
 def _backup(backup: Backup) -> Row:
     saved = [one for one in backup.parts if one.snapshot]
-    tone, state = (Tone.OK, "whole") if backup.is_whole else (Tone.WARN, backup.summary)
+    tone = Tone.OK
+    said: Cell = f"Whole, with {in_words(one.title for one in saved)}."
     if not backup.ended_at_ms:
-        tone, state = Tone.MOVE, "running"
-    amount, names = size(sum(one.size_bytes for one in saved)), in_words(one.title for one in saved)
-    return Row((backup.id, ago(backup.started_at_ms), amount, names, state), tone)
+        tone, said = Tone.MOVE, "Under way."
+    elif not backup.is_whole:
+        tone, said = Tone.WARN, (Stress("Failed:"), f" {backup.summary}")
+    amount, at_ms = size(sum(one.size_bytes for one in saved)), backup.started_at_ms
+    return Row((backup.id, ago(at_ms), said, amount), tone, is_past=True)
 
 
 def _about_plan(view: View) -> str:

@@ -1,12 +1,22 @@
 """The overview: the answer in a sentence, then the services with their trouble on top."""
 
+import re
 from collections import Counter
 from collections.abc import Sequence
 from urllib.parse import urlencode
 
 from attrs import evolve, frozen
 
+from meshswarm.actions.stacks.addresses import service_addresses
 from meshswarm.api.dashboard.buttons import Button
+from meshswarm.api.dashboard.lists.page import Row, Section
+from meshswarm.api.dashboard.lists.routes import address_links
+from meshswarm.api.dashboard.models.data import (
+    about_data,
+    about_last_backup,
+    about_losses,
+    about_takeovers,
+)
 from meshswarm.api.dashboard.models.hosts import (
     MAX_IN_RAIL,
     Host,
@@ -34,10 +44,10 @@ from meshswarm.api.dashboard.models.words import (
     service_link,
 )
 from meshswarm.api.dashboard.state_buttons import idle_job_buttons, job_buttons
-from meshswarm.control.explain.standby_losses import LOSS_ALERT_MS, loss_sentence, recent_losses
 from meshswarm.control.explain.ways_out import ways_out
 from meshswarm.control.nodes.mass_outage import tell_mass_outage
-from meshswarm.model.alert import ON_HOLD
+from meshswarm.model.alert import ON_HOLD, Alert, AlertKind
+from meshswarm.model.entry import ENTRY
 from meshswarm.model.job import Job
 from meshswarm.model.node import NodeState
 from meshswarm.model.task import Reason
@@ -54,6 +64,20 @@ MAX_ROWS = 100
 """The services on one page."""
 
 MAX_BARS = 60
+
+MAX_ON_TOP = 5
+"""The alerts, and the apps, that stand above the list of services."""
+
+MANY_ERRORS = 0.05
+"""The share of failed requests that gets a colour."""
+
+_OF_GIT = (
+    AlertKind.GIT_UNREADABLE,
+    AlertKind.COMMIT_FAILED,
+    AlertKind.COMMIT_WAITS,
+    AlertKind.DRIFT,
+)
+"""The messages of these alerts can quote values that some roles may not read."""
 
 NO_STACK = "-"
 """Stands for the services outside all stacks. No stack can have this name."""
@@ -154,6 +178,10 @@ class Overview:
     memory: Sequence[float]
     """In a large cluster, the share of memory in use of evenly chosen hosts, the fullest first."""
     events: Sequence[Event]
+    alerts: Section = Section("Alerts")
+    apps: Section = Section("Apps")
+    data: Sequence[Sentence] = ()
+    """Whether the data is safe, its first risk, and the last backup."""
 
 
 def overview(scene: Scene, chosen: Filter) -> Overview:
@@ -177,8 +205,7 @@ def overview(scene: Scene, chosen: Filter) -> Overview:
     jobs = [job for job in jobs if chosen.matches(job.spec.stack, job.spec.name)]
     memory = sorted((host.memory for host in hosts if host.memory is not None), reverse=True)
     return Overview(
-        says=about_quorum(scene.quorum)
-        or [*_about_losses(survey), *answer(scene, hosts), *_about_backups(survey)],
+        says=about_quorum(scene.quorum) or answer(scene, hosts),
         is_empty=not survey.listed and not survey.view.jobs,
         chosen=chosen,
         counts=[(one, counts[one]) for one in Condition if counts[one] or one == chosen.show],
@@ -191,47 +218,121 @@ def overview(scene: Scene, chosen: Filter) -> Overview:
         use=_use(scene.usage),
         memory=memory[:: 1 + (len(memory) - 1) // MAX_BARS] if len(memory) > MAX_IN_RAIL else (),
         events=survey.events,
+        alerts=_alerts(survey),
+        apps=_apps(scene, [state for state in admitted if chosen.show in ("", state.condition)]),
+        data=_about_data(survey) if scene.quorum.leader else (),
     )
+
+
+def _about_data(survey: Survey) -> list[Sentence]:
+    verdict, *reasons = about_data(survey.view, survey.at_ms)
+    risks = [one for one in reasons if one.tone is Tone.WARN]
+    return [verdict, *risks[:1], *about_last_backup(survey.view)]
+
+
+def _message(survey: Survey, alert: Alert) -> str:
+    if alert.kind in _OF_GIT:
+        return f"{alert.subject} is out of step with git."
+    names = {alert.subject, *survey.view.service_ids, *survey.view.node_ids}
+    return re.sub(r": (meshswarm [^;`]*)\.$", r": `\1`", as_sentence(alert.message, names))
+
+
+def _alerts(survey: Survey) -> Section:
+    """Return the table of the alerts that fire."""
+    rows = [
+        Row((one.kind.value.replace("_", " ").capitalize(), _message(survey, one)), Tone.WARN)
+        for one in survey.alerts[:MAX_ON_TOP]
+    ]
+    return Section("Alerts", ("Alert", "Message"), rows, total=len(survey.alerts))
+
+
+def _apps(scene: Scene, states: Sequence[ServiceState]) -> Section:
+    """Return the table of the services that have an address: the failing first, then the busy."""
+    own = {state.name: state for state in states if state.name != ENTRY}
+    addresses = service_addresses(scene.survey.view, (one.service for one in own.values()))
+    ranked = []
+    for name, places in addresses.items():
+        requests = scene.usage.requests.get(own[name].service.id)
+        per_s, share = (requests.per_s, requests.error_share) if requests else (0.0, 0.0)
+        fails, errors = share >= MANY_ERRORS, f"{100 * share:.3g} %"
+        figures: tuple[Part, ...] = ("none" if requests else "", "", "")
+        if requests and per_s:
+            rate = f"{per_s:,.{0 if per_s >= 10 else 2}f}/s"
+            figures = (rate, Stress(errors) if fails else errors, f"{requests.p95_ms:,.0f} ms")
+        tone = Tone.WARN if fails else Tone.OK
+        tone = Tone.DOWN if own[name].condition is Condition.DOWN else tone
+        row = Row((service_link(name), address_links(places), *figures), tone)
+        ranked.append(((list(Tone).index(tone), -per_s, name), row))
+    rows = [row for _, row in sorted(ranked)[:MAX_ON_TOP]]
+    heads = ("App", "Answers at", "Requests", "Errors", "95 % within")
+    return Section("Apps", heads, rows, total=len(ranked))
 
 
 def flag(scene: Scene) -> tuple[Tone, str]:
     """Return the worst news in two words, for the top line and the tab of every page."""
     if scene.quorum.leader is None:
         return (Tone.DOWN, "no majority") if scene.quorum.is_lost else (Tone.WARN, "no leader")
-    for condition in (Condition.DOWN, Condition.SHORT, Condition.FAILING):
-        if number := scene.survey.counts[condition]:
-            return condition.tone, f"{number:,} {condition}"
-    if backups.is_held(scene.survey.view):
-        return Tone.WARN, "on hold"
-    down = sum(node.state is NodeState.DOWN for node in scene.survey.view.nodes.values())
-    if not down and (jobs := scene.survey.failing_jobs):
-        return Tone.WARN, f"{counted(len(jobs), 'job')} failing"
-    return (Tone.WARN, f"{counted(down, 'node')} down") if down else (Tone.OK, "")
+    survey = scene.survey
+    counts = Counter(state.condition for state in survey.listed if not _is_minor(state))
+    down = sum(node.state is NodeState.DOWN for node in survey.view.nodes.values())
+    if counts[Condition.DOWN]:
+        return Tone.DOWN, f"{counts[Condition.DOWN]:,} down"
+    news = (
+        any(about_losses(survey.view, sorted_sets(survey.view), survey.at_ms)) and "writes lost",
+        *(counts[one] and f"{counts[one]:,} {one}" for one in (Condition.SHORT, Condition.FAILING)),
+        backups.is_held(survey.view) and "on hold",
+        down and f"{counted(down, 'node')} down",
+        survey.failing_jobs and f"{counted(len(survey.failing_jobs), 'job')} failing",
+        survey.counts[Condition.SHORT] and "1 short",
+    )
+    worst = next(filter(None, news), None) or (
+        survey.alerts and counted(len(survey.alerts), "alert")
+    )
+    return (Tone.WARN, str(worst)) if worst else (Tone.OK, "")
+
+
+def _is_minor(state: ServiceState) -> bool:
+    """Return whether this is the entry, which lacks a replica while its others serve the apps."""
+    return state.name == ENTRY and state.condition is Condition.SHORT
 
 
 def answer(scene: Scene, hosts: Sequence[Host]) -> list[Sentence]:
-    """Return what is so, the worst first: trouble of services, of nodes, of jobs, or all well."""
-    survey = scene.survey
-    found = [
-        _about_services(survey, condition)
-        for condition in (Condition.DOWN, Condition.SHORT, Condition.FAILING)
-        if survey.counts[condition]
-    ]
-    of_hosts = about_hosts(hosts, scene.quorum) + _about_jobs(survey) + about_git(survey.view)
-    if outage := tell_mass_outage(survey.view):
+    """Return what matters most to the owner of the apps, and then the lines below it."""
+    survey, view = scene.survey, scene.survey.view
+    down, short, failing = (
+        _about_services(
+            [one for one in survey.listed if one.condition is kind and not _is_minor(one)]
+        )
+        for kind in (Condition.DOWN, Condition.SHORT, Condition.FAILING)
+    )
+    of_apps = [*down, *about_losses(view, sorted_sets(view), survey.at_ms), *short, *failing]
+    of_hosts = about_hosts(hosts, scene.quorum) + _about_jobs(survey) + about_git(view)
+    if outage := tell_mass_outage(view):
         of_hosts.insert(0, Sentence(Tone.WARN, (as_sentence(outage),)))
+    minor = _about_services([state for state in survey.listed if _is_minor(state)])
+    notes = [*about_takeovers(view, survey.at_ms)][:1]
+    if is_held := backups.is_held(view):
+        notes.append(Sentence(Tone.WARN, (as_sentence(ON_HOLD),), as_sentence(backups.RESUME)))
     if stuck := [state.outage for state in survey.listed if state.outage and state.outage.is_total]:
         alike = [service_link(one.service) for one in stuck if one.state == stuck[0].state]
         lead = (*listed(alike), " is " if len(alike) == 1 else " are ", Stress(stuck[0].state), ".")
-        ways = ways_out(survey.view, stuck[0]) if len(stuck) == 1 else ()
-        others = found[1:] if len(alike) == survey.counts[Condition.DOWN] else found
-        return [Sentence(Tone.DOWN, lead), *about_ways(ways), *(of_hosts + others)[:2]]
-    if found:
-        return [evolve(found[0], rest=_the_others(survey)), *(of_hosts + found[1:])[:2]]
-    if of_hosts:
-        first = of_hosts[0]
-        details = [Sentence(Tone.OK, (), first.rest)] if first.rest else []
-        return [evolve(first, rest=_the_others(survey)), *details, *of_hosts[1:]]
+        ways = ways_out(view, stuck[0]) if len(stuck) == 1 else ()
+        others = of_apps[1:] if len(alike) == survey.counts[Condition.DOWN] else of_apps
+        return [Sentence(Tone.DOWN, lead), *about_ways(ways), *(of_hosts + others)[:2], *notes]
+    found = [*of_apps[:1], *of_hosts[:1], *of_apps[1:], *of_hosts[1:]] or minor
+    if not found and is_held:
+        found = [Sentence(Tone.WARN, ("This restored cluster is ", Stress("on hold"), "."))]
+    if not found and survey.alerts:
+        clause = re.split("[:;] ", _message(survey, survey.alerts[0]))[0]
+        found = [Sentence(Tone.WARN, (f"{clause.removesuffix('.')}.",))]
+    if not found:
+        return [*_without_trouble(survey, hosts), *notes]
+    details = [Sentence(Tone.OK, (), found[0].rest)] if found[0].rest else []
+    rest = _the_others(survey, is_named=found[0] in (*down, *short, *failing, *minor))
+    return [evolve(found[0], rest=rest), *details, *found[1:3], *notes]
+
+
+def _without_trouble(survey: Survey, hosts: Sequence[Host]) -> list[Sentence]:
     if not survey.listed and not survey.view.jobs:
         ready = counted(len(hosts), "node is", "nodes are")
         return [Sentence(Tone.OK, ("Nothing runs here yet.",), f"{ready} ready.")]
@@ -255,18 +356,6 @@ def answer(scene: Scene, hosts: Sequence[Host]) -> list[Sentence]:
     return found
 
 
-def _about_losses(survey: Survey) -> list[Sentence]:
-    """Return a sentence on a takeover that has just lost writes, unless a person must act first."""
-    view, now_ms = survey.view, survey.at_ms
-    if any(state.outage for state in survey.listed):
-        return []
-    return [
-        Sentence(Tone.WARN, (f"{loss_sentence(view, row, now_ms)}.",))
-        for row in sorted_sets(view)
-        if any(now_ms < one.at_ms + LOSS_ALERT_MS for one in recent_losses(row, now_ms))
-    ][:1]
-
-
 def _about_jobs(survey: Survey) -> list[Sentence]:
     """Return a sentence if the last run of any job is in trouble."""
     jobs = survey.failing_jobs
@@ -284,29 +373,18 @@ def about_git(view: View) -> list[Sentence]:
     return [Sentence(Tone.WARN, lead)] if names else []
 
 
-def _about_backups(survey: Survey) -> list[Sentence]:
-    """Return a sentence if the cluster is on hold, or else on the first trouble of its backups."""
-    if backups.is_held(survey.view):
-        return [Sentence(Tone.WARN, (as_sentence(ON_HOLD),), as_sentence(backups.RESUME))]
-    return [
-        Sentence(Tone.WARN, (as_sentence(one.text, [one.subject]),), f"`{one.command}`")
-        for one in backups.troubles(survey.view, survey.at_ms)
-    ][:1]
-
-
-def _about_services(survey: Survey, condition: Condition) -> Sentence:
-    states = [state for state in survey.listed if state.condition is condition]
-    first = states[0]
-    if len(states) == 1:
-        return Sentence(condition.tone, (service_link(first.name), *predicate(first)))
+def _about_services(states: Sequence[ServiceState]) -> list[Sentence]:
+    """Return a sentence on these services, which have one condition; nothing without any."""
+    if len(states) < 2:
+        return [Sentence(x.condition.tone, (service_link(x.name), *predicate(x))) for x in states]
+    first, condition = states[0], states[0].condition
     lead: tuple[Part, ...] = (f"{len(states):,} services are ", Stress(condition.value))
     if condition is Condition.SHORT:
         lead += (" of replicas",)
     causes = {(one.cause, "" if one.reason in SHARED else one.detail) for one in states}
-    if len(causes) > 1:
-        return Sentence(condition.tone, (*lead, "."))
     cause = first.cause if first.reason is Reason.NODE_DOWN else first.cause.lower()
-    return Sentence(condition.tone, (*lead, f" for one reason: {cause.replace('Lost ', 'lost ')}."))
+    end = "." if len(causes) > 1 else f" for one reason: {cause.replace('Lost ', 'lost ')}."
+    return [Sentence(condition.tone, (*lead, end))]
 
 
 def predicate(state: ServiceState) -> tuple[Part, ...]:
@@ -321,10 +399,11 @@ def predicate(state: ServiceState) -> tuple[Part, ...]:
     return " ", Stress(state.verdict), "."
 
 
-def _the_others(survey: Survey) -> str:
-    """Return a sentence on the services that are fine."""
+def _the_others(survey: Survey, *, is_named: bool = True) -> str:
+    """Return a sentence on the services that are fine; `is_named` if it follows one on the rest."""
     fine = sum(
         state.condition is Condition.QUIET
+        or _is_minor(state)
         or (state.condition is Condition.CHANGING and state.serving > 0)
         for state in survey.listed
     )
@@ -332,7 +411,8 @@ def _the_others(survey: Survey) -> str:
         return ""
     if fine == len(survey.listed):
         return "Every service runs."
-    if sum(survey.counts[one] > 0 for one in Condition if one.tone in (Tone.DOWN, Tone.WARN)) > 1:
+    ill = {one.condition for one in survey.listed if not _is_minor(one)}
+    if not is_named or sum(one.tone in (Tone.DOWN, Tone.WARN) for one in ill) > 1:
         return f"{counted(fine, 'service is', 'services are')} well."
     return "The other service runs." if fine == 1 else f"The other {fine:,} services run."
 

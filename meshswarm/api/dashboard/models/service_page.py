@@ -7,6 +7,7 @@ from attrs import evolve, frozen
 from meshswarm.actions.checks.effect import written_together
 from meshswarm.actions.checks.git import notes_by_hand
 from meshswarm.api.dashboard.buttons import Button, scale_button, service_button
+from meshswarm.api.dashboard.models.data import about_losses
 from meshswarm.api.dashboard.models.hosts import about_quorum
 from meshswarm.api.dashboard.models.outage import about_ways, way_buttons
 from meshswarm.api.dashboard.models.overview import predicate
@@ -45,7 +46,7 @@ from meshswarm.api.dashboard.state_buttons import job_buttons
 from meshswarm.control.explain.standby import copies_in_lines
 from meshswarm.control.explain.ways_out import ways_out, without_ways
 from meshswarm.control.explain.why import summary_of
-from meshswarm.control.rollouts.turns import policy_of, with_order
+from meshswarm.control.rollouts.turns import key_of, policy_of, with_order
 from meshswarm.entry.services import goes_to_zero
 from meshswarm.formats.wording import size
 from meshswarm.model.autoscale import Autoscale
@@ -138,9 +139,14 @@ def service_page(scene: Scene, name: str) -> ServicePage | None:
     if state.outage is not None:
         says[2:2] = about_ways(ways)  # after the answer and its cause
         buttons[:0] = way_buttons(view, state.outage, ways)
+    for loss in about_losses(view, sets_of(view, name), now_ms):
+        if state.condition is Condition.QUIET:
+            says[0] = evolve(loss, rest=says[0].rest)
+        else:
+            says.append(loss)
     if requests := scene.usage.requests.get(service.id):
         says.append(Sentence(Tone.OK, (), f"In the last minute: {requests}."))
-    rows = []
+    rows, week = [], scene.usage.weeks.get(f"service/{name}")
     for number, replica in enumerate(shown[:MAX_REPLICAS]):
         row = _row(scene, service, replica, is_explained=number < MAX_EXPLAINED)
         detail = without_ways(row.detail, [way.command for way in ways])
@@ -151,10 +157,10 @@ def service_page(scene: Scene, name: str) -> ServicePage | None:
         buttons=buttons,
         progress=_progress(view, service, replicas),
         rows=rows,
-        curves=curves if series or state.serving else (),
+        curves=curves if series or (state.serving and week is None) else (),
         facts=[fact for fact in _facts(view, service, scene.usage.copies) if fact.values],
         events=events_of(view, [state], ()),
-        week=scene.usage.weeks.get(f"service/{name}"),
+        week=week,
     )
 
 
@@ -319,7 +325,10 @@ def _progress(view: View, service: Service, replicas: Sequence[Replica]) -> Prog
         task = replica.task
         host = node_name(view, task.node_id) if task and replica.slot.number else None
         where = f"{replica.name} on {host}" if host else replica.name
-        if task is None or task.revision != rollout.revision:
+        is_old = task is None or task.revision != rollout.revision
+        if is_old and key_of(replica.slot) in rollout.failed:
+            steps.append(("failed", f"{replica.name}, failed"))  # its old task serves on
+        elif is_old:
             steps.append(("later", where))
         elif replica.tone is Tone.OK:
             steps.append(("done", f"{where}, done"))

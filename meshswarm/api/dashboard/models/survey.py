@@ -3,6 +3,7 @@
 import heapq
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
 from typing import TypeVar
 
 from attrs import Factory, evolve, frozen
@@ -16,7 +17,10 @@ from meshswarm.api.dashboard.models.services import (
 )
 from meshswarm.api.dashboard.models.usage import Usage
 from meshswarm.api.dashboard.models.words import Tone
+from meshswarm.control.explain.standby_losses import switched
+from meshswarm.features.alerts.decide.firing import firing
 from meshswarm.ids import JobId, NodeId, ServiceId
+from meshswarm.model.alert import Alert, AlertKind
 from meshswarm.model.node import Node
 from meshswarm.model.service import Service
 from meshswarm.model.task import TaskState
@@ -28,6 +32,9 @@ R = TypeVar("R")
 
 MAX_GAP_MS = 30_000
 """After a longer time without a survey, a service may have been well in between."""
+
+MAX_OF_ONE = 2
+"""The events of one service among those of the cluster, so that autoscaling hides no others."""
 
 _RANKS = {condition: rank for rank, condition in enumerate(Condition)}
 
@@ -52,6 +59,12 @@ class Survey:
     def is_calm(self) -> bool:
         """Whether all is quiet. Otherwise the words of some service may change with time alone."""
         return self.counts[Condition.QUIET] == len(self.listed) and not self.failing_jobs
+
+    @cached_property
+    def alerts(self) -> list[Alert]:
+        """The alerts that fire, as `status` names them: without effects of others, and news."""
+        found = firing(self.view, self.at_ms)
+        return [one for one in found if not one.cause and one.kind is not AlertKind.NEW_IMAGE]
 
     @property
     def failing_jobs(self) -> dict[str, ServiceState]:
@@ -141,9 +154,14 @@ def events_of(view: View, states: Iterable[ServiceState], nodes: Sequence[Node])
     With nodes, lost tasks are left out: they would hide the one event that explains them.
     """
     found = [event for node in nodes for event in node_past(node)]
+    for row in view.volume_sets.values() if nodes else ():
+        for one in row.history if row.volumes else ():
+            words = switched(view, row, one)
+            found.append(Event(at_ms=one.at_ms, kind="volume", name=row.title, event=words))
     for state in states:
         own = {event.at_ms: event for event in service_past(view, state.service)}
-        found += own.values()  # a rollout stands for the revision with which it began
+        # A rollout stands for the revision with which it began.
+        found += [own[at_ms] for at_ms in sorted(own)[-MAX_OF_ONE if nodes else 0 :]]
         tasks = (one for one in state.recent if not nodes or one.status.state is not TaskState.LOST)
         found += [list(task_past(view, task))[-1] for task in tasks]
     found.sort(key=lambda event: event.name)

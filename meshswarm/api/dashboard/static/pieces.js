@@ -1,7 +1,8 @@
 // Bring elements of the page up to date in place, so that focus, selection and scrolling stay.
 
 /** Give each element of this HTML to the element of the page with the same id.
- *  `<template data-same="ID">` stands for an element as it is. `data-keep` protects children. */
+ *  `<template data-same="ID">` stands for an element as it is. `data-keep` protects children,
+ *  and `data-open` keeps details open that the user has unfolded. */
 export function putPieces(html) {
   const parsed = document.createElement("template");
   parsed.innerHTML = html;
@@ -23,7 +24,8 @@ function update(present, wanted) {
     return;
   }
   for (const name of present.getAttributeNames()) {
-    if (!wanted.hasAttribute(name)) present.removeAttribute(name);
+    const isUsers = name === "open" && present.hasAttribute("data-open");
+    if (!wanted.hasAttribute(name) && !isUsers) present.removeAttribute(name);
   }
   for (const { name, value } of wanted.attributes) {
     if (present.getAttribute(name) !== value) present.setAttribute(name, value);

@@ -1,0 +1,152 @@
+"""Say whether the data is safe, and what takeovers have lost."""
+
+from collections.abc import Iterator, Sequence
+
+from meshswarm.actions.doctor.data_checks import check_backups
+from meshswarm.actions.doctor.finding import Level
+from meshswarm.api.dashboard.models.words import (
+    Age,
+    Link,
+    Sentence,
+    Stress,
+    Tone,
+    as_sentence,
+    in_words,
+    listed,
+    service_link,
+)
+from meshswarm.control.explain.standby import findings
+from meshswarm.control.explain.standby_losses import (
+    LOSS_ALERT_MS,
+    LOSS_TOLD_MS,
+    lost_ms_of,
+    recent_losses,
+    switched,
+    writes_in_words,
+)
+from meshswarm.model.standby import TakeoverKind, VolumeSet
+from meshswarm.store.lookups import backups
+from meshswarm.store.lookups.standby import sets_by_volume, sorted_sets
+from meshswarm.store.lookups.volume_backups import is_lost
+from meshswarm.store.view import View
+
+DATA_PAGE = "/ui/volumes"
+
+
+def about_losses(
+    view: View, sets: Sequence[VolumeSet], now_ms: int, within_ms: int = LOSS_ALERT_MS
+) -> Iterator[Sentence]:
+    """Yield a sentence for each set whose takeover has lost writes within this time."""
+    for row in sets:
+        for last in (one for one in recent_losses(row, now_ms)[-1:] if not row.is_ended):
+            if now_ms < last.at_ms + within_ms:
+                users = [service_link(name) for name in row.services if name in view.service_ids]
+                who = listed(users or [Link(row.title, DATA_PAGE)])
+                amount = Stress(f"lost {writes_in_words(lost_ms_of(last), last.copied_ms)}")
+                yield Sentence(Tone.WARN, (*who, " ", amount, " ", Age(last.at_ms), " ago."))
+
+
+def about_takeovers(view: View, now_ms: int) -> Iterator[Sentence]:
+    """Yield a sentence for each takeover from a lost node in the last hour that lost nothing."""
+    for row in sorted_sets(view):
+        last = row.last_switch
+        is_new = last and last.kind is TakeoverKind.LOST and now_ms < last.at_ms + LOSS_ALERT_MS
+        if last and is_new and last.lost_ms == 0:
+            yield Sentence(Tone.OK, (f"{switched(view, row, last)}, ", Age(last.at_ms), " ago."))
+
+
+def about_data(view: View, now_ms: int) -> list[Sentence]:
+    """Return whether the data is safe, and then the reasons.
+
+    Data is safe if neither its copies nor its backups have a finding, the last scheduled backup
+    has all of it, and the last drill has restored all of it.
+    """
+    used = [one for one in backups.data_in(view) if one.services]
+    wanted = [one for one in used if not one.is_excluded]
+    risks = [*_risks(view, now_ms, [one.name for one in used])]
+    losses = [*about_losses(view, sorted_sets(view), now_ms, LOSS_TOLD_MS)]
+    proofs = [*about_last_backup(view)]
+    if lost := [one.name for one in used if one.node_id and is_lost(view, one.node_id)]:
+        lead = (f"The data in {in_words(lost)} is ", Stress("out of reach"), ".")
+        return [Sentence(Tone.DOWN, lead), *losses, *risks, *proofs]
+    if losses:
+        return [*losses, *risks, *proofs]
+    if any(one.tone is Tone.WARN for one in risks):
+        return [Sentence(Tone.WARN, ("Your data is ", Stress("at risk"), ".")), *risks, *proofs]
+    if not wanted:
+        lead_text = "No volume needs a backup." if used else "No service uses a named volume."
+        return [Sentence(Tone.OK, (lead_text,)), *_limits(view, used)]
+    doubts = [*risks, *_doubts(view, wanted)]
+    but = ", except what you exclude" if any(one.is_excluded or one.skipped for one in used) else ""
+    first = "Your data is not fully protected yet." if doubts else f"Your data is safe{but}."
+    return [Sentence(Tone.OK, (first,)), *doubts, *proofs, *_limits(view, used)]
+
+
+def _risks(view: View, now_ms: int, volumes: Sequence[str]) -> Iterator[Sentence]:
+    """Yield what `doctor` says of copies and backups. Work under way has no colour."""
+    names = {*volumes, *view.service_ids, *view.node_ids}
+
+    def said(tone: Tone, text: str, command: str) -> Sentence:
+        return Sentence(tone, (), as_sentence(text, names) + (command and f" `{command}`"))
+
+    past = {switched(view, row, one) for row in view.volume_sets.values() for one in row.history}
+    for one in (one for one in findings(view, now_ms) if one.text not in past):
+        yield said(
+            Tone.WARN if one.is_trouble and not one.is_loss else Tone.OK, one.text, one.command
+        )
+    for finding in check_backups(view, now_ms):
+        if finding.level is not Level.OK:
+            yield said(Tone.WARN, finding.what, finding.hint)
+
+
+def _doubts(view: View, wanted: Sequence[backups.Data]) -> Iterator[Sentence]:
+    """Yield what lacks for calling the data safe, although nothing has failed."""
+    plan = backups.plan_of(view)
+    last = next((one for one in backups.newest_first(view) if one.ended_at_ms), None)
+    drills = (one for one in view.restores.values() if one.is_drill and one.is_over)
+    tried = {name for one in drills if not one.failure for name in one.names}
+    if plan is None:
+        text = "Only backup files on nodes are scheduled. `meshswarm backup ls` lists them."
+    elif not plan.schedule:
+        text = "Backups have no schedule. `meshswarm backup enable --schedule CRON` sets one."
+    elif lacks := [one.name for one in wanted if not (last and backups.part_for(last, one))]:
+        text = f"The last backup lacks {in_words(lacks)}."
+    elif last and (torn := [one.name for one in last.parts if one.is_torn]):
+        text = (
+            f"{in_words(torn)} changed while the last backup read it, so its files may not match."
+        )
+    elif last and last.started_at_ms < plan.since_ms:
+        text = "No backup has been made since the settings of backups changed."
+    elif untried := [one.name for one in wanted if one.name not in tried]:
+        text = f"No drill has shown yet that {in_words(untried)} can be restored."
+    else:
+        return
+    yield Sentence(Tone.OK, (), text)
+
+
+def about_last_backup(view: View) -> Iterator[Sentence]:
+    """Yield the ages of the last whole backup, and of the last drill if it has passed."""
+    last = next((one for one in backups.newest_first(view) if one.is_whole), None)
+    drills = [one for one in view.restores.values() if one.is_drill]
+    if last is not None:
+        passed_ms = min((0 if one.failure else one.ended_at_ms for one in drills), default=0)
+        drill = (", and the last drill passed ", Age(passed_ms), " ago") if passed_ms else ()
+        yield Sentence(
+            Tone.OK, ("The last whole backup began ", Age(last.started_at_ms), " ago", *drill, ".")
+        )
+
+
+def _limits(view: View, used: Sequence[backups.Data]) -> Iterator[Sentence]:
+    """Yield what the owner has chosen not to protect."""
+    single = (one for one in used if one.node_id and one.name not in sets_by_volume(view))
+    if names := in_words(one.name for one in single if not one.is_excluded):
+        yield Sentence(
+            Tone.OK,
+            (),
+            f"Without a standby, a lost disk costs {names} all writes since the last backup.",
+        )
+    left_out = (one for one in used if one.is_excluded or one.skipped)
+    if names := in_words(
+        one.name if one.is_excluded else f"folders of {one.name}" for one in left_out
+    ):
+        yield Sentence(Tone.OK, (), f"You have excluded {names} from backups.")

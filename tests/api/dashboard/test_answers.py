@@ -1,0 +1,258 @@
+"""What the overview leads with, when data counts as safe, and how a stack shows its revisions."""
+
+import re
+
+import pytest
+from attrs import evolve
+
+from meshswarm.api.dashboard.lists.choice import list_page
+from meshswarm.api.dashboard.models.data import about_data
+from meshswarm.api.dashboard.models.overview import Filter, flag, overview
+from meshswarm.api.dashboard.models.service_page import service_page
+from meshswarm.api.dashboard.models.survey import Scene, surveyed
+from meshswarm.api.dashboard.models.usage import Usage
+from meshswarm.api.dashboard.models.week import week_of
+from meshswarm.api.dashboard.rendering import render
+from meshswarm.children.buttons import actions_for
+from meshswarm.model.access import Access, AccessRole
+from meshswarm.model.autoscale import Scaling, Step, StepReason
+from meshswarm.model.backup import EXCLUDE, RestorePhase
+from meshswarm.model.entry import ENTRY
+from meshswarm.model.standby import CopyState, Standby
+from meshswarm.model.task import Reason, TaskState
+from meshswarm.model.vitals import Point, Requests
+from meshswarm.store.topics.backups import BeginRestores
+from tests.support.builders import NOW_MS
+from tests.support.clusters_shown import DAY_S, LED, LOST, calm, empty
+from tests.support.git_world import GitWorld
+from tests.support.shop_shown import CRASH, PART, after_bad_release, after_power_cut, shop
+
+ADMIN = Access()
+SAFE, RISK, NOT_YET = (f"Your data is {x}." for x in ("safe", "at risk", "not fully protected yet"))
+LOSS = "shop_db lost at most 12 s of writes AGE ago."
+
+
+def scene(home, later_s=0, **usage):
+    return Scene(surveyed(home.view(), NOW_MS + 1_000 * later_s), LED, Usage(**usage))
+
+
+def says(home, later_s=0):
+    return [str(one) for one in overview(scene(home, later_s), Filter()).says]
+
+
+def changed(home, key, **fields):
+    home.rows[key] = evolve(home.rows[key], **fields)
+    return home
+
+
+def verdict(home, later_s=0):
+    return [str(one) for one in about_data(home.view(), NOW_MS + 1_000 * later_s)]
+
+
+def sections(page):
+    return {one.title: one for one in page.sections}
+
+
+def test_five_tabs_and_the_lines_below_them_lead_to_all_pages():
+    frame = {"who": "ada", "cluster": "c", "manager": "m", "has_session": False, "now_ms": 0}
+
+    def links(nav, label):
+        html = render("base.html", ADMIN, nav=nav, **frame)
+        own = re.search(f'<nav[^>]*aria-label="{label}">(.*?)</nav>', html, re.DOTALL)
+        return re.findall(r'href="/ui/(.*?)"', own[1])
+
+    assert ["", "stacks", "volumes", "hosts", "events"] == links("overview", "Pages")
+    assert ["stacks", "routes", "git", "secrets", "deploy"] == links("git", "Apps")
+    assert ["hosts", "what-if", "users"] == links("users", "Cluster")
+    assert ["events", "logs"] == links("logs", "Activity")
+
+
+def test_lost_writes_come_before_the_dead_node_and_that_before_the_entry():
+    home = after_power_cut()
+    first, second = says(home)
+    assert (f"{LOSS} Every service runs.", "garage went down") == (first, second[:16])
+    assert ("warn", "writes lost") == flag(scene(home))
+    assert says(home, later_s=3_600)[0].startswith("garage went down")
+    assert ("warn", "1 node down") == flag(scene(home, later_s=3_600))
+    assert "with a loss of at most 12 s" in scene(home).survey.events[0].words
+
+
+def test_a_takeover_without_loss_is_told_below_the_dead_node():
+    first, *_, last = says(after_power_cut(lost_ms=0))
+    assert first.startswith("garage went down")
+    assert "cellar has taken shop_data over from garage, without loss, AGE ago." == last
+
+
+def test_a_service_that_is_down_now_comes_before_lost_writes():
+    home = after_power_cut()
+    home.reject(home.rows["id-shop_web"], Reason.PULL_FAILED, "timed out", 9)
+    assert (says(home)[0].startswith("shop_web has been down"), says(home)[2]) == (True, LOSS)
+
+
+def test_a_missing_replica_of_the_entry_is_the_answer_if_nothing_else_is_wrong():
+    home = shop()
+    home.end(home.live(home.rows[f"id-{ENTRY}"])[0], TaskState.FAILED, 3, Reason.EXITED, "exit 1")
+    assert says(home)[0].startswith(f"{ENTRY} has been 1 replica short")
+    assert ("warn", "1 short") == flag(scene(home))
+
+
+def test_all_is_not_well_while_an_alert_fires():
+    home = changed(shop(), ("backup", 0), failure="the bucket is full")
+    page = overview(scene(home), Filter())
+    assert re.fullmatch(r"The backup of .* failed\. Every service runs\.", str(page.says[0]))
+    ((kind, message),) = (row.cells for row in page.alerts.rows)
+    assert ("Backup failed", True) == (kind, message.endswith("the bucket is full."))
+    assert (("warn", "1 alert"), RISK) == (flag(scene(home)), str(page.data[0]))
+
+
+def test_alerts_do_not_quote_a_repository():
+    world = GitWorld("1a2b3c4d5e6f")
+    world.refuse("9f8e7d6c5b4a", "compose.yml:4: hunter2 is not a valid port")
+    page = overview(Scene(surveyed(world.view, world.now_ms), LED), Filter())
+    assert ["Commit failed shop is out of step with git."] == [str(x) for x in page.alerts.rows]
+
+
+@pytest.mark.parametrize(
+    ("requests", "figures", "tone"),
+    [
+        (Requests(per_s=28.4, error_share=0.002, p95_ms=41), "28/s 0.2 % 41 ms", "ok"),
+        (Requests(per_s=0.5, error_share=1, p95_ms=3), "0.50/s 100 % 3 ms", "warn"),
+        (Requests(per_s=0, error_share=0, p95_ms=0), "none", "ok"),
+        (None, "", "ok"),
+    ],
+)
+def test_an_app_has_its_address_requests_and_errors(requests, figures, tone):
+    (row,) = overview(scene(shop(), requests={"id-shop_web": requests}), Filter()).apps.rows
+    assert f"shop_web https://shop.example.org {figures}".strip() == str(row).strip()
+    assert tone == row.tone
+
+
+def test_autoscaling_does_not_hide_the_events_of_others():
+    home, load = calm(), {"before": 1, "after": 2, "reason": StepReason.LOAD, "message": "cpu"}
+    steps = tuple(Step(number=n, at_ms=NOW_MS - 10 + n, **load) for n in range(10))
+    home.rows["steps"] = Scaling(service_id="id-edge_metrics", steps=steps)
+    assert 2 == sum(one.event == "autoscaled" for one in scene(home).survey.events)
+
+
+def test_safe_data_names_its_last_backup_and_drill():
+    proof = "The last whole backup began AGE ago, and the last drill passed AGE ago."
+    assert [SAFE, proof] == verdict(shop())
+    assert ["No service uses a named volume."] == verdict(empty())
+
+
+@pytest.mark.parametrize(
+    ("key", "fields", "first", "reason"),
+    [
+        (("backup", 0), {"failure": "no room"}, RISK, "failed: no room"),
+        (("backup", 0), {"parts": (evolve(PART, has_shrunk=True),)}, RISK, "has only"),
+        (("backup", 0), {"parts": (evolve(PART, is_torn=True),)}, NOT_YET, "changed while"),
+        (("backup", 0), {"parts": ()}, NOT_YET, "The last backup lacks shop_data."),
+        ("drill", {"failure": "it crashed"}, RISK, "The drill of shop_db failed"),
+        ("drill", {"parts": ()}, NOT_YET, "No drill has shown"),
+        ("drill", {"phase": RestorePhase.TRYING, "ended_at_ms": 0}, NOT_YET, "No drill has shown"),
+        ("plan", {"is_enabled": False}, RISK, "Backups are disabled"),
+        ("plan", {"is_held": True}, RISK, "on hold"),
+        ("plan", {"schedule": ""}, NOT_YET, "no schedule"),
+        ("plan", {"since_ms": NOW_MS}, NOT_YET, "No backup has been made since"),
+        ("set", {"standbys": ()}, RISK, "shop_data has no standby"),
+        ("set", {"standbys": (Standby(node_id="id-attic"),)}, NOT_YET, "cannot take over yet"),
+        (
+            "set",
+            {"standbys": (Standby(node_id="id-attic", state=CopyState.BEHIND),)},
+            RISK,
+            "behind",
+        ),
+    ],
+)
+def test_one_flaw_keeps_the_data_from_being_called_safe(key, fields, first, reason):
+    said = verdict(changed(shop(), key, **fields))
+    assert (first, True) == (said[0], reason in said[1]), said
+
+
+def test_time_lost_nodes_and_lost_writes_end_the_safety():
+    assert RISK == verdict(shop(), later_s=3 * DAY_S)[0] == verdict(calm())[0]
+    for node, first in (("attic", RISK), ("garage", "The data in shop_data is out of reach.")):
+        home = shop()
+        home.lose(node, 30)
+        assert first == verdict(home)[0]
+    assert LOSS == verdict(after_power_cut(), later_s=7_200)[0]
+    assert SAFE == verdict(after_power_cut(lost_ms=0))[0]
+    without_leader = evolve(scene(shop()), quorum=LOST)
+    assert "safe" not in repr(list_page(without_leader, "volumes", ADMIN).says)
+    assert not overview(without_leader, Filter()).data
+
+
+def test_safe_data_names_what_its_owner_does_not_protect():
+    home = shop()
+    del home.rows["set"]
+    assert "without a standby or a dump" in verdict(home)[1]
+    db = home.rows["id-shop_db"].spec
+    task = evolve(db.task, image="files", mounts=(evolve(db.task.mounts[0], target="/files"),))
+    changed(home, "id-shop_db", spec=evolve(db, task=task, labels={EXCLUDE: "shop_data/tmp"}))
+    first, _, single, excluded = verdict(home)
+    assert "Your data is safe, except what you exclude." == first
+    assert "a lost disk costs shop_data all writes since the last backup" in single
+    assert "You have excluded folders of shop_data from backups." == excluded
+
+
+def test_the_page_on_data_has_takeovers_drills_snapshots_and_buttons_for_admins():
+    page = list_page(scene(after_power_cut()), "volumes", ADMIN)
+    shown = sections(page)
+    assert ["Volumes", "Takeovers", "Last drill", "Backups", "Snapshots"] == list(shown)
+    assert "Lost writes: cellar has taken shop_data over" in str(shown["Takeovers"].rows[0])
+    assert "Passed: shop_db ran on the restored data." in str(shown["Last drill"].rows[0])
+    assert ["meshswarm backup run", "meshswarm backup drill"] == [x.command for x in page.buttons]
+    assert not any(one.is_for(Access(role=AccessRole.DEPLOY)) for one in page.buttons)
+    assert [] == list_page(scene(changed(shop(), "plan", is_held=True)), "volumes", ADMIN).buttons
+
+
+async def test_the_button_for_a_drill_begins_one():
+    proposed = []
+
+    class Cluster:
+        async def read(self, *_):
+            return shop().view()
+
+        async def propose(self, command):
+            proposed.append(command)
+
+    await actions_for(Cluster(), {}, print)["backup-drill"]()
+    (command,) = proposed
+    assert isinstance(command, BeginRestores)
+    assert [(True, ("shop_data",))] == [(one.is_drill, one.names) for one in command.restores]
+
+
+def test_a_failed_revision_is_marked_and_offers_its_return_only_once_it_is_opened():
+    def rows(**chosen):
+        page = list_page(scene(shop()), "stack", ADMIN, name="shop", **chosen)
+        return [(x.tone, x.button and x.button.label) for x in sections(page)["Revisions"].rows]
+
+    assert [("ok", None), ("warn", None), ("ok", "Roll back to 1")] == rows()
+    assert ("warn", "Roll back to 2 anyway") == rows(revision=2)[1]
+
+
+def test_a_stack_whose_release_failed_advises_the_last_good_revision():
+    home = changed(after_bad_release(), ("revision", 3), outcome=shop().rows["revision", 2].outcome)
+    page = list_page(scene(home), "stack", ADMIN, name="shop")
+    assert f"Revision 4 failed: {CRASH}" == str(page.says[1])
+    assert ("Roll back to 1", True) == (page.buttons[0].label, page.buttons[0].is_advised)
+    del home.rows["id-shop_web", "rollout"]
+    said = list_page(scene(home), "stack", ADMIN, name="shop").says[0]
+    assert ("warn", "The last release of shop failed.") == (said.tone, str(evolve(said, rest="")))
+
+
+def test_a_column_without_content_is_left_out():
+    services = sections(list_page(scene(shop()), "stack", ADMIN, name="shop"))["Services"]
+    assert ["Service", "Run", "Answers at"] == [services.heads[at] for at in services.columns]
+
+
+def test_a_service_leads_with_its_lost_writes_and_marks_the_replica_that_failed():
+    said = service_page(scene(after_power_cut()), "shop_db").says[0]
+    assert ("warn", f"{LOSS} Its replica serves.") == (said.tone, str(said))
+    steps = service_page(scene(after_bad_release()), "shop_web").progress.steps
+    assert ["failed", "later"] == [kind for kind, _ in steps]
+
+
+def test_the_curves_of_the_week_stand_in_for_those_that_are_not_measured_yet():
+    page = service_page(scene(shop(), weeks={"service/shop_web": week_of([Point(0)])}), "shop_web")
+    assert (0, 2) == (len(page.curves), len(page.week.curves))
