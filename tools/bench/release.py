@@ -8,6 +8,7 @@ server with a health check. A release changes the version with which the servers
 
 changed      a release with the default `update_config`
 start_first  a release with `order: start-first`
+served       the same with published ports and a client; only meshswarm, whose ports need no IPVS
 unchanged    the same file again
 detached     the same file again, without a wait: the default of `docker stack deploy`
 
@@ -15,10 +16,12 @@ Each figure is a line with the medians and their ratio. It counts from the start
 
 only_new     until the last container of the old version has ended, as its engine reports it
 returns      until the command returns; Docker's gets `--detach=false`, except in `detached`
+most_on_host the most replicas of one service on one host afterwards; 1 is an even spread
+failed       the requests that failed, of 50 a second
 
-No request passes a load balancer, since Swarm's needs IPVS, which not every kernel has. Instead
-each container is asked for its version after the release. The image is on all hosts, and neither
-side asks a registry.
+Only in `served` do requests pass a load balancer, since Swarm's needs IPVS, which not every kernel
+has. Each container is asked for its version after the release. The image is on all hosts, and
+neither side asks a registry. `--timeline` prints what the engines did for the service `web`.
 """
 
 import argparse
@@ -32,7 +35,11 @@ import time
 from collections import defaultdict
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
+from functools import partial
+from http import HTTPStatus
+from http.client import HTTPConnection, HTTPException
+from operator import itemgetter
 
 from docker.errors import NotFound
 
@@ -43,45 +50,56 @@ from tools.bench.lab import command, emit, say
 from tools.bench.swarm import NAMES, PATIENCE_S, Ours, Swarm
 from tools.rig.engine import Engine, engine_obstacle
 from tools.rig.fleet import Fleet, fleet
+from tools.rig.traffic import load
 
 SERVICES = ("api", "web", "worker")
 REPLICAS = 3
-CASES = ("changed", "start_first", "unchanged", "detached")
+CASES = ("changed", "start_first", "unchanged", "detached", "served")
 SHORT_CASES = ("changed", "unchanged")
 SIDES = ("swarm", "meshswarm")
-LABEL = "bench.side"
+LABEL, SERVICE_LABEL = "bench.side", "bench.service"
+FIRST_PORT = 18_080
+STEPS = ["create", "start", "health_status", "kill", "die"]
+"""The engine's events in a timeline."""
 
 ASK = ["wget", "-qO-", "http://127.0.0.1:8080/"]
 SERVE = "echo $$VERSION > /tmp/index.html; trap exit TERM; httpd -f -p 8080 -h /tmp & wait"
 """The shell ends at SIGTERM. As the first process, the server would ignore that signal."""
 
 Times = dict[str, dict[str, list[float]]]
-"""The seconds of each run, by figure and side."""
+"""The values of each run, by figure and side."""
 
 
-def compose_file(side: str, version: int, order: str | None) -> str:
+def compose_file(side: str, version: int, order: str | None, *, is_served: bool = False) -> str:
     """Return the app's file. The sides differ only in the label that finds their containers."""
     service = {
         "image": IMAGE,
         "command": ["sh", "-c", SERVE],
         "environment": {"VERSION": str(version)},
-        "labels": {LABEL: side},
         "healthcheck": {"test": ["CMD", *ASK], "interval": "2s", "timeout": "10s", "retries": 5},
         "deploy": {
             "replicas": REPLICAS,
-            "endpoint_mode": "dnsrr",
+            "endpoint_mode": "vip" if is_served else "dnsrr",
             **({"update_config": {"order": order}} if order else {}),
         },
     }
-    return json.dumps({"services": dict.fromkeys(SERVICES, service)})
+    services = {
+        name: service
+        | {"labels": {LABEL: side, SERVICE_LABEL: name}}
+        | ({"ports": [f"{port}:8080"]} if is_served else {})
+        for port, name in enumerate(SERVICES, FIRST_PORT)
+    }
+    return json.dumps({"services": services})
 
 
 class Side:
     """One orchestrator with its copy of the app."""
 
-    def __init__(self, hosts: Fleet, name: str) -> None:
+    def __init__(self, hosts: Fleet, name: str, *, tells_timeline: bool = False) -> None:
         self.hosts = hosts
         self.name = name
+        self._tells_timeline = tells_timeline
+        self._is_served = False
         self._file = hosts.folder / f"{name}.yml"
         self._version = 0
 
@@ -92,7 +110,12 @@ class Side:
         self._check()
 
     def run(self, case: str) -> dict[str, float]:
-        """Return the seconds of one run of the case, by figure."""
+        """Return the figures of one run of the case."""
+        if self._is_served != (case == "served"):
+            self._is_served = case == "served"
+            self.install()
+        if case == "served":
+            return self._served_release()
         if case in ("changed", "start_first"):
             return self._release("start-first" if case == "start_first" else None)
         before = self._containers()
@@ -108,16 +131,45 @@ class Side:
         self._write_next(order)
         with ThreadPoolExecutor(len(old)) as pool:
             ends = [pool.submit(end_of, engine, container) for container, engine in old.items()]
-            began = time.perf_counter()
+            began, began_at = time.perf_counter(), time.time_ns() / 1e9
             self._deploy()
             returned = time.perf_counter()
             ended = max(end.result() for end in ends)
         self._check()
-        return {"only_new": ended - began, "returns": returned - began}
+        if self._tells_timeline:
+            self._tell_timeline(began_at)
+        most = max(len(self._of(name, host)) for name in SERVICES for host in NAMES)
+        return {"only_new": ended - began, "returns": returned - began, "most_on_host": most}
+
+    def _served_release(self) -> dict[str, float]:
+        ports = range(FIRST_PORT, FIRST_PORT + len(SERVICES))
+        addresses = [self.hosts.rig.address(host) for host in NAMES]
+        with load([partial(get, address, port) for address in addresses for port in ports]) as seen:
+            figures = self._release("start-first")
+        return figures | {"failed": len(seen.failures), "answered": len(seen.answers)}
+
+    def _labels(self, service: str) -> list[str]:
+        return [f"{LABEL}={self.name}", f"{SERVICE_LABEL}={service}"]
+
+    def _of(self, service: str, host: str) -> list[dict[str, str]]:
+        """Return the service's running containers on one host."""
+        with self.hosts.engines[host].api() as api:
+            return list(api.containers(quiet=True, filters={"label": self._labels(service)}))
+
+    def _tell_timeline(self, began_at: float) -> None:
+        """Print the engines' events since the start of the command."""
+        filters, events = {"label": self._labels("web"), "event": STEPS}, []
+        for engine in self.hosts.engines.values():
+            with engine.api() as api:
+                events += api.events(began_at, time.time_ns() / 1e9, filters, decode=True)
+        for one in sorted(events, key=itemgetter("timeNano")):
+            name = one["Actor"]["Attributes"]["name"]
+            say(f"{one['timeNano'] / 1e9 - began_at:6.2f} s  {name}  {one['Action']}")
 
     def _write_next(self, order: str | None) -> None:
         self._version += 1
-        self._file.write_text(compose_file(self.name, self._version, order))
+        text = compose_file(self.name, self._version, order, is_served=self._is_served)
+        self._file.write_text(text)
 
     def _deploy(self, *, waits: bool = True) -> None:
         file, common = str(self._file), ("--resolve-image", "never")
@@ -157,6 +209,17 @@ def end_of(engine: Engine, container: str) -> float:
     return time.perf_counter()
 
 
+def get(address: str, port: int) -> dict[str, str]:
+    """Return the answer of a published port. Raises `OSError` if there is none."""
+    with closing(HTTPConnection(address, port, timeout=10)) as connection:
+        try:
+            connection.request("GET", "/")
+            answer = connection.getresponse()
+        except HTTPException as error:
+            return {"error": repr(error)}
+        return {"version" if answer.status == HTTPStatus.OK else "error": answer.read().decode()}
+
+
 def version_of(engine: Engine, container: str) -> str:
     """Return the answer of the container's web server."""
     with engine.api() as api:
@@ -171,19 +234,19 @@ async def form(hosts: Fleet) -> None:
         await Ours(hosts, client).is_whole()
 
 
-def compare(hosts: Fleet, cases: Sequence[str], runs: int, times: Times) -> None:
+def compare(hosts: Fleet, cases: Sequence[str], runs: int, times: Times, timeline: bool) -> None:
     """Run each case `runs` times on both sides, which take turns to go first, and fill `times`."""
     asyncio.run(form(hosts))
-    sides = [Side(hosts, name) for name in SIDES]
+    sides = [Side(hosts, name, tells_timeline=timeline) for name in SIDES]
     say("deploying the first version")
     with ThreadPoolExecutor() as pool:
         list(pool.map(Side.install, sides))
-    for turn in range(runs):
-        for case in cases:
-            for side in sides[:: -1 if turn % 2 else 1]:
-                for figure, took_s in side.run(case).items():
-                    times[f"{case}_{figure}"][side.name].append(took_s)
-                    say(f"run {turn + 1}/{runs}: {case}, {side.name}, {figure}: {took_s:.2f} s")
+    for case in cases:
+        for turn in range(runs):
+            for side in sides[-1:] if case == "served" else sides[:: -1 if turn % 2 else 1]:
+                for figure, value in side.run(case).items():
+                    times[f"{case}_{figure}"][side.name].append(value)
+                    say(f"run {turn + 1}/{runs}: {case}, {side.name}, {figure}: {value:.2f}")
 
 
 def show(figure: str, swarm: list[float], ours: list[float]) -> None:
@@ -194,9 +257,14 @@ def show(figure: str, swarm: list[float], ours: list[float]) -> None:
         swarm_s=round(statistics.median(swarm), 2),
         meshswarm_s=round(statistics.median(ours), 2),
         ratio=round(statistics.median(ours) / statistics.median(swarm), 2),
-        swarm_all=[round(each, 2) for each in swarm],
-        meshswarm_all=[round(each, 2) for each in ours],
+        swarm_all=rounded(swarm),
+        meshswarm_all=rounded(ours),
     )
+
+
+def rounded(values: Sequence[float]) -> list[float]:
+    """Return the values with two decimals."""
+    return [round(each, 2) for each in values]
 
 
 def main() -> None:
@@ -207,6 +275,7 @@ def main() -> None:
     parser.add_argument("--runs", type=int, help="default: 5, or 1 with --short")
     parser.add_argument("--only", choices=CASES, nargs="+")
     parser.add_argument("--short", action="store_true", help=f"only {' and '.join(SHORT_CASES)}")
+    parser.add_argument("--timeline", action="store_true", help="print the engines' events")
     wanted = parser.parse_args()
     if reason := engine_obstacle():
         parser.error(reason)
@@ -215,10 +284,12 @@ def main() -> None:
     times: Times = defaultdict(lambda: defaultdict(list))
     try:
         with fleet(*NAMES) as hosts:
-            compare(hosts, cases, wanted.runs or (1 if wanted.short else 5), times)
+            compare(hosts, cases, wanted.runs or (1 if wanted.short else 5), times, wanted.timeline)
     finally:
         for figure, sides in times.items():
-            if len(sides) == len(SIDES):
+            if figure.startswith("served") or figure.endswith("most_on_host"):
+                emit("release", figure, **{f"{x}_all": rounded(sides[x]) for x in sides})
+            elif len(sides) == len(SIDES):
                 show(figure, *(sides[name] for name in SIDES))
 
 

@@ -28,6 +28,7 @@ from meshswarm.control.scheduling.filters import (
 from meshswarm.control.scheduling.followers import followers_of, tasks_beside, with_followers
 from meshswarm.control.scheduling.loads import Load, more_of
 from meshswarm.control.scheduling.max_skew import skew_of
+from meshswarm.control.scheduling.outgoing import about_to_stop, outgoing
 from meshswarm.control.scheduling.preempt import lesser, make_room
 from meshswarm.control.scheduling.score import Score, Standing, recent_failures
 from meshswarm.control.scheduling.spread_tree import Path, branches
@@ -88,8 +89,9 @@ def place(state: PassState, service_id: ServiceId, drafts: Sequence[CreateTask])
         listed = recent_failures(tasks, revision, state.now_ms)
         return listed + finished.recent_failures(revision, state.now_ms)
 
-    replaced = _about_to_stop(state, service, tasks, drafts)
-    with state.as_stopping(replaced):
+    replaced = about_to_stop(state, service, tasks, drafts)
+    going = {task.id: task for task in (*replaced, *outgoing(state, service, tasks, drafts))}
+    with state.as_stopping(going.values()):
         for group in _groups(state, service, tasks, drafts, replaced):
             failures = failures_of(group.revision)
             members = _place_group(state, group, failures) if group.home else group.members
@@ -103,16 +105,6 @@ def place(state: PassState, service_id: ServiceId, drafts: Sequence[CreateTask])
     for group, members in left:
         if members:
             _leave_waiting(state, group, members)
-
-
-def _about_to_stop(
-    state: PassState, service: Service, tasks: Sequence[Task], drafts: Sequence[CreateTask]
-) -> list[Task]:
-    """Return the service's tasks that stop as soon as their successors are fetched."""
-    numbers = {task.slot for task in tasks if task.is_ahead}
-    numbers |= {draft.slot for draft in drafts if draft.desired is DesiredState.FETCHED}
-    rows = state.slots_of(service.id).rows_of(sorted(numbers))
-    return [task for task in rows if task.is_live and not task.is_ahead]
 
 
 def _wanting(state: PassState, service: Service, drafts: Sequence[CreateTask]) -> list[Task]:

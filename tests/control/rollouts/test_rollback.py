@@ -1,12 +1,18 @@
 """Old beside new, and the way back: what works is left alone, and what is restored is exact."""
 
+from collections import Counter
+
+import pytest
+
 from meshswarm.model.rollout import FailureAction, RolloutPhase, UpdateOrder
 from meshswarm.store.commands import (
     PauseRollout,
+    PutService,
     RestartService,
     ResumeRollout,
     RollBackService,
 )
+from tests.support.builders import service_spec
 from tests.support.shop import Shop
 
 BACK = FailureAction.ROLLBACK
@@ -165,3 +171,17 @@ def test_a_user_who_commands_what_cannot_be_is_told() -> None:
         error = shop.propose(command).error
         assert error is not None
         assert code == error.code
+
+
+@pytest.mark.parametrize("order", UpdateOrder)
+@pytest.mark.parametrize(("replicas", "parallelism"), [(3, 1), (3, 2), (6, 1), (6, 4), (6, 0)])
+def test_replicas_end_spread_over_the_nodes(order, replicas, parallelism):
+    shop = Shop(replicas, order=order, parallelism=parallelism)
+    shop.do(PutService(spec=service_spec("other", replicas=2)))  # so that the nodes differ in load
+    for version in ("one", "two", "three", "four"):
+        shop.deploy(version)
+        shop.settle()
+        web = shop.view.find_service("web")
+        live = [task for task in shop.view.tasks_of(web.id) if task.is_live]
+        assert {web.revision} == {task.revision for task in live}
+        assert [replicas // 3] * 3 == list(Counter(task.node_id for task in live).values())
