@@ -2,8 +2,9 @@
 
 A slot that has the current revision is *well* once its task has been running and healthy for long
 enough; until then it is *busy*. A rollout makes at most `parallelism` slots busy at a time, so a
-revision that keeps failing leaves the other slots as they are. Broken slots come first, since
-renewing them interrupts nothing.
+revision that keeps failing leaves the other slots as they are. As many more may be busy only
+because their old tasks are still stopping. Broken slots come first, since renewing them interrupts
+nothing.
 """
 
 import math
@@ -182,11 +183,12 @@ def _rollout_turns(
         return []
     standing = standing_of(state, service, slots, counted)
     room = _room(state, service, rollout, standing)
+    early_room = _room(state, service, rollout, standing, _winding_down(state, service, standing))
     spare = _spare(service, slots, standing)
     found: list[Turn] = []
     in_vain = 0
     for slot in standing.outdated:
-        if len(found) >= room or in_vain >= MAX_OBSTACLES:
+        if len(found) >= early_room or in_vain >= MAX_OBSTACLES:
             break
         working = slot.live if slot.live is not None and slot.live.is_healthy else None
         if working is not None and not state.may_replace(working):
@@ -195,9 +197,10 @@ def _rollout_turns(
         if against:
             in_vain += 1
             continue
+        # An early turn never stops first: both tasks may fit once the old tasks have ended.
+        if not start_first and (len(found) >= room or (working is not None and spare < 1)):
+            break
         if working is not None:
-            if not start_first and spare < 1:
-                break
             spare -= not start_first
             state.replaced.add(working.id)
         found.append(Turn(slot=slot, revision=service.revision, start_first=start_first))
@@ -217,10 +220,28 @@ def _spare(service: Service, slots: Sequence[Slot], standing: Standing) -> float
     return standing.all_well + standing.more_outdated + serving - 1
 
 
-def _room(state: PassState, service: Service, rollout: Rollout | None, standing: Standing) -> int:
-    """Return how many slots the rollout may renew now."""
+def _winding_down(state: PassState, service: Service, standing: Standing) -> int:
+    """Return how many busy slots the next turns need not wait for, at most `parallelism`.
+
+    Their new tasks have proved themselves, and the old ones only finish their requests and stop.
+    """
+    policy = policy_of(state.view, service)
+    if policy.delay_s or awaits_answers(state.view, service):
+        return 0
+    relieved = sum(
+        slot.live is not None and has_proved_itself(state, service, slot.live)
+        for slot in standing.busy
+        if not (slot.surplus or is_outdated(slot, service))
+    )
+    return 0 if runs_to_its_end(state.view, service) else min(relieved, policy.parallelism)
+
+
+def _room(
+    state: PassState, service: Service, rollout: Rollout | None, standing: Standing, more: int = 0
+) -> int:
+    """Return how many slots the rollout may renew now, if `more` busy slots do not count."""
     parallelism = policy_of(state.view, service).parallelism
-    room = parallelism - len(standing.busy) if parallelism else standing.all_outdated
+    room = parallelism + more - len(standing.busy) if parallelism else standing.all_outdated
     if rollout is None:
         return room
     if room > 0 and rollout.not_before_ms > state.now_ms:

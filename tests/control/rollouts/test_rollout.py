@@ -184,3 +184,27 @@ def test_an_old_task_that_works_stays_if_another_slot_takes_the_last_place(
 
 def _cpus(number: int) -> Resources:
     return Resources(nano_cpus=number * 1_000_000_000)
+
+
+def _beside_stopping(relieved, cpus=100, **policy):
+    """Return the slots that are renewed while the old tasks of the first slots still stop."""
+    only = node("n1", cpus=cpus)
+    update = UpdatePolicy(order=UpdateOrder.START_FIRST, **policy)
+    web = service("web", replicas=4, revision=2, update=update, reservations=_cpus(1))
+    tasks = [task(web, slot, only, revision=1) for slot in range(relieved + 1, 5)]
+    for slot in range(1, relieved + 1):
+        old = task(web, slot, only, revision=1, desired=DesiredState.SHUTDOWN)
+        new = task(web, slot, only, id=f"new{slot}", created_at_ms=NOW_MS, health=Health.HEALTHY)
+        tasks += [old, new]
+    return [c.slot for c in of_kind(decided(view([only], [web], tasks)), CreateTask)]
+
+
+def test_the_next_slot_starts_while_one_old_task_still_stops():
+    assert [2] == _beside_stopping(1)
+    assert [] == _beside_stopping(2)
+    assert [3, 4] == _beside_stopping(2, parallelism=2)
+
+
+def test_the_next_slot_waits_for_the_old_task_if_it_needs_its_room_or_a_delay():
+    assert [] == _beside_stopping(1, cpus=5)
+    assert [] == _beside_stopping(1, delay_s=1.0)

@@ -1,5 +1,7 @@
 """Whatever happens during rollouts: enough runs, not too much, and the way back is exact."""
 
+from collections import Counter
+
 import pytest
 from attrs import evolve
 from hypothesis import settings
@@ -223,7 +225,7 @@ class RolloutsHold(RuleBasedStateMachine):
         assert len(taken) <= allowed, f"{service.spec.name} took {sorted(taken)} away"
 
     def _check_surge(self, service: Service) -> None:
-        """At most so many slots have two started tasks as may be under way."""
+        """At most `parallelism` slots have two started tasks, and as many more a stopping one."""
         started: dict[str, int] = {}
         for task in self.world.view.tasks_of(service.id):
             if TaskState.STARTING <= task.status.state <= TaskState.RUNNING:
@@ -231,7 +233,9 @@ class RolloutsHold(RuleBasedStateMachine):
         doubled = [slot for slot, number in started.items() if number > 1]
         policy = POLICIES[service.spec.name]
         allowed = policy.parallelism if policy.order is UpdateOrder.START_FIRST else 0
-        assert len(doubled) <= allowed, f"{service.spec.name} doubled {doubled}"
+        live = Counter(_slot(x) for x in self.world.view.tasks_of(service.id) if x.is_live)
+        assert len(doubled) <= 2 * allowed, f"{service.spec.name} doubled {doubled}"
+        assert sum(live[slot] > 1 for slot in doubled) <= allowed
 
     def teardown(self) -> None:
         """Hosts are healed and rollouts resumed: each comes to its end, and everything runs."""
