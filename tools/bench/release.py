@@ -8,7 +8,8 @@ server with a health check. A release changes the version with which the servers
 
 changed      a release with the default `update_config`
 start_first  a release with `order: start-first`
-served       the same with published ports and a client; only meshswarm, whose ports need no IPVS
+eager        the same with `start_interval: 250ms`; only meshswarm, since Docker 20.10 ignores it
+served       `start_first` with published ports and a client; only meshswarm, which needs no IPVS
 unchanged    the same file again
 detached     the same file again, without a wait: the default of `docker stack deploy`
 
@@ -54,7 +55,8 @@ from tools.rig.traffic import load
 
 SERVICES = ("api", "web", "worker")
 REPLICAS = 3
-CASES = ("changed", "start_first", "unchanged", "detached", "served")
+CASES = ("changed", "start_first", "unchanged", "detached", "eager", "served")
+ONLY_OURS = ("eager", "served")
 SHORT_CASES = ("changed", "unchanged")
 SIDES = ("swarm", "meshswarm")
 LABEL, SERVICE_LABEL = "bench.side", "bench.service"
@@ -70,13 +72,16 @@ Times = dict[str, dict[str, list[float]]]
 """The values of each run, by figure and side."""
 
 
-def compose_file(side: str, version: int, order: str | None, *, is_served: bool = False) -> str:
+def compose_file(side: str, version: int, order: str | None, variant: str) -> str:
     """Return the app's file. The sides differ only in the label that finds their containers."""
+    is_served = variant == "served"
+    check = {"test": ["CMD", *ASK], "interval": "2s", "timeout": "10s", "retries": 5}
+    eager = {"start_period": "1m", "start_interval": "250ms"} if variant == "eager" else {}
     service = {
         "image": IMAGE,
         "command": ["sh", "-c", SERVE],
         "environment": {"VERSION": str(version)},
-        "healthcheck": {"test": ["CMD", *ASK], "interval": "2s", "timeout": "10s", "retries": 5},
+        "healthcheck": check | eager,
         "deploy": {
             "replicas": REPLICAS,
             "endpoint_mode": "vip" if is_served else "dnsrr",
@@ -99,7 +104,7 @@ class Side:
         self.hosts = hosts
         self.name = name
         self._tells_timeline = tells_timeline
-        self._is_served = False
+        self._variant = ""
         self._file = hosts.folder / f"{name}.yml"
         self._version = 0
 
@@ -111,13 +116,13 @@ class Side:
 
     def run(self, case: str) -> dict[str, float]:
         """Return the figures of one run of the case."""
-        if self._is_served != (case == "served"):
-            self._is_served = case == "served"
+        if (variant := case if case in ONLY_OURS else "") != self._variant:
+            self._variant = variant
             self.install()
         if case == "served":
             return self._served_release()
-        if case in ("changed", "start_first"):
-            return self._release("start-first" if case == "start_first" else None)
+        if case in ("changed", "start_first", "eager"):
+            return self._release(None if case == "changed" else "start-first")
         before = self._containers()
         began = time.perf_counter()
         self._deploy(waits=case != "detached")
@@ -168,7 +173,7 @@ class Side:
 
     def _write_next(self, order: str | None) -> None:
         self._version += 1
-        text = compose_file(self.name, self._version, order, is_served=self._is_served)
+        text = compose_file(self.name, self._version, order, self._variant)
         self._file.write_text(text)
 
     def _deploy(self, *, waits: bool = True) -> None:
@@ -243,7 +248,7 @@ def compare(hosts: Fleet, cases: Sequence[str], runs: int, times: Times, timelin
         list(pool.map(Side.install, sides))
     for case in cases:
         for turn in range(runs):
-            for side in sides[-1:] if case == "served" else sides[:: -1 if turn % 2 else 1]:
+            for side in sides[-1:] if case in ONLY_OURS else sides[:: -1 if turn % 2 else 1]:
                 for figure, value in side.run(case).items():
                     times[f"{case}_{figure}"][side.name].append(value)
                     say(f"run {turn + 1}/{runs}: {case}, {side.name}, {figure}: {value:.2f}")
@@ -287,7 +292,7 @@ def main() -> None:
             compare(hosts, cases, wanted.runs or (1 if wanted.short else 5), times, wanted.timeline)
     finally:
         for figure, sides in times.items():
-            if figure.startswith("served") or figure.endswith("most_on_host"):
+            if figure.startswith(ONLY_OURS) or figure.endswith("most_on_host"):
                 emit("release", figure, **{f"{x}_all": rounded(sides[x]) for x in sides})
             elif len(sides) == len(SIDES):
                 show(figure, *(sides[name] for name in SIDES))

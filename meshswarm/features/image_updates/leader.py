@@ -34,7 +34,9 @@ async def keep_images_current(manager: ManagerNode, endpoint: Endpoint) -> None:
         await asyncio.sleep(LOOK_S)
         try:
             if manager.driver.core.leads and _has_work(manager.driver.feed.view, now_ms()):
+                log.info("a check or release of new images begins")
                 await run_work(PROGRAM, WORK, {}, take, acting)
+                log.info("the check or release of new images has ended")
         except Exception:  # a manager is worth more than new images
             log.exception("cannot look after new images")
             await asyncio.sleep(AFTER_ERROR_S)
