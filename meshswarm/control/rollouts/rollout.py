@@ -19,6 +19,7 @@ from meshswarm.control.rollouts.turns import (
     key_of,
     policy_of,
     standing_of,
+    trial_ms,
 )
 from meshswarm.control.services.crash_loops import watch_s
 from meshswarm.control.services.dependencies import held_since_ms, runs_to_its_end
@@ -191,8 +192,8 @@ def _has_failed(state: PassState, task: Task, policy: UpdatePolicy) -> bool:
     """Return whether the end of this task counts as a failure of its revision.
 
     It does not if somebody stopped the task, if it was lost with its node or completed as its
-    restart policy expects, or if it ended by itself long after its start and nobody waits for it to
-    complete.
+    restart policy expects, or if it ended by itself after `monitor`, had proved itself, and nobody
+    waits for it to complete.
     """
     status = task.status
     if task.desired > DesiredState.RUNNING or status.state is TaskState.LOST:
@@ -208,7 +209,8 @@ def _has_failed(state: PassState, task: Task, policy: UpdatePolicy) -> bool:
         return True
     if runs_to_its_end(state.view, state.view.services[task.service_id]):
         return True
-    return status.since_ms - status.started_at_ms < policy.monitor_s * 1_000
+    watched_ms = max(policy.monitor_s * 1_000, trial_ms(task, policy) or 0)
+    return status.since_ms - status.started_at_ms < watched_ms
 
 
 def _healthy_by_ms(

@@ -381,12 +381,18 @@ def settles_at_ms(task: Task, policy: UpdatePolicy, now_ms: int) -> int | None:
     healthy."""
     if not task.is_healthy:
         return None
+    needed_ms = trial_ms(task, policy)
+    return 0 if needed_ms is None else began_ms(task, now_ms) + needed_ms
+
+
+def trial_ms(task: Task, policy: UpdatePolicy) -> int | None:
+    """Return how long the task must run to prove itself; None if its health check is proof."""
     least_ms = SETTLE_MS
     if policy.min_healthy_s is not None:
         least_ms = round(policy.min_healthy_s * 1_000)
     elif task.status.health is Health.HEALTHY and task.attempt == 0:
-        return 0
-    return began_ms(task, now_ms) + (least_ms << min(task.attempt, MAX_DOUBLINGS))
+        return None
+    return least_ms << min(task.attempt, MAX_DOUBLINGS)
 
 
 def is_settled(state: PassState, task: Task) -> bool:

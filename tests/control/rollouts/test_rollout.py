@@ -6,7 +6,7 @@ from meshswarm.control.rollouts.turns import SETTLE_MS
 from meshswarm.model.network import Port
 from meshswarm.model.node import NodeState
 from meshswarm.model.resources import Resources
-from meshswarm.model.rollout import UpdateOrder, UpdatePolicy
+from meshswarm.model.rollout import RolloutPhase, UpdateOrder, UpdatePolicy
 from meshswarm.model.service import Comparison, Constraint, Mode, Revision, Service
 from meshswarm.model.task import DesiredState, Health, Reason, Task, TaskState
 from meshswarm.store.commands import CreateTask, PutService, ScaleService, SetDesired
@@ -14,6 +14,7 @@ from meshswarm.store.view import Table
 from tests.support.builders import NOW_MS, node, service, service_spec, task, task_spec, view
 from tests.support.deciding import carried_out, decided, of_kind
 from tests.support.model_world import ModelWorld
+from tests.support.shop import Shop
 
 N1, N2, N3 = node("n1"), node("n2"), node("n3")
 WEB = service("web", replicas=3, revision=2)
@@ -208,3 +209,28 @@ def test_the_next_slot_starts_while_one_old_task_still_stops():
 def test_the_next_slot_waits_for_the_old_task_if_it_needs_its_room_or_a_delay():
     assert [] == _beside_stopping(1, cpus=5)
     assert [] == _beside_stopping(1, delay_s=1.0)
+
+
+@pytest.mark.parametrize(
+    ("policy", "attempt", "ran_ms", "has_failed"),
+    [
+        ({"monitor_s": 1.0}, 0, 1_500, True),
+        ({"min_healthy_s": 30.0}, 0, 10_000, True),
+        ({}, 2, 6_000, True),
+        ({}, 0, 6_000, False),
+    ],
+)
+def test_a_task_that_ends_before_it_has_proved_itself_has_failed(
+    policy, attempt, ran_ms, has_failed
+):
+    shop = Shop(3, **policy)
+    shop.begins()
+    shop.deploy("b")
+    for number in range(attempt + 1):
+        shop.until(lambda: 2 in shop.running())
+        new = min((x for x in shop.of_revision(2) if x.is_healthy), key=lambda x: x.slot)
+        assert (number, RolloutPhase.UPDATING) == (new.attempt, shop.rollout.phase)
+        shop.now_ms += ran_ms
+        shop.report(new, TaskState.FAILED)
+    shop.control()
+    assert has_failed == shop.is_at(RolloutPhase.PAUSED)
