@@ -242,7 +242,7 @@ def test_a_dropped_table_and_the_whole_database_come_back(reader: Owner) -> None
     rows = reader.rows()
     reader.mark_time()
     reader.sql("drop table visits")
-    assert "KIND" in reader.follow("restore", "See what you have")
+    assert "repository" in reader.follow("restore", "See what you have")
     reader.follow("restore", "A table was dropped")
     assert rows == reader.rows()
     reader.sql("truncate visits")
@@ -250,22 +250,24 @@ def test_a_dropped_table_and_the_whole_database_come_back(reader: Owner) -> None
     assert rows == reader.rows()
 
 
-def test_a_release_goes_back_without_and_with_its_data(reader: Owner) -> None:
-    app = reader.folder / "web/app.py"
-    source = app.read_text()
+def test_releases_go_back_with_and_without_their_data(reader: Owner) -> None:
+    app, file = reader.folder / "web/app.py", reader.folder / "compose.yaml"
+    source, keys = app.read_text(), file.read_text()
     app.write_text(source.replace("Visit number", "Hello number"))
     reader.follow("release", "Release a change")
     assert "Hello number" in reader.visit()
-    assert "Say hello" in reader.follow("release", "Go back")
-    assert "Visit number" in reader.visit()
 
     rows = reader.rows()
-    reader.follow("release", "Release a change")
+    file.write_text(keys.replace("pg_isready", "pg_isready --quiet"))  # quicker than a new `web`
+    reader.shell("meshswarm up -d")
     reader.sql("truncate visits")
     reader.follow("restore", "A release has damaged the data")
     assert rows == reader.rows()
-    assert "Visit number" in reader.visit()
+
+    assert "Say hello" in reader.follow("release", "Go back")
+    assert f"Visit number {len(rows) + 1}" in reader.visit()
     app.write_text(source)
+    file.write_text(keys)
 
 
 def test_the_password_changes_the_quick_way(reader: Owner) -> None:
@@ -277,8 +279,8 @@ def test_the_password_changes_the_quick_way(reader: Owner) -> None:
 
 
 def test_the_password_changes_without_a_failed_request(reader: Owner) -> None:
-    reader.follow("password", "PostgreSQL, without a failed request")
     old, database = reader.password(), reader.tasks("shop_db")
+    reader.follow("password", "PostgreSQL, without a failed request")
     address, trust = (reader.site["a"].address, 443), reader.pebble.trust
     with load(partial(get, address, DOMAIN, tls=trust, timeout_s=30)) as answers:
         eventually(lambda: len(answers) > 0)

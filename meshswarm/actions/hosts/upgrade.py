@@ -46,7 +46,7 @@ def _obstacles(facts: Facts, goal: Goal, health: Health, may_repair: bool) -> It
         yield "it has no node of this cluster"
         return
     if not facts.unit:
-        yield "its node is not the service meshswarm: `meshswarm help upgrade` says what to do"
+        yield "its node is not the service meshswarm: see `meshswarm help upgrade-notes`"
     yield from checks.against_install(facts, goal)
     # An earlier release may not open the node's data.
     if checks.is_newer(version := health.version_of(member.id), goal):

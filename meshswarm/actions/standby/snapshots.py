@@ -250,7 +250,7 @@ def snapshots_for(
     if not found:
         raise Conflict(
             f"stack {stack.name} has no volume with a standby, and so no snapshots",
-            hint="leave --with-data out, or restore a backup: meshswarm help backup",
+            hint="leave --with-data out, or restore a backup: meshswarm help restore",
         )
     return found
 
