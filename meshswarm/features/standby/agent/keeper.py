@@ -7,7 +7,6 @@ tasks does so at once.
 import asyncio
 import errno
 import logging
-import os
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Mapping, Sequence
 from functools import partial
@@ -21,7 +20,6 @@ from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.saved.last_contact import ContactFile
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.features.standby import decide
-from meshswarm.features.standby.agent.btrfs.system import opened
 from meshswarm.features.standby.agent.copies import ATTEMPTS, Copies
 from meshswarm.features.standby.agent.deputy import Charge
 from meshswarm.features.standby.agent.owner import Owner
@@ -31,7 +29,7 @@ from meshswarm.features.standby.agent.streams.copies import StreamCopies
 from meshswarm.features.standby.agent.streams.owner import StreamOwner
 from meshswarm.features.standby.agent.streams.servers import Servers
 from meshswarm.formats import codec
-from meshswarm.formats.durable_file import replace_file
+from meshswarm.formats.durable_file import replace_file, sync_folder
 from meshswarm.ids import NodeId
 from meshswarm.mesh.node_links import serve_call, serve_stream
 from meshswarm.mesh.requests import Reply, Request
@@ -412,8 +410,7 @@ class SetKeeper:
             # A full disk must not keep the sets here. Without a file, the next process waits for a
             # manager, and so cannot act on outdated rows either.
             (self._folder / "sets").unlink(missing_ok=True)
-            with opened(self._folder) as folder:
-                os.fsync(folder)
+            sync_folder(self._folder)
         for path in self._folder.glob("*.renewed"):
             if path.stem not in rows:
                 path.unlink()

@@ -18,6 +18,7 @@ from meshswarm.agent.network.programs import find
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.errors import Conflict
 from meshswarm.features.standby.agent.btrfs import system
+from meshswarm.formats.durable_file import sync_folder
 from meshswarm.formats.wording import size
 
 log = logging.getLogger(__name__)
@@ -182,8 +183,7 @@ class Storage:
         await asyncio.to_thread(_allocate, new, total)
         await system.run("mkfs.btrfs", "--quiet", "--nodiscard", "--label", self._label, new)
         await asyncio.to_thread(new.rename, self._file)
-        with system.opened(self._folder) as folder:
-            await asyncio.to_thread(os.fsync, folder)
+        await asyncio.to_thread(sync_folder, self._folder)
 
     async def _mount(self, source: str, pid: int) -> None:
         mount = ("--target", pid, "--mount", "mount", "-n", "-t", "btrfs", "-o", OPTIONS)

@@ -1,7 +1,6 @@
 """Run PostgreSQL's programs from the user's image, in containers that are not tasks."""
 
 import asyncio
-import os
 import re
 import secrets
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -17,9 +16,8 @@ from meshswarm.agent.runtimes.docker.containers import spec as container_spec
 from meshswarm.agent.runtimes.docker.engine.calls import Json
 from meshswarm.agent.runtimes.docker.runtime import DockerRuntime
 from meshswarm.errors import Conflict, Unavailable
-from meshswarm.features.standby.agent.btrfs import system
 from meshswarm.features.standby.agent.btrfs.engine import PoolEngine
-from meshswarm.formats.durable_file import replace_file
+from meshswarm.formats.durable_file import replace_file, sync_folder
 from meshswarm.formats.plain_text import plain_line
 from meshswarm.model.postgres import Server
 from meshswarm.model.registry import NeededImage
@@ -77,12 +75,6 @@ def write_replaying(folder: Path, server: Server, settings: Mapping[str, object]
 def replaying(server: Server) -> tuple[str, ...]:
     """Return the command of a server that has the settings of `write_replaying`."""
     return "postgres", "-D", f"{VOLUME}/{server.folder}", f"--config-file={SETTINGS}/replay.conf"
-
-
-def sync_folder(folder: Path) -> None:
-    """Make the names in a folder durable. The call blocks."""
-    with system.opened(folder) as descriptor:
-        os.fsync(descriptor)
 
 
 def complaint_in(output: str) -> str:

@@ -16,10 +16,9 @@ from pathlib import Path
 from attrs import frozen
 
 from meshswarm.errors import Conflict
-from meshswarm.features.standby.agent.postgres.containers import sync_folder
 from meshswarm.features.standby.agent.postgres.data_folder import DataFolder
 from meshswarm.formats import codec
-from meshswarm.formats.durable_file import replace_file
+from meshswarm.formats.durable_file import replace_file, sync_folder
 from meshswarm.model.postgres import HELP, Server
 
 
