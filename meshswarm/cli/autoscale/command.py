@@ -114,7 +114,7 @@ async def _show(client: Client, options: Options, name: str) -> None:
             hint=f"meshswarm service autoscale {service.spec.name} --max 10 --cpu 70%",
         )
     verdict, now = (await status.verdicts_of(client, [service.id])).get(service.id), now_ms()
-    if options.format in (Format.JSON, Format.YAML):
+    if options.wants_document:
         show_document(options, status.document(service, setting, verdict, steps, now))
     elif options.format is Format.NAME:
         print(service.spec.name)

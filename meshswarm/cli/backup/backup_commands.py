@@ -18,7 +18,7 @@ from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.tasks.execute import CommandAtEnd
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import confirm, say, say_notice
-from meshswarm.cli.terminal.options import Detach, Format, Options, Output, options_of
+from meshswarm.cli.terminal.options import Detach, Options, Output, options_of
 from meshswarm.cli.terminal.output import Listing, show, show_document
 from meshswarm.cli.terminal.progress import act, printing
 from meshswarm.cli.terminal.rows import effects
@@ -187,7 +187,7 @@ def status(ctx: typer.Context, output: Output = None) -> None:
 
 def _show_status(options: Options) -> View:
     view = ask(options, lambda client: client.read(*backups.TABLES, Table.VOLUME_TRANSFERS))
-    if options.format in (Format.JSON, Format.YAML):
+    if options.wants_document:
         show_document(options, rows.status_document(view, wall_clock.now_ms()))
     else:
         now_ms = wall_clock.now_ms()

@@ -10,7 +10,7 @@ from meshswarm.answers import Answer, leader_of
 from meshswarm.cli.nodes.node_home import require_linux
 from meshswarm.cli.terminal.arguments import DataDir
 from meshswarm.cli.terminal.messages import say
-from meshswarm.cli.terminal.options import Format, Options, Output, options_of
+from meshswarm.cli.terminal.options import Options, Output, options_of
 from meshswarm.cli.terminal.output import Column, Listing, show, show_document
 from meshswarm.dev import layout
 from meshswarm.dev.cluster import Cost, cost_of_losing_leader
@@ -166,7 +166,7 @@ def _kill_leader(options: Options, layout: Layout) -> None:
             return await cost_of_losing_leader(client, lambda name: control.aim(layout.node(name)))
 
     cost = asyncio.run(measure())
-    if options.format in (Format.JSON, Format.YAML):
+    if options.wants_document:
         show_document(options, plain(cost))
     else:
         print(f"killed the leader, {cost.lost}")

@@ -212,7 +212,7 @@ def ls(
 
 
 def _show(options: Options, document: dict[str, Any]) -> None:
-    if options.format in (Format.JSON, Format.YAML):
+    if options.wants_document:
         show_document(options, document)
     elif options.format is Format.NAME:
         for address in document["addresses"]:

@@ -250,7 +250,7 @@ def _shower(options: Options) -> "Show":
 
     def show(events: Sequence[Event]) -> None:
         for event in events:
-            if options.format in (Format.JSON, Format.YAML):
+            if options.wants_document:
                 show_json_line(event.row())
             else:
                 print(event.name if options.format is Format.NAME else event, flush=True)

@@ -93,7 +93,7 @@ def why(
         return [await _explained(client, view, name, options.format) for name in names]
 
     found = ask(options, look)
-    if options.format in (Format.JSON, Format.YAML):
+    if options.wants_document:
         documents = [document for document, _ in found]
         show_document(options, documents if service is None else documents[0])
         return

@@ -130,7 +130,7 @@ def show_changes(options: Options, loaded: Loaded, choices: Choices) -> None:
     from meshswarm.actions.stacks.dry_run import Planned
     from meshswarm.actions.stacks.dry_run import dry_run as try_out  # loads the forecast
 
-    if options.format in (Format.JSON, Format.YAML):
+    if options.wants_document:
         show_document(options, plain(loaded.spec))
         return
     try:

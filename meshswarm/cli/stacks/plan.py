@@ -65,7 +65,7 @@ def plan(
     choices = Choices(project=project, replace=replace, resolve=resolve, rebuild=build)
     planning = partial(plan_stack, loaded=loaded, choices=choices, tell=options.on_notice)
     found = ask(options, planning).changes
-    if options.format in (Format.JSON, Format.YAML):
+    if options.wants_document:
         show_document(options, plain(found))
     elif options.format is Format.NAME:
         for service in found.services:

@@ -94,7 +94,7 @@ def history(
     if filters or watch:
         raise typer.BadParameter("--filter and --watch are for the list; leave REVISION out")
     found = find_revision(ask(options, lambda client: client.read(*HISTORY)), stack, revision)
-    is_whole = options.format in (Format.JSON, Format.YAML)
+    is_whole = options.wants_document
     spec = plain(found.spec) if is_whole else without_defaults(found.spec)
     show_document(options, {**revision_row(found), "spec": spec})
 
@@ -150,7 +150,7 @@ def diff(
     first = find_revision(view, stack, old)
     second = find_revision(view, stack, new or view.stacks[stack].revision)
     found = differences(first, second)
-    if options.format in (Format.JSON, Format.YAML):
+    if options.wants_document:
         show_document(options, plain(found))
         return
     if not found:
