@@ -55,6 +55,7 @@ from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import TaskStatus
 from meshswarm.pacing import wall_clock
 from meshswarm.pacing.loop_turns import Turns
+from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.assignments import AssignmentChange
 
 log = logging.getLogger(__name__)
@@ -436,9 +437,7 @@ class Supervisor:
 
     async def _sleep(self, nudge: asyncio.Event, until_ms: int | None) -> None:
         delay_s = None if until_ms is None else max(0, until_ms - self._now_ms()) / 1_000
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(delay_s):
-                await nudge.wait()
+        await wait_at_most(delay_s, nudge.wait())
 
     # --- runtimes and memory ----------------------------------------------------------------------
 

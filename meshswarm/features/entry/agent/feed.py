@@ -35,6 +35,7 @@ from meshswarm.model.file import FileForm, FileUse
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.vitals import ANSWERS
 from meshswarm.network.routes import CertificateRoute, Routes
+from meshswarm.pacing.waiting import wait_at_most
 
 log = logging.getLogger(__name__)
 
@@ -108,9 +109,7 @@ class EntryFeed:
         on."""
         try:
             while True:
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(WAKE_S if self._holds.waiting else None):
-                        await self._holds.news.wait()
+                await wait_at_most(WAKE_S if self._holds.waiting else None, self._holds.news.wait())
                 self._holds.news.clear()
                 await self._wake(sorted(self._holds.waiting))
         finally:
