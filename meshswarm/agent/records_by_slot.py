@@ -7,6 +7,7 @@ The index also has the tasks of the HTTP entry, those with `stop_after`, and una
 from meshswarm.agent.task_record import Records, TaskRecord
 from meshswarm.ids import ServiceId, TaskId
 from meshswarm.model.entry import ENTRY
+from meshswarm.model.task import DesiredState
 
 Place = tuple[ServiceId, int]
 
@@ -74,3 +75,19 @@ class Slots:
         """Return the other tasks that may wait for this one to start or to end."""
         found = {**self._tasks.get(record.place, {}), **self._followers.get(record.task_id, {})}
         return [task_id for task_id in found if task_id != record.task_id]
+
+
+def places_of(records: Records) -> dict[Place, set[TaskId]]:
+    """Return this node's slots, each with its tasks that should run.
+
+    A slot stays while one of its tasks is kept, even as history, since its next task may come here.
+    """
+    places: dict[Place, set[TaskId]] = {}
+    for record in records.values():
+        if record.assignment is None or record.assignment.task.desired is DesiredState.REMOVE:
+            continue
+        task = record.assignment.task
+        wanted = places.setdefault((task.service_id, task.slot), set())
+        if record.is_wanted:
+            wanted.add(task.id)
+    return places

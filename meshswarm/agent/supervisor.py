@@ -23,7 +23,7 @@ from meshswarm.agent.files.file_store import FileStore
 from meshswarm.agent.lease import CUT_MS
 from meshswarm.agent.network.traffic import Traffic
 from meshswarm.agent.part_restarts import in_words, keep_up
-from meshswarm.agent.records_by_slot import Slots
+from meshswarm.agent.records_by_slot import Slots, places_of
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.interface import Place as Slot
 from meshswarm.agent.runtimes.interface import Runtime, RuntimeFailure
@@ -47,7 +47,6 @@ from meshswarm.agent.task_record import (
     TaskRecord,
     Wait,
 )
-from meshswarm.agent.volume_slots import places_of
 from meshswarm.agent.volumes.standby import VolumeSets, task_lease_age_ms, why_held_back
 from meshswarm.errors import Unavailable
 from meshswarm.ids import Index, TaskId

@@ -28,12 +28,12 @@ from meshswarm.cluster.keys.data_protection import DataProtection
 from meshswarm.cluster.keys.secret_encryption import SecretEncryption
 from meshswarm.cluster.members.epochs import Epochs, named
 from meshswarm.cluster.members.joining import Joining
+from meshswarm.cluster.members.leader_choice import lead_upgrade
 from meshswarm.cluster.members.member_changes import MemberChanges
 from meshswarm.cluster.members.membership import Membership
 from meshswarm.cluster.members.outdated_data import note_outdated, set_outdated_aside
 from meshswarm.cluster.members.reachability import Reachability
 from meshswarm.cluster.members.rosters import Rosters
-from meshswarm.cluster.members.upgrade_leader import lead_upgrade
 from meshswarm.cluster.members.version_filter import VersionFilter
 from meshswarm.cluster.recovered_data import epoch_of, log_damage, snapshot_view
 from meshswarm.cluster.settings import ClusterSettings

@@ -4,7 +4,7 @@ from functools import partial
 
 from meshswarm.agent.agent import Agent, Work
 from meshswarm.cluster.manager_node import ManagerNode
-from meshswarm.cluster.members.sick_leader import leave_if_sick
+from meshswarm.cluster.members.leader_choice import leave_if_sick
 from meshswarm.features.alerts.leader.notifier import Notifier
 from meshswarm.features.autoscale.leader.autoscaler import Autoscaler
 from meshswarm.features.autoscale.leader.sources import sources_of

@@ -23,10 +23,7 @@ from meshswarm.model.service import Service
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.network.endpoints import Standing
 from meshswarm.network.traffic_report import EndpointReport, endpoint_reports, traffic_changes
-from meshswarm.reports.backup_events import backup_events
-from meshswarm.reports.git_events import git_events
-from meshswarm.reports.pool_events import pool_events
-from meshswarm.reports.volume_transfer_events import transfer_events
+from meshswarm.reports.feature_events import backup_events, git_events, pool_events, transfer_events
 from meshswarm.reports.wording import instant, node_name, state_in_words
 from meshswarm.store.handlers.autoscale import scaling_of
 from meshswarm.store.view import View

@@ -8,8 +8,7 @@ from attrs import evolve
 from meshswarm.cli.main import main
 from meshswarm.cli.simulate.commands import assumptions, load_changes
 from meshswarm.features.autoscale.decide.needs import History
-from meshswarm.features.autoscale.decide.rule import decide
-from meshswarm.features.autoscale.decide.status import Status
+from meshswarm.features.autoscale.decide.rule import Status, decide
 from meshswarm.features.autoscale.decide.supply import supply_of
 from meshswarm.forecast.load_forecast import Load
 from meshswarm.model.autoscale import Autoscale, Measures, Metric, Reading, Target

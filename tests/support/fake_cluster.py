@@ -18,7 +18,7 @@ from meshswarm.client import Client
 from meshswarm.control.decide import decide
 from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
 from meshswarm.errors import Unavailable
-from meshswarm.features.autoscale.decide.status import STATUS, Status
+from meshswarm.features.autoscale.decide.rule import STATUS, Status
 from meshswarm.formats import codec
 from meshswarm.ids import Index, NodeId, ServiceId, TaskId, Term
 from meshswarm.mesh.peers import Lane

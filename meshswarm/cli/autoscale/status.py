@@ -6,8 +6,7 @@ from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.client import Client
 from meshswarm.features.autoscale.decide.limits import is_active, limits_at
 from meshswarm.features.autoscale.decide.needs import Need, whole
-from meshswarm.features.autoscale.decide.rule import Verdict
-from meshswarm.features.autoscale.decide.status import STATUS, Status
+from meshswarm.features.autoscale.decide.rule import STATUS, Status, Verdict
 from meshswarm.formats import codec
 from meshswarm.formats.wording import span
 from meshswarm.ids import ServiceId

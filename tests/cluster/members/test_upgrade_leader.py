@@ -3,7 +3,7 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.cluster.members.upgrade_leader import takes_over
+from meshswarm.cluster.members.leader_choice import takes_over
 from meshswarm.model.node import Node
 from tests.support.builders import node, view
 

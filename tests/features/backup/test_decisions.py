@@ -13,7 +13,7 @@ from meshswarm.model.backup import EXCLUDE, BackupPlan, Keep, Part, PartKind, Re
 from meshswarm.model.network import NetworkMode, Port
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.model.volume_transfer import aside_name, staged_name
-from meshswarm.reports.backup_events import backup_events
+from meshswarm.reports.feature_events import backup_events
 from meshswarm.store.commands import PutSecretsKey
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.disks import Needs, claims

@@ -16,6 +16,7 @@ from meshswarm.features.autoscale.decide.outlook import TOLERANCE, Outlook, outl
 from meshswarm.features.autoscale.decide.supply import Supply
 from meshswarm.features.autoscale.decide.trend import Trend
 from meshswarm.formats.wording import span
+from meshswarm.ids import ServiceId
 from meshswarm.model.autoscale import Autoscale, Measures, Metric, Scaling, Step, StepReason
 
 STEP_FACTOR, STEP_REPLICAS = 4, 4
@@ -251,3 +252,16 @@ class _Look:
             target=cause.target if cause else None,
         )
         return evolve(self._stay(wanted), step=step)
+
+
+STATUS = "autoscale.status"
+"""The call with which clients ask the leader. Its body is a list of services' ids, and its payload
+a list of `Status`."""
+
+
+@frozen(kw_only=True)
+class Status:
+    """The leader's last look at a service."""
+
+    service_id: ServiceId
+    verdict: Verdict

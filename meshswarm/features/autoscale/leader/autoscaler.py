@@ -13,8 +13,7 @@ from meshswarm.cluster.clients.rpc_handlers import USERS
 from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.features.autoscale.decide.needs import History
-from meshswarm.features.autoscale.decide.rule import Verdict, decide
-from meshswarm.features.autoscale.decide.status import STATUS, Status
+from meshswarm.features.autoscale.decide.rule import STATUS, Status, Verdict, decide
 from meshswarm.features.autoscale.decide.supply import supply_of
 from meshswarm.features.autoscale.leader.source import FRESH_S, LOOK_S, Source
 from meshswarm.formats import codec

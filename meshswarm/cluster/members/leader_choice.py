@@ -1,15 +1,18 @@
-"""Keep a manager of the newest release as leader while hosts are upgraded one by one.
+"""Move leadership to a manager that suits it better: one of the newest release, with a good link.
 
-A leader of an earlier release does not know announced restarts. It takes a restarting node for a
-lost one, and replaces its tasks after a few seconds.
+Hosts are upgraded one by one, and a leader of an earlier release does not know announced restarts.
+It takes a restarting node for a lost one, and replaces its tasks after a few seconds. A leader with
+a bad link hands over too, since every decision would have to cross that link.
 """
 
 import asyncio
+import itertools
 import logging
 from collections.abc import Callable, Iterable
 
 from meshswarm.cluster.consensus.driver import Driver
 from meshswarm.cluster.consensus.proposals import Proposals
+from meshswarm.control.nodes.ailments import better_leaders
 from meshswarm.errors import MeshswarmError
 from meshswarm.ids import NodeId
 from meshswarm.store.versions import WITH_RESTARTS, behind, is_earlier
@@ -45,3 +48,14 @@ async def lead_upgrade(
             else:
                 log.info("leading while managers of an earlier release are upgraded")
         await asyncio.sleep(LOOK_S)
+
+
+async def leave_if_sick(driver: Driver, proposals: Proposals) -> None:
+    """Keep leadership on a manager that is well, until cancelled."""
+    for attempt in itertools.count():
+        await asyncio.sleep(LOOK_S)
+        if driver.core.leads and (heirs := better_leaders(driver.feed.view, driver.core.id)):
+            try:
+                await proposals.hand_over_here(heirs[attempt % len(heirs)])
+            except MeshswarmError as error:
+                log.warning("leadership stays on a bad link: %s", error.message)

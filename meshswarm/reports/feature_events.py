@@ -1,0 +1,109 @@
+"""Turn the rows of backups, pools, volume transfers and git sources into the fields of events."""
+
+from collections.abc import Iterator
+from typing import Any
+
+from meshswarm.control.volumes.transfer_locks import state_of
+from meshswarm.model.backup import Backup, Restore
+from meshswarm.model.git import Drift, GitEvent, GitSource, GitStack
+from meshswarm.reports.git import commit_line, drift_line, hold_line, reason_line
+from meshswarm.store.lookups.volume_transfers import name_of, title_of
+from meshswarm.store.view import View
+
+
+def backup_events(before: View | None, view: View) -> Iterator[dict[str, Any]]:
+    """Yield the fields of an event for each backup, restore or drill that ended since `before`."""
+    for key, backup in view.backups.items():
+        if backup.ended_at_ms and not (before and _has_ended(before.backups.get(key))):
+            yield _end("backup", key, key, backup.ended_at_ms, backup.summary)
+    for key, row in view.restores.items():
+        if row.ended_at_ms and not (before and _has_ended(before.restores.get(key))):
+            yield _end(row.work, key, row.title, row.ended_at_ms, row.failure)
+
+
+def _has_ended(row: Backup | Restore | None) -> bool:
+    return row is not None and row.ended_at_ms > 0
+
+
+def _end(work: str, key: str, name: str, at_ms: int, failure: str) -> dict[str, Any]:
+    return {
+        "kind": "backup",
+        "id": key,
+        "name": name,
+        "at_ms": at_ms,
+        "event": "failed" if failure else "complete",
+        "reason": work,
+        "message": f"the {work} failed: {failure}" if failure else f"the {work} succeeded",
+    }
+
+
+def pool_events(before: View | None, view: View) -> Iterator[dict[str, Any]]:
+    """Yield the fields of each event that a pool has recorded since `before`."""
+    for pool in view.node_pools.values():
+        known = None if before is None else before.node_pools.get(pool.name)
+        for one in pool.events:
+            if known is None or one not in known.events:
+                yield {
+                    "at_ms": one.at_ms,
+                    "kind": "pool",
+                    "name": one.node or pool.name,
+                    "event": one.event,
+                    "node": one.node or None,
+                    "message": one.message,
+                    "id": pool.name,
+                }
+
+
+def transfer_events(before: View | None, view: View) -> Iterator[dict[str, Any]]:
+    """Yield the fields of an event for each transfer that has entered a phase since `before`."""
+    for row in view.volume_transfers.values():
+        known = None if before is None else before.volume_transfers.get(row.id)
+        common = {
+            "kind": "volume",
+            "name": row.names[0],
+            "node": name_of(view, row.target),
+            "reason": row.kind.value,
+            "id": row.id,
+        }
+        title = title_of(view, row)
+        if known is None:
+            yield {**common, "at_ms": row.started_at_ms, "event": "begun", "message": title}
+        if known is None or known.phase is not row.phase:
+            phase, state = row.phase.value, state_of(view, row)
+            message = title if state == phase else f"{title}: {state.removeprefix('done; ')}"
+            yield {**common, "at_ms": row.advanced_at_ms, "event": phase, "message": message}
+
+
+def git_events(before: View, view: View) -> Iterator[dict[str, Any]]:
+    """Yield the fields of each event since `before`. An empty `before` yields all."""
+    for name, old in sorted(before.git_sources.items()):
+        if name not in view.git_sources:
+            yield _git_fields(old, GitEvent(event="removed", at_ms=view.clock_ms))
+    rows: list[GitSource | GitStack] = [*view.git_sources.values(), *view.git_stacks.values()]
+    for row in rows:
+        yield from (_git_fields(row, one) for one in row.events if one.index > before.index)
+
+
+def _git_fields(row: GitSource | GitStack, event: GitEvent) -> dict[str, Any]:
+    return {
+        "at_ms": event.at_ms,
+        "kind": "git",
+        "name": row.name,
+        "event": event.event.replace("_", " "),
+        "message": _git_message(event),
+        "id": event.commit.id,
+        "stack": row.name if isinstance(row, GitStack) else None,
+    }
+
+
+def _git_message(event: GitEvent) -> str:
+    commit = f"commit {commit_line(event.commit)}" if event.commit.id else ""
+    match event.event:
+        case "drifted":
+            return drift_line(event.part, Drift(what=event.detail, by=event.by, at_ms=event.at_ms))
+        case "held":
+            return hold_line(event.by)
+        case "mending":
+            return f"{commit} undoes the changes of {event.by}"
+    said = ": ".join(filter(None, (commit, reason_line(event.detail))))
+    return f"{said} by {event.by}".strip() if event.by else said
