@@ -92,7 +92,8 @@ def measure(lab: Lab, trees: Mapping[str, Path], runs: int) -> None:
     """Deploy a stack, and measure each case with the package of each tree."""
     file, stack = lab.directory / "compose.yml", f"bench{os.getpid()}"
     file.write_text(COMPOSE)
-    lab.run("deploy", str(file), "--name", stack)
+    project = ["--name", stack, "--resolve-image", "never"]  # no registry has the image
+    lab.run("deploy", str(file), *project)
     web = f"{stack}_web"
     docker = ["docker", "-H", f"unix://{next((lab.directory / 'n1').rglob(HOST_SOCKET.name))}"]
     find = [*docker, "ps", "--quiet", "--filter", f"name={web}.1"]
@@ -102,8 +103,8 @@ def measure(lab: Lab, trees: Mapping[str, Path], runs: int) -> None:
         ("ps", ["ps"], listing),
         ("logs", ["logs", "--tail", "10", web], ["service", "logs", "--tail", "10", web]),
         ("exec", ["exec", f"{web}.1", "true"], ["exec", container, "true"]),
-        ("plan", ["plan", str(file), "--name", stack], ["stack", "config", "-c", str(file)]),
-        ("up", ["up", "-d", "-f", str(file), "--name", stack], listing),
+        ("plan", ["plan", str(file), *project], ["stack", "config", "-c", str(file)]),
+        ("up", ["up", "-d", "-f", str(file), *project], listing),
         ("nodes", ["node", "ls"], ["node", "ls"]),
     ):
         line = command("--context", str(lab.context), *ours)
