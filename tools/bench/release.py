@@ -41,6 +41,7 @@ from functools import partial
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException
 from operator import itemgetter
+from typing import Any
 
 from docker.errors import NotFound
 
@@ -162,11 +163,13 @@ class Side:
             return list(api.containers(quiet=True, filters={"label": self._labels(service)}))
 
     def _tell_timeline(self, began_at: float) -> None:
-        """Print the engines' events since the start of the command."""
-        filters, events = {"label": self._labels("web"), "event": STEPS}, []
+        """Print the engines' events since the command began. An engine keeps the last 256."""
+        filters: dict[str, Any] = {"label": self._labels("web"), "event": STEPS}
+        since, until = int(began_at), time.time_ns() // 10**9 + 1
+        events: list[dict[str, Any]] = []
         for engine in self.hosts.engines.values():
             with engine.api() as api:
-                events += api.events(began_at, time.time_ns() / 1e9, filters, decode=True)
+                events += api.events(since, until, filters, decode=True)
         for one in sorted(events, key=itemgetter("timeNano")):
             name = one["Actor"]["Attributes"]["name"]
             say(f"{one['timeNano'] / 1e9 - began_at:6.2f} s  {name}  {one['Action']}")
