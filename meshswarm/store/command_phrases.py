@@ -15,6 +15,7 @@ from meshswarm.store import commands
 from meshswarm.store.topics.jobs import SetRun
 from meshswarm.store.topics.members import PutClientKey
 from meshswarm.store.topics.nodes import RecordNodeEvent
+from meshswarm.store.topics.volumes import BindPaths
 from meshswarm.store.view import View
 
 LISTED = 3
@@ -184,3 +185,10 @@ def set_run(command: SetRun, view: View) -> str:
     about = Phrases(command, view)
     complete = f"{count(command.completed, 'slot')} complete"
     return f"run of {about['service_id']} {about['phase']}, {complete}{about['message']}"
+
+
+def bind_paths(command: BindPaths, view: View) -> str:
+    """Say which data keeps the slot on its node."""
+    data = [*command.paths, *command.volumes, *["unnamed volumes"] * command.has_unnamed]
+    node = Phrases(command, view)["node_id"]
+    return f"{command.service}.{command.slot} has data on {node}: {', '.join(data)}"

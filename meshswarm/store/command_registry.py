@@ -154,9 +154,7 @@ REGISTRY: Mapping[type, Row] = {
     job_commands.ResumeJob: Row(jobs.resume_job, "resume job {job_id}", needs=DEPLOY),
     job_commands.CancelRun: Row(runs.cancel_run, "cancel the run of {service_id}", needs=DEPLOY),
     job_commands.RemoveJob: Row(users.remove_job, "remove job {job_id}", needs=DEPLOY),
-    volume_commands.BindPaths: Row(
-        volumes.bind_paths, "{service}.{slot} has data on {node_id}: {paths}", needs=DEPLOY
-    ),
+    volume_commands.BindPaths: Row(volumes.bind_paths, say.bind_paths, needs=DEPLOY),
     volume_commands.ForgetVolumes: Row(
         volumes.forget_volumes, "forget volumes on {node_id}: {names}", needs=DEPLOY
     ),

@@ -53,6 +53,7 @@ from meshswarm.store.topics.jobs import (
     RunJob,
 )
 from meshswarm.store.topics.nodes import AnnounceRestart, RecordNodeEvent
+from meshswarm.store.topics.volumes import BindPaths
 from tests.support.builders import node, service, service_spec, task, view
 
 WEB, N1 = service("web"), node("n1")
@@ -211,3 +212,10 @@ def test_long_lines_are_cut() -> None:
     words = in_words(LoseTask(task_id=T2, message="x" * 500))
     assert MAX_LENGTH == len(words)
     assert words.endswith("…")
+
+
+def test_data_that_was_found_on_a_node_is_named():
+    found = BindPaths(
+        service="blog_db", slot=1, node_id="a", paths=(), volumes=("blog_data",), has_unnamed=True
+    )
+    assert "blog_db.1 has data on a: blog_data, unnamed volumes" == in_words(found)

@@ -105,7 +105,7 @@ async def move_in(
 ) -> None:
     """Prepare the images, stop the old containers, and deploy the stack on their data."""
     await _prepare(client, old, loaded, choices, wait_s, tell)
-    choices = evolve(choices, rebuild=None, build_on=None, with_logins=False)
+    choices = evolve(choices, rebuild=False, build_on=None, with_logins=False)
     choices = evolve(choices, moves_in=True, with_snapshots=False)
     async with _told_if_interrupted(old, tell), _halted(client, old, loaded, tell):
         if loaded.writable and choices.project is not None:  # reread the changed folders

@@ -106,6 +106,9 @@ class DeployRecorder(Recorder):
             case Proposing():
                 self.is_sent = True
             case Accepted():
+                if self._is_accepted:  # moving in takes two deploys, and the first has the effects
+                    self._tell(event)
+                    return
                 self._is_accepted = True
             case Applied():
                 self._applied = event
