@@ -245,6 +245,10 @@ def test_a_dropped_table_and_the_whole_database_come_back(reader: Owner) -> None
     assert "repository" in reader.follow("restore", "See what you have")
     reader.follow("restore", "A table was dropped")
     assert rows == reader.rows()
+    reader.sql("drop table visits")
+    assert "Visit number 1\n" in reader.visit()
+    reader.follow("restore", "If the app has created the table anew")
+    assert rows == reader.rows()[:-1]
     reader.sql("truncate visits")
     reader.follow("restore", "The whole database must go back")
     assert rows == reader.rows()
