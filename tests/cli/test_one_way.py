@@ -13,12 +13,14 @@ from meshswarm.api.dashboard.lists.stacks import revision_sections
 from meshswarm.api.dashboard.models.services import way_back
 from meshswarm.api.dashboard.verbs import VERBS
 from meshswarm.children.buttons import actions_for
+from meshswarm.cli.cluster.summary import summary
 from meshswarm.cli.help_groups import OTHER_NAMES
 from meshswarm.cli.lazy import OUTLINE
 from meshswarm.errors import Conflict
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.image import Blob, Manifest
 from meshswarm.model.member import Member, MemberRole
+from meshswarm.model.vitals import Requests
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.store.lookups.images import image_named, users_of
 from meshswarm.store.lookups.stack_revisions import revision_in_words
@@ -218,6 +220,24 @@ def test_status_tells_people_what_is_wrong_and_keeps_its_table_for_programs(clus
 
     assert table == cluster.out
     assert re.match("not all is well.*n1.*2 of 3 nodes", cluster.err)
+
+
+@pytest.mark.parametrize(
+    ("per_s", "share", "verdict"),
+    [(1, 0.43, "not all is well: 1 problem"), (1, 0.05, "all is well"), (0.1, 0.5, "all is well")],
+)
+def test_status_minds_many_errors_before_their_alert(cluster, per_s, share, verdict):
+    assert 0 == cluster.deploy(web="image: web")
+    web = cluster.view.find_service("t_web").id
+    requests = {web: Requests(per_s=per_s, error_share=share, p95_ms=5)}
+    assert verdict == summary(cluster.view, (), cluster.view.clock_ms, requests)[0]
+
+
+def test_a_stack_that_is_missing_beside_others_may_be_hidden_from_the_key(cluster):
+    assert 0 == cluster.deploy("plan", web="image: web")
+    assert 0 == cluster.run("up -d -p stage --resolve-image never")
+    assert 5 == cluster.run("logs t_web")
+    assert "is not deployed, or your key may not see it" in cluster.err
 
 
 def test_a_restart_does_not_hide_a_version_made_by_hand(cluster):

@@ -102,6 +102,8 @@ def refuse_undeployed(
         if is_stack or (kind, f"{here.stack}_{short}") in known:
             only = f" {short}" if kind == "service" and not is_stack else ""
             message = f"{short} is in this project's file, but is not deployed"
+            if view.services and not view.services_of(here.stack):
+                message += ", or your key may not see it"
             raise NotFound(message, hint=f"meshswarm up -d{only}")
 
 

@@ -199,7 +199,8 @@ async def add_way_back(client: Client, error: MeshswarmError, stack: str, number
         f"to return all services from stack revision {number} to {good.number}: "
         f"meshswarm rollback -p {stack}"
     )
-    error.hint = f"{error.hint}; {way}" if error.hint else way
+    look = (error.hint or "").partition("; then meshswarm rollback ")[0]  # one way back is enough
+    error.hint = f"{look}; {way}" if look else way
 
 
 def migration_notes(

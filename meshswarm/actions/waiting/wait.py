@@ -264,7 +264,9 @@ def _paused(view: View, service: Service, rollout: Rollout) -> MeshswarmError:
         return MeshswarmError(f"{name} has not completed: {rollout.message}", hint=hint)
     way = f"the {'rollback' if goes_back else 'rollout'} of {name}"
     hint = f"meshswarm why {name}; then meshswarm service resume {name}"
-    if not goes_back:
+    if not goes_back and rollout.has_failed:  # a resumed rollout would fail again
+        hint = f"meshswarm why {name}; then meshswarm rollback {name}"
+    elif not goes_back:
         hint += f", or meshswarm rollback {name}"
     if rollout.rejection:
         hint = after_rejection(view, service)

@@ -32,6 +32,7 @@ from meshswarm.model.backup import REPLACED_DAYS, Origin, OriginKind, Restore
 from meshswarm.model.backup_messages import READ_OPENED
 from meshswarm.model.volume_backup import DISCARD, Upload
 from meshswarm.pacing import wall_clock
+from meshswarm.reports.wording import node_name
 from meshswarm.store.lookups.backups import part_for, time_of_copy
 from meshswarm.store.lookups.owners import Owners
 from meshswarm.store.topics.backups import BeginRestores
@@ -114,13 +115,16 @@ async def _naming_replaced(
     async def name() -> None:
         known, names = {one.name for one in choice.copies}, {x for row in rows for x in row.names}
         with suppress(Unavailable):  # `backup ls` has it too
-            for copy in await copies.gathered(client, await client.read(*copies.TABLES)):
+            view = await client.read(*copies.TABLES)
+            for copy in await copies.gathered(client, view):
                 if (
                     copy.kind == REPLACED
                     and copy.name not in known
                     and copy.only(names).content.parts
                 ):
-                    say(f"note: the former data is kept for {REPLACED_DAYS} days as {copy.name}")
+                    node = node_name(view, copy.origin.node_id if copy.origin else None)
+                    kept = f"is kept for {REPLACED_DAYS} days as {copy.name}"
+                    say(f"note: the former data on {node} {kept}")
 
     try:
         yield

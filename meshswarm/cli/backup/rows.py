@@ -182,7 +182,8 @@ def status_lines(view: View, now_ms: int) -> Iterator[tuple[str, str]]:
     yield "next drill", due(next_drill_ms(plan), plan.drills)
     rules = asdict(plan.keep).items() if plan.keep else ()
     yield "keep", ",".join(f"{rule}={amount}" for rule, amount in rules if amount) or "all"
-    unnamed = {one.service for one in view.held_volumes.values() if one.unnamed_of in view.services}
+    lasting = {one.id for one in view.services.values() if not one.spec.mode.is_job}
+    unnamed = {one.service for one in view.held_volumes.values() if one.unnamed_of in lasting}
     unnamed -= {
         *with_unnamed(view),
         *(trial_name(x, row.id) for row in _by_time(view) for x in row.trials),

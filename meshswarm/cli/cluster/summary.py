@@ -17,6 +17,7 @@ from meshswarm.control.explain.standby import findings
 from meshswarm.control.explain.why import is_down, why
 from meshswarm.errors import Unavailable
 from meshswarm.features.alerts.decide.firing import firing
+from meshswarm.features.vitals.decide.requests import ENOUGH, MINUTE_S
 from meshswarm.formats.wording import count, listed
 from meshswarm.ids import ServiceId
 from meshswarm.model.alert import ON_HOLD, AlertKind
@@ -30,6 +31,9 @@ from meshswarm.store.lookups.vitals import new_digest
 from meshswarm.store.view import View
 
 MOST_TOLD = 10
+
+MANY_ERRORS = 0.1
+"""The share of failed requests from which a service is not well."""
 
 
 def status(ctx: typer.Context, output: Output = None) -> None:
@@ -69,7 +73,8 @@ def summary(
     requests: Mapping[ServiceId, Requests] | None = None,
 ) -> list[str]:
     """Return the verdict, a line for each trouble, and the size of the cluster."""
-    found, nodes = list(dict.fromkeys(_troubles(view, answers, at_ms))), view.nodes.values()
+    troubles = _troubles(view, answers, at_ms, requests or {})
+    found, nodes = list(dict.fromkeys(troubles)), view.nodes.values()
     lines = [f"not all is well: {count(len(found), 'problem')}" if found else "all is well"]
     lines += (f"  - {text}" for text in found[:MOST_TOLD])
     ready = sum(node.state is NodeState.READY and not node.sickness for node in nodes)
@@ -83,7 +88,9 @@ def summary(
     return [*lines, "for more: meshswarm why NAME, or meshswarm doctor"] if found else lines
 
 
-def _troubles(view: View, answers: Sequence[Answer], at_ms: int) -> Iterator[str]:
+def _troubles(
+    view: View, answers: Sequence[Answer], at_ms: int, requests: Mapping[ServiceId, Requests]
+) -> Iterator[str]:
     """Yield the alerts, and the troubles that have not lasted long enough to raise an alert."""
     alerts = firing(view, max(at_ms, view.clock_ms))
     alerts = [one for one in alerts if one.kind is not AlertKind.NEW_IMAGE]
@@ -97,6 +104,9 @@ def _troubles(view: View, answers: Sequence[Answer], at_ms: int) -> Iterator[str
             x.state is not TaskState.COMPLETE for x in why(view, one, at_ms).slots
         ):
             yield f"not all replicas of {one.spec.name} are well"
+        rate = requests.get(one.id)
+        if rate and rate.error_share >= MANY_ERRORS and rate.per_s * MINUTE_S >= ENOUGH:
+            yield f"{one.spec.name} has failed {rate.error_share:.0%} of the last minute's requests"
     silent = {one.name for one in answers if one.status is None}
     for node in (one for one in view.sorted_nodes() if one.name not in told):
         if node.state is not NodeState.READY and node.availability is not Availability.DRAIN:

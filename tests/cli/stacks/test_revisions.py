@@ -169,7 +169,10 @@ def test_without_the_option_a_failed_deploy_stays(shop):
     assert shop.deploy(2, web="crash") == 1
     shop.rest(2)
     assert shop.outcomes == ["succeeded", "failed"]
-    assert shop.err.endswith("from stack revision 2 to 1: meshswarm rollback -p shop\n")
+    assert shop.err.endswith(
+        "hint: meshswarm why shop_web; to return all services from stack revision 2 to 1: "
+        "meshswarm rollback -p shop\n"
+    )
     assert shop.run("stack", "rollback", "shop") == 0, shop.err
     assert "stack shop runs its revision 1 again, now as stack revision 3" in shop.err
     assert shop.version_of("web") == "1"
