@@ -74,6 +74,8 @@ class Lines:
         self._failures: dict[str, int] = {}
         """The number of failures of each slot when it was last shown."""
         self._services: dict[str, str] = {}
+        self._moving: dict[str, str] = {}
+        """The node that each slot was seen to leave."""
         self._tenths: dict[str, tuple[int, str]] = {}
         self._crashed: set[str] = set()
         """The large services for which a failure was shown."""
@@ -110,10 +112,11 @@ class Lines:
                 said.append(str(service))
                 self._tenths[service.name] = tenth
         said += [
-            f"{name} is gone"  # lines about a whole service just become outdated
-            for name, service in self._services.items()
+            f"{name} has left {self._moving[name]}" if name in self._moving else f"{name} is gone"
+            for name, service in self._services.items()  # a service's own line is just outdated
             if name not in present and name != service and service not in names
         ]
+        self._moving |= {x.name: x.node for x in slots if x.state == "still" and x.node}
         self._services = {slot.name: slot.service for slot in slots if slot.name in present}
         self._shown = {name: line for name, line in present.items() if name not in passing}
         return said

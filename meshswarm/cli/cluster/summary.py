@@ -18,7 +18,7 @@ from meshswarm.control.explain.why import is_down, why
 from meshswarm.errors import Unavailable
 from meshswarm.features.alerts.decide.firing import firing
 from meshswarm.features.vitals.decide.requests import ENOUGH, MINUTE_S
-from meshswarm.formats.wording import count, listed
+from meshswarm.formats.wording import age, count, listed
 from meshswarm.ids import ServiceId
 from meshswarm.model.alert import ON_HOLD, AlertKind
 from meshswarm.model.node import Availability, NodeState
@@ -94,15 +94,18 @@ def _troubles(
     """Yield the alerts, and the troubles that have not lasted long enough to raise an alert."""
     alerts = firing(view, max(at_ms, view.clock_ms))
     alerts = [one for one in alerts if one.kind is not AlertKind.NEW_IMAGE]
-    yield from (one.message for one in alerts if not one.cause)
+    for alert in (one for one in alerts if not one.cause):
+        is_lost = alert.kind is AlertKind.NODE_LOST  # its message says nothing of the time
+        yield alert.message + (f" (began {age(alert.since_ms, at_ms)} ago)" if is_lost else "")
     told = {one.subject for one in alerts if not one.cause}
+    lost = {one.subject for one in alerts if one.kind is AlertKind.NODE_LOST}
     yield from (one.what for one in check_services(view, told))
     yield from (one.text for one in findings(view, at_ms) if one.is_trouble and not one.alert)
     for one in (one for one in view.sorted_services() if one.spec.name not in told):
         is_lasting = not one.spec.mode.is_job and not is_down(view, one)
-        if is_lasting and any(
-            x.state is not TaskState.COMPLETE for x in why(view, one, at_ms).slots
-        ):
+        slots = why(view, one, at_ms).slots if is_lasting else ()
+        # A node's alert explains the missing replica of a global service there.
+        if any(x.state is not TaskState.COMPLETE and (x.slot or x.node not in lost) for x in slots):
             yield f"not all replicas of {one.spec.name} are well"
         rate = requests.get(one.id)
         if rate and rate.error_share >= MANY_ERRORS and rate.per_s * MINUTE_S >= ENOUGH:

@@ -138,3 +138,10 @@ def test_of_a_large_service_each_tenth_is_a_line() -> None:
         "web updating: 1 is well",
         "web: 100 of 100 as wanted; updating",
     ]
+
+
+def test_a_replica_that_has_moved_is_not_called_gone():
+    lines = Lines(most=20)
+    lines.after(slots("web", "still"))
+    lines.after(slots("web", "stopping"))
+    assert ["web.1 has left n1"] == lines.after([])

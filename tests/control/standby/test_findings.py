@@ -230,3 +230,13 @@ def test_an_alert_about_lost_writes_names_one_command():
 
 def test_each_kind_of_alert_has_its_words():
     assert set(AlertKind) == documents._HINTS.keys() == documents._ENDS.keys()
+
+
+@pytest.mark.parametrize("lost_ms", [0, 2_000])
+def test_the_alert_of_a_lost_node_names_a_takeover_without_loss(lost_ms):
+    world = lost()
+    world.offer(B, age_ms=2_000)
+    row = evolve(world.row, last_switch=evolve(world.row.last_switch, lost_ms=lost_ms))
+    view = evolve(world.view, volume_sets=world.view.volume_sets.set(row.id, row))
+    (alert,) = (one for one in firing(view, world.now_ms) if one.kind is AlertKind.NODE_LOST)
+    assert (not lost_ms) == alert.message.endswith("; b has taken data over from a, without loss")

@@ -12,6 +12,7 @@ from attrs import evolve
 from meshswarm.control.explain.outages import outages
 from meshswarm.control.explain.sick_nodes import sick_sentence
 from meshswarm.control.explain.standby import findings
+from meshswarm.control.explain.standby_losses import switched
 from meshswarm.control.explain.ways_out import ways_out
 from meshswarm.control.explain.why import needs_nothing
 from meshswarm.control.nodes.mass_outage import is_held
@@ -163,6 +164,7 @@ def _of_node(view: View, node: Node, now_ms: int) -> Iterator[Alert]:
     is_emptied = node.availability is Availability.DRAIN and node.role is NodeRole.WORKER
     if is_silent and not is_emptied:
         message = f"node {name} is lost: {node.message or 'it does not answer'}"
+        message = "; ".join((message, *_taken_over(view, node)))
         yield _alert(AlertKind.NODE_LOST, name, message, node.since_ms)
     elif node.sickness and not is_emptied and not node.suffers(AilmentKind.STOPPING):
         since_ms = max((one.at_ms for one in node.events if one.event == SICK), default=now_ms)
@@ -178,6 +180,14 @@ def _of_node(view: View, node: Node, now_ms: int) -> Iterator[Alert]:
         yield _alert(AlertKind.DISK_LOW, name, message, next(events, now_ms))
     if low_pool := node.description.low_volume_pool:
         yield _alert(AlertKind.VOLUME_POOL_LOW, name, f"on node {name}, {low_pool}", now_ms)
+
+
+def _taken_over(view: View, node: Node) -> Iterator[str]:
+    """Yield the takeovers from a lost node that have lost nothing. A loss has its own alert."""
+    for row in sorted(view.volume_sets.values(), key=lambda row: row.title):
+        last = row.last_switch
+        if last and last.source == node.id and last.at_ms >= node.since_ms and last.lost_ms == 0:
+            yield switched(view, row, last)
 
 
 def _of_sets(view: View, now_ms: int) -> Iterator[Alert]:
