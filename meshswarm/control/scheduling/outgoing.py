@@ -23,8 +23,11 @@ def outgoing(
 ) -> list[Task]:
     """Return the outdated live tasks whose successors start beside them.
 
-    They do not count when tasks are spread, or a rollout would end with some nodes empty.
+    They do not count when tasks are spread, or a rollout would end with some nodes empty. With
+    `max_skew` they do count, since that limit holds at each moment.
     """
+    if service.spec.task.placement.max_skew:
+        return []
     renewed = {one.slot for one in drafts if one.revision == service.revision}
     renewed |= {one.slot for one in tasks if one.is_live and one.revision == service.revision}
     rows = state.slots_of(service.id).rows_of(sorted(renewed))

@@ -212,3 +212,11 @@ def test_what_is_decided_and_carried_out_leaves_nothing_to_decide(before: View) 
     for _ in range(3):
         now = carried_out(now, decided(now))
     assert () == decided(now).commands
+
+
+def test_a_successor_starts_in_another_zone_if_its_own_has_no_room_for_both():
+    nodes = [*zoned("a", cpus=1), node("roomy", cpus=4, labels={"zone": "b"})]
+    first = UpdatePolicy(order=UpdateOrder.START_FIRST)
+    web = service("web", replicas=2, revision=2, placement=even(), reservations=CPU, update=first)
+    tasks = [task(web, slot, one, revision=1) for slot, one in enumerate(nodes, 1)]
+    assert {"roomy": 1} == placed(view(nodes, [web], tasks), web)
