@@ -240,3 +240,4 @@ def test_the_alert_of_a_lost_node_names_a_takeover_without_loss(lost_ms):
     view = evolve(world.view, volume_sets=world.view.volume_sets.set(row.id, row))
     (alert,) = (one for one in firing(view, world.now_ms) if one.kind is AlertKind.NODE_LOST)
     assert (not lost_ms) == alert.message.endswith("; b has taken data over from a, without loss")
+    assert (not lost_ms) == bool(alert.occurrence), "receivers are told of the takeover"

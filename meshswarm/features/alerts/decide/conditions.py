@@ -164,8 +164,10 @@ def _of_node(view: View, node: Node, now_ms: int) -> Iterator[Alert]:
     is_emptied = node.availability is Availability.DRAIN and node.role is NodeRole.WORKER
     if is_silent and not is_emptied:
         message = f"node {name} is lost: {node.message or 'it does not answer'}"
-        message = "; ".join((message, *_taken_over(view, node)))
-        yield _alert(AlertKind.NODE_LOST, name, message, node.since_ms)
+        moved = [*_taken_over(view, node)]
+        alert = _alert(AlertKind.NODE_LOST, name, "; ".join((message, *moved)), node.since_ms)
+        # Takeovers come after the first message, so receivers get a second one.
+        yield evolve(alert, occurrence=f"{len(moved)} taken over" if moved else "")
     elif node.sickness and not is_emptied and not node.suffers(AilmentKind.STOPPING):
         since_ms = max((one.at_ms for one in node.events if one.event == SICK), default=now_ms)
         alert = _alert(AlertKind.NODE_LOST, name, f"node {sick_sentence(node)}", since_ms)
@@ -185,9 +187,9 @@ def _of_node(view: View, node: Node, now_ms: int) -> Iterator[Alert]:
 def _taken_over(view: View, node: Node) -> Iterator[str]:
     """Yield the takeovers from a lost node that have lost nothing. A loss has its own alert."""
     for row in sorted(view.volume_sets.values(), key=lambda row: row.title):
-        last = row.last_switch
-        if last and last.source == node.id and last.at_ms >= node.since_ms and last.lost_ms == 0:
-            yield switched(view, row, last)
+        for one in row.history:
+            if one.source == node.id and one.at_ms >= node.since_ms and one.lost_ms == 0:
+                yield switched(view, row, one)
 
 
 def _of_sets(view: View, now_ms: int) -> Iterator[Alert]:
