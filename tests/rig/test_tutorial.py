@@ -218,7 +218,7 @@ def test_a_running_compose_project_moves_in_with_its_data(reader: Owner) -> None
 
 def test_staging_gets_the_data_and_a_password_of_its_own(reader: Owner) -> None:
     rows, tasks = reader.rows(), reader.tasks("shop_web") | reader.tasks("shop_db")
-    reader.follow("staging", "Make the differences variables")
+    reader.follow("staging", "Use variables for the differences")
     reader.follow("staging", "Deploy it")
     eventually(lambda: "Visit number" in reader.visit(STAGE))
     reader.sql("insert into visits select now() from generate_series(1, 99)", "stage_db")
