@@ -26,6 +26,12 @@ class Requests:
     """The share of answers with a status of 500 or more, from 0 to 1."""
     p95_ms: float
 
+    @property
+    def trouble(self) -> str:
+        """Return a clause if at least a tenth of at least ten requests have failed; else ""."""
+        is_bad = self.error_share >= 0.1 and 60 * self.per_s >= 10
+        return f"has failed {self.error_share:.0%} of the last minute's requests" if is_bad else ""
+
     def __str__(self) -> str:
         if not self.per_s:
             return "no requests"

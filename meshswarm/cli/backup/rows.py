@@ -9,9 +9,9 @@ from meshswarm.actions.backups.opening import state_of
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.cli.terminal.rows import instant
 from meshswarm.features.backup.decide.copies import Copy
-from meshswarm.features.backup.decide.orders import next_backup_ms, next_drill_ms, with_unnamed
+from meshswarm.features.backup.decide.orders import never_saved, next_backup_ms, next_drill_ms
 from meshswarm.formats.wording import age, first_few, listed, size
-from meshswarm.model.backup import Backup, Part, Restore, trial_name
+from meshswarm.model.backup import Backup, Part, Restore
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
@@ -182,15 +182,10 @@ def status_lines(view: View, now_ms: int) -> Iterator[tuple[str, str]]:
     yield "next drill", due(next_drill_ms(plan), plan.drills)
     rules = asdict(plan.keep).items() if plan.keep else ()
     yield "keep", ",".join(f"{rule}={amount}" for rule, amount in rules if amount) or "all"
-    lasting = {one.id for one in view.services.values() if not one.spec.mode.is_job}
-    unnamed = {one.service for one in view.held_volumes.values() if one.unnamed_of in lasting}
-    unnamed -= {
-        *with_unnamed(view),
-        *(trial_name(x, row.id) for row in _by_time(view) for x in row.trials),
-    }
+    unnamed = never_saved(view)
     yield "not saved yet", ", ".join(sorted({one.name for one in backups.unsaved(view)}))
     yield "excluded", ", ".join(_excluded(view))
-    yield "never saved", f"the unnamed volumes of {listed(sorted(unnamed))}" if unnamed else ""
+    yield "never saved", f"the unnamed volumes of {listed(unnamed)}" if unnamed else ""
     yield from work_lines(view, now_ms)
 
 

@@ -17,7 +17,6 @@ from meshswarm.control.explain.standby import findings
 from meshswarm.control.explain.why import is_down, why
 from meshswarm.errors import Unavailable
 from meshswarm.features.alerts.decide.firing import firing
-from meshswarm.features.vitals.decide.requests import ENOUGH, MINUTE_S
 from meshswarm.formats.wording import age, count, listed
 from meshswarm.ids import ServiceId
 from meshswarm.model.alert import ON_HOLD, AlertKind
@@ -31,9 +30,6 @@ from meshswarm.store.lookups.vitals import new_digest
 from meshswarm.store.view import View
 
 MOST_TOLD = 10
-
-MANY_ERRORS = 0.1
-"""The share of failed requests from which a service is not well."""
 
 
 def status(ctx: typer.Context, output: Output = None) -> None:
@@ -107,9 +103,8 @@ def _troubles(
         # A node's alert explains the missing replica of a global service there.
         if any(x.state is not TaskState.COMPLETE and (x.slot or x.node not in lost) for x in slots):
             yield f"not all replicas of {one.spec.name} are well"
-        rate = requests.get(one.id)
-        if rate and rate.error_share >= MANY_ERRORS and rate.per_s * MINUTE_S >= ENOUGH:
-            yield f"{one.spec.name} has failed {rate.error_share:.0%} of the last minute's requests"
+        if one.id in requests and requests[one.id].trouble:
+            yield f"{one.spec.name} {requests[one.id].trouble}"
     silent = {one.name for one in answers if one.status is None}
     for node in (one for one in view.sorted_nodes() if one.name not in told):
         if node.state is not NodeState.READY and node.availability is not Availability.DRAIN:

@@ -21,6 +21,7 @@ from meshswarm.model.entry import ENTRY
 from meshswarm.model.standby import CopyState, Standby
 from meshswarm.model.task import Reason, TaskState
 from meshswarm.model.vitals import Point, Requests
+from meshswarm.model.volume import HeldVolumes
 from meshswarm.store.topics.backups import BeginRestores
 from tests.support.builders import NOW_MS
 from tests.support.clusters_shown import DAY_S, LED, LOST, calm, empty
@@ -103,6 +104,22 @@ def test_all_is_not_well_while_an_alert_fires():
     ((kind, message),) = (row.cells for row in page.alerts.rows)
     assert ("Backup failed", True) == (kind, message.endswith("the bucket is full."))
     assert (("warn", "1 alert"), RISK) == (flag(scene(home)), str(page.data[0]))
+
+
+def test_all_is_not_well_while_many_requests_fail():
+    requests = {"id-shop_web": Requests(per_s=5, error_share=0.15, p95_ms=3)}
+    first = overview(scene(shop(), requests=requests), Filter()).says[0]
+    assert str(first).startswith("shop_web has failed 15% of the last minute's requests.")
+
+
+def test_safe_data_names_the_unnamed_volumes_that_no_backup_saves():
+    view = shop().view()
+    web, node_id = view.find_service("shop_web"), next(iter(view.nodes))
+    held = HeldVolumes(service="shop_web", slot="2", node_id=node_id, unnamed_of=web.id)
+    view = evolve(view, held_volumes=view.held_volumes.set(held.key, held))
+    first, *rest = map(str, about_data(view, NOW_MS))
+    assert "Your data is safe, except unnamed volumes." == first
+    assert "No backup saves the unnamed volumes of shop_web." in rest
 
 
 def test_alerts_do_not_quote_a_repository():

@@ -24,6 +24,7 @@ from meshswarm.control.explain.standby_losses import (
     switched,
     writes_in_words,
 )
+from meshswarm.features.backup.decide.orders import never_saved
 from meshswarm.model.standby import TakeoverKind, VolumeSet
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.standby import sets_by_volume, sorted_sets
@@ -78,6 +79,8 @@ def about_data(view: View, now_ms: int) -> list[Sentence]:
         return [Sentence(Tone.OK, (lead_text,)), *_limits(view, used)]
     doubts = [*risks, *_doubts(view, wanted)]
     but = ", except what you exclude" if any(one.is_excluded or one.skipped for one in used) else ""
+    if never_saved(view):
+        but = f"{but} and unnamed volumes" if but else ", except unnamed volumes"
     first = "Your data is not fully protected yet." if doubts else f"Your data is safe{but}."
     return [Sentence(Tone.OK, (first,)), *doubts, *proofs, *_limits(view, used)]
 
@@ -138,6 +141,8 @@ def about_last_backup(view: View) -> Iterator[Sentence]:
 
 def _limits(view: View, used: Sequence[backups.Data]) -> Iterator[Sentence]:
     """Yield what the owner has chosen not to protect."""
+    if names := in_words(never_saved(view)):
+        yield Sentence(Tone.OK, (), f"No backup saves the unnamed volumes of {names}.")
     single = (one for one in used if one.node_id and one.name not in sets_by_volume(view))
     if names := in_words(one.name for one in single if not one.is_excluded):
         yield Sentence(

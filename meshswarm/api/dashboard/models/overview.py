@@ -2,7 +2,7 @@
 
 import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from urllib.parse import urlencode
 
 from attrs import evolve, frozen
@@ -12,6 +12,7 @@ from meshswarm.api.dashboard.buttons import Button
 from meshswarm.api.dashboard.lists.page import Row, Section
 from meshswarm.api.dashboard.lists.routes import address_links
 from meshswarm.api.dashboard.models.data import (
+    DATA_PAGE,
     about_data,
     about_last_backup,
     about_losses,
@@ -44,6 +45,7 @@ from meshswarm.api.dashboard.models.words import (
     service_link,
 )
 from meshswarm.api.dashboard.state_buttons import idle_job_buttons, job_buttons
+from meshswarm.control.explain.standby import findings
 from meshswarm.control.explain.ways_out import ways_out
 from meshswarm.control.nodes.mass_outage import tell_mass_outage
 from meshswarm.model.alert import ON_HOLD, Alert, AlertKind
@@ -325,11 +327,21 @@ def answer(scene: Scene, hosts: Sequence[Host]) -> list[Sentence]:
     if not found and survey.alerts:
         clause = re.split("[:;] ", _message(survey, survey.alerts[0]))[0]
         found = [Sentence(Tone.WARN, (f"{clause.removesuffix('.')}.",))]
-    if not found:
+    if not (found := found or [*_without_alert(scene)]):
         return [*_without_trouble(survey, hosts), *notes]
     details = [Sentence(Tone.OK, (), found[0].rest)] if found[0].rest else []
     rest = _the_others(survey, is_named=found[0] in (*down, *short, *failing, *minor))
     return [evolve(found[0], rest=rest), *details, *found[1:3], *notes]
+
+
+def _without_alert(scene: Scene) -> Iterator[Sentence]:
+    """Yield the troubles that `status` counts although they raise no alert."""
+    survey = scene.survey
+    for state in survey.listed:
+        if (requests := scene.usage.requests.get(state.service.id)) and requests.trouble:
+            yield Sentence(Tone.WARN, (service_link(state.name), f" {requests.trouble}."))
+    if any(one.is_trouble and not one.alert for one in findings(survey.view, survey.at_ms)):
+        yield Sentence(Tone.WARN, ("A ", Link("standby", DATA_PAGE), " needs your attention."))
 
 
 def _without_trouble(survey: Survey, hosts: Sequence[Host]) -> list[Sentence]:

@@ -7,7 +7,7 @@ from attrs import evolve
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.formats import cron
 from meshswarm.ids import NodeId
-from meshswarm.model.backup import TRIAL, BackupPlan, Part, PartKind
+from meshswarm.model.backup import TRIAL, BackupPlan, Part, PartKind, trial_name
 from meshswarm.model.backup_messages import SaveOrder, TaskCommand
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.node import NodeRole, NodeState
@@ -139,6 +139,14 @@ def with_unnamed(view: View) -> dict[str, HeldVolumes]:
         if is_single and is_able and TRIAL not in spec.labels and spec.name != ENTRY:
             found[spec.name] = held
     return found
+
+
+def never_saved(view: View) -> list[str]:
+    """Return the services whose unnamed volumes no backup saves. Jobs and drills keep no data."""
+    lasting = {one.id for one in view.services.values() if not one.spec.mode.is_job}
+    names = {one.service for one in view.held_volumes.values() if one.unnamed_of in lasting}
+    trials = {trial_name(one, row.id) for row in view.restores.values() for one in row.trials}
+    return sorted(names - with_unnamed(view).keys() - trials)
 
 
 def unnamed_orders(view: View, blank: SaveOrder) -> Iterator[tuple[NodeId, SaveOrder]]:
