@@ -69,6 +69,8 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     with asyncio.Runner(debug=True, loop_factory=None if has_stacks else CheckingLoop) as runner:
         if not has_stacks:
             runner.get_loop().call_soon(sys.set_coroutine_origin_tracking_depth, 0)
+            # A warning about a slow step depends on the load, and would be in `caplog`.
+            runner.get_loop().slow_callback_duration = float("inf")
         runner.run(pyfuncitem.obj(**arguments))
     return True
 
