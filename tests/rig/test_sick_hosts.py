@@ -235,9 +235,10 @@ def are_connected(lines, since_s):
 
 
 def lost_writes(server, writer):
+    confirmed = list(writer.confirmed)  # first, since the writer may go on during the query
     command = postgres.client("psql", server.address, "-XAtc", "table writes")
     kept_rows = set(map(int, subprocess.check_output(command, timeout=60).split()))
-    return [one for one in writer.confirmed if one.number not in kept_rows]
+    return [one for one in confirmed if one.number not in kept_rows]
 
 
 def outage_s(writer):
