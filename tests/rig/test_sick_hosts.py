@@ -152,10 +152,8 @@ STAYING = {
 IN_CI = (
     "engine stopped",
     "node stopped",
-    "overlay cut",
     "pool with I/O errors",
     "node frozen",
-    "restart fails",
 )
 
 

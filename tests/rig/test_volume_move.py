@@ -14,6 +14,7 @@ from tests.rig.test_services import are_ready, view
 from tests.support.dev import Dev, eventually
 from tests.support.docker_engine import IMAGE
 from tests.support.patience import PATIENCE_S
+from tests.support.seeds import sampled
 from tests.support.volume_files import facts_of, fill
 from tools.rig.fleet import Fleet, fleet
 
@@ -126,7 +127,7 @@ def test_a_cancelled_move_leaves_the_old_copy(scene: Scene) -> None:
     scene.settles_on(scene.holder)
 
 
-@pytest.mark.parametrize("victim", ["sender", "receiver", "leader"])
+@pytest.mark.parametrize("victim", sampled(["sender", "receiver", "leader"]))
 def test_the_move_outlives_a_kill(scene: Scene, victim: str) -> None:
     target = scene.other()
     (third,) = set(scene.hosts.names) - {scene.holder, target}

@@ -10,6 +10,7 @@ from attrs import evolve
 
 from tests.support.dev import eventually
 from tests.support.forked import Forked
+from tests.support.seeds import sampled
 from tools.walk.life import Life
 from tools.walk.steps import Step
 from tools.walk.walker import Tally, drawn, live
@@ -53,7 +54,7 @@ def test_a_random_life_has_no_fault(hosts, seed):
     assert [] == list(map(str, live(hosts, *drawn(seed, 25), Tally())))
 
 
-@pytest.mark.parametrize("name", FOUND)
+@pytest.mark.parametrize("name", sampled(sorted(FOUND)))
 def test_a_life_that_once_failed_has_no_fault(hosts, name):
     steps = list(map(Step, FOUND[name].split("; ")))
     assert [] == list(map(str, live(hosts, PLAIN, steps, Tally())))

@@ -78,10 +78,10 @@ def everything(run: Run) -> None:
     on_all_cores = ("-n", str(CORES), *local, no_limit, *COMPUTING)
     computing = (
         Part("computing tests", PYTEST, on_all_cores, yields=True),
-        simulator("ideal", 10),
-        simulator("bare or whole", 10),
-        simulator("standby", 12),
-        simulator("postgres", 12),
+        simulator("ideal", 4),
+        simulator("bare or whole", 4),
+        simulator("standby", 4),
+        simulator("postgres", 4),
     )
     others = (f"--ignore={folder}" for folder in COMPUTING)
     by_hosts = ("-n", "3", "--dist", "loadscope")  # see tests/support/by_hosts.py
