@@ -267,6 +267,21 @@ async def test_each_write_counts_as_a_change_and_nothing_else_does(host):
             assert {SET} == await pool.changed({SET: name})
 
 
+async def test_a_pool_that_broke_before_its_next_commit_does_not_count_as_unchanged(host):
+    with device(host.folder) as loop:
+        pool = await host.owner(volume_pool_device=loop)
+        await pool.snapshot(SET, "1-1-0")
+        with (host.data(pool) / "file").open("wb", buffering=0) as file:
+            file.write(b"confirmed")
+            os.fsync(file.fileno())
+        sh("truncate", "--size=1M", str(host.folder / "disk"))
+        sh("losetup", "--set-capacity", loop)
+        with pytest.raises(OSError, match="Input/output error"):
+            system.sync(pool.root)
+        assert {SET} == await pool.changed({SET: "1-1-0"})
+        host.unmount()
+
+
 async def test_a_file_grows_for_a_copy_until_its_limit_and_then_spares_some_room(host, monkeypatch):
     monkeypatch.setattr(storage, "headroom", lambda _: 128 * MIB)
     owner = await host.owner(volume_pool_max_bytes=0)

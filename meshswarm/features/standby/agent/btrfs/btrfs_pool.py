@@ -348,6 +348,8 @@ class BtrfsPool:
 
         def compare() -> set[str]:
             system.sync(self.root)  # a generation shows only writes that are committed
+            if system.is_read_only(self.root):  # after an error, its last writes never will be
+                return set(snapshots)
             return {key for key, name in snapshots.items() if _differs(self._data(key, name))}
 
         if not snapshots:

@@ -225,7 +225,7 @@ class Storage:
         """Return the size that the file must get; 0 if it stays as it is."""
         disk, growth, wanted = shutil.disk_usage(self.root), 0, 0
         self.used_bytes = disk.used
-        self.is_read_only = bool(os.statvfs(self.root).f_flag & os.ST_RDONLY)
+        self.is_read_only = system.is_read_only(self.root)
         if self.is_read_only:
             return 0
         if self._file.exists():

@@ -90,6 +90,11 @@ def sync(folder: Path | int) -> None:
         syncfs(folder)
 
 
+def is_read_only(path: Path) -> bool:
+    """Return whether the file system refuses writes. btrfs does so once a commit has failed."""
+    return bool(os.statvfs(path).f_flag & os.ST_RDONLY)
+
+
 @frozen
 class Subvolume:
     """A subvolume, as of the last transaction that was committed."""
