@@ -109,6 +109,12 @@ def carries_traffic(node: Node) -> bool:
     return node.state is not NodeState.DOWN
 
 
+def network_problems(view: View) -> list[tuple[str, str]]:
+    """Return the name of each working node with each thing that fails in its network."""
+    nodes = filter(carries_traffic, view.sorted_nodes())
+    return [(node.name, one) for node in nodes for one in node.description.wire.problems]
+
+
 def endpoint_of(view: View, task: Task) -> Endpoint | None:
     """Return the task as an endpoint; None if it has ended, or has neither address nor port."""
     if task.node_id is None:

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
+from meshswarm.cli.cluster.summary import summary
 from meshswarm.cli.entry.overview import document
 from meshswarm.cli.main import main
 from meshswarm.entry.services import lacks_network
@@ -177,3 +178,4 @@ def test_a_node_without_a_port_of_the_entry_is_not_named_for_dns(
     assert [("serving", ""), ("waiting", problem)] == states
     assert [PLAIN.address] == listed["addresses"]
     assert problem.endswith(advice)
+    assert any(line.endswith(f": {problem}") for line in summary(view, (), view.clock_ms))

@@ -52,7 +52,7 @@ class Reader:
     folder: Path
     variables: Mapping[str, str]
     replaced: dict[str, str] = Factory(dict)
-    """What the reader types in place of the page's examples, such as its domain."""
+    """The reader's own words for the page's examples, such as its domain."""
     login: tuple[str, ...] = ()
     """The command that leads to a server's shell, if the reader works there."""
 

@@ -23,6 +23,7 @@ from meshswarm.model.alert import ON_HOLD, AlertKind
 from meshswarm.model.node import Availability, NodeState
 from meshswarm.model.task import TaskState
 from meshswarm.model.vitals import Requests
+from meshswarm.network.endpoints import network_problems
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.managers import differences
 from meshswarm.store.lookups.backups import is_held
@@ -111,6 +112,7 @@ def _troubles(
             yield f"{node.name} is {node.state.value}"
         elif node.name in silent:
             yield f"manager {node.name} does not answer"
+    yield from (f"{name}: {text}" for name, text in network_problems(view) if name not in told)
     yield from (f"the state of manager {name} differs" for _, name, _ in differences(answers))
     if is_held(view):
         yield ON_HOLD

@@ -81,4 +81,5 @@ def _without(value: Any, news: News) -> Any:
 
 
 def _default(default: Any) -> Any:
+    # The stubs of attrs declare the class `Factory` as a function.
     return default.factory() if isinstance(default, Factory) else default  # type: ignore[arg-type]

@@ -1,4 +1,4 @@
-"""What the overview leads with, when data counts as safe, and how a stack shows its revisions."""
+"""The overview leads with the worst news, data is called safe, and a stack shows its revisions."""
 
 import re
 
@@ -18,6 +18,7 @@ from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.autoscale import Scaling, Step, StepReason
 from meshswarm.model.backup import EXCLUDE, RestorePhase
 from meshswarm.model.entry import ENTRY
+from meshswarm.model.network import Protocol, about_closed_port
 from meshswarm.model.standby import CopyState, Standby
 from meshswarm.model.task import Reason, TaskState
 from meshswarm.model.vitals import Point, Requests
@@ -66,6 +67,16 @@ def test_five_tabs_and_the_lines_below_them_lead_to_all_pages():
     assert ["stacks", "routes", "git", "secrets", "deploy"] == links("git", "Apps")
     assert ["hosts", "what-if", "users"] == links("users", "Cluster")
     assert ["events", "logs"] == links("logs", "Activity")
+
+
+def test_a_port_that_a_host_cannot_take_is_not_called_well():
+    home, problem = calm(), about_closed_port(80, Protocol.TCP, ENTRY, "Address already in use")
+    facts = home.nodes["desk"].description
+    facts = evolve(facts, wire=evolve(facts.wire, problems=(problem,)))
+    home.nodes["desk"] = evolve(home.nodes["desk"], description=facts)
+    first, second = says(home)
+    assert "desk has a network problem. Every service runs." == first
+    assert second.strip().startswith("It cannot listen on port 80/tcp")
 
 
 def test_lost_writes_come_before_the_dead_node_and_that_before_the_entry():

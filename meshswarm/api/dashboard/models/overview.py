@@ -40,6 +40,7 @@ from meshswarm.api.dashboard.models.words import (
     Tone,
     as_sentence,
     counted,
+    host_link,
     job_link,
     listed,
     service_link,
@@ -53,6 +54,7 @@ from meshswarm.model.entry import ENTRY
 from meshswarm.model.job import Job
 from meshswarm.model.node import NodeState
 from meshswarm.model.task import Reason
+from meshswarm.network.endpoints import network_problems
 from meshswarm.reports import git
 from meshswarm.reports.event_history import Event
 from meshswarm.store.lookups import backups
@@ -342,6 +344,8 @@ def _without_alert(scene: Scene) -> Iterator[Sentence]:
             yield Sentence(Tone.WARN, (service_link(state.name), f" {requests.trouble}."))
     if any(one.is_trouble and not one.alert for one in findings(survey.view, survey.at_ms)):
         yield Sentence(Tone.WARN, ("A ", Link("standby", DATA_PAGE), " needs your attention."))
+    for name, text in network_problems(survey.view):
+        yield Sentence(Tone.WARN, (host_link(name), " has a network problem."), as_sentence(text))
 
 
 def _without_trouble(survey: Survey, hosts: Sequence[Host]) -> list[Sentence]:
