@@ -153,3 +153,12 @@ async def browsing(chromium: str, address: str | Path, **options: Any) -> AsyncI
         finally:
             await context.close()
     assert [] == faults
+
+
+async def check_fit(page: "Page", name: str) -> None:
+    """Assert that the page fits a phone and a desk. With $SCREENSHOTS, save a picture of each."""
+    for look, size in (("-phone", PHONE), ("", DESK)):
+        await page.set_viewport_size(size)
+        assert size["width"] == await page.evaluate("document.documentElement.scrollWidth"), name
+        if folder := os.environ.get("SCREENSHOTS"):
+            await page.screenshot(path=Path(folder, f"{name}{look}.png"), full_page=True)

@@ -14,7 +14,7 @@ from meshswarm.model.node import NodeDescription, NodeRole
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.commands import PutService, RegisterNode
 from meshswarm.store.topics.volumes import HoldVolumes
-from tests.support.browser import PHONE, Forwarder, browsing
+from tests.support.browser import Forwarder, browsing, check_fit
 from tests.support.builders import service_spec
 from tests.support.dev import dev_cluster, eventually, is_alive
 from tests.support.http_api import serving
@@ -68,12 +68,11 @@ async def test_what_if_draws_the_forecast_and_follows_the_question(dev, chromium
         await expect(page.locator("#moves .note")).to_contain_text("shop_db.1 stays down")
         verdicts = ["no outage", "1 stays down", "no outage"]
         await expect(page.locator("#others li > :last-child")).to_have_text(verdicts)
+        await check_fit(page, "what-if")
         await page.get_by_label("Node").select_option("n3")
         await page.get_by_label("Event").select_option("is drained")
         await expect(answer).to_have_text("No service has an outage.")
         assert page.url.endswith("?drain=n3")
-        await page.set_viewport_size(PHONE)
-        assert PHONE["width"] == await page.evaluate("document.documentElement.scrollWidth")
 
 
 async def test_what_if_says_why_it_has_no_forecast(tmp_path, chromium, monkeypatch):
@@ -130,6 +129,7 @@ async def test_deploy_shows_faults_then_the_plan_then_its_progress(dev, chromium
             "edge_old": "removed",
             "edge_dns": "as it is",
         } == {row[1]: row[2] for row in await rows_of(page, "#plan > table")}
+        await check_fit(page, "deploy-plan")
         await page.get_by_role("button", name="Deploy, and remove edge_old").click()
         await expect(answer).to_have_text("edge is deployed.")
         await expect(page.locator(".progress")).to_contain_text("stack edge runs as the file says")
@@ -249,6 +249,7 @@ async def test_a_terminal_types_resizes_and_ends(dev, chromium):
         assert 60 < int(narrow[1]) < 100 < int(wide[1])
         await page.keyboard.type("exit 3\n")
         await expect(state).to_have_text("The command ended with exit code 3.")
+        await check_fit(page, "terminal")
 
         await page.get_by_role("button", name="Run").click()
         shell = await answer_to("echo pid $$.", r"pid (\d+)\.")

@@ -1,8 +1,5 @@
 """The pages of tables: their content, what each role reads, and a stack's buttons."""
 
-import os
-from pathlib import Path
-
 import pytest
 from attrs import evolve
 from playwright.async_api import expect
@@ -25,7 +22,7 @@ from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.git import PauseSource, PutSource
 from meshswarm.store.view import View
 from tests.support import routed
-from tests.support.browser import DESK, PHONE, browsing
+from tests.support.browser import browsing, check_fit
 from tests.support.clusters_shown import LED, calm
 from tests.support.dev import dev_cluster, process_service
 from tests.support.following import source_spec
@@ -187,11 +184,7 @@ def test_the_search_finds_rows_beyond_the_limit(monkeypatch):
 
 
 async def check_looks(page, name):
-    for look, size in (("-phone", PHONE), ("", DESK)):
-        await page.set_viewport_size(size)
-        assert size["width"] == await page.evaluate("document.documentElement.scrollWidth"), name
-        if folder := os.environ.get("SCREENSHOTS"):
-            await page.screenshot(path=Path(folder, f"list-{name}{look}.png"), full_page=True)
+    await check_fit(page, f"list-{name}")
     assert 0 == await page.locator("#taken").count()
     assert "hunter" not in await page.content()
 
