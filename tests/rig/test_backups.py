@@ -4,11 +4,14 @@
 host, and a cache that is excluded.
 """
 
+import asyncio
 import os
 import subprocess
 
 import pytest
 
+from meshswarm.children.buttons import actions_for
+from meshswarm.cli.contexts.connection import connect
 from tests.support.dev import Dev, eventually
 from tests.support.docker_engine import IMAGE
 from tests.support.seeds import sampled
@@ -57,6 +60,15 @@ class Site:
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout + done.stderr
 
+    def press(self, verb):
+        """Do what this button of the dashboard does."""
+
+        async def act():
+            async with connect(self.hosts.context) as client:
+                await actions_for(client, {}, print)[verb]()
+
+        asyncio.run(act())
+
     def backups(self):
         return self.dev.rows("backup", "ls", "--filter=kind=backup")
 
@@ -92,7 +104,8 @@ def site():
         made.must("enable", str(made.repository), f"--passphrase-file={passphrase}", "--keep=1")
         made.must("enable", "--schedule=off", "--drill=off")
         made.first_tasks = made.task("db"), made.task("files")
-        made.must("run")
+        made.press("backup-run")
+        eventually(lambda: ["whole"] == [one["state"] for one in made.backups()])
         yield made
 
 
@@ -127,10 +140,13 @@ def test_a_drill_starts_the_services_aside_and_leaves_nothing(site):
         paths = sorted(site.path.parent.glob("bound*"))
         return site.task("db"), site.task("files"), site.volumes("a"), services, slots, paths
 
+    def drills():
+        return site.dev.rows("backup", "status")["drills"]
+
     before = state()
-    site.must("drill")
-    drills = site.dev.rows("backup", "status")["drills"]
-    assert {one["name"]: one["message"] for one in drills} == {
+    site.press("backup-drill")
+    eventually(lambda: len(drills()) == 3 and all(one["state"] != "running" for one in drills()))
+    assert {one["name"]: one["message"] for one in drills()} == {
         "t_db": "passed: t_db ran on the restored data",
         "t_files": "passed: t_files ran on the restored data",
         "the rest of the backup": "passed: all data was read and checked",
