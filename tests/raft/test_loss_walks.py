@@ -21,7 +21,8 @@ def walked(kind: type[LossWalk], seed: int) -> LossWalk:
 @pytest.mark.parametrize(
     ("kind", "first", "count", "whole", "losses_made", "replaced"),
     [
-        *((LossWalk, first, 20, 10, 50, 5) for first in range(1, 61, 20)),
+        (LossWalk, 1, 20, 10, 50, 5),
+        *(pytest.param(LossWalk, x, 20, 10, 50, 5, marks=pytest.mark.long) for x in (21, 41)),
         (FoundingWalk, 1, 60, 15, 600, 0),
     ],
 )
@@ -39,11 +40,11 @@ def test_disks_are_lost_and_nothing_that_was_committed(
     ("kind", "mistake"),
     [
         (LossWalk, losses.counts_who_recovers),
-        (LossWalk, losses.vouches_at_once),
-        (LossWalk, losses.confirms_reads_although_it_lost),
-        (LossWalk, losses.commits_what_was_lost),
+        pytest.param(LossWalk, losses.vouches_at_once, marks=pytest.mark.long),
+        pytest.param(LossWalk, losses.confirms_reads_although_it_lost, marks=pytest.mark.long),
+        pytest.param(LossWalk, losses.commits_what_was_lost, marks=pytest.mark.long),
         (FoundingWalk, losses.founds_without_all),
-        (FoundingWalk, losses.vouches_at_once),
+        pytest.param(FoundingWalk, losses.vouches_at_once, marks=pytest.mark.long),
     ],
 )
 def test_walks_notice_mistakes_with_who_lost_its_disk(

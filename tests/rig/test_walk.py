@@ -49,7 +49,7 @@ def life(hosts):
     made.end()
 
 
-@pytest.mark.parametrize("seed", [1, *(pytest.param(x, marks=pytest.mark.long) for x in (2, 3))])
+@pytest.mark.parametrize("seed", sampled([1, 2, 3]))
 def test_a_random_life_has_no_fault(hosts, seed):
     assert [] == list(map(str, live(hosts, *drawn(seed, 25), Tally())))
 

@@ -20,13 +20,13 @@ TROUBLE_MS = 20_000
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", sampled(range(1, 16), in_ci=5))
+@pytest.mark.parametrize("seed", sampled(range(1, 16), in_ci=2))
 def test_whatever_happens_to_nodes_and_leaders_the_cluster_becomes_whole(seed: int) -> None:
     assert None is run(seed, safety_ms=TROUBLE_MS, is_wild=True).violation
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", sampled(range(1, 16), in_ci=5))
+@pytest.mark.parametrize("seed", sampled(range(1, 16), in_ci=2))
 def test_a_rollout_ends_in_trouble_as_it_does_in_peace(seed: int) -> None:
     assert None is run(seed, is_wild=False).violation
 

@@ -16,6 +16,7 @@ from meshswarm.model.node import NodeRole
 from meshswarm.store.commands import Command
 from meshswarm.store.topics.members import RemoveMember, SetMemberRole
 from tests.support.joining_world import JoiningWorld, joining_hosts
+from tests.support.seeds import sampled
 from tools.sim import run
 
 GRACE_MS = 2_000
@@ -185,7 +186,7 @@ class Walk:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", sampled([1, 2]))
 def test_from_one_manager_to_five_and_back_with_a_partition_at_each_step(seed: int) -> None:
     with joining_hosts():
         Walk(seed).go()

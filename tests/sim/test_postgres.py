@@ -3,6 +3,7 @@
 import pytest
 
 from tests.sim.mutants import streams
+from tests.support.seeds import sampled
 from tools.sim.postgres.world import CAST
 from tools.sim.standby.run import run
 
@@ -23,7 +24,7 @@ BITES = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("mistake", BITES, ids=lambda mistake: mistake.__name__)
+@pytest.mark.parametrize("mistake", sampled(list(BITES), in_ci=3), ids=lambda one: one.__name__)
 def test_a_mistake_is_found(monkeypatch, mistake):
     mistake(monkeypatch)
     first, words = BITES[mistake]

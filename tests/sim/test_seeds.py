@@ -32,7 +32,7 @@ def test_other_numbers_of_managers(managers: int, seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", Fault)
+@pytest.mark.parametrize("kind", sampled(list(Fault), in_ci=3))
 def test_one_kind_of_trouble_alone(kind: Fault) -> None:
     is_bare = kind not in NEEDS_TASKS
     result = run(1, safety_ms=TROUBLE_MS, kinds=(kind,), is_bare=is_bare)

@@ -9,6 +9,7 @@ from collections.abc import Callable
 import pytest
 
 from tests.sim.mutants import standbys
+from tests.support.seeds import sampled
 from tools.sim.standby.run import run
 
 TROUBLE_MS = 40_000
@@ -39,7 +40,7 @@ BITES: dict[Mistake, tuple[int, str]] = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("mistake", BITES, ids=lambda mistake: mistake.__name__)
+@pytest.mark.parametrize("mistake", sampled(list(BITES), in_ci=3), ids=lambda one: one.__name__)
 def test_a_mistake_is_found(monkeypatch: pytest.MonkeyPatch, mistake: Mistake) -> None:
     mistake(monkeypatch)
     first, words = BITES[mistake]

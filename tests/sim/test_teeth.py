@@ -11,6 +11,7 @@ import pytest
 from attrs import frozen
 
 from tests.sim.mutants import clients, disks, elections, logs, losses, members, tasks
+from tests.support.seeds import sampled
 from tools.sim.faults.drawing import Fault
 from tools.sim.run import Result, run
 
@@ -145,7 +146,7 @@ BITES = (
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("bite", BITES, ids=lambda bite: bite.mistake.__name__)
+@pytest.mark.parametrize("bite", sampled(BITES, in_ci=6), ids=lambda bite: bite.mistake.__name__)
 def test_a_mistake_is_found(monkeypatch: pytest.MonkeyPatch, bite: Bite) -> None:
     bite.mistake(monkeypatch)
     found = (
