@@ -144,8 +144,13 @@ def next_server(writer: Writer, earlier: Write) -> Write:
 
 @contextmanager
 def database_hosts(environment: Mapping[str, str] | None = None) -> Iterator[Database]:
-    """Yield three hosts with the default timeouts and PostgreSQL's image. Nothing is deployed."""
-    with fleet(*NAMES, environment=environment, has_pools=True) as hosts:
+    """Yield three hosts with the default timeouts and PostgreSQL's image. Nothing is deployed.
+
+    Tests strike these hosts again and again. So that each test finds them alike, they do not turn
+    unstable after three such blows, which would move the database.
+    """
+    variables = {"MESHSWARM_LIVENESS_FLAP_DOWNS": "16", **(environment or {})}
+    with fleet(*NAMES, environment=variables, has_pools=True) as hosts:
         postgres.put_image(*hosts.engines.values())
         database = Database(hosts)
         database.all_ready()
