@@ -38,7 +38,7 @@ def test_an_app_is_deployed_survives_the_leader_and_is_removed() -> None:
         reader = Reader(home, variables)
         try:
             deployed = reader.follow("start", "Start and deploy")
-            assert all(words in deployed for words in ("hello_web.3", "Welcome\n", "url:/"))
+            assert all(words in deployed for words in ("hello_web.3", "Welcome\n", ":200\n"))
             broken = reader.follow("start", "Break it")
             assert (1, True) == (
                 len(re.findall(r"^n\d .* down ", broken, re.M)),
