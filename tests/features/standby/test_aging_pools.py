@@ -9,7 +9,7 @@ from meshswarm.errors import MeshswarmError
 from meshswarm.features.standby.agent.btrfs.pool_copies import PoolCopies
 from meshswarm.features.standby.agent.btrfs.pool_health import UNREADABLE
 from tests.features.standby import test_btrfs_pool
-from tests.features.standby.test_btrfs_pool import MIB, SET
+from tests.support.btrfs_pools import MIB, SET
 
 pytestmark = pytest.mark.docker
 

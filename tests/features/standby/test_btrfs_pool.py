@@ -4,10 +4,7 @@ import asyncio
 import io
 import mmap
 import os
-import secrets
-import subprocess
 import tarfile
-from contextlib import contextmanager
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -17,7 +14,6 @@ from attrs import evolve
 
 from meshswarm.agent.runtimes.docker.engine.calls import Engine
 from meshswarm.agent.runtimes.docker.volumes.filling import Filling
-from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.errors import Conflict, MeshswarmError, NotFound, Unavailable
 from meshswarm.features.standby.agent.btrfs import live_volumes, storage, system
@@ -26,92 +22,15 @@ from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
 from meshswarm.features.standby.agent.btrfs.engine import PoolEngine
 from meshswarm.features.standby.agent.owner import Owner
 from meshswarm.features.standby.agent.pool import Contents
-from meshswarm.model.node import NodeRole
 from meshswarm.model.standby import Change, KeptSnapshot, PoolFacts, Standby, VolumeSet
 from meshswarm.model.volume import ARCHIVE_ROOT, Mount, MountKind
+from tests.support.btrfs_pools import MIB, SET, Host, device, sh
 from tests.support.dev import eventually
 from tests.support.docker_engine import IMAGE
 from tests.support.images import tar_of
 from tests.support.volume_files import facts_of, fill
 
 pytestmark = pytest.mark.docker
-
-MIB = 1 << 20
-SET = "set"
-
-
-def sh(*command):
-    return subprocess.run(command, check=True, capture_output=True, text=True).stdout.strip()
-
-
-class Host:
-    """Makes pools below one folder. `name` is the one volume of their set."""
-
-    def __init__(self, folder):
-        self.folder, self.name = folder, f"pool-{secrets.token_hex(4)}"
-        self.api = docker.from_env(use_context=False)
-        self.pools = []
-
-    def pool(self, node="a", **settings):
-        settings = {
-            "volume_pool_dir": str(self.folder),
-            "volume_pool_max_bytes": 300 * MIB,
-        } | settings
-        me = AgentIdentity(
-            node_id=node, name=node, role=NodeRole.WORKER, cluster_id="c", incarnation=1
-        )
-        labels = {"team": "shop"}
-        made = BtrfsPool(AgentSettings(**settings), me, lambda _: labels, _has_room, lambda: None)
-        self.pools.append(made)
-        return made
-
-    async def owner(self, **settings):
-        pool = self.pool(**settings)
-        await pool.begin(SET, 1, None)
-        await pool.attach(SET, self.name, adopts=True, must_exist=False)
-        return pool
-
-    def data(self, pool):
-        return pool.root / "sets" / SET / "live/volumes" / self.name
-
-    def volume(self):
-        return self.api.volumes.get(self.name).attrs
-
-    def start(self, command, at="/data"):
-        mounts = [f"{self.name}:{at}"]
-        return self.api.containers.run(
-            IMAGE, ["sh", "-c", command], volumes=mounts, network_mode="none", detach=True
-        )
-
-    def shell(self, command, at="/data", *, remove=False):
-        """Read the output after the exit, because a followed log can lose its last lines."""
-        container = self.start(command, at)
-        code, output = container.wait()["StatusCode"], container.logs()
-        if remove:
-            container.remove()
-        assert 0 == code, output
-        return output
-
-    def unmount(self):
-        lines = Path("/proc/self/mounts").read_text().splitlines()
-        for place in reversed([line.split()[1] for line in lines]):
-            if place.startswith(f"{self.folder}/"):
-                sh("umount", "--lazy", place)
-
-    def close(self):
-        for container in self.api.containers.list(all=True, filters={"volume": self.name}):
-            container.remove(force=True)
-        for volume in self.api.volumes.list(filters={"name": self.name}):
-            volume.remove()
-        for pool in self.pools:
-            pool._engine.close()
-        self.api.close()
-        self.unmount()
-        sh("rm", "-rf", str(self.folder))
-
-
-async def _has_room(what, size_bytes):
-    assert size_bytes >= 0, what
 
 
 @pytest.fixture
@@ -120,16 +39,6 @@ def host(tmp_path):
     made.folder.mkdir()
     yield made
     made.close()
-
-
-@contextmanager
-def device(folder):
-    sh("truncate", "--size=400M", str(folder / "disk"))
-    loop = sh("losetup", "--find", "--show", str(folder / "disk"))
-    try:
-        yield loop
-    finally:
-        sh("losetup", "--detach", loop)
 
 
 async def each(*pieces):

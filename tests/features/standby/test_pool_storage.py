@@ -18,7 +18,7 @@ from meshswarm.model.volume_transfer import (
     staged_name,
 )
 from tests.features.standby import test_btrfs_pool
-from tests.features.standby.test_btrfs_pool import SET
+from tests.support.btrfs_pools import SET, has_room, sh
 
 host = test_btrfs_pool.host
 
@@ -47,7 +47,7 @@ async def test_on_zfs_a_new_pool_needs_a_zvol_and_an_old_one_is_left_sparse(host
     old = await host.owner(volume_pool_max_bytes=0)
     await old._grow(0)
     file = old.root.with_name("pool.img")
-    test_btrfs_pool.sh("fstrim", str(old.root))
+    sh("fstrim", str(old.root))
     monkeypatch.setattr(storage, "file_system_of", lambda _: "zfs")
     assert "create a zvol, and set volume_pool_device" in (await host.pool("b").look()).obstacle
     await old._grow(0)
@@ -100,7 +100,7 @@ async def test_a_restored_cluster_leaves_the_pool_of_the_old_one_as_it_is(host, 
             phase=phase,
             keeps_aside=True,
         )
-        await (step := Step(row, data, None, test_btrfs_pool._has_room)).take()
+        await (step := Step(row, data, None, has_room)).take()
         warnings.append(step.warning)
     data.close()
     assert (b"saved", None) == (host.shell("cat /data/rows"), host.volume()["Options"] or None)
