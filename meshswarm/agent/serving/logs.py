@@ -23,7 +23,7 @@ CHUNK_LINES = 256
 may hold a whole window of chunks for each task."""
 
 FRAME_BYTES = 70
-"""What Docker's driver `json-file` stores with each line, besides its text in JSON."""
+"""The bytes that Docker's driver `json-file` adds to the JSON text of each line."""
 
 _GAP = Chunk({"stream": "stdout", "lines": [], "at_ms": None, "times": [], "gap": ROTATED})
 

@@ -142,7 +142,7 @@ class Vitals:
         async with asyncio.TaskGroup() as group:
             asked = [group.create_task(self._ask(one), name="answers") for one in nodes]
         answers, now_s = [one.result() for one in asked], time.monotonic()
-        # What an entry has counted during a long silence does not belong to the last minute.
+        # Requests that an entry counted during a long silence do not belong to the last minute.
         fresh = {x.id for x in tasks if now_s - self._heard_s.get(x.id, -math.inf) < BLIND_S}
         self._counters = {key: self._counters[key] for key in fresh}
         self._heard_s = {key: self._heard_s[key] for key in fresh}
