@@ -10,6 +10,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
+from pathlib import Path
 from threading import Event
 
 import pytest
@@ -319,6 +320,25 @@ def test_down_and_up_and_a_drain_keep_the_data_and_its_protection(db):
     db.must("node", "activate", standby)
 
     assert "good" == db.notes()[-1]
+
+
+def test_no_copy_is_synchronous_while_compose_runs_the_database(db):
+    primary, project = db.protected()[0], ("-p", "t", "-f", db.hosts.folder / "db.yml")
+    engine = db.hosts.engines[primary]
+    compose = Path(sys.executable).with_name("docker-compose")
+    db.must("down", "-p", "t", "--yes")
+    assert db.row().stream.sync is not None
+
+    subprocess.run([compose, "--host", engine.url, *project, "up", "-d"], check=True)
+    eventually(lambda: db.row().stream.sync is None)
+    eventually(lambda: postgres.query(db.hosts.rig.address(primary), "select 1"))
+    db.sql("create table outing as select 'compose'", primary)
+
+    db.must("up", *project, "-d", "--yes")
+    db.must("volume", "move", VOLUME, "--to", db.protected()[1])
+    db.rows()
+    assert "compose" == db.sql("table outing")
+    db.protected()
 
 
 def test_a_setting_that_breaks_the_promise_ends_it_aloud(db):

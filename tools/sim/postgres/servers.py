@@ -171,6 +171,10 @@ class SimPrimary:
         links = {name: evolve(one, rank=ranks.get(name, 0)) for name, one in server.links.items()}
         return Sight(position=len(server.live.data[VOLUME]), links=links)
 
+    async def is_bypassed(self) -> bool:
+        """Return False, since only nodes start servers in this world."""
+        return False
+
     async def settle(self) -> int:
         """Wait until commits know the setting."""
         await self._servers.use_engine()

@@ -150,6 +150,11 @@ class DataFolder:
             return None
         return Listener(int(lines[3]), lines[4])
 
+    def started_without(self, *words: str) -> bool:
+        """Return whether the command of the last server is known, and had none of these words."""
+        command = (self.read("postmaster.opts") or b"").decode(errors="replace")
+        return command.endswith("\n") and not any(one in command for one in words)
+
     def forks(self) -> tuple[tuple[int, int], ...]:
         """Return each earlier timeline with the position at which it ended."""
         history = self.read(f"pg_wal/{self.control().timeline:08X}.history") or b""

@@ -25,7 +25,12 @@ from meshswarm.agent.task_record import TaskRecord
 from meshswarm.agent.volumes.data import translated
 from meshswarm.errors import Unavailable
 from meshswarm.features.standby.agent.postgres import statements
-from meshswarm.features.standby.agent.postgres.containers import Containers, quoted, write_settings
+from meshswarm.features.standby.agent.postgres.containers import (
+    SETTINGS,
+    Containers,
+    quoted,
+    write_settings,
+)
 from meshswarm.features.standby.agent.postgres.data_folder import SHUT_DOWN, digest_of
 from meshswarm.features.standby.agent.postgres.psql import Psql, session
 from meshswarm.features.standby.agent.postgres.set_folder import SetFolder
@@ -168,6 +173,12 @@ class TaskServer:
                 self._database = "template1" if self._database == "postgres" else "postgres"
             await self.close()
             raise
+
+    async def is_bypassed(self) -> bool:
+        """Return whether the last server started without the node's settings, as under Compose."""
+        with translated(WHERE), suppress(FileNotFoundError):  # the volume has just been deleted
+            return await self._do(lambda: self._live.data().started_without(MOUNTED, SETTINGS))
+        return False
 
     async def _is_ready(self) -> bool:
         return await self._do(lambda: self._live.data().listener()) is not None

@@ -142,8 +142,9 @@ class StreamOwner:
         """Renew what is known of the server. Return the standbys that make no progress."""
         names = sorted({*waiting.names, *(link_name(row, one.node_id) for one in row.standbys)})
         before, watch.sight = watch.sight, None
+        primary = self._servers.primary(row.id)
         try:
-            sight = watch.sight = await self._servers.primary(row.id).look(row)
+            sight = watch.sight = await primary.look(row)
         except MeshswarmError as error:
             if watch.seen_ms > (since_ms := self._boot_ms() - BLIND_MS):
                 return []
@@ -153,7 +154,7 @@ class StreamOwner:
         watch.obstacle = sight.unsafe if sight else ""
         if sight is None:
             watch.advanced_ms.clear()
-            return []
+            return names if waiting.names and await primary.is_bypassed() else []
         watch.advanced_ms = {one: watch.advanced_ms.get(one, now_ms + START_MS) for one in names}
         watch.advanced_ms |= dict.fromkeys(synchrony.advancing(before, sight), now_ms)
         watch.flushed |= {one: sight.links[one].flushed for one in names if one in sight.links}

@@ -31,6 +31,9 @@ class Primary(Protocol):
     async def look(self, row: VolumeSet) -> Sight | None:
         """Return the server's state; None unless it takes connections. Raises if a query fails."""
 
+    async def is_bypassed(self) -> bool:
+        """Return whether the data's last server was not the node's, so it waited for no standby."""
+
     async def settle(self) -> int:
         """Wait until the server has taken in its settings. Return the position after that."""
 
