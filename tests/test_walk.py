@@ -5,6 +5,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from attrs import evolve
 
 from tools.walk import oracle, promises
 from tools.walk.sides import Container
@@ -64,6 +65,16 @@ def test_another_order_than_that_of_compose_is_a_fault():
     sides = (outcome(events=events[::-1]), outcome(events=events))
     (fault,) = oracle.disagreements(Step("stop"), PROJECT, *sides)
     assert "web ends before db" in fault
+
+
+@pytest.mark.parametrize(
+    ("line", "ours", "theirs", "faults"),
+    [("logs --since 1h", "old", "", 0), ("logs --since 1h", "", "old", 1), ("logs", "old", "", 1)],
+)
+def test_only_since_may_add_the_log_of_a_removed_service(line, ours, theirs, faults):
+    printed = (subprocess.CompletedProcess((), 0, text, "") for text in (ours, theirs))
+    sides = (evolve(outcome(), done=one, tokens={"admin": "old"}) for one in printed)
+    assert faults == len(list(oracle.disagreements(Step(line), PROJECT, *sides)))
 
 
 def test_the_manual_has_each_difference_that_the_walker_excuses():

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
 from pathlib import Path
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from tools.walk.app import facts_in
 from tools.walk.project import Project
@@ -64,8 +64,17 @@ def disagreements(step: Step, project: Project, ours: Outcome, theirs: Outcome) 
             yield f"containers: {role} has {here or None}, and {there or None} with Compose"
     for order in _orders(step, project, theirs) - _orders(step, project, ours):
         yield f"order: only with Compose, {order}"
+    if step.has("--since") and intended("Old logs"):
+        ours = _without_old_logs(ours, theirs)
     if code in (0, 7) and (mine := _output(step, ours)) != (other := _output(step, theirs)):
         yield f"output: {mine}, and {other} with Compose"
+
+
+def _without_old_logs(ours: Outcome, theirs: Outcome) -> Outcome:
+    """Leave out the roles that do not run, and whose logs Compose no longer has."""
+    shown = {role for role, token in theirs.tokens.items() if token in theirs.done.stdout}
+    tokens = {role: token for role, token in ours.tokens.items() if role in shown or ours.of(role)}
+    return evolve(ours, tokens=tokens)
 
 
 def _only(facts: Mapping[str, str], keys: Sequence[str]) -> str:
