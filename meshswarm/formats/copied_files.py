@@ -37,12 +37,12 @@ def extract(archive: tarfile.TarFile, member: tarfile.TarInfo, folder: Path) -> 
 
 
 def _write(archive: tarfile.TarFile, member: tarfile.TarInfo, path: Path) -> None:
-    """Write a folder or a file, with the modes of tarfile's filter `data`.
+    """Write a folder, or a file with the modes of tarfile's filter `data`.
 
     That filter came with Python 3.11.4, and Debian 12 has 3.11.2.
     """
     if member.isdir():
-        path.mkdir(exist_ok=True)
+        path.mkdir(member.mode & 0o777 | 0o700, exist_ok=True)
     elif member.isreg():
         archive.makefile(member, str(path))
     else:

@@ -74,3 +74,13 @@ def test_a_file_keeps_its_time_and_a_safe_mode_without_filters(tmp_path, monkeyp
     assert (kept, 1_000) == (found.st_mode & 0o7777, found.st_mtime)
     assert tmp_path.stat().st_uid == found.st_uid
     assert b"abc" == (tmp_path / "new/file").read_bytes()
+
+
+def test_a_private_folder_stays_private_and_a_present_one_keeps_its_mode(tmp_path):
+    (tmp_path / "present").mkdir()
+    (tmp_path / "present").chmod(0o775)
+    for name in ("new", "present"):
+        member = tarfile.TarInfo(name)
+        member.type, member.mode = DIRTYPE, 0o500
+        assert extract(None, member, tmp_path)
+    assert [0o700, 0o775] == [one.stat().st_mode & 0o777 for one in sorted(tmp_path.iterdir())]
