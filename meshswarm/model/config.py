@@ -9,6 +9,9 @@ from meshswarm.ids import Version
 PATH_LABEL = "io.meshswarm.path"
 """The label of a config with the path of its file in the project."""
 
+UNDATED_LABEL = "io.meshswarm.undated"
+"""The label of a config that fills a volume: the digest of its data without the files' times."""
+
 
 @frozen(kw_only=True, weakref_slot=False)
 class Config:

@@ -3,7 +3,7 @@
 import importlib
 import io
 import tarfile
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 
 import pytest
 from attrs import evolve
@@ -164,6 +164,28 @@ async def test_a_large_archive_fills_only_a_volume_that_never_had_data(
     task = assignment(runs=task_spec(mounts=(mount,)))
     async with seeds.sown(evolve(task, kept_volumes=(engine.name,) * is_kept), tmp_path):
         assert {engine.name: after} == engine.volumes
+
+
+@pytest.mark.parametrize("is_large", [False, True])
+async def test_files_without_a_time_get_the_present_one(engine, tmp_path, monkeypatch, is_large):
+    """A web server would answer `304 Not Modified` for the changed files of each release."""
+    files = {"a" * 200: b"long name", "empty": b"", "large": bytes(range(251)) * 9_000}
+    (archive := tmp_path / "0").write_bytes(tar_of(files))
+    written = []
+    engine.write_files = lambda name, path, pieces: written.extend(pieces())
+    monkeypatch.setattr("os.sync", list)
+    seeds = Seeds(engine, Calls("test", 1), Board(), "cluster", "node")
+    seeds.fetched = lambda *_: nullcontext(archive)
+    if is_large:
+        spec = task_spec(mounts=(Mount(kind=MountKind.PROJECT, target="/d", content="sha256:1"),))
+    else:
+        seed = FileUse(kind=FileKind.CONFIG, source="seed", target="/d", form=FileForm.SEED)
+        spec = task_spec(mounts=(evolve(filling(engine)._mount, target="/d"),), files=(seed,))
+
+    async with seeds.sown(assignment(runs=spec), tmp_path):
+        with tarfile.open(fileobj=io.BytesIO(b"".join(written))) as sent:
+            assert files == {x.name.split("/")[-1]: sent.extractfile(x).read() for x in sent}
+            assert min(one.mtime for one in sent) >= int(archive.stat().st_mtime)
 
 
 async def test_a_program_of_release_0_3_still_sows_a_volume(engine, tmp_path):

@@ -53,17 +53,17 @@ async def test_a_volume_is_filled_while_it_is_empty_and_then_left_alone(
     name = f"{ground.cluster}-data"
     entries = (
         Entry(kind=EntryKind.FOLDER, mode=0o750, owner=(7, 8)),
-        Entry(path="a", kind=EntryKind.FILE, mode=0o640, owner=(7, 8)),
+        Entry(path="a", kind=EntryKind.FILE, mode=0o640, owner=(7, 8), changed_s=99),
     )
     ground.contents = {"one": archive_of(entries, {"a": b"first\n"}, is_seed=True)}
     volume = Mount(kind=MountKind.VOLUME, source=name, target="/srv/html", no_copy=True)
     inner = Mount(kind=MountKind.VOLUME, target="/srv/html/inner")
     task = {"files": (piece("one", FileForm.SEED),), "mounts": (volume, inner)}
-    shell = "cd /srv/html; cat a; stat -c '%a %u:%g' . a; echo second >a"
+    shell = "cd /srv/html; cat a; stat -c '%a %u:%g' . a; stat -c %Y a; echo second >a"
     try:
-        assert ["first", "750 7:8", "640 7:8"] == await lines_of(ground, shell, **task)
+        assert ["first", "750 7:8", "640 7:8", "99"] == await lines_of(ground, shell, **task)
         ground.client.api.remove_container(_container(ground), v=True)
-        assert ["second", "750 7:8", "640 7:8"] == await lines_of(ground, shell, **task)
+        assert ["second", "750 7:8", "640 7:8"] == (await lines_of(ground, shell, **task))[:3]
         everywhere = ground.client.containers.list(all=True, filters={"name": f"{name}-filling"})
         assert [] == everywhere
     finally:

@@ -22,7 +22,7 @@ from meshswarm.actions.builds.order import in_order
 from meshswarm.actions.stacks import project, project_files
 from meshswarm.actions.stacks.sops import load_opened
 from meshswarm.compose.convert.build_specs import Build
-from meshswarm.compose.convert.project_files import Entry, EntryKind
+from meshswarm.compose.convert.project_files import Entry, EntryKind, without_times
 from meshswarm.compose.diagnostics import MAX_TOLD, Report
 from meshswarm.compose.load import Loaded
 from meshswarm.compose.project import Asked, Project, find, variables_of
@@ -97,9 +97,9 @@ class RepositoryFiles:
             return project.read(self.on_disk(path))
 
     def look(self, path: str, limit: int) -> tuple[Entry, ...]:
-        """List a file or folder. Links inside a folder are not followed."""
+        """List a file or folder. Links inside a folder are not followed, and git has no times."""
         with _without_place():
-            return project_files.look(self.on_disk(path), limit)
+            return without_times(project_files.look(self.on_disk(path), limit))
 
     def check_fetched(self, folder: str, paths: Iterable[str]) -> None:
         """Refuse the entries of a folder's listing whose content the checkout lacks."""

@@ -8,6 +8,7 @@ from meshswarm.actions.files import OWNER_LABEL, put, row_of
 from meshswarm.actions.stacks.project_files import in_words
 from meshswarm.client import Client
 from meshswarm.compose.convert.files import Content
+from meshswarm.compose.convert.project_files import has_same_files
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import Conflict
 from meshswarm.ids import Version
@@ -30,7 +31,8 @@ async def put_files(client: Client, loaded: Loaded, tell: Tell = ignore) -> dict
         labels = _labels(loaded.spec.name, file, present)
         version = 0 if present is None else present.version
         command = await put(client, file.kind, file.name, file.data, labels, version)
-        if not _is_stored(command, present):  # `events` would report it as a change
+        is_stored = _is_stored(command, present) or has_same_files(file, present)
+        if not is_stored:  # `events` would report it as a change
             outcome = await client.propose(command)
             version = version if outcome.effects == ((file.name, "unchanged"),) else outcome.index
         versions[pin_key(file.kind, file.name)] = Version(version)
@@ -56,7 +58,7 @@ async def has_contents(client: Client, loaded: Loaded, spec: TaskSpec) -> bool:
         if present is None or present.version != versions[file.kind, file.name]:
             return False
         command = await put(client, file.kind, file.name, file.data, dict(present.labels))
-        if not _is_stored(command, present):
+        if not (_is_stored(command, present) or has_same_files(file, present)):
             return False
     return True
 
@@ -73,8 +75,9 @@ def trial_commands(view: View, loaded: Loaded) -> list[Command]:
         found.append(PutSecretsKey(key_id=key_id, sealed_for={}))
     for file in loaded.files:
         if file.kind is FileKind.CONFIG:
-            labels = _labels(loaded.spec.name, file, view.configs.get(file.name))
-            found.append(PutConfig(name=file.name, data=file.data, labels=labels))
+            labels = _labels(loaded.spec.name, file, present := view.configs.get(file.name))
+            if not has_same_files(file, present):
+                found.append(PutConfig(name=file.name, data=file.data, labels=labels))
             continue
         labels = _labels(loaded.spec.name, file, view.secrets.get(file.name))
         if file.name not in view.secrets:
@@ -121,7 +124,8 @@ async def warn_of_kept_files(
             stored = await row_of(client, FileKind.CONFIG, use.source)
             if not isinstance(stored, Config):
                 continue
-            if stored.version == use.version and stored.data == content.data:
+            is_same = stored.data == content.data or has_same_files(content, stored)
+            if stored.version == use.version and is_same:
                 continue
             warned.add(use.target)
             path = content.labels.get(PATH_LABEL, use.source)

@@ -9,6 +9,8 @@ from pathlib import Path
 from meshswarm.compose.convert.project_files import Entry, EntryKind, Taken
 from meshswarm.formats.wording import count, size
 
+_KINDS = {stat.S_IFREG: EntryKind.FILE, stat.S_IFDIR: EntryKind.FOLDER}
+
 
 def look(path: str, limit: int) -> tuple[Entry, ...]:
     """List the file or folder at a path, itself first, or nothing if it is missing.
@@ -39,21 +41,18 @@ def _below(folder: Path, start: str) -> Iterator[Entry]:
 
 def _entry(path: str, place: Path, found: os.stat_result) -> Entry:
     mode = found.st_mode
-    bits, owner = stat.S_IMODE(mode), (found.st_uid, found.st_gid)
-    if stat.S_ISREG(mode):
-        is_executable = bool(mode & stat.S_IXUSR)
-        return Entry(
-            path=path,
-            kind=EntryKind.FILE,
-            size=found.st_size,
-            is_executable=is_executable,
-            mode=bits,
-            owner=owner,
-        )
     if stat.S_ISLNK(mode):
         return Entry(path=path, kind=EntryKind.LINK, leads_to=str(place.readlink()))
-    kind = EntryKind.FOLDER if stat.S_ISDIR(mode) else EntryKind.OTHER
-    return Entry(path=path, kind=kind, mode=bits, owner=owner)
+    kind = _KINDS.get(stat.S_IFMT(mode), EntryKind.OTHER)
+    return Entry(
+        path=path,
+        kind=kind,
+        size=found.st_size if kind is EntryKind.FILE else 0,
+        is_executable=kind is EntryKind.FILE and bool(mode & stat.S_IXUSR),
+        mode=stat.S_IMODE(mode),
+        owner=(found.st_uid, found.st_gid),
+        changed_s=int(found.st_mtime),
+    )
 
 
 def in_words(taken: Iterable[Taken]) -> str:

@@ -24,7 +24,7 @@ from meshswarm.compose.convert.files import MAX_BYTES, Content, warn_of_cipherte
 from meshswarm.compose.convert.mounts import is_of_project
 from meshswarm.compose.diagnostics import Unfit
 from meshswarm.compose.source.assembly import Read
-from meshswarm.model.config import PATH_LABEL
+from meshswarm.model.config import PATH_LABEL, UNDATED_LABEL, Config
 from meshswarm.model.file import FileForm, FileKind, FileUse
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.stack import StackSpec
@@ -41,6 +41,8 @@ MAX_ENTRIES = 5_000
 
 
 _PIECE = MAX_BYTES[FileKind.CONFIG]
+"""A multiple of 64, so that no cut separates the time in a tar header from its checksum. Pieces
+with different times then still fit together."""
 
 
 class EntryKind(Enum):
@@ -65,6 +67,8 @@ class Entry:
     """The permission bits. Like the owner, they matter only in folders that a service may write."""
     owner: tuple[int, int] = field(default=(0, 0), eq=False)
     """The numbers of the user and group."""
+    changed_s: int = field(default=0, eq=False)
+    """The time of the last change, in seconds since 1970; 0 if it is not known."""
     leads_to: str = ""
     """The target of a link."""
 
@@ -160,8 +164,8 @@ class FilePacker:
     ) -> Taken | None:
         """Return the file or folder at an absolute path, or None if it cannot be sent.
 
-        The reason is reported. With `is_seed` it keeps its owners and modes, to fill a volume. With
-        `is_optional`, nothing is the same as an empty folder.
+        The reason is reported. With `is_seed` it keeps owners, modes and times, to fill a volume.
+        With `is_optional`, nothing is the same as an empty folder.
         """
         key = (source, is_seed)
         if key not in self._taken:
@@ -227,11 +231,15 @@ class FilePacker:
             data, form = archive_of(entries, contents, is_seed=True), FileForm.SEED
         elif is_folder:
             data, form = archive_of(entries[1:], contents), FileForm.FOLDER
+        pieces = self._pieces(source, data, ".seed" if is_seed else "")
+        if is_seed and any(one.changed_s for one in entries):
+            undated = archive_of(without_times(entries), contents, is_seed=True)
+            pieces = tuple(map(_with_digest, pieces, self._pieces(source, undated, "")))
         return Taken(
             path=shown,
             files=len(files) if is_folder else None,
             size=sum(map(len, contents.values())),
-            contents=self._pieces(source, data, ".seed" if is_seed else ""),
+            contents=pieces,
             form=form,
             is_executable=not is_folder and entries[0].is_executable,
         )
@@ -269,6 +277,27 @@ def name_of(stack: str, path: str) -> str:
     return f"{stack}_{readable}"[:46] + f".{mark}"
 
 
+def without_times(entries: Iterable[Entry]) -> tuple[Entry, ...]:
+    """Return the entries with unknown times."""
+    return tuple(evolve(one, changed_s=0) for one in entries)
+
+
+def _with_digest(piece: Content, undated: Content) -> Content:
+    digest = hashlib.sha256(undated.data).hexdigest()
+    return evolve(piece, labels={**piece.labels, UNDATED_LABEL: digest})
+
+
+def has_same_files(piece: Content, stored: object) -> bool:
+    """Return whether a stored config has this piece of a writable folder, apart from the times.
+
+    Each clone of a project has other times, and must not count as a change.
+    """
+    if UNDATED_LABEL not in piece.labels or not isinstance(stored, Config):
+        return False
+    digest = stored.labels.get(UNDATED_LABEL) or hashlib.sha256(stored.data).hexdigest()
+    return digest == piece.labels[UNDATED_LABEL]
+
+
 def _refuse_special(entries: Iterable[Entry]) -> None:
     for one in entries:
         if one.kind is EntryKind.OTHER:
@@ -282,7 +311,7 @@ def archive_of(
     """Return a tar archive that depends only on names, contents and executable bits.
 
     Owners and times differ between people who have the same project. With `is_seed` files keep
-    their owners and modes, because a service may write them.
+    their owners, modes and times, because a service may write them.
     """
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w", format=tarfile.GNU_FORMAT) as archive:
@@ -298,6 +327,7 @@ def archive_of(
                     member.size = len(contents[entry.path])
             if is_seed:
                 member.mode, (member.uid, member.gid) = entry.mode, entry.owner
+                member.mtime = entry.changed_s
             archive.addfile(member, io.BytesIO(contents.get(entry.path, b"")))
     return packed.getvalue()
 

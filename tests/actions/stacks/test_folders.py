@@ -1,6 +1,7 @@
 """A deploy takes large folders along. The nodes' blob caches are real; the mesh is left out."""
 
 import asyncio
+import io
 import os
 import socket
 import tarfile
@@ -11,6 +12,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.actions.stacks import folder_archive, folder_sending
+from meshswarm.actions.stacks.contents import trial_commands
 from meshswarm.actions.stacks.deploy import deploy
 from meshswarm.actions.stacks.dry_run import dry_run
 from meshswarm.actions.stacks.prepare import Choices
@@ -412,3 +414,29 @@ async def test_folders_that_were_deployed_apart_stay_apart(tmp_path, mode):
         await cluster.deploy()
         assert before == cluster.task("web")
         assert cluster.has_said("`data/up` is kept apart from `data`")
+
+
+@pytest.mark.parametrize("first_s", [1_000, 0], ids=["now", "as release 0.4 sent it"])
+async def test_a_small_writable_folder_keeps_its_times_and_new_times_change_nothing(
+    tmp_path, first_s
+):
+    async with running(tmp_path) as cluster:
+        cluster.write("data/upload", b"old")
+        for path in ("data/upload", "data"):
+            os.utime(cluster.project / path, (first_s, first_s))
+        await cluster.deploy()
+        (seed,) = cluster.view.configs.values()
+        with tarfile.open(fileobj=io.BytesIO(seed.data)) as archive:
+            assert [first_s, first_s] == [one.mtime for one in archive]
+
+        cluster.write("data/upload", b"old")
+        await cluster.deploy()
+        assert ([seed], False) == (
+            [*cluster.view.configs.values()],
+            cluster.has_said("does not get"),
+        )
+        assert [] == trial_commands(cluster.view, load_stack(cluster.project))
+
+        cluster.write("data/upload", b"new")
+        await cluster.deploy()
+        assert cluster.has_said("does not get")

@@ -8,6 +8,7 @@ import asyncio
 import io
 import posixpath
 import tarfile
+import time
 import weakref
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -156,10 +157,9 @@ class Seeds:
 
             def pieces() -> Iterator[bytes]:
                 nonlocal written
-                with archive.open("rb", buffering=0) as file:
-                    while piece := file.read(PIECE_BYTES):
-                        written += len(piece)
-                        yield piece
+                for piece in (_dated if mount.kind is MountKind.PROJECT else _unchanged)(archive):
+                    written += len(piece)
+                    yield piece
 
             def tell() -> None:
                 report(f"unpacking {mount.project_path}: {megabytes(written)}")
@@ -191,13 +191,33 @@ class Seeds:
         return [part, evolve(volume, target=aside, subpath="", read_only=True, no_copy=True)]
 
 
+def _unchanged(archive: Path) -> Iterator[bytes]:
+    with archive.open("rb", buffering=0) as file:
+        while piece := file.read(PIECE_BYTES):
+            yield piece
+
+
+def _dated(archive: Path) -> Iterator[bytes]:
+    """Yield the archive with the present time on each file, so that web servers see a change."""
+    now_s = time.time_ns() // 10**9
+    with tarfile.open(archive, "r:") as members, archive.open("rb") as file:
+        for member in members:
+            member.mtime = now_s
+            yield member.tobuf()
+            file.seek(member.offset_data)
+            padded = member.size + -member.size % tarfile.BLOCKSIZE
+            for left in range(padded, 0, -PIECE_BYTES):
+                yield file.read(min(left, PIECE_BYTES))
+    yield bytes(2 * tarfile.BLOCKSIZE)
+
+
 def _fill_small(filling: Filling, archive: Path) -> None:
     content = _below_target(archive.read_bytes())
     filling.fill(lambda: iter((content,)), is_large=False)
 
 
 def _below_target(archive: bytes) -> bytes:
-    """Return the archive with its members below TARGET.
+    """Return the archive with its members below TARGET, and the present time where they lack one.
 
     The engine sets owner and mode of the folders in an archive, but not of the folder that it
     unpacks into.
@@ -209,5 +229,6 @@ def _below_target(archive: bytes) -> bytes:
     ):
         for member in old:
             member.name = posixpath.normpath(f"{TARGET}/{member.name}").lstrip("/")
+            member.mtime = member.mtime or time.time_ns() // 10**9
             new.addfile(member, old.extractfile(member) if member.isreg() else None)
     return moved.getvalue()
