@@ -97,7 +97,7 @@ class RepositoryFiles:
             return project.read(self.on_disk(path))
 
     def look(self, path: str, limit: int) -> tuple[Entry, ...]:
-        """List a file or folder. Links inside a folder are not followed, and git has no times."""
+        """List a file or folder, without times, since git stores none. Inner links stay links."""
         with _without_place():
             return without_times(project_files.look(self.on_disk(path), limit))
 

@@ -41,8 +41,9 @@ MAX_ENTRIES = 5_000
 
 
 _PIECE = MAX_BYTES[FileKind.CONFIG]
-"""A multiple of 64, so that no cut separates the time in a tar header from its checksum. Pieces
-with different times then still fit together."""
+"""The size of each config of a folder. A deploy may mix pieces with old and new times."""
+
+assert _PIECE % 64 == 0, "no cut may separate the time in a tar header from its checksum"
 
 
 class EntryKind(Enum):
@@ -278,13 +279,12 @@ def name_of(stack: str, path: str) -> str:
 
 
 def without_times(entries: Iterable[Entry]) -> tuple[Entry, ...]:
-    """Return the entries with unknown times."""
+    """Return copies of the entries without their times."""
     return tuple(evolve(one, changed_s=0) for one in entries)
 
 
 def _with_digest(piece: Content, undated: Content) -> Content:
-    digest = hashlib.sha256(undated.data).hexdigest()
-    return evolve(piece, labels={**piece.labels, UNDATED_LABEL: digest})
+    return evolve(piece, labels={**piece.labels, UNDATED_LABEL: _undated_digest(undated)})
 
 
 def has_same_files(piece: Content, stored: object) -> bool:
@@ -292,10 +292,13 @@ def has_same_files(piece: Content, stored: object) -> bool:
 
     Each clone of a project has other times, and must not count as a change.
     """
-    if UNDATED_LABEL not in piece.labels or not isinstance(stored, Config):
+    if not isinstance(stored, Config) or UNDATED_LABEL not in {*piece.labels, *stored.labels}:
         return False
-    digest = stored.labels.get(UNDATED_LABEL) or hashlib.sha256(stored.data).hexdigest()
-    return digest == piece.labels[UNDATED_LABEL]
+    return _undated_digest(piece) == _undated_digest(stored)
+
+
+def _undated_digest(piece: Content | Config) -> str:
+    return piece.labels.get(UNDATED_LABEL) or hashlib.sha256(piece.data).hexdigest()
 
 
 def _refuse_special(entries: Iterable[Entry]) -> None:

@@ -416,10 +416,11 @@ async def test_folders_that_were_deployed_apart_stay_apart(tmp_path, mode):
         assert cluster.has_said("`data/up` is kept apart from `data`")
 
 
-@pytest.mark.parametrize("first_s", [1_000, 0], ids=["now", "as release 0.4 sent it"])
+@pytest.mark.parametrize(("first_s", "later_s"), [(1_000, 2_000), (0, 2_000), (1_000, 0)])
 async def test_a_small_writable_folder_keeps_its_times_and_new_times_change_nothing(
-    tmp_path, first_s
+    tmp_path, first_s, later_s
 ):
+    """Release 0.4 and git sources send the time 0."""
     async with running(tmp_path) as cluster:
         cluster.write("data/upload", b"old")
         for path in ("data/upload", "data"):
@@ -429,7 +430,8 @@ async def test_a_small_writable_folder_keeps_its_times_and_new_times_change_noth
         with tarfile.open(fileobj=io.BytesIO(seed.data)) as archive:
             assert [first_s, first_s] == [one.mtime for one in archive]
 
-        cluster.write("data/upload", b"old")
+        for path in ("data/upload", "data"):
+            os.utime(cluster.project / path, (later_s, later_s))
         await cluster.deploy()
         assert ([seed], False) == (
             [*cluster.view.configs.values()],
