@@ -14,6 +14,7 @@ from meshswarm.children.buttons import actions_for
 from meshswarm.cli.contexts.connection import connect
 from tests.support.dev import Dev, eventually
 from tests.support.docker_engine import IMAGE
+from tests.support.restic_keys import create_cheap_repository
 from tests.support.seeds import sampled
 from tools.rig.fleet import fleet
 
@@ -101,6 +102,7 @@ def site():
         made.inside("files", "head -c 3000000 /dev/urandom > /data/big; chown 70 /data /data/big")
         made.inside("files", "echo one > /path/note; touch /cache/warm")
         (passphrase := hosts.folder / "passphrase").write_text("correct horse\n")
+        create_cheap_repository(made.repository, "correct horse")
         made.must("enable", str(made.repository), f"--passphrase-file={passphrase}", "--keep=1")
         made.must("enable", "--schedule=off", "--drill=off")
         made.first_tasks = made.task("db"), made.task("files")

@@ -10,6 +10,7 @@ import pytest
 
 from tests.support.dev import Dev, eventually
 from tests.support.docker_engine import IMAGE
+from tests.support.restic_keys import create_cheap_repository
 from tools.rig.fleet import fleet
 
 pytestmark = pytest.mark.engines
@@ -109,6 +110,7 @@ def site():
         made.inside("t_files", "cd /data; mkdir cache 'a [b]'; touch cache/warm; chown 70 a*")
         made.inside("t_files", f"echo night | tee '{PHOTO}' /data/other /path/note")
         (passphrase := hosts.folder / "passphrase").write_text("correct horse\n")
+        create_cheap_repository(hosts.folder / "repository", "correct horse")
         options = (f"--passphrase-file={passphrase}", "--schedule=off", "--drill=off")
         made.must("enable", hosts.folder / "repository", *options)
         made.must("run")

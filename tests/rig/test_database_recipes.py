@@ -14,6 +14,7 @@ import yaml
 
 from meshswarm.cli.manual import read_pages, text_of
 from tests.support.dev import Dev, eventually
+from tests.support.restic_keys import create_cheap_repository
 from tools.rig import database_images, postgres
 from tools.rig.fleet import fleet
 
@@ -113,6 +114,7 @@ def shop():
         (file := hosts.folder / "compose.yml").write_text(yaml.safe_dump(made.stack))
         made.dev.run("deploy", str(file), "--timeout=180", timeout_s=240)
         (passphrase := hosts.folder / "passphrase").write_text("correct horse\n")
+        create_cheap_repository(hosts.folder / "repository", "correct horse")
         options = (f"--passphrase-file={passphrase}", "--schedule=off", "--drill=off")
         made.dev.run("backup", "enable", str(hosts.folder / "repository"), *options)
         made.findings = made.dev.try_("doctor").stdout

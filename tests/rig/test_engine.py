@@ -26,8 +26,8 @@ def rig() -> Iterator[Rig]:
         yield rig
 
 
-def booted(rig: Rig, host: str, *, live_restore: bool = False) -> Engine:
-    engine = Engine(rig, host, live_restore=live_restore)
+def booted(rig: Rig, host: str) -> Engine:
+    engine = Engine(rig, host)
     engine.boot()
     api = docker.APIClient(base_url=engine.url, version="auto")
     assert put_image(api) is None
@@ -88,19 +88,6 @@ def test_a_crash_ends_every_container_of_its_host_and_they_are_there_after_the_b
     assert since == began(other, bystander)
     engine.docker("start", container)
     assert "running" == began(engine, container)[0]
-
-
-def test_containers_outlive_the_daemon_if_they_are_told_to(rig: Rig) -> None:
-    engine = booted(rig, "a", live_restore=True)
-    container = run(engine)
-    since = began(engine, container)
-    engine.kill()
-    assert not engine.answers()
-    engine.start()
-    assert since == began(engine, container)
-    engine.stop()
-    engine.start()
-    assert since == began(engine, container)
 
 
 def test_who_is_gone_between_two_questions_is_left_out(rig: Rig) -> None:

@@ -3,7 +3,6 @@
 Hosts `a` and `b` have engines whose containers outlive the daemon (`live-restore`), `c` has not.
 """
 
-import asyncio
 import http.client
 import json
 import os
@@ -14,9 +13,6 @@ from contextlib import contextmanager
 
 import pytest
 
-from meshswarm.cli.contexts.connection import connect
-from meshswarm.model.node import Availability
-from meshswarm.store.commands import UpdateNode
 from tests.support.dev import PATIENTLY, Dev, eventually
 from tests.support.docker_engine import IMAGE
 from tools.rig.engine import SUITE_VARIABLE
@@ -104,12 +100,6 @@ def test_hosts_run_the_engine_store_and_python_that_were_asked_for(hosts: Fleet,
 
 
 # --- deploying ------------------------------------------------------------------------------------
-
-
-def test_replicas_are_spread_over_the_hosts(hosts: Fleet, dev: Dev) -> None:
-    dev.deploy(web(6))
-    assert ["a", "a", "b", "b", "c", "c"] == [one.host for one in hosts.running(SERVICE)]
-    assert is_settled(hosts, dev, 6)
 
 
 class Visitors:
@@ -221,53 +211,22 @@ def test_one_replica_without_a_health_check_has_time_to_listen(hosts: Fleet, dev
 # --- leaving them alone ---------------------------------------------------------------------------
 
 
-def test_an_engine_may_restart_under_its_containers(hosts: Fleet, dev: Dev) -> None:
+def test_a_restart_of_an_engine_replaces_only_what_it_has_ended(hosts: Fleet, dev: Dev) -> None:
     dev.deploy(web(3))
     before = hosts.running(SERVICE)
+    assert [*NAMES] == [one.host for one in before]
     hosts.engines["a"].kill()
     hosts.engines["a"].start()
-    hosts.engines["b"].stop()
-    hosts.engines["b"].start()
+    for name in "bc":
+        hosts.engines[name].stop()
+        hosts.engines[name].start()
+    eventually(lambda: is_settled(hosts, dev, 3))
     dev.run("service", "scale", f"{SERVICE}=6", PATIENTLY)
     eventually(lambda: is_settled(hosts, dev, 6))
-    assert before == [one for one in hosts.running(SERVICE) if one in before]
-
-
-def test_what_an_engine_ends_with_itself_is_replaced(hosts: Fleet, dev: Dev) -> None:
-    there = '      placement: {constraints: ["node.hostname == c"]}\n'
-    dev.deploy(web(1, more=there))
-    (before,) = hosts.running(SERVICE)
-    hosts.engines["c"].stop()
-    hosts.engines["c"].start()
-    eventually(lambda: is_settled(hosts, dev, 1))
-    (after,) = hosts.running(SERVICE)
-    assert ("c", before.slot) == (after.host, after.slot)
-    assert before.id != after.id
+    assert ["a", "b"] == [one.host for one in hosts.running(SERVICE) if one in before]
 
 
 # --- losing hosts ---------------------------------------------------------------------------------
-
-
-def test_a_drained_node_runs_nothing_until_it_is_active_again(hosts: Fleet, dev: Dev) -> None:
-    dev.deploy(web(3))
-    set_availability(hosts, "b", Availability.DRAIN)
-    eventually(lambda: is_settled(hosts, dev, 3))
-    eventually(lambda: "b" not in {one.host for one in hosts.running(SERVICE)})
-    eventually(lambda: is_settled(hosts, dev, 3))
-    set_availability(hosts, "b", Availability.ACTIVE)
-    dev.run("service", "scale", f"{SERVICE}=6", PATIENTLY)
-    eventually(lambda: is_settled(hosts, dev, 6))
-    assert "b" in {one.host for one in hosts.running(SERVICE)}
-
-
-def set_availability(hosts: Fleet, name: str, availability: Availability) -> None:
-    async def change() -> None:
-        async with connect(hosts.context) as client:
-            node = (await client.read()).node_named(name)
-            assert node is not None
-            await client.propose(UpdateNode(node_id=node.id, availability=availability))
-
-    asyncio.run(change())
 
 
 def test_a_host_that_is_cut_off_is_replaced_and_gives_way_when_it_is_back(

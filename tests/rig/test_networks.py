@@ -204,6 +204,8 @@ def test_a_drain_and_a_scale_down_lose_no_request(shop):
         shop.run("node", "activate", "c")
         shop.run("service", "scale", "shop_web=1")
         eventually(lambda: ["b"] == hosts())
+    shop.run("service", "scale", "shop_web=2")
+    eventually(lambda: ["b", "c"] == hosts())
 
 
 # --- failures -------------------------------------------------------------------------------------

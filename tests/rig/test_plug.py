@@ -292,7 +292,10 @@ def test_the_last_node_says_what_it_has_stopped_without_a_majority(db: Database)
 
 @pytest.mark.parametrize("last", sampled(["stall", "garble", "shorten"]))
 def test_a_broken_stream_never_becomes_a_copy(db: Database, faults: Path, last: str) -> None:
-    """Copying goes on after each kind of fault. The power goes during the `last` one."""
+    """Copying goes on after each kind of fault. The power goes during the `last` one.
+
+    The way back to the old owner then finds the writes that were not sent.
+    """
 
     @contextmanager
     def broken(kind: str) -> Iterator[None]:
@@ -323,27 +326,17 @@ def test_a_broken_stream_never_becomes_a_copy(db: Database, faults: Path, last: 
     check_loss(lost, safe, stated_loss_s(db))
     assert (True, []) == (unsent in lost, later)
 
+    db.power_on()
+    eventually(lambda: db.row().last_switch.is_measured)
+    db.cli.run("volume", "takeover", VOLUME, "--back", "--yes")
+    assert (True, [primary]) == (unsent.number in db.rows(), runs_on(db))
+
 
 def states(db: Database) -> list[tuple[CopyState, str]]:
     return [(one.state, one.obstacle) for one in db.row().standbys]
 
 
 # --- planned moves, and the way back --------------------------------------------------------------
-
-
-def test_the_way_back_after_a_takeover_finds_the_lost_writes(db: Database, faults: Path) -> None:
-    primary, _, third = db.protected()
-    with fault(faults, "stall"):
-        with db.writer(third).writing() as writer:
-            unsent = more_writes(writer, 60)
-        db.cut_power(primary)
-    assert unsent.number not in db.rows()
-    db.power_on()
-    eventually(lambda: db.row().last_switch.is_measured)
-
-    db.cli.run("volume", "takeover", VOLUME, "--back", "--yes")
-
-    assert (True, [primary]) == (unsent.number in db.rows(), runs_on(db))
 
 
 @pytest.mark.parametrize("way", sampled(["shutdown", "drain", "move"]))

@@ -6,6 +6,7 @@ The tests share one database, and build on each other.
 import logging
 import subprocess
 import sys
+import sysconfig
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -16,6 +17,7 @@ from threading import Event
 import pytest
 
 from tests.support.dev import eventually
+from tests.support.restic_keys import create_cheap_repository
 from tests.support.shop_hosts import view
 from tools.rig import postgres
 from tools.rig.database import NAMES, VOLUME, Database, more_writes, next_server
@@ -182,6 +184,7 @@ def test_an_existing_database_changes_between_the_kinds_of_standby(db):
 
 def test_backups_begin_with_a_base_and_then_send_only_wal(db):
     (passphrase := db.hosts.folder / "passphrase").write_text("correct horse\n")
+    create_cheap_repository(db.hosts.folder / "repository", "correct horse")
     options = (f"--passphrase-file={passphrase}", "--schedule=off", "--drill=off")
     db.must("backup", "enable", db.hosts.folder / "repository", *options)
     first = db.based()
@@ -325,7 +328,7 @@ def test_down_and_up_and_a_drain_keep_the_data_and_its_protection(db):
 def test_no_copy_is_synchronous_while_compose_runs_the_database(db):
     primary, project = db.protected()[0], ("-p", "t", "-f", db.hosts.folder / "db.yml")
     engine = db.hosts.engines[primary]
-    compose = Path(sys.executable).with_name("docker-compose")
+    compose = Path(sysconfig.get_path("scripts"), "docker-compose")
     db.must("down", "-p", "t", "--yes")
     assert db.row().stream.sync is not None
 
@@ -344,8 +347,8 @@ def test_no_copy_is_synchronous_while_compose_runs_the_database(db):
 def test_a_setting_that_breaks_the_promise_ends_it_aloud(db):
     db.sql("alter system set synchronous_standby_names = ''")
     db.sql("select pg_reload_conf()")
+    eventually(lambda: db.row().stream.sync is None)
     eventually(lambda: "`synchronous_standby_names` is set" in db.cli.try_("doctor").stdout)
-    assert db.row().stream.sync is None
 
     db.sql("alter system reset all")
     db.sql("select pg_reload_conf()")

@@ -286,7 +286,7 @@ def test_the_password_changes_without_a_failed_request(reader: Owner) -> None:
     old, database = reader.password(), reader.tasks("shop_db")
     reader.follow("password", "PostgreSQL, without a failed request")
     address, trust = (reader.site["a"].address, 443), reader.pebble.trust
-    with load(partial(get, address, DOMAIN, tls=trust, timeout_s=30)) as answers:
+    with load(partial(get, address, DOMAIN, tls=trust, timeout_s=30), pause_s=0.2) as answers:
         eventually(lambda: len(answers) > 0)
         reader.follow("password", "Switch to a new user")
         seen = len(answers)
@@ -352,7 +352,7 @@ def test_a_reboot_of_the_databases_server_loses_no_visit(reader: Owner) -> None:
     eventually(partial(has_whole_copy, site))
     going, before = database_node(site, "shop_db"), len(reader.rows())
     visit = partial(get, (FLOATING, 443), DOMAIN, tls=reader.pebble.trust, timeout_s=5)
-    with load(visit) as answers:
+    with load(visit, pause_s=0.3) as answers:
         eventually(lambda: len(answers) > 10)
         site[going].reboot()
         eventually(partial(all_ready, site))

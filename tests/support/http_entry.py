@@ -116,13 +116,13 @@ def ask(
 
 
 @contextmanager
-def load(*requests: Callable[[], Answer]) -> Iterator[list[Answer]]:
+def load(*requests: Callable[[], Answer], pause_s: float = 0.04) -> Iterator[list[Answer]]:
     """Repeat each request in a thread of its own while the block runs, and collect the answers."""
     answers: list[Answer] = []
     stop = threading.Event()
 
     def repeat(request: Callable[[], Answer]) -> None:
-        while not stop.wait(0.04):
+        while not stop.wait(pause_s):
             answers.append(request())
 
     threads = [threading.Thread(target=repeat, args=(one,)) for one in requests]

@@ -10,15 +10,32 @@ from pathlib import Path
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.poly1305 import Poly1305
 
+from meshswarm.features.backup.repository import _for_nodes
+
 
 def use_cheap_key(repository: Path, passphrase: str) -> None:
     """Replace the one key file of the repository. The passphrase stays the same."""
-    read = ["restic", "--no-cache", "--no-lock", "--quiet", "-r", repository, "cat", "masterkey"]
-    master = subprocess.check_output(read, env={**os.environ, "RESTIC_PASSWORD": passphrase})
-    key = _key_file(master, passphrase)
     [old] = (repository / "keys").iterdir()
-    old.with_name(hashlib.sha256(key).hexdigest()).write_bytes(key)
+    _add_key(repository, passphrase, passphrase)
     old.unlink()
+
+
+def create_cheap_repository(repository: Path, passphrase: str) -> None:
+    """Create an empty repository, in which `backup enable` also finds the key of the nodes."""
+    _restic(repository, passphrase, "init")
+    use_cheap_key(repository, passphrase)
+    config = json.loads(_restic(repository, passphrase, "cat", "config"))
+    _add_key(repository, passphrase, _for_nodes(passphrase.encode(), config["id"]).decode())
+
+
+def _restic(repository: Path, passphrase: str, *words: str) -> bytes:
+    command = ["restic", "--no-cache", "--no-lock", "--quiet", "-r", str(repository), *words]
+    return subprocess.check_output(command, env={**os.environ, "RESTIC_PASSWORD": passphrase})
+
+
+def _add_key(repository: Path, passphrase: str, password: str) -> None:
+    key = _key_file(_restic(repository, passphrase, "cat", "masterkey"), password)
+    (repository / "keys" / hashlib.sha256(key).hexdigest()).write_bytes(key)
 
 
 def _key_file(master: bytes, passphrase: str) -> bytes:
