@@ -25,18 +25,7 @@ COMPUTING = tuple(
 )
 """The tests that only compute. They take the processor time that the other tests leave."""
 
-BEYOND_CI = tuple(
-    f"tests/rig/test_{name}.py"
-    for name in (
-        "build",
-        "copies",
-        "database_recipes",
-        "over_ssh",
-        "reboot",
-        "rebuild",
-        "sick_postgres",
-    )
-)
+BEYOND_CI = ("tests/rig/test_over_ssh.py", "tests/rig/test_sick_postgres.py")
 """The files that only `--long` runs: with them, two slow cores can need more than CI's 90 minutes.
 tests/README.md says what CI does not show for that reason."""
 
