@@ -1,22 +1,23 @@
 """Store the contents of a stack's own configs and secrets, or make the commands for a trial."""
 
 import hashlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
+from contextlib import suppress
 
 from meshswarm.actions.events import Tell, ignore, info, warning
 from meshswarm.actions.files import OWNER_LABEL, put, row_of
 from meshswarm.actions.stacks.project_files import in_words
 from meshswarm.client import Client
 from meshswarm.compose.convert.files import Content
-from meshswarm.compose.convert.project_files import has_same_files
+from meshswarm.compose.convert.project_files import has_same_files, is_same_seed
 from meshswarm.compose.load import Loaded
-from meshswarm.errors import Conflict
+from meshswarm.errors import Conflict, Denied
 from meshswarm.ids import Version
-from meshswarm.model.config import PATH_LABEL, Config
-from meshswarm.model.file import FileForm, FileKind, FileUse, Secret, pin_key
+from meshswarm.model.config import Config
+from meshswarm.model.file import FileForm, FileKind, FileUse, KeptFile, Secret, pin_key
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.store.commands import Command, PutConfig, PutSecret, PutSecretsKey
-from meshswarm.store.view import View
+from meshswarm.store.view import Table, View
 
 
 async def put_files(client: Client, loaded: Loaded, tell: Tell = ignore) -> dict[str, Version]:
@@ -114,35 +115,38 @@ async def warn_of_kept_files(
 
     Call this before the new files are stored. `services` are those that the deploy proposes.
     """
-    contents = {one.name: one for one in loaded.files if one.kind is FileKind.CONFIG}
+    seeds = {one.contents[0].name: one for one in loaded.taken if one.form is FileForm.SEED}
     for service in services:
-        warned: set[str] = set()
-        for use in _filled(service):
-            content = contents.get(use.source)
-            if content is None or use.target in warned:
+        for target, (first, *more) in _filled(service).items():
+            if (seed := seeds.get(first.source)) is None or seed.is_idle:
                 continue
-            stored = await row_of(client, FileKind.CONFIG, use.source)
-            if not isinstance(stored, Config):
+            pinned = b"".join([await _pinned(client, use) for use in (first, *more)])
+            if not pinned or is_same_seed(pinned, b"".join(one.data for one in seed.contents)):
                 continue
-            is_same = stored.data == content.data or has_same_files(content, stored)
-            if stored.version == use.version and is_same:
-                continue
-            warned.add(use.target)
-            path = content.labels.get(PATH_LABEL, use.source)
             text = (
-                f"{service.name} does not get the changes in {path}: {use.target} is a volume, "
+                f"{service.name} does not get the changes in {seed.path}: {target} is a volume, "
                 "which was filled once. Write `:ro` behind the mount if the service only reads it, "
-                f"or copy them: `meshswarm cp {path}/FILE {service.name}:{use.target}`"
+                f"or copy them: `meshswarm cp {seed.path}/FILE {service.name}:{target}`"
             )
             tell(warning(text))
 
 
-def _filled(service: ServiceSpec) -> Iterator[FileUse]:
-    """Yield the files with which an earlier deploy has filled the service's volumes.
+async def _pinned(client: Client, use: FileUse) -> bytes:
+    """Return a config's content in the version that a service has, or else in the newest one."""
+    row: object = await row_of(client, use.kind, use.source)
+    if not isinstance(row, Config) or row.version != use.version:
+        key = f"{pin_key(use.kind, use.source)}/{use.version}"
+        with suppress(Denied):  # a key that may only view sees no earlier contents
+            row = await client.row(Table.KEPT_FILES, key) or row
+    return row.data if isinstance(row, Config | KeptFile) else b""
+
+
+def _filled(service: ServiceSpec) -> dict[str, list[FileUse]]:
+    """Return the pieces with which an earlier deploy has filled each of the service's volumes.
 
     Leave out volumes that the service only reads: another service has them too and may write them.
     """
-    files = service.task.files
+    files = [use for use in service.task.files if use.version]
     volumes = {use.target for use in files if use.form is FileForm.SEED}
     volumes -= {mount.target for mount in service.task.mounts if mount.read_only}
-    return (use for use in files if use.target in volumes and use.version)
+    return {target: [use for use in files if use.target == target] for target in sorted(volumes)}

@@ -14,7 +14,7 @@ import io
 import posixpath
 import re
 import tarfile
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from enum import Enum
 
 from attrs import evolve, field, frozen
@@ -299,6 +299,21 @@ def has_same_files(piece: Content, stored: object) -> bool:
 
 def _undated_digest(piece: Content | Config) -> str:
     return piece.labels.get(UNDATED_LABEL) or hashlib.sha256(piece.data).hexdigest()
+
+
+def is_same_seed(archive: bytes, other: bytes) -> bool:
+    """Return whether two archives fill a volume with the same files, apart from their times."""
+    try:
+        return archive == other or list(_undated_members(archive)) == list(_undated_members(other))
+    except tarfile.TarError:
+        return False
+
+
+def _undated_members(archive: bytes) -> Iterator[tuple[bytes, bytes]]:
+    with tarfile.open(fileobj=io.BytesIO(archive), mode="r:") as packed:
+        for member in packed:
+            member.mtime = 0
+            yield member.tobuf(), archive[member.offset_data : member.offset_data + member.size]
 
 
 def _refuse_special(entries: Iterable[Entry]) -> None:

@@ -442,3 +442,15 @@ async def test_a_small_writable_folder_keeps_its_times_and_new_times_change_noth
         cluster.write("data/upload", b"new")
         await cluster.deploy()
         assert cluster.has_said("does not get")
+
+
+@pytest.mark.parametrize("size", [3, 900_000], ids=["one config", "several"])
+async def test_a_writable_folder_is_compared_with_what_has_filled_its_volume(tmp_path, size):
+    """The newest config differs from that after an undone edit, and after a client on 0.4."""
+    async with running(tmp_path) as cluster:
+        for time_s, (end, is_changed) in enumerate([(b"a", False), (b"b", True), (b"a", False)], 1):
+            cluster.write("data/upload", bytes(size) + end)
+            os.utime(cluster.project / "data/upload", (time_s, time_s))
+            cluster.said.clear()
+            await cluster.deploy()
+            assert is_changed == cluster.has_said("does not get")
