@@ -105,7 +105,8 @@ def _add_compose_projects(agent: Agent) -> None:
         return bool(is_routed) or any(one and one.task.stack == name for one in busy)
 
     engine = ProjectEngine(agent.settings.docker_host, agent.identity.node_id, look_at)
-    projects = Projects(engine, has_stack, agent.data_dir / "handovers.cbor")
+    handovers = agent.data_dir / "handovers.cbor"
+    projects = Projects(engine, has_stack, handovers, agent.files_root.obstacle)
     projects.serve(agent.endpoint)
     agent.describers.append(projects.described)
     agent.parts["projects of Compose"] = projects.run

@@ -36,6 +36,7 @@ from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.errors import Conflict, MeshswarmError, NotFound, Unavailable, first_of
 from meshswarm.features.compose_projects.decide import (
     OldProject,
+    file_obstacles,
     obstacles,
     old_project,
     other_data,
@@ -94,7 +95,8 @@ async def find_old(
         "as before `meshswarm down`, and change them afterwards"
         for name in volumes_changing(view, specs_of(_without_new_standbys(view, stack)), ())
     ]
-    if found := list(dict.fromkeys((*obstacles(view, old, sent), *earlier, *changing))):
+    reasons = (*obstacles(view, old, sent), *file_obstacles(view, old, sights), *earlier, *changing)
+    if found := list(dict.fromkeys(reasons)):
         if not (old.needs_consent or old.has_unnamed or changing):
             return None  # leftover stopped containers; a deploy finds named volumes anyway
         other_way = (

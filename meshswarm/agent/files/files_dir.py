@@ -62,6 +62,14 @@ class FilesRoot:
             (self._node / RuntimeKind.PROCESS.value).mkdir(mode=0o711, exist_ok=True)
             self.permits.mkdir(mode=0o700, exist_ok=True)
 
+    def obstacle(self) -> str:
+        """Return why this node cannot give files to its tasks; "" if it can."""
+        try:
+            self.make()
+        except RuntimeFailure as failure:
+            return failure.message
+        return ""
+
     def forget(self) -> None:
         """Remove the files of all tasks, as if the host had been lost."""
         shutil.rmtree(self._node, ignore_errors=True)

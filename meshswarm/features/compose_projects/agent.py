@@ -52,9 +52,14 @@ class Projects:
     returns None until the node knows. `file` keeps the handovers for the next agent."""
 
     def __init__(
-        self, engine: ProjectEngine, has_stack: Callable[[str], bool | None], file: Path
+        self,
+        engine: ProjectEngine,
+        has_stack: Callable[[str], bool | None],
+        file: Path,
+        files_obstacle: Callable[[], str],
     ) -> None:
         self._engine, self._has_stack, self._file = engine, has_stack, file
+        self._files_obstacle = files_obstacle
         self._calls = Calls("compose", MAX_HANDOVERS)
         self._looks = Calls("second writers", 1)  # a mount that hangs must not block handovers
         self._second_writers: dict[str, str] = {}
@@ -113,7 +118,10 @@ class Projects:
 
     async def _look(self, request: Request) -> Reply:
         question = codec.structure(request.body, Question, lenient=True)
-        return Reply(None, (codec.encode(await self._calls.run(self._engine.sight, question)),))
+        sight = await self._calls.run(self._engine.sight, question)
+        if question.project:
+            sight = evolve(sight, files_obstacle=await self._calls.run(self._files_obstacle))
+        return Reply(None, (codec.encode(sight),))
 
     async def _halt(self, request: Request) -> AsyncIterator[Chunk]:
         handover = await self._checked(request)

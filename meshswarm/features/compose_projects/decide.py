@@ -155,6 +155,23 @@ def obstacles(
                 yield other_data(now, node)
 
 
+def file_obstacles(view: View, old: OldProject, sights: Mapping[NodeId, Sight]) -> Iterator[str]:
+    """Yield an obstacle for each node that may get a task, and would reject it for its files."""
+    bound = {one.service for one in old.bindings()}
+
+    def may_get(node: Node, spec: ServiceSpec) -> bool:
+        if spec.name in bound and spec.replicas == 1:
+            return node.id == old.node.id
+        suited = suits(spec.task)
+        return node.availability is Availability.ACTIVE and (suited is None or suited(node))
+
+    for node in view.sorted_nodes():
+        why = sights[node.id].files_obstacle if node.id in sights else ""
+        specs = (one for one in old.stack.services if one.task.files and may_get(node, one))
+        if why and (spec := next(specs, None)):
+            yield f"{spec.name} cannot get its files on {node.name}: {why}"
+
+
 def other_data(volume: str, node: str) -> str:
     """Return the obstacle of a volume that the stack would use in place of Compose's data."""
     return f"the cluster has other data in {volume} on {node}; {way_to_clear(volume, node)}"

@@ -59,6 +59,8 @@ class Sight:
     """For each existing volume, the foreign containers that mount it, with their project or ""."""
     services: tuple[str, ...] = ()
     """The stack's services of which the node has a container."""
+    files_obstacle: str = ""
+    """Why the node cannot give configs, secrets or the project's files to a task."""
 
 
 @frozen(kw_only=True)

@@ -197,6 +197,27 @@ def test_a_project_cannot_move_in_and_end_the_standby_that_its_volume_still_has(
     assert "the stack replaces t-db-1" in guarded.err
 
 
+@pytest.mark.parametrize(
+    ("node", "db", "web", "is_refused"),
+    [
+        ("n1", ", './conf:/conf:ro'", "", True),
+        ("n2", ", './conf:/conf:ro'", "", False),
+        ("n2", "", "'./conf:/conf'", True),
+        ("n1", "", "", False),
+    ],
+)
+def test_a_project_stays_with_compose_if_a_node_could_not_give_a_task_its_files(
+    cluster, node, db, web, is_refused
+):
+    (cluster.folder / "conf").mkdir()
+    (cluster.folder / "conf/file").write_text("text")
+    cluster.sights = {"n1": with_compose(is_running=True), "n2": Sight()}
+    cluster.sights[node] = evolve(cluster.sights[node], files_obstacle="/run is on ext4")
+    db, web = f"image: db, volumes: ['data:/data'{db}]", f"image: web, volumes: [{web}]"
+    assert (CONFLICT if is_refused else 3) == cluster.deploy("up -d", db=db, web=web)
+    assert is_refused == (f"its files on {node}: /run is on ext4" in cluster.err)
+
+
 def test_only_up_gives_a_standby_to_the_volume_of_a_stopped_project(cluster):
     cluster.sights["n1"] = with_compose(is_running=False)
     assert CONFLICT == cluster.deploy(db=DB)
