@@ -155,6 +155,9 @@ class Takeover:
     """What is wrong with an owner that is up, as a clause."""
     unheard_ms: int = 0
     """How long the tasks of a lost owner may have confirmed writes after its last sign of life."""
+    was_unused: bool = False
+    """Whether no service had the set when its owner fell silent. Its user may have returned to
+    Docker Compose, which no lease stops."""
 
 
 @frozen(kw_only=True)
@@ -316,6 +319,11 @@ class VolumeSet:
     def is_seized(self) -> bool:
         """Return whether they take over from an owner that is up, and must fence its tasks."""
         return self.is_lost and self.takeover is not None and bool(self.takeover.cause)
+
+    @property
+    def may_be_bypassed(self) -> bool:
+        """Return whether a program outside the cluster may be writing on the silent owner."""
+        return self.takeover is not None and self.takeover.was_unused
 
     @property
     def history(self) -> tuple[Switch, ...]:

@@ -130,6 +130,7 @@ def _replace_owner(
             kind=TakeoverKind.LOST,
             last_seen_ms=state.now_ms - silent_ms,
             unheard_ms=_unheard_ms(state.view, row, policy),
+            was_unused=_is_unused(state.view, row),
         )
         state.do(begin)
         return
@@ -141,6 +142,10 @@ def _replace_owner(
         state.wake(state.now_ms + left_ms)
     else:
         _switch_to_best(state, row, takeover)
+
+
+def _is_unused(view: View, row: VolumeSet) -> bool:
+    return not (members_of(view, row) or row.changes or tasks_using(view, row.owner, row.volumes))
 
 
 def _unheard_ms(view: View, row: VolumeSet, policy: LivenessPolicy) -> int:

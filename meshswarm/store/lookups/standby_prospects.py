@@ -75,11 +75,19 @@ def _without_owner(view: View, row: VolumeSet) -> Prospect:
 
 
 def doubt_of_fence(view: View, row: VolumeSet) -> str:
-    """Return what a person must do before a takeover, if the tasks may not be fenced; else ""."""
+    """Return what a person must do before a takeover, if a writer may not be fenced; else ""."""
     owner = view.nodes.get(row.owner)
-    if owner is None or not owner.is_left_out or (row.takeover and row.takeover.is_accepted):
+    name = name_of(view, row.owner)
+    if row.takeover and row.takeover.is_accepted:
         return ""
-    return f"{owner.name} may still serve, since it missed `cluster recover`: switch that host off"
+    if owner is not None and owner.is_left_out:
+        return f"{name} may still serve, since it missed `cluster recover`: switch that host off"
+    if row.may_be_bypassed:
+        return (
+            f"no service had the data when {name} fell silent: "
+            "make sure that Docker Compose does not use it there"
+        )
+    return ""
 
 
 def sets_keeping(view: View, node_id: NodeId) -> Iterator[Prospect]:

@@ -51,9 +51,9 @@ NEWS |= News(
     classes=frozenset({SeizeSet, ReturnSet, CloseWayBack, ReportFenced, ReportLastWrite}),
     attributes={
         sets.VolumeSet: frozenset({"earlier_switches", "way_back"}),
-        sets.Takeover: frozenset({"cause", "unheard_ms"}),
+        sets.Takeover: frozenset({"cause", "unheard_ms", "was_unused"}),
         sets.Switch: frozenset({"epoch", "source_name", "cause", "copied_ms", "is_measured"}),
-        BeginTakeover: frozenset({"cause", "unheard_ms"}),
+        BeginTakeover: frozenset({"cause", "unheard_ms", "was_unused"}),
         SwitchOwner: frozenset({"keeps_history"}),
     },
 )

@@ -118,6 +118,7 @@ class BeginTakeover:
     last_seen_ms: int = 0
     cause: str = ""
     unheard_ms: int = 0
+    was_unused: bool = False
 
 
 @frozen(kw_only=True)

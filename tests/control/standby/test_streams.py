@@ -7,6 +7,8 @@ from meshswarm.control.explain.standby import findings
 from meshswarm.model.alert import AlertKind
 from meshswarm.model.backup import PLAN, BackupPlan
 from meshswarm.model.standby import Archive, CopyState, StandbyPolicy
+from meshswarm.store.commands import RemoveService
+from meshswarm.store.lookups.standby_prospects import prospect_of
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.standby import (
     AcceptLoss,
@@ -108,3 +110,35 @@ def test_a_move_to_a_new_copy_waits_until_the_archive_has_the_earlier_wal(world)
     assert world.row.takeover is None
     archive(world.view.clock_ms)
     assert B.id == world.row.takeover.target
+
+
+def remove_service(world):
+    world.do(RemoveService(service_id=world.view.service_named("db").id))
+    world.wait(1_000)
+
+
+@pytest.mark.parametrize("policy", [STREAMS, StandbyPolicy()], ids=["postgres", "snapshots"])
+def test_after_down_compose_may_write_on_a_silent_host_so_a_person_decides(policy):
+    world = SetWorld.with_db(policy)
+    if policy.streams:
+        world.do(naming(world, B))
+    remove_service(world)
+    lose_owner(world)
+    world.deploy(stateful("db", "data", standby=policy))
+    world.wait(60_000)
+    assert A.id == world.row.owner
+    (finding,) = findings(world.view, world.now_ms)
+    for said in (finding, prospect_of(world.view, world.row)):
+        assert "Docker Compose" in said.text
+        assert "meshswarm volume takeover data" == said.command
+    world.do(AcceptLoss(id=world.row.id, takeover=world.row.takeover.number))
+    assert ({"db.1": "b"}, None) == (world.running(), world.row.last_switch.lost_ms)
+
+
+def test_after_down_the_copy_is_synchronous_only_while_the_owner_is_heard(world):
+    remove_service(world)
+    lose_owner(world)
+    assert CopyState.BEHIND is world.row.standby(B.id).state
+    world.revive(A)
+    world.wait(1_000)
+    assert (None, CopyState.WHOLE) == (world.row.takeover, world.row.standby(B.id).state)

@@ -155,6 +155,7 @@ def begin(transaction: Transaction, command: BeginTakeover) -> Effects:
         last_seen_ms=command.last_seen_ms,
         cause=command.cause[:MAX_MESSAGE],
         unheard_ms=command.unheard_ms,
+        was_unused=command.was_unused,
     )
 
 
@@ -180,8 +181,11 @@ def _begin(
 
 
 def _with_takeover(row: VolumeSet, takeover: Takeover | None) -> VolumeSet:
+    after = evolve(row, takeover=takeover)
     standbys = tuple(evolve(one, offer=None) for one in row.standbys)
-    return evolve(row, takeover=takeover, standbys=standbys)
+    if row.policy.streams and row.may_be_bypassed != after.may_be_bypassed:
+        standbys = tuple(evolve(one, state=streamed_state(after, one)) for one in standbys)
+    return evolve(after, standbys=standbys)
 
 
 def note_stopped(transaction: Transaction, command: NoteStopped) -> Effects:
@@ -258,6 +262,8 @@ def _offer(view: View, row: VolumeSet, command: ReportStandby) -> Offer | None:
         return Offer(snapshot=snapshot, lacks_ms=0) if snapshot == takeover.snapshot else None
     if not row.can_start_from(snapshot) or (row.is_seized and not takeover.is_stopped):
         return None
+    if row.may_be_bypassed:
+        return Offer(snapshot=snapshot)
     if row.policy.streams:
         is_sync = command.node_id == row.stream.sync and order_of(snapshot)[0] == row.revision
         return Offer(snapshot=snapshot, lacks_ms=0 if is_sync else None)
