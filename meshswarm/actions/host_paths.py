@@ -10,6 +10,7 @@ from meshswarm.actions.checks.ties import groups_with, names_in
 from meshswarm.actions.events import Tell, note, warn, warning
 from meshswarm.actions.volumes.sights import sights_of
 from meshswarm.client import Client
+from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.control.ties.finding import Group
 from meshswarm.errors import Conflict, Denied, Invalid, MeshswarmError
 from meshswarm.features.compose_projects.decide import old_project
@@ -24,6 +25,10 @@ from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.store.apply import apply_command
 from meshswarm.store.lookups.disks import held_on
+from meshswarm.store.lookups.standby import sets_by_volume
+from meshswarm.store.lookups.standby_prospects import prospect_of
+from meshswarm.store.lookups.volume_backups import holders, is_lost
+from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.topics.volumes import BindPaths
 from meshswarm.store.versions import WITH_HOST_PATHS, is_earlier, managers_know
 from meshswarm.store.view import View
@@ -79,13 +84,16 @@ async def locate(
     return Located(specs=tuple(specs), commands=tuple(found.commands))
 
 
-async def bindings_from_compose(client: Client, view: View, stack: StackSpec) -> list[BindPaths]:
+async def bindings_from_compose(
+    client: Client, view: View, stack: StackSpec, tell: Tell
+) -> list[BindPaths]:
     """Return the commands that bind a new stack to the data of its stopped Compose project.
 
     :raises Conflict: if Compose still runs the project, and the project has data.
     """
     if names_in(view, stack.name):
         return []
+    _check_data_on_lost_nodes(view, stack, tell)
     sights, _ = await sights_of(client, view, Question(project=stack.name))
     if (old := old_project(view, stack, sights)) is None:
         return []
@@ -96,6 +104,27 @@ async def bindings_from_compose(client: Client, view: View, stack: StackSpec) ->
             "another name",
         )
     return [one for one in old.bindings() if one.has_unnamed]
+
+
+def _check_data_on_lost_nodes(view: View, stack: StackSpec, tell: Tell) -> None:
+    """Warn of a new stack's volumes on nodes that are down, where Compose may be using them.
+
+    :raises Conflict: if a standby of such a volume waits for the user's decision.
+    """
+    for name in sorted({name for spec in stack.services for name in volumes_in(spec, 1)}):
+        if (row := sets_by_volume(view).get(name)) and row.may_have_other_writer:
+            node = name_of(view, row.owner)
+            raise Conflict(
+                f"{name} is on {node}, which is down",
+                details=[str(prospect_of(view, row))],
+                hint="nothing was changed; if the host works, start its node and repeat this",
+            )
+        for node in (name_of(view, one) for one in holders(view, name) if is_lost(view, one)):
+            text = (
+                f"{name} is on {node}, which is down; if Docker Compose uses the volume there, "
+                "stop it before that node starts, or two programs will write to the same data"
+            )
+            tell(warning(text))
 
 
 def with_bindings(view: View, commands: Iterable[BindPaths]) -> View:

@@ -156,8 +156,8 @@ class Takeover:
     unheard_ms: int = 0
     """How long the tasks of a lost owner may have confirmed writes after its last sign of life."""
     was_unused: bool = False
-    """Whether no service had the set when its owner fell silent. Its user may have returned to
-    Docker Compose, which no lease stops."""
+    """Whether the set had no service when its owner fell silent. Docker Compose may then be using
+    the volumes, and holds no lease."""
 
 
 @frozen(kw_only=True)
@@ -321,7 +321,7 @@ class VolumeSet:
         return self.is_lost and self.takeover is not None and bool(self.takeover.cause)
 
     @property
-    def may_be_bypassed(self) -> bool:
+    def may_have_other_writer(self) -> bool:
         """Return whether a program outside the cluster may be writing on the silent owner."""
         return self.takeover is not None and self.takeover.was_unused
 

@@ -88,7 +88,7 @@ async def spec_in_folder(
     A registry's image keeps its deployed digest, so a newer version cannot convert the data.
     """
     view = await state_for(client, loaded)
-    await bindings_from_compose(client, view, loaded.spec)  # refuses a second writer beside Compose
+    await bindings_from_compose(client, view, loaded.spec, tell)  # refuses a second writer
     built = await with_images(client, loaded, choices, tell)
     part = part_of(with_kept_replicas(view, built), choices.only)
     await check_folders(view, built, part, ignore)

@@ -2,7 +2,6 @@
 
 import hashlib
 from collections.abc import Sequence
-from contextlib import suppress
 
 from meshswarm.actions.events import Tell, ignore, info, warning
 from meshswarm.actions.files import OWNER_LABEL, put, row_of
@@ -120,8 +119,9 @@ async def warn_of_kept_files(
         for target, (first, *more) in _filled(service).items():
             if (seed := seeds.get(first.source)) is None or seed.is_idle:
                 continue
-            pinned = b"".join([await _pinned(client, use) for use in (first, *more)])
-            if not pinned or is_same_seed(pinned, b"".join(one.data for one in seed.contents)):
+            pieces = [await _pinned(client, use) for use in (first, *more)]
+            pinned = b"".join(filter(None, pieces))
+            if None in pieces or is_same_seed(pinned, b"".join(one.data for one in seed.contents)):
                 continue
             text = (
                 f"{service.name} does not get the changes in {seed.path}: {target} is a volume, "
@@ -131,14 +131,16 @@ async def warn_of_kept_files(
             tell(warning(text))
 
 
-async def _pinned(client: Client, use: FileUse) -> bytes:
-    """Return a config's content in the version that a service has, or else in the newest one."""
-    row: object = await row_of(client, use.kind, use.source)
-    if not isinstance(row, Config) or row.version != use.version:
-        key = f"{pin_key(use.kind, use.source)}/{use.version}"
-        with suppress(Denied):  # a key that may only view sees no earlier contents
-            row = await client.row(Table.KEPT_FILES, key) or row
-    return row.data if isinstance(row, Config | KeptFile) else b""
+async def _pinned(client: Client, use: FileUse) -> bytes | None:
+    """Return a config's content in the version that a service has; None if that is not known."""
+    newest = await row_of(client, use.kind, use.source)
+    if isinstance(newest, Config) and newest.version == use.version:
+        return newest.data
+    try:
+        kept = await client.row(Table.KEPT_FILES, f"{pin_key(use.kind, use.source)}/{use.version}")
+    except Denied:  # a key that may only view sees no earlier contents
+        return None
+    return kept.data if isinstance(kept, KeptFile) else None
 
 
 def _filled(service: ServiceSpec) -> dict[str, list[FileUse]]:

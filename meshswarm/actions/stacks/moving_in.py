@@ -95,8 +95,8 @@ async def find_old(
         "as before `meshswarm down`, and change them afterwards"
         for name in volumes_changing(view, specs_of(_without_new_standbys(view, stack)), ())
     ]
-    reasons = (*obstacles(view, old, sent), *file_obstacles(view, old, sights), *earlier, *changing)
-    if found := list(dict.fromkeys(reasons)):
+    unfit = file_obstacles(view, old, sights) if old.is_running else ()
+    if found := list(dict.fromkeys((*obstacles(view, old, sent), *unfit, *earlier, *changing))):
         if not (old.needs_consent or old.has_unnamed or changing):
             return None  # leftover stopped containers; a deploy finds named volumes anyway
         other_way = (

@@ -117,7 +117,7 @@ async def prepare(
     check_certificates(view, stack, secrets, now_ms(), tell)
     if not choices.git_attempt:
         check_by_hand(view, [PutStack(spec=stack)], tell)
-    inherited = [] if choices.moves_in else await bindings_from_compose(client, view, stack)
+    inherited = [] if choices.moves_in else await bindings_from_compose(client, view, stack, tell)
     view = with_bindings(view, inherited)
     await check_folders(view, loaded, stack, tell, writers_stop=choices.moves_in)
     await warn_of_kept_files(client, loaded, stack.services, tell)

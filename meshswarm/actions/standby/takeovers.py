@@ -237,7 +237,7 @@ async def plan_takeover(client: Client, volume: str) -> PlannedTakeover:
         row=row,
         command=command,
         loss=f"the copy of {row.title} on {name_of(view, node_id)} may lack {lost}; "
-        f"if {owner} returns, it keeps them aside{doubt and f'; {doubt} first'}",
+        f"if {owner} returns, it keeps them aside{doubt and f'; {doubt} before you go on'}",
     )
 
 
@@ -246,7 +246,7 @@ async def _best_copy(client: Client, view: View, row: VolumeSet) -> tuple[NodeId
     if (best := best_offer(view, row)) is not None:
         return best[0], lack_of(row, best[1])
     # Standbys make no offer while the tasks may still run.
-    may_run = not is_lost(view, row.owner) or is_deputised(view, row)
+    may_run = not is_lost(view, row.owner) or is_deputised(view, row) or row.may_have_other_writer
     statuses = await copy_statuses(client, view) if may_run else {}
     copies = [
         (copied_ms(row, status.snapshot), one.node_id)
@@ -259,7 +259,8 @@ async def _best_copy(client: Client, view: View, row: VolumeSet) -> tuple[NodeId
     after_ms, node_id = max(copies)
     if row.stream.sync in {one for _, one in copies}:
         node_id = row.stream.sync
-    offer = Offer(snapshot="", lacks_ms=0 if node_id == row.stream.sync else None)
+    is_sync = node_id == row.stream.sync and not row.may_have_other_writer
+    offer = Offer(snapshot="", lacks_ms=0 if is_sync else None)
     return node_id, lack_of(row, offer) if row.policy.streams else writes_in_words(None, after_ms)
 
 

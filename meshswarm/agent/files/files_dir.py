@@ -63,7 +63,7 @@ class FilesRoot:
             self.permits.mkdir(mode=0o700, exist_ok=True)
 
     def obstacle(self) -> str:
-        """Return why this node cannot give files to its tasks; "" if it can."""
+        """Try to create the directories. Return why that fails, or "" if it works."""
         try:
             self.make()
         except RuntimeFailure as failure:

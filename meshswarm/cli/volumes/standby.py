@@ -50,7 +50,8 @@ def takeover(
     """Let a standby take over although its copy is old.
 
     A standby takes over from a lost or sick node by itself, unless its copy may lack more writes
-    than `max_loss` allows. This command says how much is lost, and asks.
+    than `max_loss` allows, or its service was removed. This command says how much is lost, and
+    asks.
 
     Example: `meshswarm volume takeover shop_data`
     """

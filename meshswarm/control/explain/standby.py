@@ -183,7 +183,7 @@ def is_deputised(view: View, row: VolumeSet) -> bool:
     owner, takers = view.nodes.get(row.owner), takers_of(view, row)
     if owner is None or not owner.restart_ms or owner.is_shutting_down or not takers:
         return False
-    if row.stream.sync is not None or row.may_be_bypassed:
+    if row.stream.sync is not None or row.may_have_other_writer:
         return False
     is_open = row.takeover is not None and row.is_lost and not row.takeover.is_accepted
     return is_open and not row.is_seized and all(one.offer is None for one in takers)

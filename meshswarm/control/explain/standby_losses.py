@@ -26,7 +26,8 @@ def writes_in_words(lost_ms: int | None, after_ms: int = 0) -> str:
 
 def lack_of(row: VolumeSet, offer: Offer) -> str:
     """Return the writes that an offered copy may lack."""
-    if row.may_be_bypassed and row.stream.sync:
+    sync = row.standby(row.stream.sync)
+    if row.may_have_other_writer and sync is not None and sync.offer is offer:
         return "any commits that were made outside the cluster"
     if row.policy.streams:
         is_sync = offer.lacks_ms == 0

@@ -18,7 +18,7 @@ from meshswarm.model.standby import CopyState
 from meshswarm.store.handlers.restored import GONE
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.standby import set_among
-from meshswarm.store.lookups.standby_prospects import prospect_of
+from meshswarm.store.lookups.standby_prospects import doubt_of_fence, prospect_of
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 
@@ -55,6 +55,8 @@ def ways_out(view: View, outage: Outage) -> list[Way]:
     if row is not None:
         if best := best_offer(view, row):  # a backup or an empty start is refused beside a copy
             volume, harm = min(row.volumes), f"it loses {lack_of(row, best[1])}"
+            if doubt := doubt_of_fence(view, row):
+                harm += f"; {doubt} before you go on"
             step = f"take the standby on {name_of(view, best[0])}"
             command = f"meshswarm volume takeover {volume}"
             return [*ways, Way("standby", step, harm, command, volume)]

@@ -16,6 +16,7 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.standby.leaving import cause_to_leave, close_way_back, is_unsuited, users_of
 from meshswarm.control.standby.shapes import stop_tasks
 from meshswarm.control.standby.standbys import ANSWERING, can_own, is_open
+from meshswarm.control.standby.wanted import wishes_in
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import span
 from meshswarm.ids import NodeId
@@ -145,7 +146,10 @@ def _replace_owner(
 
 
 def _is_unused(view: View, row: VolumeSet) -> bool:
-    return not (members_of(view, row) or row.changes or tasks_using(view, row.owner, row.volumes))
+    """Return whether no service, job or task has one of the set's volumes."""
+    wishes = wishes_in(view)
+    mounted = wishes.plain.union(*(one.names for one in wishes.sets))
+    return mounted.isdisjoint(row.volumes) and not tasks_using(view, row.owner, row.volumes)
 
 
 def _unheard_ms(view: View, row: VolumeSet, policy: LivenessPolicy) -> int:
@@ -209,13 +213,14 @@ def _may_seize(view: View, row: VolumeSet, now_ms: int) -> bool:
     """Return whether the owner is so sick, and a standby so well, that it is worth a loss.
 
     A seizure ends tasks that may still serve, so it needs a copy that is likely to be bearable.
+    It would not stop Docker Compose, which may use a set that has no service.
     """
     owner = view.nodes[row.owner]
     is_ill = owner.is_sick_for_sets and not owner.suffers(AilmentKind.STOPPING)
     nodes = (view.nodes[one.node_id] for one in takers_of(view, row) if _is_new(row, one, now_ms))
     has_heir = any(is_open(node) and not node.description.low_volume_pool for node in nodes)
     is_known = managers_know(view, WITH_AILMENTS) and not is_earlier(owner, WITH_AILMENTS)
-    return is_ill and has_heir and is_known
+    return is_ill and has_heir and is_known and not _is_unused(view, row)
 
 
 def _is_new(row: VolumeSet, standby: Standby, now_ms: int) -> bool:

@@ -169,7 +169,7 @@ def file_obstacles(view: View, old: OldProject, sights: Mapping[NodeId, Sight]) 
         why = sights[node.id].files_obstacle if node.id in sights else ""
         specs = (one for one in old.stack.services if one.task.files and may_get(node, one))
         if why and (spec := next(specs, None)):
-            yield f"{spec.name} cannot get its files on {node.name}: {why}"
+            yield f"{spec.name} cannot start on {node.name}: {why}"
 
 
 def other_data(volume: str, node: str) -> str:

@@ -82,10 +82,10 @@ def doubt_of_fence(view: View, row: VolumeSet) -> str:
         return ""
     if owner is not None and owner.is_left_out:
         return f"{name} may still serve, since it missed `cluster recover`: switch that host off"
-    if row.may_be_bypassed:
+    if row.may_have_other_writer:
         return (
-            f"no service had the data when {name} fell silent: "
-            "make sure that Docker Compose does not use it there"
+            f"Docker Compose may be using the data on {name}, since its service was removed: "
+            "rule that out"
         )
     return ""
 

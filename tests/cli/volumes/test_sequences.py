@@ -215,7 +215,29 @@ def test_a_project_stays_with_compose_if_a_node_could_not_give_a_task_its_files(
     cluster.sights[node] = evolve(cluster.sights[node], files_obstacle="/run is on ext4")
     db, web = f"image: db, volumes: ['data:/data'{db}]", f"image: web, volumes: [{web}]"
     assert (CONFLICT if is_refused else 3) == cluster.deploy("up -d", db=db, web=web)
-    assert is_refused == (f"its files on {node}: /run is on ext4" in cluster.err)
+    assert is_refused == (f"cannot start on {node}: /run is on ext4" in cluster.err)
+
+
+def lose_the_node_after_down(cluster):
+    assert 0 == cluster.run("stack rm t"), cluster.err
+    cluster.settle()
+    cluster.down.add("n1")
+    cluster.settle(30)
+
+
+def test_up_is_refused_while_compose_may_use_the_data_that_a_standby_has_copied(guarded):
+    lose_the_node_after_down(guarded)
+    assert CONFLICT == guarded.deploy("up -d", db=DB)
+    assert "rule that out; then: meshswarm volume takeover t_data" in guarded.err
+    assert 0 == guarded.run("volume takeover t_data --yes"), guarded.err
+    assert (0, "n2") == (guarded.deploy("up -d", db=DB), guarded.owner)
+
+
+def test_a_deploy_warns_that_compose_may_use_a_plain_volume_on_a_node_that_is_down(cluster):
+    assert 0 == cluster.deploy(db=PLAIN), cluster.err
+    lose_the_node_after_down(cluster)
+    assert 0 == cluster.deploy("deploy -d", db=PLAIN), cluster.err
+    assert "stop it before that node starts" in cluster.err
 
 
 def test_only_up_gives_a_standby_to_the_volume_of_a_stopped_project(cluster):

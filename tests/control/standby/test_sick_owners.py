@@ -9,7 +9,7 @@ from meshswarm.control.explain.why import why
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.standby import CopyState, PoolFacts
 from meshswarm.model.task import TaskState
-from meshswarm.store.commands import RegisterNode
+from meshswarm.store.commands import RegisterNode, RemoveService
 from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown
 from meshswarm.store.topics.standby import (
     MoveSet,
@@ -55,6 +55,16 @@ def test_a_sick_owner_hands_over_and_a_third_node_gets_the_copy(kind):
     hand_over(world, B)
     assert ({"db.1": "b"}, "c") == (world.running(), world.standbys())
     assert 0 == world.row.last_switch.lost_ms
+
+
+def test_a_set_is_not_seized_while_it_has_no_service():
+    world = SetWorld.with_db()
+    world.do(RemoveService(service_id=world.view.service_named("db").id))
+    world.sicken(A, AilmentKind.BROKEN_POOL)
+    world.wait(5_000)
+    assert world.row.takeover is None
+    world.deploy(stateful("db", "data"))
+    assert world.row.is_seized
 
 
 def test_a_set_is_seized_only_after_its_owner_has_reported_the_fence():

@@ -183,7 +183,7 @@ def _begin(
 def _with_takeover(row: VolumeSet, takeover: Takeover | None) -> VolumeSet:
     after = evolve(row, takeover=takeover)
     standbys = tuple(evolve(one, offer=None) for one in row.standbys)
-    if row.policy.streams and row.may_be_bypassed != after.may_be_bypassed:
+    if row.policy.streams and row.may_have_other_writer != after.may_have_other_writer:
         standbys = tuple(evolve(one, state=streamed_state(after, one)) for one in standbys)
     return evolve(after, standbys=standbys)
 
@@ -262,7 +262,7 @@ def _offer(view: View, row: VolumeSet, command: ReportStandby) -> Offer | None:
         return Offer(snapshot=snapshot, lacks_ms=0) if snapshot == takeover.snapshot else None
     if not row.can_start_from(snapshot) or (row.is_seized and not takeover.is_stopped):
         return None
-    if row.may_be_bypassed:
+    if row.may_have_other_writer:
         return Offer(snapshot=snapshot)
     if row.policy.streams:
         is_sync = command.node_id == row.stream.sync and order_of(snapshot)[0] == row.revision

@@ -102,7 +102,7 @@ def streamed_state(row: VolumeSet, copy: Standby | ReportStandby) -> CopyState:
     """Return the state of a copy in a streamed set. Its node only knows whether it is complete."""
     if copy.state is CopyState.COPYING:
         return copy.state
-    is_fit = copy.node_id == row.stream.sync and not (copy.obstacle or row.may_be_bypassed)
+    is_fit = copy.node_id == row.stream.sync and not (copy.obstacle or row.may_have_other_writer)
     return CopyState.WHOLE if is_fit else CopyState.BEHIND
 
 
