@@ -91,6 +91,14 @@ class Outlook:
         services = self.routes.services.values() if names else ()
         return frozenset(one.id for one in services if one.name in names)
 
+    @cached_property
+    def all_are_wired(self) -> bool:
+        """Return whether every node needs the overlay's devices, and so must answer pings.
+
+        Without networks and published ports, only owners and standbys of volumes have them.
+        """
+        return bool(self.routes.networks) or any(x.ports for x in self.routes.services.values())
+
     def in_network(self, service_id: ServiceId, network: Network) -> list[Endpoint]:
         """Return the service's endpoints that have an address in the network."""
         return [one for one in self.endpoints.get(service_id, ()) if network.name in one.addresses]

@@ -43,12 +43,9 @@ class Echoes:
         """
         links = {node_id: self.links.get(node_id, LinkHealth()) for node_id in outlook.peers}
         answers = _answers(outlook, {node_id: one.pings for node_id, one in links.items()})
-        # Without networks and published ports, only some nodes have the overlay's devices.
-        routes = outlook.routes
-        is_used = routes.networks or any(one.ports for one in routes.services.values())
         for peer in outlook.peers.values():
             links[peer.id] = links[peer.id].after(answers[peer.id])
-            if peer.is_down or peer.is_away or not is_used:
+            if peer.is_down or peer.is_away or not outlook.all_are_wired:
                 links[peer.id] = links[peer.id].excused()
         self.links, missing = links, outlook.peers.keys() - answers.keys()
         self._misses = Counter({node_id: self._misses[node_id] + weight for node_id in missing})
@@ -90,7 +87,7 @@ def _answers(outlook: Outlook, pings: Mapping[NodeId, int]) -> Counter[NodeId]:
 def about_silence(outlook: Outlook) -> Iterator[str]:
     """Yield a sentence for each port on which nodes are silent that the managers hear."""
     heard = (one for one in outlook.peers.values() if not (one.is_down or one.is_away))
-    silent = [one for one in heard if one.id in outlook.silent]
+    silent = [one for one in heard if one.id in outlook.silent and outlook.all_are_wired]
     for port, is_encrypted in ((VXLAN_PORT, False), (TUNNEL_PORT, True)):
         names = sorted(one.name for one in silent if outlook.is_encrypted(one) == is_encrypted)
         if names:
