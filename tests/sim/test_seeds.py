@@ -41,11 +41,12 @@ def test_one_kind_of_trouble_alone(kind: Fault) -> None:
 
 @pytest.mark.slow
 def test_every_kind_of_trouble_really_happens() -> None:
-    kinds = tuple(kind for kind in Fault if kind not in NEEDS_TASKS)  # in the same order always
-    happened = {
-        kind for seed in range(1, 9) for kind in run(seed, kinds=kinds, is_bare=True).counts
-    }
-    assert {f"of {kind.value}" for kind in kinds} <= happened
+    missing = tuple(kind for kind in Fault if kind not in NEEDS_TASKS)  # in the same order always
+    for seed in range(1, 9):
+        if missing:
+            counts = run(seed, safety_ms=TROUBLE_MS, kinds=missing, is_bare=True).counts
+            missing = tuple(kind for kind in missing if f"of {kind.value}" not in counts)
+    assert () == missing
 
 
 @pytest.mark.slow
