@@ -93,7 +93,7 @@ async def bindings_from_compose(
     """
     if names_in(view, stack.name):
         return []
-    _check_data_on_lost_nodes(view, stack, tell)
+    _check_data_on_absent_nodes(view, stack, tell)
     sights, _ = await sights_of(client, view, Question(project=stack.name))
     if (old := old_project(view, stack, sights)) is None:
         return []
@@ -106,25 +106,33 @@ async def bindings_from_compose(
     return [one for one in old.bindings() if one.has_unnamed]
 
 
-def _check_data_on_lost_nodes(view: View, stack: StackSpec, tell: Tell) -> None:
-    """Warn of a new stack's volumes on nodes that are down, where Compose may be using them.
+def _check_data_on_absent_nodes(view: View, stack: StackSpec, tell: Tell) -> None:
+    """Warn of a new stack's volumes on nodes that do not run, where Compose may be using them.
 
-    :raises Conflict: if a standby of such a volume waits for the user's decision.
+    :raises Conflict: if such a volume has a standby, which might take over without those writes.
     """
     for name in sorted({name for spec in stack.services for name in volumes_in(spec, 1)}):
-        if (row := sets_by_volume(view).get(name)) and row.may_have_other_writer:
-            node = name_of(view, row.owner)
-            raise Conflict(
-                f"{name} is on {node}, which is down",
-                details=[str(prospect_of(view, row))],
-                hint="nothing was changed; if the host works, start its node and repeat this",
-            )
-        for node in (name_of(view, one) for one in holders(view, name) if is_lost(view, one)):
+        row = sets_by_volume(view).get(name)
+        places = holders(view, name) if row is None else [row.owner]
+        for node in (name_of(view, one) for one in places if _is_absent(view, one)):
+            said = f"{name} is on {node}, whose node does not answer"
+            if row is not None and (row.may_have_other_writer or not row.is_lost):
+                doubt = "Docker Compose may be using the data there"
+                raise Conflict(
+                    said,
+                    details=[str(prospect_of(view, row)) if row.is_lost else doubt],
+                    hint="nothing was changed; if the host works, start its node and repeat this",
+                )
             text = (
-                f"{name} is on {node}, which is down; if Docker Compose uses the volume there, "
-                "stop it before that node starts, or two programs will write to the same data"
+                f"{said}; if Docker Compose uses the volume there, stop it before that node "
+                "starts, or two programs will write to the same data"
             )
             tell(warning(text))
+
+
+def _is_absent(view: View, node_id: NodeId) -> bool:
+    """Return whether the node is lost, or has stopped on purpose and does not count as down yet."""
+    return is_lost(view, node_id) or view.nodes[node_id].restart_ms > 0
 
 
 def with_bindings(view: View, commands: Iterable[BindPaths]) -> View:

@@ -17,6 +17,7 @@ from meshswarm.actions.doctor.host_facts import (
     PeerFacts,
     PortUser,
 )
+from meshswarm.agent.files.files_dir import USE_TMPFS
 from meshswarm.errors import Denied, MeshswarmError
 from meshswarm.formats.wording import size
 
@@ -52,6 +53,9 @@ def check_host(facts: HostFacts) -> Iterator[Finding]:
             "this host has no node",
             hint="`meshswarm help hosts` sets one up; `meshswarm dev` starts a test cluster",
         )
+    elif node.files_on_disk is not None:
+        what = f"{node.files_on_disk} is not in memory, so tasks get no configs, secrets or folders"
+        yield warning("settings", what, str(node.settings_file), USE_TMPFS)
     else:
         yield ok("settings", f"the settings of {node.name} are valid", str(node.settings_file))
     if facts.key is not None:

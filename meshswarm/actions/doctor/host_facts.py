@@ -134,6 +134,8 @@ class NodeFacts:
     uses_processes: bool = False
     min_free_bytes: int = 256 << 20
     election_timeout_ms: int = 1_000
+    files_on_disk: Path | None = None
+    """The folder for the configs and secrets of tasks, if it is not in memory."""
 
 
 @frozen(kw_only=True)

@@ -36,10 +36,10 @@ from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.errors import Conflict, MeshswarmError, NotFound, Unavailable, first_of
 from meshswarm.features.compose_projects.decide import (
     OldProject,
+    earlier_copy,
     file_obstacles,
     obstacles,
     old_project,
-    other_data,
     way_to_clear,
 )
 from meshswarm.features.compose_projects.messages import HALT, REMOVE, RESUME, Question
@@ -69,9 +69,9 @@ async def find_old(
     if names_in(await client.read(Table.SERVICES, Table.JOBS, Table.RUNS), loaded.spec.name):
         return None
     view = await client.read(*before.TABLES, *before.TASK_TABLES, Table.IMAGES)
-    copies = tuple(folder_volumes(loaded, loaded.spec))
+    copies = folder_volumes(loaded, loaded.spec)
     sights, silent = await sights_of(
-        client, view, Question(project=loaded.spec.name, volumes=copies)
+        client, view, Question(project=loaded.spec.name, volumes=tuple(copies))
     )
     if silent:
         tell(note(f"{listed(silent, most=5)} could not be asked for containers of Compose"))
@@ -85,9 +85,9 @@ async def find_old(
         (x.service, x.mount.target): look_at(Path(x.mount.source or "")) for x in loaded.writable
     }
     earlier = (
-        other_data(name, view.nodes[node_id].name)
+        earlier_copy(folder.path, name, view.nodes[node_id].name)
         for node_id, sight in sights.items()
-        for name in copies
+        for name, folder in copies.items()
         if name in sight.users  # the volume exists
     )
     changing = [

@@ -15,6 +15,8 @@ from meshswarm.model.task import Reason
 IN_MEMORY = ("tmpfs", "ramfs")
 """File systems that never write to a disk, except for swap."""
 
+USE_TMPFS = "in node.toml, set [agent] files_dir to a directory on a tmpfs, and restart the node"
+
 
 class FilesRoot:
     """The directories for the files of this node's tasks."""
@@ -51,8 +53,8 @@ class FilesRoot:
                 raise RuntimeFailure(Reason.MOUNT_FAILED, f"{self._home} belongs to somebody else")
             if (where := file_system_of(self._home)) not in IN_MEMORY:
                 message = (
-                    f"configs and secrets are kept in memory, and {self._home} is on {where}: "
-                    "set [agent] files_dir to a directory on a tmpfs"
+                    f"configs, secrets and a project's files are kept in memory, and {self._home} "
+                    f"is on {where}: {USE_TMPFS}"
                 )
                 raise RuntimeFailure(Reason.MOUNT_FAILED, message)
             self._node.mkdir(mode=0o711, exist_ok=True)

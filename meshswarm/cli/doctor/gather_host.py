@@ -29,6 +29,7 @@ from meshswarm.actions.doctor.host_facts import (
     PortUser,
     Question,
 )
+from meshswarm.agent.files.files_dir import IN_MEMORY, file_system_of, home_of
 from meshswarm.agent.host_facts import addresses_towards
 from meshswarm.agent.runtimes.process.cgroup import MOUNT, is_version_2
 from meshswarm.errors import MeshswarmError
@@ -150,6 +151,7 @@ def stored_roster(data_dir: Path) -> StoredRoster | None:
 
 def node_facts(settings: Settings, settings_file: Path, role: NodeRole) -> NodeFacts:
     """Return what the settings say about the node, which has this role now."""
+    files = home_of(settings.agent.files_dir)
     return NodeFacts(
         name=settings.node.name,
         settings_file=settings_file.absolute(),
@@ -159,6 +161,7 @@ def node_facts(settings: Settings, settings_file: Path, role: NodeRole) -> NodeF
         uses_processes=RuntimeKind.PROCESS in settings.agent.runtimes,
         min_free_bytes=settings.store.min_free_bytes,
         election_timeout_ms=settings.raft.election_timeout_ms,
+        files_on_disk=None if file_system_of(files) in IN_MEMORY else files,
     )
 
 

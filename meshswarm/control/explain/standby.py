@@ -30,7 +30,7 @@ from meshswarm.formats.wording import listed, seconds, size, span
 from meshswarm.model import postgres
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.alert import AlertKind
-from meshswarm.model.node import Availability, NodeRole
+from meshswarm.model.node import Availability, NodeRole, NodeState
 from meshswarm.model.service import Service
 from meshswarm.model.standby import (
     LEASE_S,
@@ -332,6 +332,9 @@ def _line(view: View, row: VolumeSet, one: Standby, status: CopyStatus | None) -
         more = f"lag {span(status.lag_ms)}"
     said = f"{name_of(view, one.node_id)} {row.state_in_words(one)}"
     said += "" if row.policy.streams and more.startswith("lag") else f", {more}"
+    owner = view.nodes.get(row.owner)
+    if owner and owner.state is NodeState.SUSPECT and row.stream.sync and not row.services:
+        said += f" when {owner.name} was last heard"
     return f"{said}, {one.obstacle}" if one.obstacle else said
 
 

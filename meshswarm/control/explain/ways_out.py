@@ -13,6 +13,7 @@ from meshswarm.control.volumes.homes import forget_command
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import listed
 from meshswarm.model.backup import Backup
+from meshswarm.model.file import FileForm
 from meshswarm.model.job import RunPhase
 from meshswarm.model.standby import CopyState
 from meshswarm.store.handlers.restored import GONE
@@ -69,7 +70,18 @@ def ways_out(view: View, outage: Outage) -> list[Way]:
     restores += _from_nodes(view, outage) if row is None else ()
     harm = f"this gives up {listed(outage.data, most=3)}"
     harm += "" if restores or row else ", and no backup is known"
-    return [*ways, *restores, Way("empty", "start empty", harm, forget)]
+    return [*ways, *restores, Way("empty", _new_start(view, outage), harm, forget)]
+
+
+def _new_start(view: View, outage: Outage) -> str:
+    """Return how the service starts without its data. A project's folder fills a new volume."""
+    if (service := view.service_named(outage.service)) is not None:
+        task = service.spec.task
+        seeded = {use.target for use in task.files if use.form is FileForm.SEED}
+        lost = (one for one in task.mounts if one.source in outage.data)
+        if any(one.content or one.target in seeded for one in lost):
+            return "start again from the files that were deployed"
+    return "start empty"
 
 
 def tell_outage(view: View, outage: Outage | None) -> list[str]:

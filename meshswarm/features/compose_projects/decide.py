@@ -152,7 +152,7 @@ def obstacles(
                     f"{now or 'no named volume'} there: move in with the file that Compose runs"
                 )
             for node in (name_of(view, on) for on in places if on != old.node.id):
-                yield other_data(now, node)
+                yield f"the cluster has other data in {now} on {node}; {way_to_clear(now, node)}"
 
 
 def file_obstacles(view: View, old: OldProject, sights: Mapping[NodeId, Sight]) -> Iterator[str]:
@@ -172,9 +172,13 @@ def file_obstacles(view: View, old: OldProject, sights: Mapping[NodeId, Sight]) 
             yield f"{spec.name} cannot start on {node.name}: {why}"
 
 
-def other_data(volume: str, node: str) -> str:
-    """Return the obstacle of a volume that the stack would use in place of Compose's data."""
-    return f"the cluster has other data in {volume} on {node}; {way_to_clear(volume, node)}"
+def earlier_copy(folder: str, volume: str, node: str) -> str:
+    """Return the obstacle of a volume that the stack would use in place of Compose's folder."""
+    return (
+        f"{volume} on {node} is an earlier copy of `{folder}`, with all that the stack has written "
+        "since. Bring those writes into the folder first, as `meshswarm help from-compose` shows "
+        f"for the way back. Then remove the volume: {way_to_clear(volume, node)}"
+    )
 
 
 def way_to_clear(volume: str, node: str) -> str:

@@ -64,7 +64,9 @@ def _without_owner(view: View, row: VolumeSet) -> Prospect:
         text = f"it waits for the copy on {_names(view, whole)}, which is sick; see"
         return Prospect(text, "meshswarm doctor")
     if doubt := doubt_of_fence(view, row):
-        return Prospect(f"{doubt}; then", f"meshswarm volume takeover {volume}")
+        return Prospect(
+            f"{doubt}, and then let the standby take over", f"meshswarm volume takeover {volume}"
+        )
     if row.policy.streams and not (row.takeover and row.takeover.is_accepted):
         offers = [0 if one == row.stream.sync else None for one in whole if not is_lost(view, one)]
     if offers and not any(map(row.policy.bears, offers)):

@@ -296,3 +296,9 @@ def test_a_worker_needs_no_port_and_no_fast_disk() -> None:
         disk=DiskFacts(directory=DATA, free_bytes=2 << 30, is_in_memory=True, sync_ms=(900.0,)),
     )
     assert [] == troubles(check_host(facts))
+
+
+def test_a_folder_for_files_that_is_not_in_memory_is_a_warning():
+    first, *_ = check_host(HostFacts(node=evolve(NODE, files_on_disk=Path("/srv/files"))))
+    assert first.what.startswith("/srv/files is not in memory")
+    assert "[agent] files_dir" in first.hint
