@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from tools.rig import debian, postgres
 from tools.rig.debian import CannotRun
-from tools.rig.vm import image, machines, power_cuts, slow_time
+from tools.rig.vm import image, machines, slow_time
 from tools.rig.vm.steps import STEPS
 
 
@@ -27,8 +27,7 @@ def main(arguments: Sequence[str]) -> None:
     if not given.steps:
         _run_all(keeps=given.keep)
         return
-    if any(STEPS[name] in power_cuts.STEPS for name in given.steps):
-        slow_time.begin()
+    slow_time.begin()
     machines.connect(files)
     try:
         for name in given.steps:

@@ -38,7 +38,7 @@ def command(line: str, tree: Path = ROOT) -> str:
         no_engine,
         sys.executable,
         "-m",
-        slow_time.module(),
+        slow_time.__name__,
     )
     for _ in range(ATTEMPTS - 1):
         try:

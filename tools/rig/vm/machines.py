@@ -115,6 +115,7 @@ class Machine(Process):
         call(
             *("qemu-system-x86_64", "-accel", "tcg", "-cpu", "qemu64,-svm", "-m", str(MEMORY_MB)),
             *("-nodefaults", "-display", "none", "-daemonize", "-pidfile", self.file("pid")),
+            "-no-reboot",  # QEMU's calendar clock is not slow, so each boot needs a new process
             *("-kernel", FOLDER / KERNEL, "-append", options, "-rtc", f"base={slow_time.date()}"),
             *(
                 "-drive",

@@ -194,7 +194,7 @@ def _new_cluster() -> None:
 
 
 def _start_manager() -> None:
-    program = (sys.executable, "-m", slow_time.module())
+    program = (sys.executable, "-m", slow_time.__name__)
     start = (*program, "node", "start", "--config", MANAGER.file("toml"))
     apart = ("setsid", "--fork", "sh", "-c", 'echo $$ > "$0"; exec "$@"', MANAGER.file("pid"))
     with MANAGER.file("log").open("ab") as log:

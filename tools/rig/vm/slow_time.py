@@ -30,26 +30,14 @@ def begin() -> None:
     vars(time).update(slow)
 
 
-def has_begun() -> bool:
-    """Return whether this process has slow clocks."""
-    return time.time_ns is not _time_ns
-
-
-def module() -> str:
-    """Return the module that runs meshswarm's command line at the pace of this process."""
-    return __name__ if has_begun() else "meshswarm"
-
-
 def boot_options() -> tuple[str, ...]:
     """Return the options with which a guest's kernel keeps the pace of this process.
 
     The guest reads this machine's cycle counter, and is told that it counts faster than it does.
     """
-    if not has_begun():
-        return ()
     found = re.search(r"bogomips\s*: ([\d.]+)", Path("/proc/cpuinfo").read_text())
     if found is None:
-        raise CannotRun("the power cuts take an x86 machine, whose cycle counter the guests read")
+        raise CannotRun("slow clocks need an x86 machine, whose cycle counter the guests read")
     counter_khz = 500 * float(found[1])  # Linux derives the figure from that counter
     return (
         "clocksource=tsc",

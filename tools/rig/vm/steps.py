@@ -12,7 +12,7 @@ from functools import partial
 from tests.support.docker_engine import IMAGE
 from tests.support.firewalls import manual_lines
 from tools.rig import answerer, traffic
-from tools.rig.vm import image, laptop, power_cuts
+from tools.rig.vm import image, laptop, power_cuts, slow_time
 from tools.rig.vm.laptop import PORT, command, rows
 from tools.rig.vm.machines import (
     FOLDER,
@@ -27,19 +27,20 @@ from tools.rig.vm.machines import (
 )
 
 PATIENT_NODE = {
-    "RAFT_HEARTBEAT_MS": 3000,
-    "RAFT_ELECTION_TIMEOUT_MS": 60_000,
-    "LIVENESS_BEAT_MS": 20_000,
-    "LIVENESS_SUSPECT_MS": 300_000,
-    "LIVENESS_DOWN_MS": 1_200_000,
-    "LIVENESS_STORM_AFTER_MS": 1_200_000,
-    "LIVENESS_RESTART_MS": 1_200_000,
-    "LIVENESS_SHUTDOWN_MS": 180_000,
-    "LIVENESS_REBOOT_MS": 1_200_000,
+    "RAFT_HEARTBEAT_MS": 600,
+    "RAFT_ELECTION_TIMEOUT_MS": 12_000,
+    "LIVENESS_BEAT_MS": 4_000,
+    "LIVENESS_SUSPECT_MS": 60_000,
+    "LIVENESS_DOWN_MS": 240_000,
+    "LIVENESS_STORM_AFTER_MS": 240_000,
+    "LIVENESS_RESTART_MS": 240_000,
+    "LIVENESS_SHUTDOWN_MS": 60_000,
+    "LIVENESS_REBOOT_MS": 240_000,
 }
 """Emulation is too slow for the defaults. With these, no timeout replaces a task during a run."""
 
-REQUESTS_PER_S = 1
+REQUESTS_PER_S = 1 / slow_time.FACTOR
+ANSWER_S = answerer.TIMEOUT_S * slow_time.FACTOR
 HANDSHAKE_BYTES = 148
 DATA = "cd /var/lib/docker/volumes/shop_data/_data"
 
@@ -171,7 +172,6 @@ STEPS: dict[str, Callable[[], None]] = {
 
 
 def _reboot(going: Machine, staying: Machine) -> None:
-    boot_id = going.boot_id()
     with _no_request_lost(staying) as load:
 
         def gets_traffic(since: int) -> bool:
@@ -179,7 +179,9 @@ def _reboot(going: Machine, staying: Machine) -> None:
 
         wait_until(partial(gets_traffic, 0), f"{going.name} gets traffic")
         going.run("systemd-run --on-active=1 --timer-property=AccuracySec=1 reboot")
-        wait_until(lambda: going.boot_id() not in (None, boot_id), f"{going.name} is back")
+        wait_until(lambda: not going.pid(), f"{going.name} has shut down")
+        going.power_on()
+        going.await_boot()
         wait_until(partial(gets_traffic, len(load.answers)), f"{going.name} gets traffic again")
     running = [one.name for one in MACHINES if one.run("docker ps -q -f name=single_web")]
     expect(running, [staying.name])
@@ -188,7 +190,9 @@ def _reboot(going: Machine, staying: Machine) -> None:
 @contextmanager
 def _no_request_lost(*entries: Machine) -> Iterator[traffic.Load]:
     """Have `web` call its own service through the published port of these machines."""
-    requests = [partial(answerer.ask, one.address, PORT, "call web 80") for one in entries]
+    requests = [
+        partial(answerer.ask, one.address, PORT, "call web 80", ANSWER_S) for one in entries
+    ]
     with traffic.load(requests, REQUESTS_PER_S) as load:
         yield load
     report(f"{len(load.answers)} requests were answered, and {len(load.failures)} failed")
