@@ -8,11 +8,11 @@ from attrs import evolve, frozen
 from meshswarm.actions.checks.standby import volumes_changing
 from meshswarm.actions.checks.ties import groups_with, names_in
 from meshswarm.actions.events import Tell, note, warn, warning
-from meshswarm.actions.volumes.sights import sights_of
+from meshswarm.actions.volumes.sights import can_be_asked, sights_of
 from meshswarm.client import Client
 from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.control.ties.finding import Group
-from meshswarm.errors import Conflict, Denied, Invalid, MeshswarmError
+from meshswarm.errors import Conflict, Denied, Invalid, MeshswarmError, Unavailable
 from meshswarm.features.compose_projects.decide import old_project
 from meshswarm.features.compose_projects.messages import MAX_ITEMS, Question
 from meshswarm.features.host_paths.decide import Looks, bindings, new_paths, new_volumes
@@ -25,7 +25,7 @@ from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.store.apply import apply_command
 from meshswarm.store.lookups.disks import held_on
-from meshswarm.store.lookups.standby import sets_by_volume
+from meshswarm.store.lookups.standby import members_of, sets_by_volume
 from meshswarm.store.lookups.standby_prospects import prospect_of
 from meshswarm.store.lookups.volume_backups import holders, is_lost
 from meshswarm.store.lookups.volume_transfers import name_of
@@ -93,8 +93,8 @@ async def bindings_from_compose(
     """
     if names_in(view, stack.name):
         return []
-    _check_data_on_absent_nodes(view, stack, tell)
-    sights, _ = await sights_of(client, view, Question(project=stack.name))
+    sights, silent = await sights_of(client, view, Question(project=stack.name))
+    _check_data_on_absent_nodes(view, stack, silent, tell)
     if (old := old_project(view, stack, sights)) is None:
         return []
     if old.is_running and any(one.written for one in old.sight.containers):
@@ -106,22 +106,27 @@ async def bindings_from_compose(
     return [one for one in old.bindings() if one.has_unnamed]
 
 
-def _check_data_on_absent_nodes(view: View, stack: StackSpec, tell: Tell) -> None:
-    """Warn of a new stack's volumes on nodes that do not run, where Compose may be using them.
+def _check_data_on_absent_nodes(
+    view: View, stack: StackSpec, silent: Collection[str], tell: Tell
+) -> None:
+    """Warn of a new stack's volumes on nodes that do not answer, where Compose may be using them.
 
-    :raises Conflict: if such a volume has a standby, which might take over without those writes.
+    :raises Unavailable: if such a volume has a standby, which might take over without those writes.
     """
     for name in sorted({name for spec in stack.services for name in volumes_in(spec, 1)}):
         row = sets_by_volume(view).get(name)
+        if row is not None and members_of(view, row):
+            continue
         places = holders(view, name) if row is None else [row.owner]
-        for node in (name_of(view, one) for one in places if _is_absent(view, one)):
-            said = f"{name} is on {node}, whose node does not answer"
+        for node in (name_of(view, one) for one in places if _is_absent(view, one, silent)):
+            said = f"{name} is on {node}, whose node or engine does not answer"
             if row is not None and (row.may_have_other_writer or not row.is_lost):
                 doubt = "Docker Compose may be using the data there"
-                raise Conflict(
+                raise Unavailable(
                     said,
                     details=[str(prospect_of(view, row)) if row.is_lost else doubt],
-                    hint="nothing was changed; if the host works, start its node and repeat this",
+                    hint=f"nothing was changed; try again once {node} answers, or see "
+                    "`meshswarm doctor` for other ways",
                 )
             text = (
                 f"{said}; if Docker Compose uses the volume there, stop it before that node "
@@ -130,9 +135,11 @@ def _check_data_on_absent_nodes(view: View, stack: StackSpec, tell: Tell) -> Non
             tell(warning(text))
 
 
-def _is_absent(view: View, node_id: NodeId) -> bool:
-    """Return whether the node is lost, or has stopped on purpose and does not count as down yet."""
-    return is_lost(view, node_id) or view.nodes[node_id].restart_ms > 0
+def _is_absent(view: View, node_id: NodeId, silent: Collection[str]) -> bool:
+    """Return whether the node is lost, or was asked in vain. Nodes on 0.4 are never asked."""
+    if is_lost(view, node_id):
+        return True
+    return view.nodes[node_id].name in silent and can_be_asked(view, view.nodes[node_id])
 
 
 def with_bindings(view: View, commands: Iterable[BindPaths]) -> View:

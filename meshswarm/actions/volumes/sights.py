@@ -26,10 +26,9 @@ async def sights_of(
     """Return the answers of the nodes with an engine, and the names of those that gave none."""
     sights: dict[NodeId, Sight] = {}
     silent: list[str] = []
-    is_known = managers_know(view, WITH_COMPOSE_HABITS)
 
     async def ask(node: Node) -> None:
-        if not is_known or is_earlier(node, WITH_COMPOSE_HABITS) or node.state is NodeState.DOWN:
+        if not can_be_asked(view, node):
             silent.append(node.name)
             return
         try:
@@ -45,6 +44,12 @@ async def sights_of(
     nodes = view.sorted_nodes()
     await on_each((one for one in nodes if one.description.runtimes != (RuntimeKind.PROCESS,)), ask)
     return sights, sorted(silent)
+
+
+def can_be_asked(view: View, node: Node) -> bool:
+    """Return whether the node is not down, and it and the managers know the question."""
+    knows = managers_know(view, WITH_COMPOSE_HABITS) and not is_earlier(node, WITH_COMPOSE_HABITS)
+    return knows and node.state is not NodeState.DOWN
 
 
 async def on_each(nodes: Iterable[Node], work: Callable[[Node], Awaitable[None]]) -> None:

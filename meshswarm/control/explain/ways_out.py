@@ -80,7 +80,7 @@ def _new_start(view: View, outage: Outage) -> str:
         seeded = {use.target for use in task.files if use.form is FileForm.SEED}
         lost = (one for one in task.mounts if one.source in outage.data)
         if any(one.content or one.target in seeded for one in lost):
-            return "start again from the files that were deployed"
+            return "start without the data; a copied folder may get its deployed files again"
     return "start empty"
 
 

@@ -175,9 +175,9 @@ def file_obstacles(view: View, old: OldProject, sights: Mapping[NodeId, Sight]) 
 def earlier_copy(folder: str, volume: str, node: str) -> str:
     """Return the obstacle of a volume that the stack would use in place of Compose's folder."""
     return (
-        f"{volume} on {node} is an earlier copy of `{folder}`, with all that the stack has written "
-        "since. Bring those writes into the folder first, as `meshswarm help from-compose` shows "
-        f"for the way back. Then remove the volume: {way_to_clear(volume, node)}"
+        f"{volume} on {node} is an earlier copy of `{folder}`, and may have writes of the stack "
+        "that the folder lacks. Compare the two before you remove the volume: "
+        f"{way_to_clear(volume, node)}"
     )
 
 

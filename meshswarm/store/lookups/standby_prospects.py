@@ -12,6 +12,7 @@ from meshswarm.model.standby import CopyState, VolumeSet
 from meshswarm.store.lookups.standby import (
     can_start_sets,
     is_switching,
+    members_of,
     sets_by_volume,
     sorted_sets,
 )
@@ -84,7 +85,7 @@ def doubt_of_fence(view: View, row: VolumeSet) -> str:
         return ""
     if owner is not None and owner.is_left_out:
         return f"{name} may still serve, since it missed `cluster recover`: switch that host off"
-    if row.may_have_other_writer:
+    if row.may_have_other_writer or not (is_lost(view, row.owner) or members_of(view, row)):
         return (
             f"Docker Compose may be using the data on {name}, since its service was removed: "
             "rule that out"

@@ -15,7 +15,6 @@ from meshswarm.model.backup import Backup, Import, Part, PartKind, Restore
 from meshswarm.model.host_data import Content, PathLook
 from meshswarm.model.task import TaskState
 from meshswarm.store.commands import SetGrace
-from meshswarm.store.topics.nodes import AnnounceRestart
 from tests.cli.volumes.standby_cluster import DB, PLAIN
 from tests.support.git_world import GitWorld
 
@@ -219,6 +218,9 @@ def test_a_project_stays_with_compose_if_a_node_could_not_give_a_task_its_files(
     assert is_refused == (f"cannot start on {node}: /run is on ext4" in cluster.err)
 
 
+UNAVAILABLE = 7
+
+
 def lose_the_node_after_down(cluster):
     assert 0 == cluster.run("stack rm t"), cluster.err
     cluster.settle()
@@ -228,20 +230,17 @@ def lose_the_node_after_down(cluster):
 
 def test_up_is_refused_while_compose_may_use_the_data_that_a_standby_has_copied(guarded):
     lose_the_node_after_down(guarded)
-    assert CONFLICT == guarded.deploy("up -d", db=DB)
+    assert UNAVAILABLE == guarded.deploy("up -d", db=DB)
     assert "then let the standby take over: meshswarm volume takeover t_data" in guarded.err
     assert 0 == guarded.run("volume takeover t_data --yes"), guarded.err
     assert (0, "n2") == (guarded.deploy("up -d", db=DB), guarded.owner)
 
 
 @pytest.mark.parametrize("command", ["plan", "up -d"])
-def test_it_is_refused_before_a_stopped_node_counts_as_down(guarded, command):
+def test_it_is_refused_before_a_silent_node_counts_as_down(guarded, command):
     assert 0 == guarded.run("stack rm t"), guarded.err
-    owner = guarded.view.find_node("n1")
-    guarded.apply(
-        AnnounceRestart(node_id=owner.id, incarnation=owner.incarnation, restart_ms=60_000)
-    )
-    assert CONFLICT == guarded.deploy(command, db=DB)
+    guarded.down.add("n1")
+    assert UNAVAILABLE == guarded.deploy(command, db=DB)
     assert "Docker Compose may be using the data there" in guarded.err
 
 
@@ -253,7 +252,7 @@ def test_why_says_whether_a_lost_volume_would_start_empty(cluster, source):
     cluster.down.add("n1")
     cluster.settle(30)
     cluster.run("why t_db")
-    assert ("start empty" if source == "data" else "start again from the files") in cluster.out
+    assert ("start empty" if source == "data" else "start without the data") in cluster.out
 
 
 def test_a_deploy_warns_that_compose_may_use_a_plain_volume_on_a_node_that_is_down(cluster):

@@ -10,6 +10,7 @@ from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.standby import CopyState, PoolFacts
 from meshswarm.model.task import TaskState
 from meshswarm.store.commands import RegisterNode, RemoveService
+from meshswarm.store.lookups.standby_prospects import doubt_of_fence
 from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown
 from meshswarm.store.topics.standby import (
     MoveSet,
@@ -63,8 +64,9 @@ def test_a_set_is_not_seized_while_it_has_no_service():
     world.sicken(A, AilmentKind.BROKEN_POOL)
     world.wait(5_000)
     assert world.row.takeover is None
+    assert "Docker Compose" in doubt_of_fence(world.view, world.row)
     world.deploy(stateful("db", "data"))
-    assert world.row.is_seized
+    assert (True, "") == (world.row.is_seized, doubt_of_fence(world.view, world.row))
 
 
 def test_a_set_is_seized_only_after_its_owner_has_reported_the_fence():
