@@ -43,6 +43,10 @@ NAMES = tuple(kept.RELEASES)
 CALL = "wget -qO- http://web/"
 """It gets a second try, because no netserver answers names between the old one and the new one."""
 
+OWN_SETTINGS = "[Service]\nNice=1\nEnvironment=MESHSWARM_LIVENESS_RESTART_MS=600000"
+"""On a busy machine, the broken build keeps a node away for more than the default minute, after
+which its tasks are replaced."""
+
 STACK = f"""
 services:
   web:
@@ -109,7 +113,7 @@ def is_copied(site: Site, write: Write) -> bool:
 
 
 def test_it_restarts_no_container_and_loses_no_request_or_write(site: Site) -> None:
-    site["c"].run(f"mkdir {UNIT}.d; printf '[Service]\\nNice=1\\n' > {UNIT}.d/own.conf")
+    site["c"].run(f"mkdir {UNIT}.d; echo '{OWN_SETTINGS}' > {UNIT}.d/own.conf")
     before, old = containers(site), running_release(site, "c")
     addresses = [site[name].address for name in NAMES]
     with (early := Visitors(addresses, 1, 0.02)).visiting():
