@@ -99,7 +99,7 @@ def home_of(files_dir: str) -> Path:
 
 def file_system_of(path: Path) -> str:
     """Return the type of the path's file system, by the kernel's name."""
-    while not os.access(path, os.F_OK):
+    while path != path.parent and not os.access(path, os.F_OK):
         path = path.parent
     real, best, kind = path.resolve(), Path("/"), "unknown"
     for line in Path("/proc/self/mountinfo").read_text(errors="replace").splitlines():
