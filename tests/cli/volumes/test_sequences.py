@@ -1,5 +1,6 @@
 """Test sequences of Compose's commands against the real controllers, with ideal agents."""
 
+import asyncio
 import re
 
 import pytest
@@ -8,11 +9,13 @@ from attrs import evolve
 from meshswarm.actions.backups import restoring
 from meshswarm.actions.logs.choice import later_tasks
 from meshswarm.actions.stacks.project import load_stack
+from meshswarm.actions.standby import takeovers
 from meshswarm.cli.git import rows as git_rows
 from meshswarm.errors import MeshswarmError
 from meshswarm.features.compose_projects.messages import OldContainer, Sight
 from meshswarm.model.backup import Backup, Import, Part, PartKind, Restore
 from meshswarm.model.host_data import Content, PathLook
+from meshswarm.model.standby_messages import CopyStatus
 from meshswarm.model.task import TaskState
 from meshswarm.store.commands import SetGrace
 from tests.cli.volumes.standby_cluster import DB, PLAIN
@@ -253,6 +256,20 @@ def test_why_says_whether_a_lost_volume_would_start_empty(cluster, source):
     cluster.settle(30)
     cluster.run("why t_db")
     assert ("start empty" if source == "data" else "start without the data") in cluster.out
+
+
+def test_after_down_a_takeover_is_planned_although_the_standby_makes_no_offer(guarded, monkeypatch):
+    """A standby offers nothing while it hears the deputy of a stopped node."""
+    lose_the_node_after_down(guarded)
+    row = evolve(guarded.set, standbys=tuple(evolve(x, offer=None) for x in guarded.set.standbys))
+    guarded.view = evolve(guarded.view, volume_sets=guarded.view.volume_sets.set(row.id, row))
+
+    async def statuses(*_):
+        return {(row.id, "idn2"): CopyStatus(snapshot="1-1-1")}
+
+    monkeypatch.setattr(takeovers, "copy_statuses", statuses)
+    planned = asyncio.run(takeovers.plan_takeover(guarded, "t_data"))
+    assert "Docker Compose may be using the data on n1" in planned.loss
 
 
 def test_a_deploy_warns_that_compose_may_use_a_plain_volume_on_a_node_that_is_down(cluster):
