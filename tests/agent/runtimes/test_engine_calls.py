@@ -43,7 +43,9 @@ async def test_a_replica_costs_the_engine_five_calls_besides_one_for_its_image(
     engine: FakeEngine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(runtime, "RELIST_S", 1_000.0)
-    async with Node(engine, tmp_path).running() as node:
+    node = Node(engine, tmp_path)
+    await node.runtime.version()  # or several threads connect at once, and one may do so late
+    async with node.running():
         await node.until(lambda: node.runtime.watch.listed == 2)
         before = len(engine.asked)
         node.supervisor.assign(upsert(wanted()))
