@@ -28,6 +28,7 @@ def test_once():
     pathlib.Path("first").touch()
     assert not is_first
 """
+FAILURE = "run: failed test_it.py::test_once assert not True test_it.py:7"
 
 
 @pytest.fixture
@@ -85,8 +86,8 @@ def test_the_lists_name_tests_that_exist_and_repeat_only_pages_and_terminals():
     ("plan", "listed", "code", "end"),
     [
         ("everything", "test_it.py::", 0, "run: failed first, passed alone: test_it.py::test_once"),
-        ("everything", "test_other.py::", 1, "run: failed test_it.py::test_once"),
-        ("quick", "test_it.py::", 1, "run: failed test_it.py::test_once"),
+        ("everything", "test_other.py::", 1, FAILURE),
+        ("quick", "test_it.py::", 1, FAILURE),
     ],
 )
 def test_only_ci_repeats_and_says_so_last(project, monkeypatch, capfd, plan, listed, code, end):

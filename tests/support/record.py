@@ -5,6 +5,8 @@
 
 import json
 import os
+import re
+import textwrap
 import time
 from collections import Counter
 from collections.abc import Generator
@@ -16,6 +18,8 @@ from tools.suite.meters import Descendants
 
 SAMPLE_S = 0.2
 """The shortest time between two looks at the processes within one file."""
+
+REASON_LENGTH = 800
 
 
 class Meter:
@@ -47,21 +51,28 @@ class Recorder:
     def __init__(self, file: Path) -> None:
         self._file = file
         self._wall_s, self._processor_s = Counter[str](), Counter[str]()
-        self._failed: set[str] = set()
+        self._failed: dict[str, str] = {}
 
     def pytest_collectreport(self, report: pytest.CollectReport) -> None:
         if report.failed:
-            self._failed.add(report.nodeid)
+            self._failed.setdefault(report.nodeid, _reason(report))
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         self._wall_s[report.fspath] += report.duration
         self._processor_s[report.fspath] += getattr(report, "processor_s", 0.0)
         if report.failed:
-            self._failed.add(report.nodeid)
+            self._failed.setdefault(report.nodeid, _reason(report))
 
     def pytest_sessionfinish(self) -> None:
         files = {name: (wall_s, self._processor_s[name]) for name, wall_s in self._wall_s.items()}
-        self._file.write_text(json.dumps({"files": files, "failed": sorted(self._failed)}))
+        failures = {"failed": sorted(self._failed), "reasons": self._failed}
+        self._file.write_text(json.dumps({"files": files, **failures}))
+
+
+def _reason(report: pytest.TestReport | pytest.CollectReport) -> str:
+    """Return the places and the error of a failure as one line, without source and logs."""
+    told = re.findall(r"^(\S+\.py:\d+):|^E (.*)", report.longreprtext, re.MULTILINE)
+    return textwrap.shorten(" ".join(map("".join, told)), REASON_LENGTH)
 
 
 def register(config: pytest.Config) -> None:

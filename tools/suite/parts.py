@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO
 
@@ -47,6 +47,8 @@ class Result:
     """The wall time and the processor time of each test file, in seconds."""
     failed: Sequence[str]
     """The failed tests, and the files that could not be collected."""
+    reasons: Mapping[str, str] = field(default_factory=dict)
+    """Where and why each of them has failed."""
 
 
 class Run:

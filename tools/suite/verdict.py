@@ -48,6 +48,6 @@ def last_words(results: Sequence[Result], repeated: Sequence[Result] = ()) -> li
     for result in (one for one in results if one.code != 0 and one not in repeated):
         words = shlex.join([*result.part.program, *result.part.arguments])
         lines.append(f"run: exit code {result.code} from {result.part.name}: python {words}")
-        lines += [f"run: failed {test}" for test in result.failed]
+        lines += [f"run: failed {test} {result.reasons.get(test, '')}" for test in result.failed]
     tests = (test for result in repeated for test in result.failed)
     return lines + [f"run: failed first, passed alone: {test}" for test in tests]
