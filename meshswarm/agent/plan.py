@@ -159,7 +159,7 @@ def after(record: TaskRecord, step: Step, result: Held | Failure | None, now_ms:
         case Fetch():
             return evolve(record, status=start_steps.fetched(record, now_ms))
         case Prepare() | Start():
-            return seen(record, result)
+            return seen(evolve(record, is_prepared=True), result)
         case Stop(kill=True):
             stopping = record.stopping or Stopping(since_ms=now_ms)
             return evolve(record, stopping=evolve(stopping, killed_at_ms=now_ms))

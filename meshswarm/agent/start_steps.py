@@ -32,9 +32,9 @@ def onward(record: TaskRecord, records: Records, now_ms: int) -> Step:
             return Report(status=statuses.vanished(record, now_ms))
         if not record.confirmed:
             return Wait()
-        return (
-            _prepare(record, records, now_ms) if held is None else _start(record, records, now_ms)
-        )
+        if held is not None and (record.is_prepared or state >= TaskState.STARTING):
+            return _start(record, records, now_ms)
+        return _prepare(record, records, now_ms)
     if held.state is HeldState.EXITED:
         return Report(status=statuses.ended(record, held, now_ms))
     if state is TaskState.RUNNING and record.confirmed and (place := _place(record)) is not None:
@@ -127,9 +127,7 @@ def _start(record: TaskRecord, records: Records, now_ms: int) -> Step:
     ready = TaskStatus(
         state=TaskState.READY, reason=reason, message=message, since_ms=record.status.since_ms
     )
-    if (
-        record.status.state > TaskState.READY
-    ):  # a predecessor that seemed to have ended was found running
+    if record.status.state > TaskState.READY:  # a predecessor was found running after all
         ready = evolve(record.status, reason=reason, message=message)
     if record.status == ready:
         return Wait()

@@ -188,6 +188,8 @@ class TaskRecord:
     looked: bool = False
     """Whether the runtime has reported on the task since the agent started."""
     held: Held | None = None
+    is_prepared: bool = False
+    """Whether `Prepare` has succeeded. A container that was only found may lack its networks."""
     status: TaskStatus = TaskStatus()
     """The status that the agent reports. The managers know it already, or will soon."""
     stopping: Stopping | None = None

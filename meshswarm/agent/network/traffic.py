@@ -185,7 +185,7 @@ class Traffic:
         if outlook is not None:
             return attached(assignment, outlook)
         if _is_routed(assignment):
-            raise RuntimeFailure(Reason.RUNTIME_UNAVAILABLE, "no manager has sent its routes")
+            raise RuntimeFailure(Reason.RUNTIME_UNAVAILABLE, "its routes are not in force here yet")
         return assignment
 
     async def settle(self, assignment: Assignment | None) -> None:

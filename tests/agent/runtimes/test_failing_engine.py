@@ -7,12 +7,14 @@ takes tens of seconds by default takes less here.
 import threading
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from meshswarm.agent import plan
 from meshswarm.agent.files.files_dir import FilesRoot
 from meshswarm.agent.runtimes.docker import runtime, watch
+from meshswarm.agent.runtimes.docker.containers import hooks
 from meshswarm.agent.runtimes.docker.engine import connection as engine_connection
 from meshswarm.agent.runtimes.docker.images import pull as docker_pull
 from meshswarm.agent.runtimes.docker.runtime import DockerRuntime
@@ -74,6 +76,39 @@ async def test_a_creation_whose_answer_was_lost_is_found_and_not_repeated(
     async with Node(engine, tmp_path).running(wanted()) as node:
         await node.says(TaskState.RUNNING)
         assert [NAME] == list(engine.containers)
+
+
+@pytest.mark.usefixtures("_one_second")
+async def test_a_container_that_turns_up_after_its_creation_has_failed_still_joins_its_networks(
+    engine, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(plan, "RETRY_FIRST_MS", 1_000_000)
+    monkeypatch.setattr(plan, "RETRY_MAX_MS", 1_000_000)
+    engine.hang("POST", "/containers/create", times=1, after=True)
+    async with Node(engine, tmp_path).running(wanted()) as node:
+        monkeypatch.setattr(node.runtime.networks, "join", join := AsyncMock())
+        await node.says(TaskState.PREPARING, Reason.RUNTIME_UNAVAILABLE)
+        await node.until(lambda: node.runtime.board.look(T1))
+        monkeypatch.setattr(plan, "RETRY_MAX_MS", 200)
+        node.supervisor.assign(upsert(wanted()))
+        await node.says(TaskState.RUNNING)
+    assert {engine.containers[NAME].id} == {call.args[1] for call in join.await_args_list}
+
+
+@pytest.mark.usefixtures("_one_second")
+@pytest.mark.parametrize("is_late", [False, True], ids=["during the call", "after it"])
+async def test_a_container_that_starts_without_an_answer_runs_and_gets_its_hooks(
+    engine, tmp_path, monkeypatch, is_late
+):
+    monkeypatch.setattr(runtime, "RELIST_S", 1_000.0)
+    monkeypatch.setattr(hooks.Hooks, "started", hooked := Mock())
+    engine.hang("POST", "/start", after=not is_late)
+    async with Node(engine, tmp_path).running(wanted()) as node:
+        if is_late:
+            await node.says(TaskState.STARTING, Reason.RUNTIME_UNAVAILABLE)
+            engine.containers[NAME].start()
+        await node.until(lambda: T1 in node.said and node.said[T1][-1].state > TaskState.STARTING)
+        assert (TaskState.RUNNING, 1) == (node.said[T1][-1].state, hooked.call_count)
 
 
 @pytest.mark.usefixtures("_one_second")

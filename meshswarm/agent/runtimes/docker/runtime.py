@@ -27,6 +27,7 @@ from meshswarm.agent.runtimes.docker.containers import hooks, limits, pipes
 from meshswarm.agent.runtimes.docker.containers import options as container_options
 from meshswarm.agent.runtimes.docker.containers import spec as container_spec
 from meshswarm.agent.runtimes.docker.containers.attached import AttachedTasks
+from meshswarm.agent.runtimes.docker.containers.launches import Launches
 from meshswarm.agent.runtimes.docker.containers.one_off import OneOffs
 from meshswarm.agent.runtimes.docker.containers.options import PRE_START
 from meshswarm.agent.runtimes.docker.containers.output import Output
@@ -131,6 +132,7 @@ class DockerRuntime:
         self._background = Background()
         self.early = EarlyChecks(self.board, self.watch, self.execute, self._background)
         self._hooks = hooks.Hooks(self.board, self._run_hook, self._background)
+        self._launches = Launches(self.board, self.early.begin, self._hooks.started)
         calls = (self._engine, self._changes, self._looks, self.board)
         self.networks = Networks(*calls, cluster_id, node_id, self._node_name)
         self._permits = StartPermits(self._engine, self._changes, self.board, files)
@@ -215,8 +217,9 @@ class DockerRuntime:
         task, spec = assignment.task, assignment.spec
         if not spec.image:
             raise RuntimeFailure(Reason.IMAGE_NOT_FOUND, "it names no image")
-        with self.watch.doing(task.id), self._pre_start.promised(task.id):
-            async with self.networks.promised(assignment) as (named, warnings):
+        with self._pre_start.promised(task.id):
+            networks_ready = self.networks.promised(assignment)
+            async with self.watch.doing(task.id), networks_ready as (named, warnings):
                 held = descriptions.warned(await self._with_image(named), warnings)
                 if held.state is HeldState.CREATED:
                     await self.networks.join(named, held.runtime_id)
@@ -344,19 +347,17 @@ class DockerRuntime:
         """
         await self._attached.await_client(task_id)
         held = self._held(task_id)
-        with self.watch.doing(task_id):
+        async with self.watch.doing(task_id):
             async with self._starting.setdefault((held.service_id, held.slot), asyncio.Lock()):
                 if await finds_revived(held, self.board, self.watch, self._permits):
                     return held
                 if self._pre_start.is_due(held):
                     return await self._pre_start.begin(held)
                 self._permits.give(task_id)
+                self._launches.expect(self._held(task_id))
                 started = await self._change(self._engine.started, held.runtime_id)
             if started is None:
                 raise RuntimeFailure(Reason.START_FAILED, "its container is gone")
-            self.early.begin(started)
-            if held.state is HeldState.CREATED:
-                self._hooks.started(started)
             return self.board.put(started)
 
     async def stop(self, task_id: TaskId, *, kill: bool) -> None:
@@ -384,7 +385,7 @@ class DockerRuntime:
         """Remove the container and its anonymous volumes."""
         held = self.board.look(task_id)
         if held is not None:
-            with self.watch.doing(task_id):
+            async with self.watch.doing(task_id):
                 await self._pre_start.remove(held)
                 await self._change(self._engine.remove, held.runtime_id)
                 self.watch.forget(held)

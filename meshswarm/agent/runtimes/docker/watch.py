@@ -7,7 +7,7 @@ complete states. Lists find what was missed, and show whether the engine answers
 import asyncio
 import contextlib
 import logging
-from collections.abc import Iterator, Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping
 from typing import Any
 
 from attrs import Factory, define, evolve
@@ -68,8 +68,8 @@ class Watch:
         """Containers that are known to be healthy before their engine says so."""
         self._unexplained: set[str] = set()
         """Containers that a list showed as ended with 0, and that could not be inspected."""
-        self._under_way: set[TaskId] = set()
-        """Tasks that are being changed. The board gets the result when the change is done."""
+        self._under_way: dict[TaskId, set[str]] = {}
+        """Tasks that are being changed, each with the containers whose events were put off."""
 
     async def refresh(self) -> None:
         """List our containers, and inspect those that differ from the board.
@@ -149,6 +149,8 @@ class Watch:
             look.is_stale = True
         elif action == "die" and container in self._stopped:
             self._note_end(task_id, container, event["Actor"]["Attributes"])
+        elif action in OUR_CHANGES and task_id in self._under_way:
+            self._under_way[task_id].add(container)
         elif action not in OUR_CHANGES or not self._knows(action, task_id, container):
             group.create_task(self.look_at(task_id, container), name=f"look at {task_id}")
 
@@ -161,11 +163,8 @@ class Watch:
             self._board.put(evolve(held, state=HeldState.EXITED, exit=end))
 
     def _knows(self, action: str, task_id: TaskId, container: str) -> bool:
-        """Return whether the board has the event's result already, or will have it when our change
-        is done."""
+        """Return whether the board has the event's result already."""
         held = self._board.look(task_id)
-        if task_id in self._under_way:
-            return True
         if held is None or held.runtime_id != container:
             return action == "destroy"
         return action == "create" or (action == "start" and held.state is HeldState.RUNNING)
@@ -224,14 +223,21 @@ class Watch:
         self._unexplained.discard(held.runtime_id)
         self._board.drop(held.task_id)
 
-    @contextlib.contextmanager
-    def doing(self, task_id: TaskId) -> Iterator[None]:
-        """Ignore a task's events while we change it."""
-        self._under_way.add(task_id)
+    @contextlib.asynccontextmanager
+    async def doing(self, task_id: TaskId) -> AsyncIterator[None]:
+        """Put a task's events off while we change it, since the change brings its own result.
+
+        A call that fails may have had its effect all the same, so then they lead to an inspection.
+        """
+        put_off = self._under_way.setdefault(task_id, set())
         try:
             yield
+        except RuntimeFailure:
+            while put_off:
+                await self.look_at(task_id, put_off.pop())
+            raise
         finally:
-            self._under_way.discard(task_id)
+            self._under_way.pop(task_id, None)
 
 
 @define
