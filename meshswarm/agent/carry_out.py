@@ -8,6 +8,7 @@ from meshswarm.agent.fence.renewals import Renewals
 from meshswarm.agent.files.file_store import FileStore
 from meshswarm.agent.network.traffic import Traffic
 from meshswarm.agent.part_restarts import in_words
+from meshswarm.agent.plan import seen
 from meshswarm.agent.runtimes.interface import DataGone, Runtime, RuntimeFailure
 from meshswarm.agent.task_record import (
     Failure,
@@ -103,7 +104,8 @@ class StepRunner:
         except RuntimeFailure:
             if renewals is not None and renewals.is_cut(record):
                 return  # the fence has killed the start, and the next step reports that
-            raise
+            if not seen(record, runtime.board.look(record.task_id)).runs:
+                raise
         if renewals is not None:  # the task gets no traffic before the kernel has its deadline
             await renewals.renew()
         if self._traffic is not None:

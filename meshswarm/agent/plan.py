@@ -112,7 +112,7 @@ def changed_by(records: Records, change: AssignmentChange, now_ms: int) -> dict[
 
 def seen(record: TaskRecord, held: Held | None) -> TaskRecord:
     """Return the record after a look at the runtime. `held` is None if the runtime has nothing."""
-    return evolve(record, held=held, looked=True)
+    return evolve(record, held=held, looked=True, is_prepared=record.is_prepared and bool(held))
 
 
 def heard(record: TaskRecord, silence: Silence | None) -> TaskRecord:

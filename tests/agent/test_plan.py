@@ -43,6 +43,17 @@ def test_desired_ready_prepares_only_and_the_word_starts_it() -> None:
     assert ["starting", "Start", "running"] == toy.did()[3:]
 
 
+def test_a_container_that_was_only_found_is_prepared_before_its_start() -> None:
+    toy = Toy()
+    toy.tell(full(assignment(desired=DesiredState.READY)))
+    toy.settle()
+    toy.records[T1] = plan.seen(toy.records[T1], None)
+    toy.find(remains())
+    toy.tell(upsert(assignment()))
+    toy.settle()
+    assert ["Prepare", "starting", "Start", "running"] == toy.did()[3:]
+
+
 def test_desired_fetched_gets_the_image_and_creates_nothing() -> None:
     toy = Toy()
     toy.tell(full(assignment(desired=DesiredState.FETCHED)))

@@ -73,7 +73,7 @@ class Toy:
         held = record.held
         match step:
             case Prepare(assignment=a):
-                assert held is None
+                assert held is None or (held.state is HeldState.CREATED and not record.is_prepared)
                 return remains(a.task.id, a.task.slot, a.task.fencing)
             case Fetch():
                 return None

@@ -243,10 +243,10 @@ class DockerRuntime:
             endpoint["Aliases"] = []
         name = f"{wanted.task.name}.{PRE_START}.{number}"
         made = await self._change(self._engine.create, name, config, spec.platform)
-        if made is not None:
-            await self.networks.join(assignment, made.id, is_named=False)
-            if links := container_spec.links_of(wanted.spec):
-                await self._change(self._engine.link, made.id, links)
+        container = made.id if made else name  # an earlier attempt may have ended halfway
+        await self.networks.join(assignment, container, is_named=False)
+        if links := container_spec.links_of(wanted.spec):
+            await self._change(self._engine.link, container, links)
 
     def _report(self, assignment: Assignment) -> Report:
         return partial(self.board.note_pull, assignment.task.id)
