@@ -161,3 +161,5 @@ class EntryStatus:
     seen: Mapping[ServiceId, str] = Factory(dict)
     """For each service, the digest of the labels that Traefik has accepted or refused."""
     problems: Mapping[ServiceId, tuple[str, ...]] = Factory(dict)
+    unserved: tuple[ServiceId, ...] = ()
+    """The services of which Traefik has no task, or only tasks that are about to stop."""

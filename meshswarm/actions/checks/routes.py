@@ -33,7 +33,7 @@ from meshswarm.ids import NodeId, ServiceId
 from meshswarm.model.entry import ENTRY, EntrySettings, EntryStatus
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.stack import StackSpec
-from meshswarm.network.endpoints import Standing, standing_of
+from meshswarm.network.endpoints import Standing, endpoint_of, standing_of
 from meshswarm.store.versions import WITH_VITALS, behind
 from meshswarm.store.view import Table, View
 
@@ -237,14 +237,19 @@ async def confirm_routes(client: Client, view: View, stack: StackSpec, tell: Tel
 
 
 async def problems_after(client: Client, names: Collection[str], tell: Tell) -> list[str]:
-    """Wait until the entries have seen the labels of these services, and return their problems."""
+    """Wait until the entries have these services' labels and tasks, and return their problems."""
     deadline = asyncio.get_running_loop().time() + VERDICT_S
     while True:
-        view = await client.read(Table.SERVICES, Table.TASKS, Table.NODES)
+        view = await client.read(Table.SERVICES, Table.REVISIONS, Table.TASKS, Table.NODES)
         sources = [one for one in sources_of(view.services.values()) if one.name in names]
         wanted = {one.id: one.labelled.digest for one in sources}
         statuses = await statuses_of(client, view)
-        current = {key: one for key, one in statuses.items() if wanted.items() <= one.seen.items()}
+        serving = {key for key in wanted if _serves(view, key)}
+        current = {
+            key: one
+            for key, one in statuses.items()
+            if wanted.items() <= one.seen.items() and serving.isdisjoint(one.unserved)
+        }
         if current == statuses or asyncio.get_running_loop().time() > deadline:
             break
         await asyncio.sleep(0.2)
@@ -254,6 +259,11 @@ async def problems_after(client: Client, names: Collection[str], tell: Tell) -> 
         why = statuses[node_id].obstacle or "they have not arrived"
         tell(warning(f"the entry on {view.nodes[node_id].name} lacks the new routes: {why}"))
     return [f"{one.name}: {why}" for one in sources for why in reported(view, current, one.id)]
+
+
+def _serves(view: View, key: ServiceId) -> bool:
+    endpoints = (endpoint_of(view, task) for task in view.tasks_of(key))
+    return any(one and one.standing is Standing.SERVING for one in endpoints)
 
 
 def reported(view: View, statuses: Mapping[NodeId, EntryStatus], key: ServiceId) -> Iterator[str]:

@@ -1,6 +1,7 @@
 """The end of a deploy: one document for programs, and the addresses for people."""
 
 import json
+from collections import Counter
 
 import pytest
 from attrs import evolve
@@ -36,6 +37,15 @@ class Shop(FakeClient):
             view = evolve(view, nodes=view.nodes.set(node.id, evolve(node, description=found)))
         super().__init__(view)
         self.on_change, self.file, self.capsys = running, file, capsys
+
+    def enable_entry(self):
+        settings = EntrySettings(https_port=8443)
+        self.view = then(
+            self.view,
+            ConfigureEntry(settings=settings),
+            PutConfig(name=ENTRY, data=b""),
+            PutService(spec=service_of(settings)),
+        )
 
     async def entry_status(self, node_id):
         sources = sources_of(self.view.services.values())
@@ -216,14 +226,24 @@ def labelled(rule):
 def test_routes_of_the_entry_are_urls(shop, routed, urls):
     web = f"web: {{image: web, {routed}}}"
     assert shop.addresses(web) == []
-    settings = EntrySettings(https_port=8443)
-    shop.view = then(
-        shop.view,
-        ConfigureEntry(settings=settings),
-        PutConfig(name=ENTRY, data=b""),
-        PutService(spec=service_of(settings)),
-    )
+    shop.enable_entry()
     assert shop.addresses(web) == urls
+
+
+@pytest.mark.parametrize(("scale", "questions"), [(1, 3), (0, 1)])
+def test_a_deploy_ends_only_once_the_entries_have_the_tasks_that_serve(shop, scale, questions):
+    asked, status_of = Counter(), shop.entry_status
+
+    async def late_status(node_id):
+        asked[node_id] += 1
+        status = await status_of(node_id)
+        return evolve(status, unserved=tuple(status.seen) if asked[node_id] < 3 else ())
+
+    shop.enable_entry()
+    shop.view, shop.entry_status = running(shop.view), late_status
+    routed = labelled("Host(`a.test`)")
+    code, _ = shop.deploy(f"web: {{image: web, scale: {scale}, ports: [80], {routed}}}")
+    assert (0, {questions}) == (code, set(asked.values()))
 
 
 def test_a_service_without_a_serving_task_has_no_address(shop):

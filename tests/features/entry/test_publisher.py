@@ -152,6 +152,13 @@ async def test_bad_labels_in_the_first_document_leave_the_others_alone(proxy: Pr
     assert [404, 200] == proxy.statuses("a", "x")
 
 
+@pytest.mark.parametrize(("standing", "code"), [(Standing.WAITING, 503), (Standing.SERVING, 200)])
+async def test_the_status_names_the_services_without_a_task(proxy, standing, code):
+    await proxy.publish(web := source("a", host("a")), standing=standing)
+    assert [code] == proxy.statuses("a")
+    assert ((web.id,) if code == 503 else ()) == proxy.publisher.status.unserved
+
+
 async def test_the_usual_middlewares_work(proxy: Proxy) -> None:
     digest = base64.b64encode(hashlib.sha1(b"secret").digest()).decode()
     web = source(

@@ -15,7 +15,7 @@ from meshswarm.features.entry.agent import second_pass
 from meshswarm.features.entry.decide.traefik import AGENT_HOST, PING, PORTS, file_text, own_router
 from meshswarm.ids import ServiceId
 from meshswarm.model.entry import ENTRY
-from meshswarm.network.endpoints import Endpoint, chosen
+from meshswarm.network.endpoints import Endpoint, Standing, chosen
 from meshswarm.network.routes import Routes
 
 CHALLENGES = "/.well-known/acme-challenge/"
@@ -48,6 +48,13 @@ def sources_in(routes: Routes) -> list[Source]:
         for one in services
         if one.http is not None
     ]
+
+
+def unserved_in(routes: Routes) -> tuple[ServiceId, ...]:
+    """Return the entry's services for which the routes have no lasting task."""
+    lasting = (Standing.SERVING, Standing.SILENT, Standing.STARTING)
+    served = {one.service_id for one in routes.tasks.values() if one.standing in lasting}
+    return tuple(one.id for one in sources_in(routes) if one.id not in served)
 
 
 def file_name(source: Source) -> str:

@@ -15,6 +15,7 @@ from meshswarm.features.entry.agent.document import (
     file_name,
     router_of,
     sources_in,
+    unserved_in,
 )
 from meshswarm.features.entry.agent.traefik_task import CERTIFICATES, TraefikTask, replace_file
 from meshswarm.formats import codec
@@ -104,6 +105,7 @@ class Publisher:
         return EntryStatus(
             seen={source.id: source.labelled.digest for source in sources},
             problems=self._problems(sources, document),
+            unserved=await asyncio.to_thread(unserved_in, routes),
         )
 
     async def _switch(self, document: Document, more: Mapping[str, bytes]) -> bool:
