@@ -144,9 +144,9 @@ def _psql(address: str, *arguments: str, port: int = PORT) -> list[str]:
     return client("psql", address, "-XqAt", "--set=ON_ERROR_STOP=1", *arguments, port=port)
 
 
-def query(address: str, statement: str, port: int = PORT) -> str | None:
+def query(address: str, statement: str, port: int = PORT, connect_s: int = 2) -> str | None:
     """Return the result of a statement; None if the server does not give one."""
-    environment = {**os.environ, "PGCONNECT_TIMEOUT": "2"}
+    environment = {**os.environ, "PGCONNECT_TIMEOUT": str(connect_s)}
     command = _psql(address, "-c", statement, port=port)
     done = subprocess.run(command, env=environment, check=False, capture_output=True, text=True)
     return done.stdout if done.returncode == 0 else None

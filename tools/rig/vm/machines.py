@@ -34,7 +34,7 @@ SSH_CONFIG = FOLDER / "ssh_config"
 SUBNET = "10.77.0"
 LAPTOP = f"{SUBNET}.1"
 MEMORY_MB = 2048
-PATIENCE_S = 900.0
+PATIENCE_S = 1_800.0
 
 BOOT_OPTIONS = (
     # The cloud kernel has NVMe and ext4 built in, so it needs no initrd.
@@ -52,9 +52,9 @@ Host *
     UserKnownHostsFile {folder}/known_hosts
     StrictHostKeyChecking accept-new
     LogLevel error
-    ConnectTimeout 60
+    ConnectTimeout 300
     ServerAliveInterval 10
-    ServerAliveCountMax 6
+    ServerAliveCountMax 30
 """
 
 

@@ -12,6 +12,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Collection, Mapping
+from functools import partial
 
 from meshswarm.actions.hosts import layout
 from meshswarm.actions.standby.copies import copy_statuses
@@ -24,6 +25,7 @@ from meshswarm.model.standby_messages import CopyStatus
 from meshswarm.store.handlers.standby.takeovers import UNHEARD_MS
 from meshswarm.store.view import View
 from tools.rig import postgres
+from tools.rig.debian import CannotRun
 from tools.rig.postgres import Write, Writer
 from tools.rig.vm import image, laptop, slow_time
 from tools.rig.vm.machines import (
@@ -43,6 +45,9 @@ ARCHIVE = "/opt/postgres.tar"
 VOLUME = "cut_data"
 WRITES = 30
 """How many rows the client has confirmed, at least, before each cut."""
+
+ANSWER_S = 5 * slow_time.FACTOR
+"""How long the database may take to answer, by the real clock."""
 
 PATIENT_MANAGER = {
     "MESHSWARM_LIVENESS_SUSPECT_MS": "6000",
@@ -142,7 +147,7 @@ def cut_stream() -> None:
     """Cut both machines of a streamed database. The copy alone returns, with all confirmed rows."""
     _new_cluster()
     _start_database({"volumes": {"standby": "postgres"}})
-    while True:  # an emulated copy can stall, and is then rightly no longer synchronous
+    for _ in range(3):  # an emulated copy can stall, and is then rightly no longer synchronous
         primary, second = _protected()
         before = _rows(primary)
         with _writer(primary).writing() as writer:
@@ -151,6 +156,9 @@ def cut_stream() -> None:
         wait_until(_lost_owner, f"{primary.name} is down")
         if _set().stream.sync is not None:
             break
+        report("the copy was not synchronous at this cut")
+    else:
+        raise CannotRun("the copy does not stay synchronous; the run needs two idle cores")
     _power_on(second)
     _check_rows(second, before, writer, until_s=time.monotonic())
 
@@ -314,7 +322,7 @@ def _next_copy(write: Write) -> tuple[float, float]:
 
 def _writer(machine: Machine) -> Writer:
     """Return a client that is slow and patient enough for an emulated machine."""
-    return Writer([machine.address], answer_s=10.0, pause_s=1.0)
+    return Writer([machine.address], answer_s=ANSWER_S, pause_s=1.0)
 
 
 def _more_writes(writer: Writer, count: int = WRITES) -> Write:
@@ -327,7 +335,8 @@ def _more_writes(writer: Writer, count: int = WRITES) -> Write:
 def _rows(machine: Machine) -> set[int]:
     """Return the numbers of all rows, as soon as the database answers."""
     statement = "select 'rows'; table writes"
-    answer = wait_until(lambda: postgres.query(machine.address, statement), "the database opens")
+    ask = partial(postgres.query, machine.address, statement, connect_s=ANSWER_S)
+    answer = wait_until(ask, "the database opens")
     return {int(line) for line in answer.split()[1:]}
 
 

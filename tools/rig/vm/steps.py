@@ -34,7 +34,7 @@ PATIENT_NODE = {
     "LIVENESS_DOWN_MS": 240_000,
     "LIVENESS_STORM_AFTER_MS": 240_000,
     "LIVENESS_RESTART_MS": 240_000,
-    "LIVENESS_SHUTDOWN_MS": 60_000,
+    "LIVENESS_SHUTDOWN_MS": 120_000,
     "LIVENESS_REBOOT_MS": 240_000,
 }
 """Emulation is too slow for the defaults. With these, no timeout replaces a task during a run."""
@@ -146,7 +146,7 @@ def uninstall() -> None:
     """Remove the stacks, let the worker leave, and take everything away but the volume."""
     paths = "/opt/meshswarm /usr/local/bin/meshswarm /etc/systemd/system/meshswarm.service"
     command("stack rm shop single")
-    B.run("meshswarm node leave")
+    B.run("meshswarm node leave --timeout 15m")
     for machine in (B, A):
         machine.run("meshswarm uninstall --yes")
         left = (
