@@ -70,8 +70,8 @@ class Recorder:
 
 
 def _reason(report: pytest.TestReport | pytest.CollectReport) -> str:
-    """Return the places and the error of a failure as one line, without source and logs."""
-    told = re.findall(r"^(\S+\.py:\d+):|^E (.*)", report.longreprtext, re.MULTILINE)
+    """Return the error of a failure and its places in this tree, as one line."""
+    told = re.findall(r"^(\w\S*\.py:\d+):|^E (.*)", report.longreprtext, re.MULTILINE)
     return textwrap.shorten(" ".join(map("".join, told)), REASON_LENGTH)
 
 
