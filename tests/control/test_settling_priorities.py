@@ -15,7 +15,7 @@ from meshswarm.model.task import Task
 from meshswarm.store.commands import ExplainTask, PutService, UpdateNode
 from tests.control.test_settling import NODES, ControllersSettle
 from tests.support.builders import service_spec, unplaced_tasks
-from tests.support.model_world import ModelWorld
+from tests.support.model_world import CUT_SHORT, ModelWorld
 
 PRIORITIES = {"web": 0, "db": 1, "agent": 2}
 
@@ -32,8 +32,10 @@ class PatientWorld(ModelWorld):
     """
 
     def control(self) -> None:
-        """The leader's loop, until it rests."""
-        self._pass()
+        """The leader's loop, until it rests. A pass may ask for the next one at once."""
+        for _ in range(CUT_SHORT):
+            if not self._pass() or self.wake_at_ms is None or self.wake_at_ms > self.now_ms:
+                break
         for _ in range(MAX_PASSES):
             kinds = {type(command) for command in self.decide(self.dirty).commands}
             assert kinds <= {ExplainTask}, "a second pass at the same instant wanted more"
@@ -123,3 +125,16 @@ class PrioritiesSettle(ControllersSettle):
 
 TestPrioritiesSettle = PrioritiesSettle.TestCase
 TestPrioritiesSettle.settings = settings(stateful_step_count=15, max_examples=60)
+
+
+def test_a_task_that_stayed_on_a_dead_node_goes_when_its_service_is_scaled_down() -> None:
+    machine = PrioritiesSettle()
+    machine.kill(0)
+    machine.deploy("web", replicas=4, content="a", cpus=2, limit=0, budget=None, apart=None)
+    machine.controllers_rest()
+    machine.wait(5_000)
+    machine.controllers_rest()
+    assert machine.world.view.tasks_on(NODES[0].id)
+    machine.scale(0, replicas=0)
+    machine.controllers_rest()
+    assert not machine.world.view.tasks_on(NODES[0].id)
