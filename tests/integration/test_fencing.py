@@ -25,9 +25,8 @@ def _nodes(hosts: Hosts) -> dict[str, dict[str, Any]]:
 def test_a_copy_of_a_node_that_runs_is_refused_and_says_what_to_do(tmp_path: Path) -> None:
     with hosts_of_one_machine(tmp_path) as hosts:
         name = next(name for name in NAMES if name != hosts.leader())
-        shutil.copytree(
-            tmp_path / f"{name}.data", tmp_path / "copy", ignore=shutil.ignore_patterns("*.sock")
-        )
+        passing = shutil.ignore_patterns("*.sock", "*.new", "*.tmp")  # the node runs meanwhile
+        shutil.copytree(tmp_path / f"{name}.data", tmp_path / "copy", ignore=passing)
         for data_dir in ("copy", "empty"):
             hosts.start(
                 name,

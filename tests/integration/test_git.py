@@ -12,6 +12,7 @@ from meshswarm.store.view import Table
 from tests.support.dev import dev_cluster, eventually, process_service
 from tests.support.following import idle_stack
 from tests.support.git_server import git_server
+from tests.support.live_files import contents_of
 from tests.support.sops import encrypted, sops_on_path  # noqa: F401 -- a fixture
 from tools.bench.lab import Lab
 
@@ -67,8 +68,8 @@ def test_pushes_over_ssh_are_deployed_or_undone(tmp_path):
         assert [row.outcome.value for row in rows[2:]] == ["superseded", "rolled_back", "succeeded"]
         assert (view.git_stacks["shop"].applied.id, rows[-1].spec) == (good, rows[1].spec)
 
-        files = (one for one in dev.directory.glob("**/git/**/*") if one.is_file())
-        contents = b"".join(one.read_bytes() for one in files)
+        files = contents_of(dev.directory)
+        contents = b"".join(content for path, content in files.items() if "git" in path.parts)
         assert b"ENC[" in contents
         assert PASSWORD not in contents + repr(view).encode()
 

@@ -11,6 +11,7 @@ from attrs import frozen
 
 from tests.support.dev import Dev, dev_cluster, eventually
 from tests.support.http_entry import Address, Authority, authority, free_ports, get
+from tests.support.live_files import files_with
 from tests.support.patience import PATIENCE_S
 from tools.with_engine import traefik
 
@@ -124,8 +125,7 @@ def test_certificates_are_ordered_once_and_renewed_by_the_next_leader(world: Wor
     eventually(lambda: {world.serial("shop.test") for _ in range(10)}.isdisjoint({first, ""}))
     assert 3 == pebble.issued
     assert "There are now 2 accounts" not in pebble.log.read_text()
-    on_disk = (path for path in dev.directory.rglob("*") if path.is_file())
-    assert [] == [path for path in on_disk if b"PRIVATE KEY" in path.read_bytes()]
+    assert [] == files_with(b"PRIVATE KEY", dev.directory)
 
 
 def test_settings_with_which_traefik_does_not_start_are_not_kept(world: World) -> None:

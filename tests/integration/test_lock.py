@@ -10,6 +10,7 @@ from meshswarm.formats.encryption.key_file import read_record
 from meshswarm.formats.pasted_line import UNLOCK_KEY, decode
 from tests.support.dev import eventually, process_service
 from tests.support.hosts import NAMES, Hosts, hosts_of_one_machine
+from tests.support.live_files import files_with
 from tools.bench.lab import command
 
 pytestmark = pytest.mark.slow
@@ -71,8 +72,7 @@ def test_restarted_managers_wait_for_the_key_and_their_tasks_go_on(tmp_path: Pat
 
         plain = [one.strip() for one in (key, new)]
         secrets = [*map(str.encode, plain), *(decode(UNLOCK_KEY, one) for one in plain)]
-        files = [path for path in tmp_path.rglob("*") if path.is_file()]
-        assert [] == [path for path in files for one in secrets if one in path.read_bytes()]
+        assert [] == [path for one in secrets for path in files_with(one, tmp_path)]
 
         assert unlock(hosts, "", "--permanently").returncode == 0
         eventually(lambda: not any(are_locked(hosts, "agent/keys")))

@@ -15,6 +15,7 @@ from meshswarm.formats.pasted_line import JOIN_TOKEN, decode
 from tests.support.dev import eventually
 from tests.support.http_api import free_address
 from tests.support.joined_nodes import JoinedNodes, joined_nodes
+from tests.support.live_files import contents_of
 from tests.support.patience import PATIENCE_S
 from tools.bench.lab import command
 
@@ -136,9 +137,9 @@ def test_no_file_log_message_or_process_shows_a_secret_or_a_join_token(
         )
         printed += [nodes.dev.run(*listing, "-o", "json") for listing in listings]
         words = {SECRET.encode(), *logins}.union(*map(forms_of, (line, *nodes.tokens.values())))
-        files = [path for path in tmp_path.rglob("*") if path.is_file()]
+        files = contents_of(tmp_path)
         assert {"log-1", "n1.log", "n2.log", "roster"} <= {path.name for path in files}
-        places = {str(path.relative_to(tmp_path)): path.read_bytes() for path in files}
+        places = {str(path.relative_to(tmp_path)): content for path, content in files.items()}
         places |= {f"output {number}": text.encode() for number, text in enumerate(printed)}
         places |= {f"process {text[:200]!r}": text for text in processes.seen}
         assert [] == [name for name, text in places.items() if any(word in text for word in words)]

@@ -14,6 +14,7 @@ from meshswarm.children.buttons import actions_for
 from meshswarm.cli.contexts.connection import connect
 from tests.support.dev import Dev, eventually
 from tests.support.docker_engine import IMAGE
+from tests.support.live_files import files_with
 from tests.support.restic_keys import create_cheap_repository
 from tests.support.seeds import sampled
 from tools.rig.fleet import fleet
@@ -117,8 +118,7 @@ def test_a_backup_stops_nothing_and_plain_restic_reads_it(site):
     assert names == {"t_rows", "t_dumps", "t_uploads", str(site.path), "state"}
     assert (site.task("db"), site.task("files")) == site.first_tasks
     assert site.restic("dump", "--tag=data=t_dumps", "latest", "/_data/dump") == "one\n"
-    files = (one for one in site.hosts.folder.glob("?.data/**/*") if one.is_file())
-    assert [one for one in files if b"correct horse" in one.read_bytes()] == []
+    assert files_with(b"correct horse", *site.hosts.folder.glob("?.data")) == []
 
 
 def test_a_restore_in_place_asks_first_and_keeps_the_old_data_aside(site):

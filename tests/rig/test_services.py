@@ -19,6 +19,7 @@ from meshswarm.model.node import NodeState
 from meshswarm.model.task import Health, Reason, Task, TaskState
 from tests.support.dev import Dev, eventually
 from tests.support.docker_engine import IMAGE
+from tests.support.live_files import contents_of, files_with
 from tests.support.patience import PATIENCE_S
 from tests.support.shop_hosts import view
 from tools.rig.fleet import Fleet, fleet
@@ -262,11 +263,7 @@ def test_a_secret_is_in_memory_of_hosts_that_use_it_and_nowhere_else(
     assert "sesame" == read("cat", "/run/secrets/token")
     assert "tmpfs" in read("sh", "-c", "grep /run/secrets /proc/mounts")
     assert {"b"} == holders(hosts, memory, b"sesame")
-    on_disk = [
-        path
-        for path in hosts.folder.rglob("*")
-        if path.is_file() and path.name != "content" and b"sesame" in path.read_bytes()
-    ]
+    on_disk = [path for path in files_with(b"sesame", hosts.folder) if path.name != "content"]
     assert [] == on_disk, "no journal, log or container has it"
     refused = dev.try_("secret", "rm", "token")
     assert (6, True) == (refused.returncode, "t_web" in refused.stderr)
@@ -305,7 +302,7 @@ def holders(hosts: Fleet, memory: Path, content: bytes) -> set[str]:
 
 
 def contents(folder: Path) -> list[bytes]:
-    return [path.read_bytes() for path in folder.rglob("*") if path.is_file()]
+    return list(contents_of(folder).values())
 
 
 # --- networks -------------------------------------------------------------------------------------

@@ -4,6 +4,7 @@ import pytest
 
 from meshswarm.formats.age_keys import identity_of, recipient_of
 from meshswarm.store.view_encoding import encode_view
+from tests.support.live_files import contents_of
 from tests.support.managers import OPS_PEER, managers, until
 from tests.support.sops import encrypted, sops_on_path  # noqa: F401
 
@@ -20,7 +21,7 @@ secrets:
 
 
 def all_bytes(folder) -> bytes:
-    return b"".join(one.read_bytes() for one in folder.rglob("*") if one.is_file())
+    return b"".join(contents_of(folder).values())
 
 
 @pytest.mark.slow

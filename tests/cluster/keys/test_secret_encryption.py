@@ -29,6 +29,7 @@ from meshswarm.store.handlers.files import MAX_SECRET_BYTES
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.view import View
 from tests.support.builders import NOW_MS, node, service_spec
+from tests.support.live_files import contents_of
 from tests.support.managers import Manager, Managers, managers
 
 CONTENT = b"correct horse battery staple"
@@ -106,7 +107,7 @@ async def test_any_manager_seals_and_opens_and_equal_contents_are_known(tmp_path
 
 
 def on_disk(folder: Path) -> bytes:
-    return b"".join(path.read_bytes() for path in folder.rglob("*") if path.is_file())
+    return b"".join(contents_of(folder).values())
 
 
 async def test_nothing_on_a_managers_disk_tells_a_secret(tmp_path: Path) -> None:
