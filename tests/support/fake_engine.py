@@ -257,7 +257,7 @@ class FakeEngine:
         """Status and body of a request."""
         with self._lock:
             match method, path.strip("/").split("/"):
-                case "GET", ["version"]:
+                case "GET", ["version" | "_ping"]:
                     return 200, VERSION
                 case "GET", ["info"]:
                     return 200, self.info

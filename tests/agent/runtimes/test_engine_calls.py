@@ -7,7 +7,7 @@ import pytest
 from meshswarm.agent.runtimes.docker import runtime
 from meshswarm.model.task import DesiredState, Reason, TaskState
 from tests.agent.assignments import upsert
-from tests.agent.engine_node import NAME, T1, T2, Node, desiring, wanted
+from tests.agent.engine_node import NAME, T1, T2, Node, desiring, docker_task, wanted
 from tests.support.fake_engine import FakeEngine
 
 pytestmark = [
@@ -48,9 +48,10 @@ async def test_a_replica_costs_the_engine_five_calls_besides_one_for_its_image(
     async with node.running():
         await node.until(lambda: node.runtime.watch.listed == 2)
         before = len(engine.asked)
-        node.supervisor.assign(upsert(wanted()))
+        task = wanted(runs=docker_task(stop_grace_period_s=1_000.0))
+        node.supervisor.assign(upsert(task))
         await node.says(TaskState.RUNNING)
-        node.supervisor.assign(upsert(desiring(wanted(), DesiredState.REMOVE)))
+        node.supervisor.assign(upsert(desiring(task, DesiredState.REMOVE)))
         await node.until(lambda: {} == engine.containers)
     calls = [one for one in engine.asked[before:] if one != "GET /_ping"]  # sent by a timer
     verbs = [one.replace(f"{1:064x}", "ID") for one in calls]
@@ -68,7 +69,9 @@ async def test_the_end_of_a_container_that_we_removed_is_no_news_however_late_it
     engine: FakeEngine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(runtime, "RELIST_S", 1_000.0)
-    async with Node(engine, tmp_path).running(wanted()) as node:
+    async with Node(engine, tmp_path).running() as node:
+        await node.until(lambda: node.runtime.watch.listed == 2)
+        node.supervisor.assign(upsert(wanted()))
         await node.says(TaskState.RUNNING)
         first = engine.containers[NAME]
         node.supervisor.assign(upsert(desiring(wanted(), DesiredState.REMOVE)))

@@ -6,6 +6,7 @@ takes tens of seconds by default takes less here.
 
 import threading
 from collections.abc import Iterator
+from itertools import chain
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
@@ -43,6 +44,11 @@ def _impatience(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
+def _one_second_for_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(engine_connection, "CHANGE_S", 1.0)
+
+
+@pytest.fixture
 def _one_second(monkeypatch: pytest.MonkeyPatch) -> None:
     """No answer is waited for longer; only for tests of those that hang."""
     monkeypatch.setattr(engine_connection, "QUESTION_S", 1.0)
@@ -52,7 +58,7 @@ def _one_second(monkeypatch: pytest.MonkeyPatch) -> None:
 # --- hanging --------------------------------------------------------------------------------------
 
 
-@pytest.mark.usefixtures("_one_second")
+@pytest.mark.usefixtures("_one_second_for_changes")
 async def test_calls_that_hang_hold_up_no_other_task(engine: FakeEngine, tmp_path: Path) -> None:
     engine.hang("POST", r"/containers/create\?name=demo_web.[12]\.")
     hanging = (wanted("t1"), wanted("t2"))
@@ -68,7 +74,7 @@ async def test_calls_that_hang_hold_up_no_other_task(engine: FakeEngine, tmp_pat
         await node.says(TaskState.RUNNING, task_id=T2)
 
 
-@pytest.mark.usefixtures("_one_second")
+@pytest.mark.usefixtures("_one_second_for_changes")
 async def test_a_creation_whose_answer_was_lost_is_found_and_not_repeated(
     engine: FakeEngine, tmp_path: Path
 ) -> None:
@@ -78,7 +84,7 @@ async def test_a_creation_whose_answer_was_lost_is_found_and_not_repeated(
         assert [NAME] == list(engine.containers)
 
 
-@pytest.mark.usefixtures("_one_second")
+@pytest.mark.usefixtures("_one_second_for_changes")
 async def test_a_container_that_turns_up_after_its_creation_has_failed_still_joins_its_networks(
     engine, tmp_path, monkeypatch
 ):
@@ -95,23 +101,30 @@ async def test_a_container_that_turns_up_after_its_creation_has_failed_still_joi
     assert {engine.containers[NAME].id} == {call.args[1] for call in join.await_args_list}
 
 
-@pytest.mark.usefixtures("_one_second")
-@pytest.mark.parametrize("is_late", [False, True], ids=["during the call", "after it"])
+@pytest.mark.usefixtures("_one_second_for_changes")
+@pytest.mark.parametrize("shown_by", ["an event", "a late event", "a list"])
 async def test_a_container_that_starts_without_an_answer_runs_and_gets_its_hooks(
-    engine, tmp_path, monkeypatch, is_late
+    engine, tmp_path, monkeypatch, shown_by
 ):
     monkeypatch.setattr(runtime, "RELIST_S", 1_000.0)
     monkeypatch.setattr(hooks.Hooks, "started", hooked := Mock())
-    engine.hang("POST", "/start", after=not is_late)
-    async with Node(engine, tmp_path).running(wanted()) as node:
-        if is_late:
+    engine.hang("POST", "/start", after=shown_by != "a late event")
+    if shown_by == "a list":
+        monkeypatch.setattr(engine, "tell", Mock())
+    async with Node(engine, tmp_path).running() as node:
+        await node.until(lambda: node.runtime.watch.listed == 2)
+        node.supervisor.assign(upsert(wanted()))
+        if shown_by == "a late event":
             await node.says(TaskState.STARTING, Reason.RUNTIME_UNAVAILABLE)
             engine.containers[NAME].start()
+        elif shown_by == "a list":
+            await node.until(lambda: getattr(engine.containers.get(NAME), "state", "") == "running")
+            await node.runtime.refresh()
         await node.until(lambda: T1 in node.said and node.said[T1][-1].state > TaskState.STARTING)
         assert (TaskState.RUNNING, 1) == (node.said[T1][-1].state, hooked.call_count)
 
 
-@pytest.mark.usefixtures("_one_second")
+@pytest.mark.usefixtures("_one_second_for_changes")
 async def test_a_call_that_hangs_for_good_is_given_up(
     engine: FakeEngine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -119,6 +132,7 @@ async def test_a_call_that_hangs_for_good_is_given_up(
     engine.hang("POST", "/start")
     async with Node(engine, tmp_path).running(wanted(), wanted("t2")) as node:
         await node.says(TaskState.REJECTED, Reason.RUNTIME_UNAVAILABLE)
+        await node.says(TaskState.REJECTED, Reason.RUNTIME_UNAVAILABLE, T2)
         assert 2 <= engine.count(f"POST /containers/{1:064x}/start"), "tried a second time"
         await node.until(lambda: {} == engine.containers)
 
@@ -326,9 +340,11 @@ async def test_a_pull_that_stalls_is_given_up(
     engine: FakeEngine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(docker_pull, "STALL_S", 0.5)
-    engine.pull = lambda image: [{"status": "Downloading"}, 2.0]
+    silence = [0.05] * 2_000
+    engine.pull = lambda image: chain([{"status": "Downloading"}], silence)
     async with Node(engine, tmp_path).running(wanted(image="far/away:1")) as node:
         status = await node.says(TaskState.REJECTED, Reason.PULL_FAILED)
+        silence.clear()
         assert (
             "image far/away:1 is not on this node and cannot be pulled: "
             "its registry sent nothing for 0.5 s"

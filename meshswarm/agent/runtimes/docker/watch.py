@@ -69,7 +69,7 @@ class Watch:
         self._unexplained: set[str] = set()
         """Containers that a list showed as ended with 0, and that could not be inspected."""
         self._under_way: dict[TaskId, set[str]] = {}
-        """Tasks that are being changed, each with the containers whose events were put off."""
+        """Tasks that are being changed, each with the containers whose inspection is put off."""
 
     async def refresh(self) -> None:
         """List our containers, and inspect those that differ from the board.
@@ -83,7 +83,9 @@ class Watch:
             for container in listed:
                 task_id = task_of(container["Labels"])
                 agrees = _agrees(container, self._board.look(task_id))
-                if not agrees and task_id not in self._under_way:
+                if not agrees and task_id in self._under_way:
+                    self._under_way[task_id].add(container["Id"])
+                elif not agrees:
                     looking = self._look_at_listed(task_id, container)
                     group.create_task(looking, name=f"look at {task_id}")
         self.listed += 1
