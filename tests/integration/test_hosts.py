@@ -79,7 +79,7 @@ def test_what_must_not_start_says_why(tmp_path: Path) -> None:
         stolen = hosts.refused("b", hosts.environment("b"))
         assert stolen.returncode == 3
         assert "not that of node 'b'" in stolen.stderr
-        assert hosts.leader() is not None
+        eventually(lambda: hosts.leader() is not None)
 
 
 def test_a_client_with_an_unknown_key_is_refused(tmp_path: Path) -> None:

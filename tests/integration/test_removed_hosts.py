@@ -24,6 +24,8 @@ def test_a_removed_host_ends_its_tasks_when_it_returns(
             nodes.join(name, role)
         nodes.dev.deploy(process_service(replicas=1, more=ON_N2))
         (gone,) = nodes.dev.tasks("t_web")
+        if role == "manager":  # or the cluster loses its quorum with n2
+            eventually(lambda: [True] * 3 == [row["votes"] for row in nodes.dev.rows("node", "ls")])
         nodes.kill("n2")
         nodes.dev.run("node", "rm", "--force", "n2")
         assert is_alive(int(gone["runtime_id"]))
