@@ -19,7 +19,7 @@ from meshswarm.agent.runtimes.docker.containers import hooks
 from meshswarm.agent.runtimes.docker.engine import connection as engine_connection
 from meshswarm.agent.runtimes.docker.images import pull as docker_pull
 from meshswarm.agent.runtimes.docker.runtime import DockerRuntime
-from meshswarm.agent.runtimes.interface import RuntimeFailure
+from meshswarm.agent.runtimes.interface import Board, RuntimeFailure
 from meshswarm.agent.task_record import HeldState
 from meshswarm.ids import ClusterId, TaskId
 from meshswarm.model.task import DesiredState, Reason, TaskState
@@ -122,6 +122,23 @@ async def test_a_container_that_starts_without_an_answer_runs_and_gets_its_hooks
             await node.runtime.refresh()
         await node.until(lambda: T1 in node.said and node.said[T1][-1].state > TaskState.STARTING)
         assert (TaskState.RUNNING, 1) == (node.said[T1][-1].state, hooked.call_count)
+
+
+async def test_a_failed_call_ends_though_lists_keep_showing_a_container_that_hangs():
+    listed = {"Id": "1", "Labels": {"io.meshswarm.task": T1}}
+    lists, looks = Mock(run=AsyncMock(return_value=[listed])), Mock(run=AsyncMock())
+    watching = watch.Watch(Mock(), Board(), {}, looks, lists)
+
+    async def fail_after_a_list(*_):
+        assert looks.run.await_count < 5
+        await watching.refresh()
+        raise RuntimeFailure(Reason.RUNTIME_UNAVAILABLE, "no answer")
+
+    looks.run.side_effect = fail_after_a_list
+    with pytest.raises(RuntimeFailure):
+        async with watching.doing(T1):
+            await fail_after_a_list()
+    assert 1 == looks.run.await_count
 
 
 @pytest.mark.usefixtures("_one_second_for_changes")

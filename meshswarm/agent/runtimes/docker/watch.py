@@ -235,8 +235,8 @@ class Watch:
         try:
             yield
         except RuntimeFailure:
-            while put_off:
-                await self.look_at(task_id, put_off.pop())
+            for container in sorted(put_off):
+                await self.look_at(task_id, container)
             raise
         finally:
             self._under_way.pop(task_id, None)
