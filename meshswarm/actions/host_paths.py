@@ -129,8 +129,8 @@ def _check_data_on_absent_nodes(
                     "`meshswarm doctor` for other ways",
                 )
             text = (
-                f"{said}; if Docker Compose uses the volume there, stop it before that node "
-                "starts, or two programs will write to the same data"
+                f"{said}; if Docker Compose runs the same service there, the node does not start "
+                "it until Compose has stopped"
             )
             tell(warning(text))
 

@@ -126,8 +126,15 @@ async def test_a_service_does_not_join_its_double_of_docker_compose_on_the_same_
                 assert Reason.MOUNT_FAILED is failure.value.reason
             await runtime.prepare(task(2, "db", evolve(data, read_only=True)))
             await runtime.prepare(task(3, "backup", data))
-            theirs.kill()
-            await runtime.prepare(task(4, "db", data))
+            theirs.stop(timeout=0)
+            await runtime.prepare(prepared := task(4, "db", data))
+        theirs.start()
+        async with ground.running() as runtime:  # the node was away between these two steps
+            runtime.board.spec_of = lambda _: prepared.spec
+            with pytest.raises(RuntimeFailure, match=f"`docker stop {name}-db-1`"):
+                await runtime.start(prepared.task.id)
+            theirs.stop(timeout=0)
+            await runtime.start(prepared.task.id)
     finally:
         theirs.remove(force=True)
 

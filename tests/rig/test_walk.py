@@ -144,6 +144,37 @@ def test_a_project_moves_in_again_after_down_and_its_second_start_is_reported(li
     eventually(lambda: "a second time" not in run("why", db).stdout)
 
 
+def test_a_node_that_returns_starts_no_second_writer_beside_compose(life):
+    db, run, hosts = PLAIN.names["db"], life.ours.run, life.world.hosts
+    old = life.compose_on_node()
+    old.run("up", "-d", db).check_returncode()
+    run("up", "-d", "--yes", db).check_returncode()
+    run("down").check_returncode()
+    hosts.kill_node("c")
+    try:
+        old.run("up", "-d", db).check_returncode()
+        old.write(old.running(), 1)
+        eventually(lambda: "down" in run("node", "ls").stdout)
+        run("up", "-d", "--no-wait", db).check_returncode()
+    finally:
+        hosts.start_node("c")
+
+    hints = {}
+
+    def has_hints():
+        said = " ".join(run("why", db).stdout.split())
+        hints.update(dict.fromkeys(re.findall("`docker ((?:update|stop) .*?)`", said)))
+        return bool(hints)
+
+    eventually(has_hints)
+    assert [] == life.ours.running()
+    for hint in hints:
+        old.engines[0].docker(*hint.split())
+    eventually(lambda: ["1,"] == [one.facts["rows"] for one in life.ours.running()])
+    (stopped,) = old.engines[0].inspected(hint.split()[-1])
+    assert "no" == stopped["HostConfig"]["RestartPolicy"]["Name"]
+
+
 def test_a_task_of_run_ends_with_its_client_and_says_why_it_cannot_start(life):
     run = ("run", "--no-deps", PLAIN.names["web"])
     done = life.ours.run(*run, "absent")

@@ -349,6 +349,7 @@ class DockerRuntime:
         held = self._held(task_id)
         async with self.watch.doing(task_id):
             async with self._starting.setdefault((held.service_id, held.slot), asyncio.Lock()):
+                await self.volumes.check_start(held)
                 if await finds_revived(held, self.board, self.watch, self._permits):
                     return held
                 if self._pre_start.is_due(held):

@@ -29,7 +29,7 @@ from meshswarm.agent.runtimes.docker.engine.errors import no_source
 from meshswarm.agent.runtimes.docker.labels import quoted_or_unset
 from meshswarm.agent.runtimes.docker.volumes.known_folders import KnownFolders
 from meshswarm.agent.runtimes.interface import Board, DataGone, Place, RuntimeFailure
-from meshswarm.agent.task_record import Held
+from meshswarm.agent.task_record import Held, HeldState
 from meshswarm.agent.volumes import folders
 from meshswarm.ids import ClusterId, NodeId, ServiceId
 from meshswarm.model.host_data import is_of_host, is_path, outlasts_reboot, path_of
@@ -96,7 +96,8 @@ class Volumes:
                     await self._check_folder(mount, is_expected=mount.source in paths)
                 elif mount.source:
                     warnings += await self._check(mount, assignment)
-            await self._check_compose(assignment)
+            written = {one.source for one in spec.mounts if one.source and not one.read_only}
+            await self._check_compose(assignment.task.stack, assignment.task.service_name, written)
             named = await self._named(assignment.task, unnamed(spec, declared))
             names = [str(mount.source) for mount in named]
             self._promised.update(names)
@@ -168,38 +169,49 @@ class Volumes:
             if await self._looks.run(look):
                 raise DataGone(path, self._node_name, _PUT_BACK)
 
-    async def _check_compose(self, assignment: Assignment) -> None:
+    async def check_start(self, held: Held) -> None:
+        """Fail if Compose has begun to use the container's data since the container was created."""
+        spec = self._board.spec_of(held.task_id)
+        if held.state is not HeldState.CREATED or not (self.has_named or (spec and spec.mounts)):
+            return
+        if found := await self._looks.run(self._engine.inspect, held.runtime_id):
+            labels, points = found["Config"]["Labels"], found.get("Mounts") or ()
+            await self._check_compose(
+                labels.get("com.docker.stack.namespace"),
+                labels[f"{container_spec.PREFIX}service"],
+                _sources_of(one for one in points if one.get("RW")),
+            )
+
+    async def _check_compose(self, stack: str | None, service: str, written: set[str]) -> None:
         """Fail if `docker compose` runs the same service on the same data.
 
         People try their project in the cluster while it still runs, and volumes have the same names
         there. Most databases are destroyed if two of them write the same files.
         """
-        task, mounts = assignment.task, assignment.spec.mounts
-        written = {mount.source for mount in mounts if mount.source and not mount.read_only}
-        if task.stack is None or not written:
+        if stack is None or not written:
             return
-        for container in await self._of_compose(task):
-            points = container.get("Mounts") or ()
-            both = sorted(written & {one.get("Name") or one.get("Source") for one in points})
+        for container in await self._of_compose(stack, service):
+            both = sorted(written & _sources_of(container.get("Mounts") or ()))
             data = await self._looks.run(_data_among, both)
             if container["State"] in _ALIVE and data:
                 name = container["Names"][0].removeprefix("/")
                 message = (
                     f"the container {name} of `docker compose` on node {self._node_name} runs this "
-                    f"service on the same data, {data[0]}: `docker stop {name}` there"
+                    f"service on the same data, {data[0]}: run "
+                    f"`docker update --restart no {name}` and `docker stop {name}` there"
                 )
                 raise RuntimeFailure(Reason.MOUNT_FAILED, message)
 
-    async def _of_compose(self, task: Task, *labels: str) -> list[Json]:
-        """Return the containers that Compose has for the task's service, with further labels."""
-        service = task.service_name.removeprefix(f"{task.stack}_")
-        wanted = (f"project={task.stack}", f"service={service}", *labels)
+    async def _of_compose(self, stack: str | None, service: str, *labels: str) -> list[Json]:
+        """Return the containers that Compose has for the stack's service, with further labels."""
+        wanted = (f"project={stack}", f"service={service.removeprefix(f'{stack}_')}", *labels)
         filters = {"label": [f"{docker_labels.COMPOSE}.{one}" for one in wanted]}
         return await self._looks.run(self._engine.containers, filters)
 
     async def _adopt(self, task: Task, labels: Mapping[str, str]) -> None:
         """Give a new slot the unnamed volumes of its stopped container of Compose."""
-        olds = await self._of_compose(task, f"container-number={task.slot or 1}", "oneoff=False")
+        number = f"container-number={task.slot or 1}"
+        olds = await self._of_compose(task.stack, task.service_name, number, "oneoff=False")
         if not olds or olds[0]["State"] in _ALIVE:
             return
         taken = {_use_of(one)[1] for one in await self._listed(labels, is_idle=False)}
@@ -307,6 +319,11 @@ def _with_kept_paths(assignment: Assignment) -> tuple[TaskSpec, dict[str, str]]:
     paths = {str(one.source): path_of(one) for one in mounts if path_of(one) in expected}
     paths |= {path: path for path in expected}
     return evolve(assignment.spec, mounts=tuple(marked)), paths
+
+
+def _sources_of(points: Iterable[Json]) -> set[str]:
+    """Return the volumes and host paths of these mounts. A tmpfs has neither."""
+    return {source for one in points if (source := one.get("Name") or one.get("Source"))}
 
 
 def _data_among(sources: Iterable[str]) -> list[str]:
