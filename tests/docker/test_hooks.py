@@ -1,5 +1,7 @@
 """Commands in a container after its start and before its stop: `post_start`, `pre_stop`."""
 
+import json
+
 import pytest
 
 from meshswarm.agent.runtimes.docker.containers.hooks import options_of
@@ -43,6 +45,20 @@ async def test_hooks_run_after_the_start_and_before_the_stop(ground: DockerGroun
         groups = runtime.logs(T1, follow=False, tail=None, since_ms=0)
         lines = [line.text async for group in groups for line in group]
     assert ["0 /tmp begins", "0 / ends"] == lines
+
+
+async def test_the_next_agent_runs_the_hooks_that_have_not_ended(ground: DockerGround) -> None:
+    hangs_once = "echo two >> /said; mkdir /tried && sleep 999; true"
+    scripts = ("echo one >> /said", hangs_once, "echo three >> /said; exit 3")
+    hooks = json.dumps([{"command": ["sh", "-c", script]} for script in scripts])
+    spec = ground.spec(SLEEP, options=service(f"post_start: {hooks}").task.options)
+    async with ground.running() as runtime:
+        container = ground.client.containers.get(await started(runtime, spec))
+        await ground.until(lambda: 0 == container.exec_run("ls /tried").exit_code)
+    async with ground.running() as runtime:
+        await until(runtime, T1, lambda held: "exit code 3" in held.warning)
+    assert b"one\ntwo\ntwo\nthree\n" == container.exec_run("cat /said").output
+    assert [] == list(ground.files_root.post_starts.iterdir())
 
 
 async def test_a_failed_hook_hides_no_earlier_warning(ground: DockerGround) -> None:

@@ -39,6 +39,11 @@ class FilesRoot:
         return self._node / "may-start"
 
     @property
+    def post_starts(self) -> Path:
+        """Return the directory with the progress of `post_start` commands (`hook_progress`)."""
+        return self._node / "post-start"
+
+    @property
     def state_key(self) -> Path:
         """Return the file for the key that opens a locked agent's data keys (`state_keys`)."""
         return self._node / "state-key"
@@ -63,6 +68,7 @@ class FilesRoot:
             (self._node / RuntimeKind.DOCKER.value).mkdir(mode=0o700, exist_ok=True)
             (self._node / RuntimeKind.PROCESS.value).mkdir(mode=0o711, exist_ok=True)
             self.permits.mkdir(mode=0o700, exist_ok=True)
+            self.post_starts.mkdir(mode=0o700, exist_ok=True)
 
     def obstacle(self) -> str:
         """Try to create the directories. Return why that fails, or "" if it works."""

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
 from typing import Any, ParamSpec
 
 from meshswarm.agent.runtimes.interface import Executed, RuntimeFailure
@@ -14,12 +15,15 @@ class Background:
 
     def __init__(self) -> None:
         self._group: asyncio.TaskGroup | None = None
+        self._waiting: dict[str, Callable[[], Coroutine[Any, Any, None]]] = {}
 
     async def run(self) -> None:
         """Run the coroutines that are started, until cancelled."""
         try:
             async with asyncio.TaskGroup() as group:
                 self._group = group
+                while self._waiting:
+                    self.begin(*self._waiting.popitem())
                 await asyncio.Event().wait()
         finally:
             self._group = None
@@ -31,8 +35,10 @@ class Background:
         *arguments: P.args,
         **options: P.kwargs,
     ) -> None:
-        """Start the work; do nothing while `run` is not running."""
-        if self._group is not None:
+        """Start the work as soon as `run` is running."""
+        if self._group is None:
+            self._waiting[name] = partial(work, *arguments, **options)
+        else:
             self._group.create_task(work(*arguments, **options), name=name)
 
 

@@ -27,6 +27,7 @@ from meshswarm.agent.runtimes.docker.containers import hooks, limits, pipes
 from meshswarm.agent.runtimes.docker.containers import options as container_options
 from meshswarm.agent.runtimes.docker.containers import spec as container_spec
 from meshswarm.agent.runtimes.docker.containers.attached import AttachedTasks
+from meshswarm.agent.runtimes.docker.containers.hook_progress import HookProgress
 from meshswarm.agent.runtimes.docker.containers.launches import Launches
 from meshswarm.agent.runtimes.docker.containers.one_off import OneOffs
 from meshswarm.agent.runtimes.docker.containers.options import PRE_START
@@ -131,8 +132,9 @@ class DockerRuntime:
         self.watch = Watch(self._engine, self.board, ours, self._looks, self._lists)
         self._background = Background()
         self.early = EarlyChecks(self.board, self.watch, self.execute, self._background)
-        self._hooks = hooks.Hooks(self.board, self._run_hook, self._background)
-        self._launches = Launches(self.board, self.early.begin, self._hooks.started)
+        progress = HookProgress(files, self.board, self.watch)
+        self._hooks = hooks.Hooks(self.board, self._run_hook, self._background, progress)
+        self._launches = Launches(self.board, progress, self.early.begin, self._hooks.started)
         calls = (self._engine, self._changes, self._looks, self.board)
         self.networks = Networks(*calls, cluster_id, node_id, self._node_name)
         self._permits = StartPermits(self._engine, self._changes, self.board, files)
@@ -155,6 +157,7 @@ class DockerRuntime:
                 "volumes": self.volumes.sweep,
                 "files of projects": self.seeds.sweep,
                 "permits": self._permits.sweep,
+                "notes of `post_start`": progress.sweep,
             }
         )
         self._starting: weakref.WeakValueDictionary[tuple[ServiceId, int], asyncio.Lock] = (

@@ -9,6 +9,7 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
+from meshswarm.agent.runtimes.docker.containers.hook_progress import HookProgress
 from meshswarm.agent.runtimes.docker.engine.descriptions import warned
 from meshswarm.agent.runtimes.docker_background import Background, outcome_of
 from meshswarm.agent.runtimes.interface import Board, Executed
@@ -39,8 +40,11 @@ def options_of(hook: Hook) -> dict[str, Any]:
 class Hooks:
     """The hooks of this node's containers in one engine."""
 
-    def __init__(self, board: Board, run: Run, background: Background) -> None:
+    def __init__(
+        self, board: Board, run: Run, background: Background, progress: HookProgress | None = None
+    ) -> None:
         self._board, self._run, self._background = board, run, background
+        self._progress = progress
 
     def started(self, held: Held) -> None:
         """Run the commands that follow the start of a container, without waiting for their end."""
@@ -57,7 +61,15 @@ class Hooks:
             log.warning("task=%s %s took longer than its grace period", held.task_id, PRE_STOP)
 
     async def _after_start(self, held: Held, hooks: list[Hook]) -> None:
-        problem = await self._all(held, POST_START, hooks, POST_START_S)
+        progress, problem = self._progress, ""
+        ended = progress.ended.get(held.task_id, 0) if progress else 0
+        for number, hook in enumerate(hooks[ended:], ended + 1):
+            if problem := await self._all(held, POST_START, [hook], POST_START_S):
+                break
+            if progress:
+                progress.note(held.task_id, number)
+        if progress:
+            progress.forget(held.task_id)
         now = self._board.look(held.task_id)
         if problem and now is not None and now.state is HeldState.RUNNING:
             self._board.put(warned(now, [problem]))
