@@ -129,8 +129,8 @@ def _check_data_on_absent_nodes(
                     "`meshswarm doctor` for other ways",
                 )
             text = (
-                f"{said}; if Docker Compose runs the same service there, the node does not start "
-                "it until Compose has stopped"
+                f"{said}; that node refuses to start a service that Docker Compose still runs on "
+                "this volume"
             )
             tell(warning(text))
 

@@ -115,7 +115,7 @@ async def test_a_service_does_not_join_its_double_of_docker_compose_on_the_same_
 
     def task(number: int, service: str, mount: Mount) -> Assignment:
         whose = {"stack": ground.cluster, "service_name": f"{ground.cluster}_{service}"}
-        runs = ground.spec("true", mounts=(mount,))
+        runs = ground.spec(SLEEP, mounts=(mount,), labels=labels)  # as if Compose built its image
         return assignment(f"t{number}", runs=runs, **whose)
 
     try:
@@ -130,11 +130,11 @@ async def test_a_service_does_not_join_its_double_of_docker_compose_on_the_same_
             await runtime.prepare(prepared := task(4, "db", data))
         theirs.start()
         async with ground.running() as runtime:  # the node was away between these two steps
-            runtime.board.spec_of = lambda _: prepared.spec
             with pytest.raises(RuntimeFailure, match=f"`docker stop {name}-db-1`"):
                 await runtime.start(prepared.task.id)
             theirs.stop(timeout=0)
             await runtime.start(prepared.task.id)
+            await runtime.prepare(task(5, "db", data))
     finally:
         theirs.remove(force=True)
 

@@ -31,7 +31,7 @@ from meshswarm.agent.runtimes.docker.volumes.known_folders import KnownFolders
 from meshswarm.agent.runtimes.interface import Board, DataGone, Place, RuntimeFailure
 from meshswarm.agent.task_record import Held, HeldState
 from meshswarm.agent.volumes import folders
-from meshswarm.ids import ClusterId, NodeId, ServiceId
+from meshswarm.ids import ClusterId, NodeId, ServiceId, TaskId
 from meshswarm.model.host_data import is_of_host, is_path, outlasts_reboot, path_of
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason, Task
@@ -75,6 +75,9 @@ class Volumes:
         """Makes sure that the engine sees the task's volumes that have a standby."""
         self._promised: Counter[str] = Counter()
         """Volumes for which containers are just being created."""
+        self._without_data: set[TaskId] = set()
+        """Created containers that cannot share data with Compose, so their start needs no check."""
+        board.listen(self._forget_started)
 
     @asynccontextmanager
     async def promised(
@@ -105,6 +108,8 @@ class Volumes:
                 kept = [m for m in spec.mounts if m.kind is not MountKind.VOLUME or m.source]
                 kept = [self._marked(one) for one in kept]
                 yield evolve(assignment, spec=evolve(spec, mounts=(*kept, *named))), warnings
+                if assignment.task.stack is None or not (written or named):
+                    self._without_data.add(assignment.task.id)
             finally:
                 self._promised.subtract(names)
 
@@ -170,10 +175,11 @@ class Volumes:
                 raise DataGone(path, self._node_name, _PUT_BACK)
 
     async def check_start(self, held: Held) -> None:
-        """Fail if Compose has begun to use the container's data since the container was created."""
-        spec = self._board.spec_of(held.task_id)
-        if held.state is not HeldState.CREATED or not (self.has_named or (spec and spec.mounts)):
+        """Fail if Compose runs the same service on this container's data."""
+        if held.state is not HeldState.CREATED or held.task_id in self._without_data:
             return
+        if self._board.silence:
+            raise RuntimeFailure(Reason.RUNTIME_UNAVAILABLE, self._board.silence)
         if found := await self._looks.run(self._engine.inspect, held.runtime_id):
             labels, points = found["Config"]["Labels"], found.get("Mounts") or ()
             await self._check_compose(
@@ -181,6 +187,11 @@ class Volumes:
                 labels[f"{container_spec.PREFIX}service"],
                 _sources_of(one for one in points if one.get("RW")),
             )
+
+    def _forget_started(self, task_id: TaskId) -> None:
+        held = self._board.look(task_id)
+        if held is None or held.state is not HeldState.CREATED:
+            self._without_data.discard(task_id)
 
     async def _check_compose(self, stack: str | None, service: str, written: set[str]) -> None:
         """Fail if `docker compose` runs the same service on the same data.
@@ -197,7 +208,7 @@ class Volumes:
                 name = container["Names"][0].removeprefix("/")
                 message = (
                     f"the container {name} of `docker compose` on node {self._node_name} runs this "
-                    f"service on the same data, {data[0]}: run "
+                    f"service on the same data, {data[0]}: to stop it for good, run "
                     f"`docker update --restart no {name}` and `docker stop {name}` there"
                 )
                 raise RuntimeFailure(Reason.MOUNT_FAILED, message)
@@ -206,7 +217,9 @@ class Volumes:
         """Return the containers that Compose has for the stack's service, with further labels."""
         wanted = (f"project={stack}", f"service={service.removeprefix(f'{stack}_')}", *labels)
         filters = {"label": [f"{docker_labels.COMPOSE}.{one}" for one in wanted]}
-        return await self._looks.run(self._engine.containers, filters)
+        found = await self._looks.run(self._engine.containers, filters)
+        # A task has these labels too if Compose has built its image.
+        return [one for one in found if f"{container_spec.PREFIX}cluster" not in one["Labels"]]
 
     async def _adopt(self, task: Task, labels: Mapping[str, str]) -> None:
         """Give a new slot the unnamed volumes of its stopped container of Compose."""
