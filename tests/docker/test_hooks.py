@@ -1,10 +1,12 @@
 """Commands in a container after its start and before its stop: `post_start`, `pre_stop`."""
 
 import json
+from contextlib import closing
 
 import pytest
 
 from meshswarm.agent.runtimes.docker.containers.hooks import options_of
+from meshswarm.agent.runtimes.docker.engine.calls import Engine
 from meshswarm.agent.task_record import Exit
 from meshswarm.errors import Invalid
 from meshswarm.model.volume import Mount, MountKind
@@ -59,6 +61,35 @@ async def test_the_next_agent_runs_the_hooks_that_have_not_ended(ground: DockerG
         await until(runtime, T1, lambda held: "exit code 3" in held.warning)
     assert b"one\ntwo\ntwo\nthree\n" == container.exec_run("cat /said").output
     assert [] == list(ground.files_root.post_starts.iterdir())
+
+
+async def test_a_hook_waits_for_the_run_that_a_killed_agent_left(ground, monkeypatch) -> None:
+    script = "mkdir /lock || exit 9; until [ -e /go ]; do sleep 0.1; done; rmdir /lock; exit 3"
+    hooks = json.dumps([{"command": (command := ["sh", "-c", script])}])
+    spec = ground.spec(SLEEP, options=service(f"post_start: {hooks}").task.options)
+    killed = ground.runtime()  # it starts the container, and never gets to its hooks
+    with closing(killed._engine):
+        container = ground.client.containers.get(await started(killed, spec))
+    container.exec_run(command, detach=True)
+    await ground.until(lambda: 0 == container.exec_run("ls /lock").exit_code)
+    answers, ask = [], Engine.runs_command
+
+    def noted(*arguments):
+        answers.append(ask(*arguments))
+        return answers[-1]
+
+    monkeypatch.setattr(Engine, "runs_command", noted)
+    async with ground.running() as runtime:
+        await ground.until(lambda: answers[:2] == [True, True])
+        container.exec_run("touch /go")
+        assert (await until(runtime, T1, lambda held: held.warning)).warning.endswith("code 3")
+
+
+async def test_a_hook_that_can_never_begin_is_reported_at_once(ground: DockerGround) -> None:
+    options = service("post_start: [{command: sync, user: absent}]").task.options
+    async with ground.running() as runtime:
+        await started(runtime, ground.spec(SLEEP, options=options))
+        assert "absent" in (await until(runtime, T1, lambda held: held.warning)).warning
 
 
 async def test_a_failed_hook_hides_no_earlier_warning(ground: DockerGround) -> None:

@@ -132,7 +132,7 @@ class DockerRuntime:
         self.watch = Watch(self._engine, self.board, ours, self._looks, self._lists)
         self._background = Background()
         self.early = EarlyChecks(self.board, self.watch, self.execute, self._background)
-        progress = HookProgress(files, self.board, self.watch)
+        progress = HookProgress(files, self.board, self.watch, self._engine, self._looks)
         self._hooks = hooks.Hooks(self.board, self._run_hook, self._background, progress)
         self._launches = Launches(self.board, progress, self.early.begin, self._hooks.started)
         calls = (self._engine, self._changes, self._looks, self.board)

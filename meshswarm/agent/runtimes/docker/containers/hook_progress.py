@@ -4,9 +4,12 @@ The files are in memory. They are lost when the host restarts, but so are the ru
 """
 
 import logging
+from collections.abc import Sequence
 from contextlib import suppress
 
 from meshswarm.agent.files.files_dir import FilesRoot
+from meshswarm.agent.runtimes.bounded_threads import Calls
+from meshswarm.agent.runtimes.docker.engine.calls import Engine
 from meshswarm.agent.runtimes.docker.watch import Watch
 from meshswarm.agent.runtimes.interface import Board, RuntimeFailure
 from meshswarm.agent.task_record import HeldState
@@ -16,36 +19,45 @@ log = logging.getLogger(__name__)
 
 
 class HookProgress:
-    """Has a file for each task with commands left. Its size is the number of ended commands."""
+    """Has a file for each task with commands left. The file's size counts the commands done."""
 
-    def __init__(self, root: FilesRoot, board: Board, watch: Watch) -> None:
+    def __init__(
+        self, root: FilesRoot, board: Board, watch: Watch, engine: Engine, looks: Calls
+    ) -> None:
+        self._engine, self._looks = engine, looks
         self._root, self._board, self._watch = root, board, watch
-        self.ended: dict[TaskId, int] = {}
+        self.commands_done: dict[TaskId, int] = {}
         """How many commands have ended, for each task that has some left."""
         with suppress(OSError):
-            self.ended = {TaskId(x.name): x.stat().st_size for x in root.post_starts.iterdir()}
+            self.commands_done = {
+                TaskId(x.name): x.stat().st_size for x in root.post_starts.iterdir()
+            }
 
     def note(self, task_id: TaskId, ended: int) -> None:
         """Note that this many of the task's commands have ended."""
-        self.ended[task_id] = ended
+        self.commands_done[task_id] = ended
         try:
             self._root.make()
             with (self._root.post_starts / task_id).open("ab") as file:
                 file.truncate(ended)
         except (OSError, RuntimeFailure) as error:
-            log.warning("task=%s a restarted node cannot continue post_start: %s", task_id, error)
+            log.warning("task=%s cannot save the progress of post_start: %s", task_id, error)
 
     def forget(self, task_id: TaskId) -> None:
         """Note that the task has no command left."""
-        self.ended.pop(task_id, None)
+        self.commands_done.pop(task_id, None)
         with suppress(OSError):
             (self._root.post_starts / task_id).unlink()
+
+    async def is_running(self, container: str, argv: Sequence[str]) -> bool:
+        """Return whether the container runs this command. A killed agent leaves it running."""
+        return await self._looks.run(self._engine.runs_command, container, argv)
 
     async def sweep(self) -> None:
         """Forget the tasks whose containers have ended or are gone."""
         if not self._watch.listed:
             return
-        for task_id in list(self.ended):
+        for task_id in list(self.commands_done):
             held = self._board.look(task_id)
             if held is None or held.state is HeldState.EXITED:
                 self.forget(task_id)

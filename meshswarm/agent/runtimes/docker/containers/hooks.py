@@ -12,8 +12,9 @@ from typing import Any
 from meshswarm.agent.runtimes.docker.containers.hook_progress import HookProgress
 from meshswarm.agent.runtimes.docker.engine.descriptions import warned
 from meshswarm.agent.runtimes.docker_background import Background, outcome_of
-from meshswarm.agent.runtimes.interface import Board, Executed
+from meshswarm.agent.runtimes.interface import Board, Executed, RuntimeFailure
 from meshswarm.agent.task_record import Held, HeldState
+from meshswarm.model.task import Reason
 
 log = logging.getLogger(__name__)
 
@@ -21,6 +22,9 @@ POST_START, PRE_STOP = "post_start", "pre_stop"
 
 POST_START_S = 600.0
 """How long a command after the start may take before it is ended."""
+
+PAUSE_S = 1.0
+"""The pause before the next attempt at a command after the start that could not begin."""
 
 Hook = Mapping[str, Any]
 Run = Callable[[str, Hook, float], Awaitable[Executed]]
@@ -62,7 +66,7 @@ class Hooks:
 
     async def _after_start(self, held: Held, hooks: list[Hook]) -> None:
         progress, problem = self._progress, ""
-        ended = progress.ended.get(held.task_id, 0) if progress else 0
+        ended = progress.commands_done.get(held.task_id, 0) if progress else 0
         for number, hook in enumerate(hooks[ended:], ended + 1):
             if problem := await self._all(held, POST_START, [hook], POST_START_S):
                 break
@@ -77,7 +81,10 @@ class Hooks:
     async def _all(self, held: Held, kind: str, hooks: list[Hook], timeout_s: float) -> str:
         """Run the hooks one after the other until one fails; return its failure, or ""."""
         for hook in hooks:
-            done = await outcome_of(self._run(held.runtime_id, hook, timeout_s))
+            if kind == POST_START:
+                done = await outcome_of(self._run_when_possible(held, hook, timeout_s))
+            else:
+                done = await outcome_of(self._run(held.runtime_id, hook, timeout_s))
             if done.code:
                 said = " ".join(done.output.split())[:200]
                 command = " ".join(hook["command"])[:100]
@@ -85,6 +92,22 @@ class Hooks:
                 log.warning("task=%s %s: %s", held.task_id, problem, said)
                 return f"{problem}: {said}" if said else problem
         return ""
+
+    async def _run_when_possible(self, held: Held, hook: Hook, timeout_s: float) -> Executed:
+        """Run the hook once the engine answers, and a run that a killed agent left has ended."""
+        container, clock = held.runtime_id, asyncio.get_running_loop().time
+        until_s = clock() + timeout_s
+        while True:
+            try:
+                if self._progress and await self._progress.is_running(container, hook["command"]):
+                    raise RuntimeFailure(Reason.RUNTIME_UNAVAILABLE, "an earlier run has not ended")
+                return await self._run(container, hook, timeout_s)
+            except RuntimeFailure as failure:
+                now = self._board.look(held.task_id)
+                is_late = now is None or now.state is not HeldState.RUNNING or clock() >= until_s
+                if is_late or failure.reason is not Reason.RUNTIME_UNAVAILABLE:
+                    raise
+            await asyncio.sleep(PAUSE_S)
 
 
 def hooks_of(held: Held, kind: str) -> list[Hook]:

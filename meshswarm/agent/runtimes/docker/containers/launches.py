@@ -19,7 +19,7 @@ class Launches:
         self, board: Board, progress: HookProgress, *sequels: Callable[[Held], None]
     ) -> None:
         self._board, self._progress, self._sequels = board, progress, sequels
-        self._expected = set(progress.ended)
+        self._expected = set(progress.commands_done)
         board.listen(self._look)
 
     def expect(self, held: Held) -> None:

@@ -4,7 +4,7 @@
 import contextlib
 import json
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, TypeAlias
 
 from attrs import evolve
@@ -249,6 +249,17 @@ class Engine(EngineConnection):
         with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
             state: Json = client.exec_inspect(made)
             return state
+
+    def runs_command(self, container: str, argv: Sequence[str]) -> bool:
+        """Return whether an exec session of the container runs this command now."""
+        for made in (self.inspect(container) or {}).get("ExecIDs") or ():
+            state = self.look_at_exec(made)
+            process = state["ProcessConfig"]
+            if state["Running"] and [process["entrypoint"], *(process["arguments"] or ())] == [
+                *argv
+            ]:
+                return True
+        return False
 
     def stat(self, container: str, path: str) -> Iterator[bytes]:
         """Yield the type of `path`: `directory`, `file`, or nothing if it does not exist."""
