@@ -9,7 +9,8 @@ from meshswarm.agent.files.file_store import FileStore
 from meshswarm.agent.network.traffic import Traffic
 from meshswarm.agent.part_restarts import in_words
 from meshswarm.agent.plan import seen
-from meshswarm.agent.runtimes.interface import DataGone, Runtime, RuntimeFailure
+from meshswarm.agent.runtimes.data_failures import DataGone, DataInUse
+from meshswarm.agent.runtimes.interface import Runtime, RuntimeFailure
 from meshswarm.agent.task_record import (
     Failure,
     Fetch,
@@ -80,7 +81,7 @@ class StepRunner:
                 case Remove():
                     await self._remove(runtime, record)
         except RuntimeFailure as failure:
-            waits = isinstance(failure, DataGone)
+            waits = isinstance(failure, DataGone | DataInUse)
             return Failure(reason=failure.reason, message=failure.message, waits_for_user=waits)
         except Exception as error:
             log.exception("task=%s step=%s failed", record.task_id, type(step).__name__)

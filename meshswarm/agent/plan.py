@@ -367,7 +367,7 @@ def _after_failure(record: TaskRecord, step: Step, failure: Failure, now_ms: int
     """Return the record after a failed step.
 
     A task that cannot start is rejected. The step is repeated if the runtime did not answer, if the
-    task's data is gone, or if the task must end.
+    task's data is gone or in use, or if the task must end.
     """
     if isinstance(step, Place):
         record = evolve(record, files=None)  # some files may be in place and others not

@@ -118,7 +118,7 @@ def check_standbys(facts: ClusterFacts) -> Iterator[Finding]:
 
 
 def check_data(tasks: Sequence[Task]) -> Iterator[Finding]:
-    """Yield an error for each task that waits because its volume or path is gone from its node."""
+    """Yield an error for each task that waits because its volume or path is gone or in use."""
     for task in sorted(tasks, key=lambda one: (one.service_name, one.slot)):
         status = task.status
         is_preparing = task.is_live and status.state is TaskState.PREPARING

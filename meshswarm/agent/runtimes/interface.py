@@ -6,7 +6,6 @@ prepared task, start a running one, stop an ended one or remove a missing one do
 """
 
 import asyncio
-import shlex
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Literal, Protocol, TypeAlias
@@ -45,18 +44,6 @@ class RuntimeFailure(MeshswarmError):
     def __init__(self, reason: Reason, message: str) -> None:
         super().__init__(message)
         self.reason = reason
-
-
-class DataGone(RuntimeFailure):
-    """Raised if a volume or path that has held a task's data is no longer on this node."""
-
-    def __init__(self, name: str, node_name: str, way_back: str) -> None:
-        forget = shlex.join(("meshswarm", "volume", "forget", name, "--node", node_name))
-        super().__init__(
-            Reason.MOUNT_FAILED,
-            f"it waits for its data: {name} is gone from node {node_name}. {way_back}; "
-            f"or start without that data: `{forget}`",
-        )
 
 
 @frozen(kw_only=True)

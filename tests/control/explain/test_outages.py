@@ -4,7 +4,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.actions.doctor.data_checks import check_backups, check_outages
-from meshswarm.agent.runtimes.interface import DataGone
+from meshswarm.agent.runtimes.data_failures import DataGone
 from meshswarm.api.dashboard.models.overview import Filter, overview
 from meshswarm.api.dashboard.models.service_page import service_page
 from meshswarm.api.dashboard.models.survey import Quorum, Scene, surveyed

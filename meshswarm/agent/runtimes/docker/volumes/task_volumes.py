@@ -21,6 +21,7 @@ from typing import Any
 from attrs import evolve
 
 from meshswarm.agent.runtimes.bounded_threads import Calls
+from meshswarm.agent.runtimes.data_failures import DataGone, DataInUse
 from meshswarm.agent.runtimes.docker import labels as docker_labels
 from meshswarm.agent.runtimes.docker.containers import spec as container_spec
 from meshswarm.agent.runtimes.docker.engine import descriptions
@@ -28,7 +29,7 @@ from meshswarm.agent.runtimes.docker.engine.calls import Engine, Json
 from meshswarm.agent.runtimes.docker.engine.errors import no_source
 from meshswarm.agent.runtimes.docker.labels import quoted_or_unset
 from meshswarm.agent.runtimes.docker.volumes.known_folders import KnownFolders
-from meshswarm.agent.runtimes.interface import Board, DataGone, Place, RuntimeFailure
+from meshswarm.agent.runtimes.interface import Board, Place, RuntimeFailure
 from meshswarm.agent.task_record import Held, HeldState
 from meshswarm.agent.volumes import folders
 from meshswarm.ids import ClusterId, NodeId, ServiceId, TaskId
@@ -211,7 +212,9 @@ class Volumes:
                     f"service on the same data, {data[0]}: to stop it for good, run "
                     f"`docker update --restart no {name}` and `docker stop {name}` there"
                 )
-                raise RuntimeFailure(Reason.MOUNT_FAILED, message)
+                # A move-in leaves `compose run` alone, and must fail soon to bring the app back.
+                is_one_off = container["Labels"].get(f"{docker_labels.COMPOSE}.oneoff") == "True"
+                raise (RuntimeFailure if is_one_off else DataInUse)(Reason.MOUNT_FAILED, message)
 
     async def _of_compose(self, stack: str | None, service: str, *labels: str) -> list[Json]:
         """Return the containers that Compose has for the stack's service, with further labels."""
