@@ -129,8 +129,8 @@ def _check_data_on_absent_nodes(
                     "`meshswarm doctor` for other ways",
                 )
             text = (
-                f"{said}; that node refuses to start a service that Docker Compose still runs on "
-                "this volume"
+                f"{said}; if Docker Compose runs the project there, stop it. `meshswarm status` "
+                "names its containers once the node is back"
             )
             tell(warning(text))
 

@@ -238,7 +238,12 @@ class SimulatedPools:
     def _description(self, pool: NodePool, name: str) -> NodeDescription:
         if like := self._before.node_named(self._providers[pool.name].like or ""):
             return evolve(
-                like.description, hostname=name, low_disk="", images=(), second_writers={}
+                like.description,
+                hostname=name,
+                low_disk="",
+                images=(),
+                second_writers={},
+                compose_doubles={},
             )
         managers = (one for one in self._before.sorted_nodes() if one.role is NodeRole.MANAGER)
         release = next((one.description.meshswarm_version for one in managers), "")

@@ -95,6 +95,8 @@ class NodeDescription:
     """The node's part in the entry's floating address; None for a node of an earlier release."""
     second_writers: Mapping[str, str] = Factory(dict)
     """Maps each container of Compose that writes to a running task's data to the task's service."""
+    compose_doubles: Mapping[str, str] = Factory(dict)
+    """The same for the other containers in which Compose runs a stack's service with data."""
 
     @property
     def keeps_sets(self) -> bool:

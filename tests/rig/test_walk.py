@@ -139,6 +139,7 @@ def test_a_project_moves_in_again_after_down_and_its_second_start_is_reported(li
 
     old.run("up", "-d", db).check_returncode()
     eventually(lambda: "a second time on the same data" in run("why", db).stdout)
+    assert "a second time" in " ".join(run("plan").stderr.split())
     (hint,) = re.findall("`docker (rm .*?)` on c", " ".join(run("status").stderr.split()))
     old.engines[0].docker(*hint.split())
     eventually(lambda: "a second time" not in run("why", db).stdout)
@@ -146,6 +147,7 @@ def test_a_project_moves_in_again_after_down_and_its_second_start_is_reported(li
 
 def test_a_node_that_returns_starts_no_second_writer_beside_compose(life):
     db, run, hosts = PLAIN.names["db"], life.ours.run, life.world.hosts
+    override = {"services": {db: {"deploy": {"restart_policy": {"condition": "none"}}}}}
     old = life.compose_on_node()
     old.run("up", "-d", db).check_returncode()
     run("up", "-d", "--yes", db).check_returncode()
@@ -155,6 +157,7 @@ def test_a_node_that_returns_starts_no_second_writer_beside_compose(life):
         old.run("up", "-d", db).check_returncode()
         old.write(old.running(), 1)
         eventually(lambda: "down" in run("node", "ls").stdout)
+        (life.folder / "compose.override.yml").write_text(json.dumps(override))
         run("up", "-d", "--no-wait", db).check_returncode()
     finally:
         hosts.start_node("c")
@@ -164,7 +167,7 @@ def test_a_node_that_returns_starts_no_second_writer_beside_compose(life):
     def has_hints():
         said = " ".join(run("why", db).stdout.split())
         hints.update(dict.fromkeys(re.findall("`docker ((?:update|stop) .*?)`", said)))
-        return bool(hints)
+        return "outside the cluster" in said and "on the same data" in said
 
     eventually(has_hints)
     assert [] == life.ours.running()

@@ -14,6 +14,7 @@ from typing import cast
 
 from attrs import evolve
 
+from meshswarm.actions.checks.ties import names_in
 from meshswarm.actions.events import Tell, info, note, warn, warning
 from meshswarm.actions.images.delivery import keepers_for
 from meshswarm.actions.images.scope import scope_of
@@ -75,6 +76,12 @@ async def check_folders(
         text = whereabouts(volume, folder, holders.get(volume, ()))
         is_left = volume in holders and volume in large
         tell(note(f"{text}, and is not sent" if is_left else text))
+        if volume in holders and not names_in(view, stack.name):
+            kept = (
+                f"if {folder} has changed since an earlier deploy copied it, the stack does not "
+                "get those changes; `meshswarm cp` copies files into a task"
+            )
+            tell(warning(kept))
 
 
 async def with_contents(

@@ -14,7 +14,7 @@ from meshswarm.actions.checks.network_specs import upgrade_notes
 from meshswarm.actions.checks.routes import check_certificates
 from meshswarm.actions.checks.standby import check_standby
 from meshswarm.actions.checks.ties import names_in
-from meshswarm.actions.events import Tell, ignore, note
+from meshswarm.actions.events import Tell, ignore, note, warn
 from meshswarm.actions.files import with_templates
 from meshswarm.actions.host_paths import bindings_from_compose, locate, with_bindings
 from meshswarm.actions.images.engine_check import check_engines
@@ -32,6 +32,7 @@ from meshswarm.model.resolve import Resolve
 from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.commands import Command, PutStack
+from meshswarm.store.lookups.volumes import second_writers
 from meshswarm.store.view import Table, View
 
 
@@ -117,6 +118,8 @@ async def prepare(
     check_certificates(view, stack, secrets, now_ms(), tell)
     if not choices.git_attempt:
         check_by_hand(view, [PutStack(spec=stack)], tell)
+    names = {spec.name for spec in stack.services}
+    warn(tell, [text for name, text in second_writers(view) if name in names])
     inherited = [] if choices.moves_in else await bindings_from_compose(client, view, stack, tell)
     view = with_bindings(view, inherited)
     await check_folders(view, loaded, stack, tell, writers_stop=choices.moves_in)

@@ -14,7 +14,7 @@ from attrs import evolve
 
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.errors import Conflict, MeshswarmError, Unavailable, first_of
-from meshswarm.features.compose_projects.engine import ProjectEngine
+from meshswarm.features.compose_projects.engine import ProjectEngine, Writer
 from meshswarm.features.compose_projects.messages import (
     HALT,
     LOOK,
@@ -43,6 +43,9 @@ RESUME_TRIES = 40
 PAUSE_S = 0.5
 """The stack's tasks and ports leave the node a moment after its removal."""
 
+MAX_WRITERS = 16
+"""How many containers of Compose each list of a node's description has at most."""
+
 MAX_HANDOVERS = 16
 """How many projects may move in at once."""
 
@@ -62,7 +65,7 @@ class Projects:
         self._files_obstacle = files_obstacle
         self._calls = Calls("compose", MAX_HANDOVERS)
         self._looks = Calls("second writers", 1)  # a mount that hangs must not block handovers
-        self._second_writers: dict[str, str] = {}
+        self._writers: list[Writer] = []
         self._halted: dict[str, Handover] = {}
         """The projects whose client has neither resumed nor removed the containers."""
         self._abandoned: asyncio.Queue[Handover] = asyncio.Queue(MAX_HANDOVERS)
@@ -79,13 +82,20 @@ class Projects:
         serve_call(endpoint, REMOVE, self._remove)
 
     async def described(self, facts: NodeDescription) -> NodeDescription:
-        """Return the description with the containers of Compose that write to the data of tasks."""
+        """Return the description with the containers in which Compose runs a stack's services."""
         if not facts.engine_version:
             return facts
         with suppress(TimeoutError, MeshswarmError):  # the last answer holds until the next look
             async with asyncio.timeout(LOOK_S):
-                self._second_writers = await self._looks.run(self._engine.second_writers)
-        return evolve(facts, second_writers=self._second_writers)
+                self._writers = await self._looks.run(self._engine.writers)
+        second = [one for one in self._writers if one.is_second]
+        others = (x for x in self._writers if not x.is_second and x.project not in self._halted)
+        doubles = [one for one in others if self._has_stack(one.project)]
+        return evolve(
+            facts,
+            second_writers={one.name: one.service for one in second[:MAX_WRITERS]},
+            compose_doubles={one.name: one.service for one in doubles[:MAX_WRITERS]},
+        )
 
     async def run(self) -> None:
         """Until cancelled, restart each halted project whose client left before deploying."""

@@ -5,6 +5,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, cast
 
+from attrs import frozen
+
 from meshswarm.agent.runtimes.docker.containers.spec import NAMELESS, PREFIX
 from meshswarm.agent.runtimes.docker.engine.calls import Engine, Json
 from meshswarm.agent.runtimes.docker.labels import COMPOSE
@@ -18,8 +20,17 @@ from meshswarm.model.task import Reason
 USUAL_STOP_S = 10
 """The time that an engine gives a container without `stop_grace_period`."""
 
-MAX_SECOND_WRITERS = 16
-"""How many second writers a node reports at most."""
+
+@frozen
+class Writer:
+    """A running container of Compose that has data."""
+
+    name: str
+    project: str
+    service: str
+    """The name that its service would have in the cluster."""
+    is_second: bool
+    """Whether a task of that service writes the same data. Others may share it on purpose."""
 
 
 class ProjectEngine(Engine):
@@ -68,30 +79,26 @@ class ProjectEngine(Engine):
         found = (_old(x, self.image(x["Image"]) or {}) for x in map(self.inspect, theirs) if x)
         return sorted(found, key=lambda one: one.name)
 
-    def second_writers(self) -> dict[str, str]:
-        """Map each container of Compose that writes to a task's data to the task's service.
-
-        Only containers of that same service count: others may share the data on purpose.
-        """
+    def writers(self) -> list[Writer]:
+        """Return the running containers of Compose that can write to a volume or folder."""
         running = self.containers({"label": [f"{COMPOSE}.oneoff=False"], "status": ["running"]})
         theirs = [one for one in running if f"{PREFIX}cluster" not in one["Labels"]]
         if not any(map(_written, theirs)):
-            return {}
+            return []
         tasks = self.containers({"label": [f"{PREFIX}node={self._node_id}"], "status": ["running"]})
         used = {
             (one["Labels"].get(f"{PREFIX}service"), data)
             for one in tasks
             for data in _written(one).values()
         }
-        found = {}
+        found = []
         for one in theirs:
-            service = "_".join(
-                one["Labels"].get(f"{COMPOSE}.{x}", "") for x in ("project", "service")
-            )
-            both = (data for data in _written(one).values() if (service, data) in used)
-            if any(map(_is_volume_or_folder, both)):
-                found[one["Names"][0].lstrip("/")] = service
-        return dict(sorted(found.items())[:MAX_SECOND_WRITERS])
+            project = one["Labels"].get(f"{COMPOSE}.project", "")
+            service = f"{project}_{one['Labels'].get(f'{COMPOSE}.service', '')}"
+            if written := list(filter(_is_volume_or_folder, _written(one).values())):
+                is_second = any((service, data) in used for data in written)
+                found.append(Writer(one["Names"][0].lstrip("/"), project, service, is_second))
+        return sorted(found, key=lambda one: one.name)
 
     def halt(self, container: OldContainer) -> None:
         """Stop the container, and turn its restart policy off so that it stays stopped."""

@@ -11,6 +11,7 @@ from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.task import Task
 from meshswarm.model.volume import HeldVolumes, LostNode
 from meshswarm.store.lookups.standby import set_of
+from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.view import View
 
 RESTORED = "restored"
@@ -104,14 +105,32 @@ def names_on(held: HeldVolumes, node_id: NodeId) -> frozenset[str]:
 
 
 def second_writers(view: View) -> list[tuple[str, str]]:
-    """Return the name of each service that Compose runs too, on the same data, with a warning."""
-    return [
+    """Return the name of each service with data that Compose runs too, with a warning."""
+    nodes = [node for node in view.nodes.values() if node.state is not NodeState.DOWN]
+    on_same_data = [
         (
             service,
             f"Docker Compose runs {service} a second time on the same data, which can destroy a "
             f"database: run `docker rm -f {container}` on {node.name}",
         )
-        for node in view.nodes.values()
+        for node in nodes
         for container, service in node.description.second_writers.items()
-        if node.state is not NodeState.DOWN and service in view.service_ids
+        if service in view.service_ids
     ]
+    doubles = [
+        (
+            name,
+            f"Docker Compose runs {name} outside the cluster, which may not get those writes: run "
+            f"{_way_to_stop(container, row)} on {node.name}",
+        )
+        for node in nodes
+        for container, name in node.description.compose_doubles.items()
+        if (row := view.service_named(name)) and not is_stopped(row.spec)
+    ]
+    return on_same_data + doubles
+
+
+def _way_to_stop(container: str, service: Service) -> str:
+    if service.spec.standby:  # even a stopped container keeps the volume from changing its role
+        return f"`docker stop {container}` and `docker rm {container}`"
+    return f"`docker update --restart no {container}` and `docker stop {container}`"

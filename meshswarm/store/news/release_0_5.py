@@ -121,4 +121,4 @@ NEWS |= News(
     members={AlertKind: frozenset(kind.name for kind in OBSERVED_KINDS)},
     tables=frozenset({Table.OBSERVATIONS}),
 )
-NEWS |= News(attributes={NodeDescription: frozenset({"second_writers"})})
+NEWS |= News(attributes={NodeDescription: frozenset({"second_writers", "compose_doubles"})})

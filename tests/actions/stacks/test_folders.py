@@ -176,8 +176,10 @@ async def test_a_later_deploy_neither_reads_nor_changes_anything(tmp_path):
         cluster.write("data/2")
         assert "unchanged" == (await cluster.deploy())["shop_db"]
         assert cluster.has_said(f"the data of ./data lies in the volume {DATA} on b")
+        assert not cluster.has_said("does not get those changes")
         await cluster.propose(RemoveStack(name="shop"))
         await cluster.deploy()
+        assert cluster.has_said("does not get those changes")
         assert (0, DATA, "") == (cluster.uploaded, *_source(cluster.task()))
 
 

@@ -85,8 +85,17 @@ def test_a_service_that_compose_runs_too_comes_first():
     facts = evolve(home.nodes["desk"].description, second_writers={"old-1": name})
     home.nodes["desk"] = evolve(home.nodes["desk"], description=facts)
     first, second = says(home)
-    assert first.startswith(f"{name} runs twice.")
+    assert first.startswith(f"{name} runs outside the cluster.")
     assert "docker rm -f old-1" in second
+
+
+def test_a_service_that_compose_runs_on_other_data_is_reported_too():
+    home = calm()
+    doubles = {"other-1": "not_deployed", "old-1": min(home.view().service_ids)}
+    facts = evolve(home.nodes["desk"].description, compose_doubles=doubles)
+    home.nodes["desk"] = evolve(home.nodes["desk"], description=facts)
+    said = " ".join(says(home))
+    assert (True, False) == ("docker stop old-1" in said, "not_deployed" in said)
 
 
 def test_lost_writes_come_before_the_dead_node_and_that_before_the_entry():

@@ -276,7 +276,7 @@ def test_a_deploy_warns_that_compose_may_use_a_plain_volume_on_a_node_that_is_do
     assert 0 == cluster.deploy(db=PLAIN), cluster.err
     lose_the_node_after_down(cluster)
     assert 0 == cluster.deploy("deploy -d", db=PLAIN), cluster.err
-    assert "refuses to start a service that Docker Compose" in cluster.err
+    assert "if Docker Compose runs the project there" in cluster.err
 
 
 def test_only_up_gives_a_standby_to_the_volume_of_a_stopped_project(cluster):
