@@ -68,10 +68,13 @@ def settled(hosts: Fleet, dev: Dev, spares: int = 2) -> str:
     return found[0]
 
 
+def pid_files(hosts: Fleet, host: str) -> list[Path]:
+    return sorted((hosts.folder / f"{host}.data/agent/keepalived").glob("*.pid"))
+
+
 def keepalived_of(hosts: Fleet, host: str) -> list[int]:
     """Return the ids of keepalived's two processes."""
-    files = sorted((hosts.folder / f"{host}.data/agent/keepalived").glob("*.pid"))
-    return [int(one.read_text()) for one in files]
+    return [int(one.read_text()) for one in pid_files(hosts, host)]
 
 
 def answers() -> bool:
@@ -186,7 +189,7 @@ def test_a_node_that_cannot_serve_or_goes_hands_the_entry_over(hosts_with_traefi
     eventually(lambda: get(("fd99::100", 80), "a.test", PING, timeout_s=1).status == 200)
     assert [] == holders(hosts)
     dev.run("entry", "disable", "--address-only")
-    eventually(lambda: not any(keepalived_of(hosts, name) for name in NAMES))
+    eventually(lambda: not any(pid_files(hosts, name) for name in NAMES))
 
 
 ECHO = """
