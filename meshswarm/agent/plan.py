@@ -379,7 +379,8 @@ def _after_failure(record: TaskRecord, step: Step, failure: Failure, now_ms: int
     hopeless = failure.reason not in _PASSING or (
         tried and now_ms - trouble.since_ms >= PATIENCE_MS
     )
-    hopeless &= not failure.waits_for_user
+    if failure.waits_for_user:  # such a wait uses up none of the patience with the runtime
+        hopeless, trouble = False, evolve(trouble, since_ms=now_ms)
     is_running = record.status.state is TaskState.RUNNING
     if isinstance(step, Place | Fetch | Prepare | Start) and hopeless and not is_running:
         rejected = statuses.terminal(

@@ -222,6 +222,18 @@ def test_a_silent_runtime_is_tried_again_for_a_while_then_the_task_is_rejected()
     assert plan.PATIENCE_MS <= toy.now_ms <= plan.PATIENCE_MS + 2 * plan.RETRY_MAX_MS
 
 
+def test_a_long_wait_for_a_user_uses_up_no_patience_with_the_runtime() -> None:
+    toy = Toy()
+    in_use = Failure(reason=Reason.MOUNT_FAILED, message="in use", waits_for_user=True)
+    hiccup = Failure(reason=Reason.RUNTIME_UNAVAILABLE, message="no engine")
+    toy.tell(full(assignment()))
+    for failure in (*[in_use] * 10, hiccup):
+        toy.failures[Prepare] = failure
+        toy.settle()
+        toy.now_ms += plan.RETRY_MAX_MS
+    assert (TaskState.PREPARING, "no engine") == (toy.status().state, toy.status().message)
+
+
 def test_a_silent_runtime_that_comes_back_is_used() -> None:
     toy = Toy()
     toy.failures[Start] = Failure(reason=Reason.RUNTIME_UNAVAILABLE, message="no engine")
