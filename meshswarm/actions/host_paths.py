@@ -129,8 +129,8 @@ def _check_data_on_absent_nodes(
                     "`meshswarm doctor` for other ways",
                 )
             text = (
-                f"{said}; if Docker Compose runs the project there, stop it. `meshswarm status` "
-                "names its containers once the node is back"
+                f"{said}; if Docker Compose runs the project there, stop those containers. "
+                "`meshswarm status` names them once the node is back"
             )
             tell(warning(text))
 

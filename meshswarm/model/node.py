@@ -96,7 +96,7 @@ class NodeDescription:
     second_writers: Mapping[str, str] = Factory(dict)
     """Maps each container of Compose that writes to a running task's data to the task's service."""
     compose_doubles: Mapping[str, str] = Factory(dict)
-    """The same for the other containers in which Compose runs a stack's service with data."""
+    """Maps each other container of Compose that writes data for a stack to its service."""
 
     @property
     def keeps_sets(self) -> bool:

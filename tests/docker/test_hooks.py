@@ -50,13 +50,14 @@ async def test_hooks_run_after_the_start_and_before_the_stop(ground: DockerGroun
 
 
 async def test_the_next_agent_runs_the_hooks_that_have_not_ended(ground: DockerGround) -> None:
-    hangs_once = "echo two >> /said; mkdir /tried && sleep 999; true"
-    scripts = ("echo one >> /said", hangs_once, "echo three >> /said; exit 3")
+    waits = "echo two >> /said; touch /tried; until [ -e /go ]; do sleep 0.1; done"
+    scripts = ("echo one >> /said", waits, "echo three >> /said; exit 3")
     hooks = json.dumps([{"command": ["sh", "-c", script]} for script in scripts])
     spec = ground.spec(SLEEP, options=service(f"post_start: {hooks}").task.options)
     async with ground.running() as runtime:
         container = ground.client.containers.get(await started(runtime, spec))
         await ground.until(lambda: 0 == container.exec_run("ls /tried").exit_code)
+    container.exec_run("touch /go")
     async with ground.running() as runtime:
         await until(runtime, T1, lambda held: "exit code 3" in held.warning)
     assert b"one\ntwo\ntwo\nthree\n" == container.exec_run("cat /said").output

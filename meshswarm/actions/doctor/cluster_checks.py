@@ -121,7 +121,7 @@ def check_data(tasks: Sequence[Task]) -> Iterator[Finding]:
     """Yield an error for each task that waits because its volume or path is gone or in use."""
     for task in sorted(tasks, key=lambda one: (one.service_name, one.slot)):
         status = task.status
-        is_preparing = task.is_live and status.state is TaskState.PREPARING
+        is_preparing = task.is_live and status.state in (TaskState.PREPARING, TaskState.STARTING)
         if is_preparing and status.reason is Reason.MOUNT_FAILED:
             yield error(
                 "data", f"{task.service_name}: {status.message}", hint="meshswarm help volumes"

@@ -32,7 +32,7 @@ def check_outages(view: View, found: Iterable[Outage]) -> Iterator[Finding]:
 
 def check_services(view: View, explained: Collection[str]) -> Iterator[Finding]:
     """Yield a finding for each other service that is down, or whose release cannot go on, and for
-    each service with data that Compose runs too."""
+    each service for which Compose writes data too."""
     for _, text in second_writers(view):
         yield error("data", text, hint="meshswarm help move-in")
     for service in (one for one in view.sorted_services() if one.spec.name not in explained):

@@ -79,7 +79,7 @@ async def check_folders(
         if volume in holders and not names_in(view, stack.name):
             kept = (
                 f"if {folder} has changed since an earlier deploy copied it, the stack does not "
-                "get those changes; `meshswarm cp` copies files into a task"
+                "get those changes"
             )
             tell(warning(kept))
 

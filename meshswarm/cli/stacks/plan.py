@@ -53,9 +53,9 @@ def plan(
 ) -> None:
     """Show what the Compose file would change.
 
-    The plan lists the values that differ, the number of tasks that are replaced, and the nodes of
-    new tasks. It warns of services that could not reach each other by name. `up` removes services
-    only with `--remove-orphans`.
+    The plan lists the values that differ, the number of tasks that are replaced, and the likely
+    nodes of new tasks. It warns of services that could not reach each other by name. `up` removes
+    services only with `--remove-orphans`.
 
     Example: `meshswarm plan`, `meshswarm plan -f compose.yml -f live.yml --exit-code`
     """

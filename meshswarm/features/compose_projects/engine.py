@@ -30,7 +30,7 @@ class Writer:
     service: str
     """The name that its service would have in the cluster."""
     is_second: bool
-    """Whether a task of that service writes the same data. Others may share it on purpose."""
+    """Whether a task of that service writes the same data. Other services may share it."""
 
 
 class ProjectEngine(Engine):

@@ -11,7 +11,6 @@ from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.task import Task
 from meshswarm.model.volume import HeldVolumes, LostNode
 from meshswarm.store.lookups.standby import set_of
-from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.view import View
 
 RESTORED = "restored"
@@ -105,7 +104,7 @@ def names_on(held: HeldVolumes, node_id: NodeId) -> frozenset[str]:
 
 
 def second_writers(view: View) -> list[tuple[str, str]]:
-    """Return the name of each service with data that Compose runs too, with a warning."""
+    """Return the name of each service for which Compose writes data too, with a warning."""
     nodes = [node for node in view.nodes.values() if node.state is not NodeState.DOWN]
     on_same_data = [
         (
@@ -120,12 +119,13 @@ def second_writers(view: View) -> list[tuple[str, str]]:
     doubles = [
         (
             name,
-            f"Docker Compose runs {name} outside the cluster, which may not get those writes: run "
-            f"{_way_to_stop(container, row)} on {node.name}",
+            f"Docker Compose runs {name} outside the cluster, and writes data. If only the cluster "
+            f"should run that service, run {_way_to_stop(container, row)} on {node.name}. "
+            "That deletes no volume or folder",
         )
         for node in nodes
         for container, name in node.description.compose_doubles.items()
-        if (row := view.service_named(name)) and not is_stopped(row.spec)
+        if (row := view.service_named(name)) and (row.spec.replicas or row.spec.mode.is_global)
     ]
     return on_same_data + doubles
 

@@ -85,7 +85,7 @@ def test_a_service_that_compose_runs_too_comes_first():
     facts = evolve(home.nodes["desk"].description, second_writers={"old-1": name})
     home.nodes["desk"] = evolve(home.nodes["desk"], description=facts)
     first, second = says(home)
-    assert first.startswith(f"{name} runs outside the cluster.")
+    assert first.startswith(f"{name} also runs under Docker Compose.")
     assert "docker rm -f old-1" in second
 
 

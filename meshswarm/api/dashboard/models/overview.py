@@ -312,7 +312,9 @@ def answer(scene: Scene, hosts: Sequence[Host]) -> list[Sentence]:
         for kind in (Condition.DOWN, Condition.SHORT, Condition.FAILING)
     )
     twice = (
-        Sentence(Tone.DOWN, (service_link(name), " runs outside the cluster."), as_sentence(text))
+        Sentence(
+            Tone.DOWN, (service_link(name), " also runs under Docker Compose."), as_sentence(text)
+        )
         for name, text in second_writers(view)
     )
     of_apps = [

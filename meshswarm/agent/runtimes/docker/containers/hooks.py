@@ -24,7 +24,7 @@ POST_START_S = 600.0
 """How long a command after the start may take before it is ended."""
 
 PAUSE_S = 1.0
-"""The pause before the next attempt at a command after the start that could not begin."""
+"""The pause before a `post_start` command is tried again because its engine gave no result."""
 
 Hook = Mapping[str, Any]
 Run = Callable[[str, Hook, float], Awaitable[Executed]]

@@ -209,7 +209,7 @@ class Volumes:
                 name = container["Names"][0].removeprefix("/")
                 message = (
                     f"the container {name} of `docker compose` on node {self._node_name} runs this "
-                    f"service on the same data, {data[0]}: to stop it for good, run "
+                    f"service on the same data, {data[0]}: to stop the container for good, run "
                     f"`docker update --restart no {name}` and `docker stop {name}` there"
                 )
                 # A move-in leaves `compose run` alone, and must fail soon to bring the app back.
