@@ -6,6 +6,7 @@ first one, and run on its data.
 """
 
 import contextlib
+import fcntl
 import json
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -82,15 +83,18 @@ def refuse_other_project(record: Path, stack: Stack, project: "Project") -> None
 
 def remember(record: Path, stack: Stack, project: "Project") -> None:
     """Note that the stack was deployed from this project's file."""
-    known = _remembered(record)
-    known.pop(_key(stack), None)
-    known[_key(stack)] = project.files[0].path
     # Without a home directory, as in many CI jobs, only the check for other projects is missing.
     with contextlib.suppress(OSError):
         record.parent.mkdir(parents=True, exist_ok=True)
-        aside = record.with_suffix(".new")
-        aside.write_text(json.dumps(dict(list(known.items())[-KEPT:]), indent=0), encoding="utf-8")
-        aside.replace(record)
+        with record.with_suffix(".lock").open("a") as lock:
+            with contextlib.suppress(OSError):  # some network file systems have no locks
+                fcntl.flock(lock, fcntl.LOCK_EX)
+            known = _remembered(record)
+            known.pop(_key(stack), None)
+            known[_key(stack)] = project.files[0].path
+            aside, newest = record.with_suffix(".new"), dict(list(known.items())[-KEPT:])
+            aside.write_text(json.dumps(newest, indent=0), encoding="utf-8")
+            aside.replace(record)
 
 
 def _key(stack: Stack) -> str:
