@@ -120,7 +120,8 @@ def second_writers(view: View) -> list[tuple[str, str]]:
         (
             name,
             f"Docker Compose runs {name} outside the cluster, and writes data. If only the cluster "
-            f"should run that service, run {_way_to_stop(container, row)} on {node.name}. "
+            "should run that service, run "
+            f"{way_to_stop(container, has_standby=bool(row.spec.standby))} on {node.name}. "
             "That deletes no volume or folder",
         )
         for node in nodes
@@ -130,7 +131,8 @@ def second_writers(view: View) -> list[tuple[str, str]]:
     return on_same_data + doubles
 
 
-def _way_to_stop(container: str, service: Service) -> str:
-    if service.spec.standby:  # even a stopped container keeps the volume from changing its role
+def way_to_stop(container: str, *, has_standby: bool) -> str:
+    """Return the commands that end a container of Compose for good, and keep its data."""
+    if has_standby:  # even a stopped container keeps the volume from changing its role
         return f"`docker stop {container}` and `docker rm {container}`"
     return f"`docker update --restart no {container}` and `docker stop {container}`"

@@ -38,6 +38,7 @@ from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason, Task
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.assignments import Assignment
+from meshswarm.store.lookups.volumes import way_to_stop
 
 NEVER = "0001-"
 """The beginning of the engine's zero time."""
@@ -210,11 +211,15 @@ class Volumes:
                 message = (
                     f"the container {name} of `docker compose` on node {self._node_name} runs this "
                     f"service on the same data, {data[0]}: to stop the container for good, run "
-                    f"`docker update --restart no {name}` and `docker stop {name}` there"
+                    f"{way_to_stop(name, has_standby=await self._is_any_pooled(data))} there"
                 )
                 # A move-in leaves `compose run` alone, and must fail soon to bring the app back.
                 is_one_off = container["Labels"].get(f"{docker_labels.COMPOSE}.oneoff") == "True"
                 raise (RuntimeFailure if is_one_off else DataInUse)(Reason.MOUNT_FAILED, message)
+
+    async def _is_any_pooled(self, sources: Iterable[str]) -> bool:
+        found = [await self._looks.run(self._engine.volume, x) for x in sources if not is_path(x)]
+        return any(map(folders.in_set, filter(None, found)))
 
     async def _of_compose(self, stack: str | None, service: str, *labels: str) -> list[Json]:
         """Return the containers that Compose has for the stack's service, with further labels."""
