@@ -255,9 +255,8 @@ class Engine(EngineConnection):
         for made in (self.inspect(container) or {}).get("ExecIDs") or ():
             state = self.look_at_exec(made)
             process = state["ProcessConfig"]
-            if state["Running"] and [process["entrypoint"], *(process["arguments"] or ())] == [
-                *argv
-            ]:
+            command = [process["entrypoint"], *(process["arguments"] or ())]
+            if state["Running"] and command == list(argv):
                 return True
         return False
 
