@@ -30,3 +30,15 @@ def test_views_and_deltas_have_only_the_keys_stacks():
     delta = codec.encode(own_delta(delta_of(view, keys, tables), view, KEY))
     for data in (delta, b"".join(view_slices(readable_view(view, KEY), tables))):
         assert [b"<shop>"] == [x for x in (b"<shop>", b"<shop_two>", b"shop_two_web") if x in data]
+
+
+def test_a_node_names_only_the_containers_of_compose_for_the_keys_stacks():
+    found, n1 = {"own-1": "shop_web", "other-1": "shop_two_web"}, node("n1")
+    facts = evolve(n1.description, second_writers=found, compose_doubles=found)
+    world = ModelWorld(n1)
+    for stack in ("shop", "shop_two"):
+        spec = evolve(service_spec(f"{stack}_web"), stack=stack)
+        world.propose(PutStack(spec=StackSpec(name=stack, services=(spec,)), note=RevisionNote()))
+    view = evolve(world.view, nodes=world.view.nodes.set(n1.id, evolve(n1, description=facts)))
+    seen = readable_view(view, KEY).nodes[n1.id].description
+    assert {"own-1": "shop_web"} == seen.second_writers == seen.compose_doubles

@@ -1,6 +1,6 @@
 """Take the rows of other stacks out of what a client with `hides_others` reads."""
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 from attrs import evolve
@@ -17,6 +17,7 @@ from meshswarm.model.git import GitSource, GitStack
 from meshswarm.model.image import Image
 from meshswarm.model.job import Job, JobSpec, Run
 from meshswarm.model.last_words import LastWords
+from meshswarm.model.node import Node
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Revision, Service
 from meshswarm.model.stack import Stack, StackSpec
@@ -71,7 +72,19 @@ class _Reader:
             return tuple(
                 evolve(row, parts=tuple(filter(self._has_part, row.parts))) for row in rows
             )
+        if table is Table.NODES:
+            return tuple(map(self._with_own_containers, rows))
         return tuple(row for row in rows if table in SHARED or self._is_own(row))
+
+    def _with_own_containers(self, node: Node) -> Node:
+        def own(services: Mapping[str, str]) -> dict[str, str]:
+            rows = {key: self._view.service_named(name) for key, name in services.items()}
+            return {key: services[key] for key, row in rows.items() if self._is_own(row)}
+
+        facts = node.description
+        second, doubles = own(facts.second_writers), own(facts.compose_doubles)
+        facts = evolve(facts, second_writers=second, compose_doubles=doubles)
+        return evolve(node, description=facts)
 
     def _has_part(self, part: Part) -> bool:
         return part.kind is not PartKind.DATA or self._has(VOLUME, part.name, *part.slots)
