@@ -95,7 +95,8 @@ class ProjectEngine(Engine):
         for one in theirs:
             project = one["Labels"].get(f"{COMPOSE}.project", "")
             service = f"{project}_{one['Labels'].get(f'{COMPOSE}.service', '')}"
-            if written := list(filter(_is_volume_or_folder, _written(one).values())):
+            written = list(filter(_is_volume_or_folder, _written(one).values()))
+            if written and self.is_running(one["Id"]):
                 is_second = any((service, data) in used for data in written)
                 found.append(Writer(one["Names"][0].lstrip("/"), project, service, is_second))
         return sorted(found, key=lambda one: one.name)

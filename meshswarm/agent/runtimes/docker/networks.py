@@ -171,7 +171,10 @@ class Networks:
         return await self._looks.run(self._engine.networks, filters)
 
     async def _containers(self, network: Json) -> list[Json]:
-        return await self._looks.run(self._engine.containers_in, network["Name"])
+        listed = await self._looks.run(self._engine.containers_in, network["Name"])
+        # The engine keeps listing a container as running if it has ended on a full disk.
+        ended = {held.runtime_id for held in self._board.all() if held.exit is not None}
+        return [one | {"State": "exited"} if one["Id"] in ended else one for one in listed]
 
     async def _drop(self, network: Json) -> None:
         log.info("docker removes network=%s", network["Name"])

@@ -76,6 +76,14 @@ class Engine(EngineConnection):
                 return None
             return found
 
+    def is_running(self, container: str) -> bool:
+        """Return whether a container runs, is paused or restarts.
+
+        Lists have the last state that the engine could save, so a full disk leaves them outdated.
+        """
+        found = self.inspect(container)
+        return found is not None and bool(found["State"]["Running"])
+
     def held(self, container: str) -> Held | None:
         """Return the state of a container; None if it is gone or not ours."""
         found = self.inspect(container)

@@ -206,7 +206,8 @@ class Volumes:
         for container in await self._of_compose(stack, service):
             both = sorted(written & _sources_of(container.get("Mounts") or ()))
             data = await self._looks.run(_data_among, both)
-            if container["State"] in _ALIVE and data:
+            is_running = await self._looks.run(self._engine.is_running, container["Id"])
+            if is_running and data:
                 name = container["Names"][0].removeprefix("/")
                 message = (
                     f"the container {name} of `docker compose` on node {self._node_name} runs this "
@@ -233,7 +234,7 @@ class Volumes:
         """Give a new slot the unnamed volumes of its stopped container of Compose."""
         number = f"container-number={task.slot or 1}"
         olds = await self._of_compose(task.stack, task.service_name, number, "oneoff=False")
-        if not olds or olds[0]["State"] in _ALIVE:
+        if not olds or await self._looks.run(self._engine.is_running, olds[0]["Id"]):
             return
         taken = {_use_of(one)[1] for one in await self._listed(labels, is_idle=False)}
         for at, name in _volumes_in(olds[0]).items():

@@ -60,7 +60,7 @@ class VolumeEngine(Engine):
                     f"{name} is in use by the container {called}, which is not a task of this "
                     f"node: stop it and run `docker rm {called}` there"
                 )
-            if not may_run and container["State"] in ("running", "paused", "restarting"):
+            if not may_run and self.is_running(container["Id"]):
                 raise Unavailable(f"{called} still runs with {name}")
             found.append(container["Id"])
         return found

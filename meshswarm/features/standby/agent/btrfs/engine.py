@@ -11,7 +11,7 @@ from pathlib import Path
 
 from meshswarm.agent.fence.processes import mounted_by_containers
 from meshswarm.agent.runtimes.docker.containers.spec import PREFIX
-from meshswarm.agent.runtimes.docker.volumes.volume_engine import VolumeEngine
+from meshswarm.agent.runtimes.docker.volumes.volume_engine import HELPER_LABEL, VolumeEngine
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.model.task import Reason
@@ -57,7 +57,8 @@ class PoolEngine(VolumeEngine):
     def check_unused(self, name: str) -> None:
         """Raise `Unavailable` if a running container mounts the volume."""
         for container in self.containers({"volume": [name]}):
-            if container["State"] in ("running", "paused", "restarting"):
+            is_helper = HELPER_LABEL in (container.get("Labels") or {})  # locked while it is read
+            if not is_helper and self.is_running(container["Id"]):
                 raise Unavailable(f"{container['Names'][0].lstrip('/')} still runs with {name}")
 
     def ended_tasks(self, name: str) -> list[str]:
