@@ -45,8 +45,9 @@ class Point:
     """The means of a service or node over one step. Requests and errors are per second."""
 
     at_ms: int
-    cores: float = 0.0
-    memory_bytes: float = 0.0
+    cores: float | None = 0.0
+    """None if it could not be measured. The same holds for the memory."""
+    memory_bytes: float | None = 0.0
     requests: float = 0.0
     errors: float = 0.0
     has_release: bool = False

@@ -4,7 +4,7 @@ A file is a ring with one record for each step. A record names its step, so old 
 deleting. Nothing is synced: a power cut may cost the last points.
 """
 
-import operator
+import math
 import os
 import struct
 import time
@@ -21,7 +21,8 @@ MAX_SUBJECTS = 1_000
 """How many nodes and services have curves. The file of each has at most 48 kB."""
 
 _RECORD = struct.Struct("<IH4f2?")
-"""The number of the step and of its measurements, the sums of the four values, and two marks."""
+"""The number of the step and of its measurements, the sums of the four values, and two marks.
+The sum of a value that was never measured in the step is NaN."""
 
 
 def add_points(folder: Path, points: Iterable[tuple[str, Point]]) -> None:
@@ -39,14 +40,22 @@ def add_points(folder: Path, points: Iterable[tuple[str, Point]]) -> None:
 
 
 def _add(descriptor: int, point: Point) -> None:
-    step, values = point.at_ms // STEP_MS, (1, *attrs.astuple(point)[1:])
+    step = point.at_ms // STEP_MS
+    values = [1, *(math.nan if one is None else one for one in attrs.astuple(point)[1:])]
     place = step % (WEEK_MS // STEP_MS) * _RECORD.size
     known, *sums = _RECORD.unpack(
         os.pread(descriptor, _RECORD.size, place).ljust(_RECORD.size, b"\0")
     )
-    if known == step:
-        values = tuple(map(operator.add, values, sums))
+    if known == step and (number := sums[0]):
+        values = [_sum(total, number, one) for total, one in zip(sums, values, strict=True)]
     os.pwrite(descriptor, _RECORD.pack(step, *values), place)
+
+
+def _sum(total: float, number: int, value: float) -> float:
+    """Add a value to the total of `number` others. Unknown values count as average."""
+    if math.isnan(total):
+        return value * (number + 1)
+    return total + (total / number if math.isnan(value) else value)
 
 
 def read_points(folder: Path, subject: str, now_ms: int) -> list[Point]:
@@ -56,7 +65,8 @@ def read_points(folder: Path, subject: str, now_ms: int) -> list[Point]:
     whole = data[: len(data) - len(data) % _RECORD.size]
     for step, number, *sums, has_release, has_takeover in sorted(_RECORD.iter_unpack(whole)):
         if number and 0 <= now_ms - step * STEP_MS < WEEK_MS:
-            cores, memory, requests, errors = (one / number for one in sums)
+            *uses, requests, errors = (one / number for one in sums)
+            cores, memory = (None if math.isnan(one) else one for one in uses)
             points.append(
                 Point(step * STEP_MS, cores, memory, requests, errors, has_release, has_takeover)
             )

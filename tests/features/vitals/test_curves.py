@@ -152,3 +152,23 @@ async def test_what_an_entry_counted_in_a_long_silence_is_not_booked_now(
         monkeypatch.setattr(vitals, "_ask", AsyncMock(return_value={"t": counters}))
         counts = await vitals._read(view)
     assert errors == counts["s"][CLIENTS].errors
+
+
+def test_a_running_service_that_nobody_measured_is_not_idle():
+    host, web = node("a"), service("web")
+    both, answers = (Measurement(0, {}), Measurement(60_000, {})), {web.id: Counts(requests=60)}
+    ((_, running),) = points_of(view([host], [web], [task(web, slot=1, on=host)]), *both, answers)
+    ((_, stopped),) = points_of(view([host], [web], []), *both, answers)
+
+    assert (None, None, 1) == (running.cores, running.memory_bytes, running.requests)
+    assert (0, 0) == (stopped.cores, stopped.memory_bytes)
+
+
+def test_unknown_values_lower_no_mean_and_leave_a_gap(tmp_path):
+    for step, values in enumerate([(None, 2, None, 2), (None, None), (1,)]):
+        add_points(tmp_path, [("web", Point(step * STEP_MS, one, None, 5)) for one in values])
+    points = read_points(tmp_path, "web", 3 * STEP_MS)
+
+    assert [2, None, 1] == [one.cores for one in points]
+    lines = {title: path.count("M") for title, _, path in week_of(points).curves}
+    assert {"Processor": 2, "Requests": 1, "Errors": 1} == lines

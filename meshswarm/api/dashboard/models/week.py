@@ -34,16 +34,20 @@ def week_of(points: Sequence[Point]) -> Week:
     """Return the curves of these points. A line breaks where points are missing."""
     end_ms = points[-1].at_ms + STEP_MS
     span_ms = max(LEAST_SPAN_MS, end_ms - points[0].at_ms)
-    times, width = {one.at_ms for one in points}, 100 * STEP_MS / span_ms
+    width = 100 * STEP_MS / span_ms
     placed = [(100 - 100 * (end_ms - one.at_ms) / span_ms, one) for one in points]
     curves = []
     for title, name, least, shown in _CURVES[: 4 if any(x.requests for x in points) else 2]:
-        peak = max(getattr(one, name) for one in points)
+        known = {x.at_ms: getattr(x, name) for x in points if getattr(x, name) is not None}
+        if not known:
+            continue
+        peak = max(known.values())
         top = max(least, *(one.requests if name == "errors" else peak for one in points))
         steps = (
-            f"{'L' if one.at_ms - STEP_MS in times else 'M'}{left:.2f} "
-            f"{100 - 90 * getattr(one, name) / top:.0f}h{width:.2f}"
+            f"{'L' if one.at_ms - STEP_MS in known else 'M'}{left:.2f} "
+            f"{100 - 90 * known[one.at_ms] / top:.0f}h{width:.2f}"
             for left, one in placed
+            if one.at_ms in known
         )
         curves.append((title, shown(peak), "".join(steps)))
     marks = [

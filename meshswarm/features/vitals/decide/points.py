@@ -33,11 +33,11 @@ def points_of(
         for subject in (one.source, one.target, *map(view.service_ids.get, row.services))
     }
 
-    def point(key: str, cores: float, memory: int, tasks: Sequence[Task]) -> Point:
+    def point(key: str, cores: float | None, memory: float | None, tasks: Sequence[Task]) -> Point:
         counts = answers.get(key, Counts())
         return Point(
             at_ms=now.at_ms,
-            cores=max(0.0, cores),
+            cores=None if cores is None else max(0.0, cores),
             memory_bytes=memory,
             requests=counts.requests / span_s,
             errors=counts.errors / span_s,
@@ -49,10 +49,10 @@ def points_of(
     for node in view.sorted_nodes():
         first, last = before.nodes.get(node.id), now.nodes.get(node.id)
         if first and last:
-            cores, tasks = busy_cores(first, last) or 0.0, view.tasks_on(node.id)
+            cores, tasks = busy_cores(first, last), view.tasks_on(node.id)
             yield f"node/{node.name}", point(node.id, cores, last.memory_used_bytes, tasks)
         elif node.id in switched:
-            yield f"node/{node.name}", point(node.id, 0.0, 0, ())
+            yield f"node/{node.name}", point(node.id, None, None, ())
         for task in view.tasks_on(node.id):
             if last and task.id in last.tasks:
                 uses[task.id] = _cores(task, first, last, span_s), last.tasks[task.id].memory_bytes
@@ -61,7 +61,7 @@ def points_of(
         own = [uses[task.id] for task in tasks if task.id in uses]
         running = sum(task.is_live and task.is_healthy for task in tasks)
         cores = _total([use[0] for use in own if use[0] is not None], max(running, len(own)))
-        memory = round(_total([use[1] for use in own], running))
+        memory = _total([use[1] for use in own], running)
         yield f"service/{service.spec.name}", point(service.id, cores, memory, tasks)
 
 
@@ -74,6 +74,8 @@ def _cores(task: Task, first: NodeStats | None, last: NodeStats, span_s: float) 
     return last.tasks[task.id].cpu_ns / 1e9 / span_s if is_new else None
 
 
-def _total(known: Sequence[float], tasks: int) -> float:
-    """Return the sum for this many tasks. Those without a measurement count as average."""
-    return sum(known) * max(1.0, tasks / max(1, len(known)))
+def _total(known: Sequence[float], tasks: int) -> float | None:
+    """Return the sum for this many tasks; None if none is measured. Others count as average."""
+    if not known:
+        return None if tasks else 0.0
+    return sum(known) * max(1.0, tasks / len(known))
