@@ -98,8 +98,9 @@ def _waits(view: View, member: Member, now_ms: int) -> bool:
     """Return whether a leaving node still stays for the sake of its standby copies."""
     # Older managers do not record an expulsion, so with them each removal may be one.
     is_expelled = member.is_expelled or not managers_know(view, WITH_EXPULSION)
-    has_time = now_ms < (member.leaves_by_ms or 0) + COPIES_MS
-    return has_time and awaits_copies(view, member.id, is_expelled=is_expelled)
+    late_ms = now_ms - (member.leaves_by_ms or 0)
+    must_go = is_expelled and late_ms >= 0
+    return late_ms < COPIES_MS and awaits_copies(view, member.id, must_go=must_go)
 
 
 def _may_run_on(view: View, member: Member, policy: LivenessPolicy, now_ms: int) -> bool:

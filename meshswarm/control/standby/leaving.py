@@ -100,13 +100,13 @@ def users_of(view: View, row: VolumeSet) -> list[str]:
     return sorted({service.spec.name for service, _ in _slots(view, row)})
 
 
-def awaits_copies(view: View, node_id: NodeId, *, is_expelled: bool) -> bool:
-    """Return whether its copies keep a leaving node. An expelled one stays only for a takeover."""
+def awaits_copies(view: View, node_id: NodeId, *, must_go: bool) -> bool:
+    """Return whether its copies keep a leaving node. If it must go, only a takeover does."""
     rows = (
         row
         for row in view.volume_sets.values()
         if may_have_to_take_over(view, row, node_id)
-        or (not is_expelled and is_being_replaced(view, row, node_id))
+        or (not must_go and is_being_replaced(view, row, node_id))
     )
     # PostgreSQL is copied only while it runs.
     return any(not row.policy.streams or users_of(view, row) for row in rows)

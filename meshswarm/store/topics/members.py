@@ -84,7 +84,7 @@ class RemoveMember:
     """Remove a manager that is down although most other managers are down too. A cluster commits
     this only if those do not vote, as after a recovery."""
     expels: bool = False
-    """Do not wait until the node's standby copies are replaced, since its key may be stolen."""
+    """Wait for new standby copies only during the grace, since the node's key may be stolen."""
 
 
 @frozen(kw_only=True)

@@ -12,12 +12,13 @@ from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.alert import AlertKind
 from meshswarm.model.backup import PLAN, BackupPlan
 from meshswarm.model.member import Member, MemberRole
-from meshswarm.model.node import Availability, NodeState
+from meshswarm.model.node import Availability, NodeRole
 from meshswarm.model.standby import DATA_GONE, Archive, CopyState, StandbyPolicy
 from meshswarm.raft.types import ConfState
 from meshswarm.store.commands import RemoveService, UpdateNode
 from meshswarm.store.lookups.standby_prospects import prospect_of, sets_keeping
 from meshswarm.store.persistent_map import Map
+from meshswarm.store.topics.members import RemoveMember
 from meshswarm.store.topics.standby import (
     AcceptLoss,
     DoubtStreams,
@@ -217,8 +218,9 @@ def test_a_drained_node_serves_again_if_the_new_owner_is_lost_before_the_next_co
 def leavers(world, by_ms, *nodes, **fields):
     fields |= {"role": MemberRole.WORKER, "public_key": b"", "leaves_by_ms": by_ms}
     members = Map({one.id: Member(id=one.id, name=one.name, **fields) for one in nodes})
-    view, conf = evolve(world.view, members=members), ConfState(voters=frozenset())
-    return list(gone(view, conf, LivenessPolicy(), world.now_ms))
+    workers = {x.id: evolve(world.view.nodes[x.id], role=NodeRole.WORKER) for x in nodes}
+    view = evolve(world.view, members=members, nodes=Map({**world.view.nodes, **workers}))
+    return list(gone(view, ConfState(voters=frozenset()), LivenessPolicy(), world.now_ms))
 
 
 @pytest.mark.parametrize("end", ["copied", "stuck", "lost", "drained", "late", "unused"])
@@ -274,11 +276,11 @@ def test_the_only_standby_does_not_leave_while_the_owner_falls_silent(world, is_
     world.slow = {C.id}
     world.do(UpdateNode(node_id=B.id, availability=Availability.DRAIN))
     world.kill(A)
+    by_ms = world.now_ms + RemoveMember(member_id=B.id).grace_ms
     for _ in range(6):
+        assert not leavers(world, by_ms, B, is_expelled=is_expelled)
         world.wait(1_000)
-        is_noticed = world.view.nodes[A.id].state is not NodeState.READY
-        assert not leavers(world, world.now_ms, B, is_expelled=is_expelled and is_noticed)
-    assert is_noticed
+    assert not leavers(world, world.now_ms, B, is_expelled=is_expelled)
 
 
 @pytest.mark.parametrize("kind", [AilmentKind.ENGINE, AilmentKind.BROKEN_POOL, None])
