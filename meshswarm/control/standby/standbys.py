@@ -31,8 +31,8 @@ ZONE_LABEL = "zone"
 ANSWERING = (NodeState.READY, NodeState.UNSTABLE)
 
 PATIENCE_MS = 300_000
-"""How long a standby with a whole copy may be down, or its first copy may fail, before another node
-gets a copy. A reboot should not cost a copy of everything."""
+"""How long a standby with a whole copy may be down before another node gets a copy. A reboot
+should not cost a copy of everything."""
 
 SHORT_PATIENCE_MS = 45_000
 """How long a standby may be shut down or stuck before it is replaced. A usual reboot is
@@ -210,11 +210,9 @@ def _counts_until_ms(row: VolumeSet, standby: Standby, node: Node) -> int | None
     if is_down or is_off:
         patience_ms = SHORT_PATIENCE_MS if is_off or row.policy.streams else PATIENCE_MS
         return 0 if standby.state is CopyState.COPYING else node.since_ms + patience_ms
-    if row.obstacle or not standby.obstacle:
-        return None
-    if standby.state is CopyState.BEHIND or row.policy.streams:
-        return standby.since_ms + SHORT_PATIENCE_MS
-    return standby.since_ms + PATIENCE_MS if standby.state is CopyState.COPYING else None
+    is_late = standby.state is CopyState.BEHIND or row.policy.streams
+    is_stuck = is_late and standby.obstacle and not row.obstacle
+    return standby.since_ms + SHORT_PATIENCE_MS if is_stuck else None
 
 
 def _rank(

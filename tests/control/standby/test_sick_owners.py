@@ -198,16 +198,6 @@ def test_a_stuck_copy_moves():
     assert "c" == world.standbys()
 
 
-def test_a_copy_that_cannot_become_whole_moves_later():
-    world = SetWorld.with_db()
-    world.slow = {B.id}
-    world.do(standby_report(world.row, B.id, CopyState.COPYING, obstacle="data is still in use"))
-    world.wait(59_000)
-    assert "b" == world.standbys()
-    world.wait(250_000)
-    assert "c" == world.standbys()
-
-
 def after_a_power_cut():
     """Return a world in which b has taken over, with a copy that was 2 s old."""
     world = SetWorld.with_db()
