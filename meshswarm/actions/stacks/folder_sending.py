@@ -170,8 +170,7 @@ def _written_paths() -> Iterator[tuple[str, Path]]:
     with closing(Engine(host, 1)) as engine, suppress(RuntimeFailure):  # it is not running
         for container in engine.containers({"status": ["running", "paused", "restarting"]}):
             for mount in container.get("Mounts") or ():
-                is_written = mount.get("Type") == "bind" and mount.get("RW")
-                if is_written and engine.is_running(container["Id"]):
+                if mount.get("Type") == "bind" and mount.get("RW"):
                     yield container["Names"][0].lstrip("/"), Path(mount["Source"]).resolve()
 
 

@@ -95,8 +95,7 @@ class ProjectEngine(Engine):
         for one in theirs:
             project = one["Labels"].get(f"{COMPOSE}.project", "")
             service = f"{project}_{one['Labels'].get(f'{COMPOSE}.service', '')}"
-            written = list(filter(_is_volume_or_folder, _written(one).values()))
-            if written and self.is_running(one["Id"]):
+            if written := list(filter(_is_volume_or_folder, _written(one).values())):
                 is_second = any((service, data) in used for data in written)
                 found.append(Writer(one["Names"][0].lstrip("/"), project, service, is_second))
         return sorted(found, key=lambda one: one.name)

@@ -82,7 +82,7 @@ class Engine(EngineConnection):
         Lists have the last state that the engine could save, so a full disk leaves them outdated.
         """
         found = self.inspect(container)
-        return found is not None and bool(found["State"]["Running"])
+        return found is not None and found["State"]["Status"] in ("running", "paused", "restarting")
 
     def held(self, container: str) -> Held | None:
         """Return the state of a container; None if it is gone or not ours."""

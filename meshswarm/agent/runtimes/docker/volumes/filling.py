@@ -83,7 +83,8 @@ class Filling:
 
     def _is_used(self) -> bool:
         users = self._engine.containers({"volume": [self._name]})
-        return any(self._engine.is_running(one["Id"]) for one in users)
+        listed = (one["Id"] for one in users if one["State"] in ("running", "paused"))
+        return any(map(self._engine.is_running, listed))
 
     def _fill_set(self, folder: Path, pieces: Callable[[], Iterator[bytes]]) -> None:
         """Fill a folder of a set in one step, since the marker would not reach the standbys."""

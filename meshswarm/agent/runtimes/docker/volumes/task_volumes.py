@@ -206,8 +206,9 @@ class Volumes:
         for container in await self._of_compose(stack, service):
             both = sorted(written & _sources_of(container.get("Mounts") or ()))
             data = await self._looks.run(_data_among, both)
-            is_running = await self._looks.run(self._engine.is_running, container["Id"])
-            if is_running and data:
+            if not data:
+                continue
+            if await self._looks.run(self._engine.is_running, container["Id"]):
                 name = container["Names"][0].removeprefix("/")
                 message = (
                     f"the container {name} of `docker compose` on node {self._node_name} runs this "
