@@ -4,6 +4,7 @@ import json
 import re
 
 import pytest
+from attrs import evolve
 
 from meshswarm.cluster.outbound.webhook import post
 from meshswarm.features.alerts.leader.documents import check_json, notification_json, refusal_json
@@ -89,3 +90,10 @@ def test_a_chat_is_recognised_by_its_url_unless_the_user_names_the_payload(url, 
     assert payload is webhook_of(with_payload(url, None)).payload
     assert Payload.JSON is webhook_of(with_payload(url, Payload.JSON)).payload
     assert Payload.JSON is webhook_of(url).payload, "receivers of release 0.3 keep their form"
+
+
+def test_an_alert_that_has_grown_is_told_once():
+    first, second = notification("a is lost", 1), notification("a is lost; b has taken over", 1)
+    both = evolve(first, changes=first.changes + second.changes)
+    (line,) = json.loads(notification_json("shop", both))["text"].splitlines()
+    assert "a is lost; b has taken over" in line

@@ -81,10 +81,11 @@ _NO_PREVIEWS = 1 << 2
 
 def notification_json(cluster: str, row: Notification, payload: Payload = Payload.JSON) -> bytes:
     """Return the message for a notification. It is the same in each attempt."""
-    lines = [_line(cluster, change) for change in row.changes[:MAX_LINES]]
+    told = [one for one in row.changes if not any(_extends(x, one) for x in row.changes)]
+    lines = [_line(cluster, change) for change in told[:MAX_LINES]]
 
     def with_count() -> list[str]:
-        more = _count(row) - len(lines)
+        more = len(told) + row.more_firing + row.more_over - len(lines)
         return [*lines, f"[{cluster}] and {more} more; {_STATUS}"] if more else lines
 
     while not fits(payload, with_count()):
@@ -127,6 +128,13 @@ def majority_json(
 
 def _unqueued(id_: str, receiver: str) -> Notification:
     return Notification(id=id_, receiver=receiver, number=0, created_at_ms=0, not_before_ms=0)
+
+
+def _extends(change: AlertChange, other: AlertChange) -> bool:
+    """Return whether a change says all that another one says about the same alert, and more."""
+    new, old = change.alert, other.alert
+    is_same = (new.key, new.since_ms, change.is_over) == (old.key, old.since_ms, other.is_over)
+    return is_same and new.message.startswith(f"{old.message}; ")
 
 
 def _count(row: Notification) -> int:
@@ -174,7 +182,8 @@ def _line(cluster: str, change: AlertChange) -> str:
     if change.is_over:
         return f"[{cluster}] RESOLVED: {_ENDS[alert.kind].format(alert.subject)}"
     line = f"[{cluster}] FIRING: {plain_line(alert.message)}"
-    if alert.kind in (AlertKind.WRITES_LOST, AlertKind.TAKEOVER_WAITS) and ": meshswarm " in line:
+    kinds = (AlertKind.WRITES_LOST, AlertKind.TAKEOVER_WAITS, AlertKind.STANDBY_MISSING)
+    if alert.kind in kinds and ": meshswarm " in line:
         return line  # the message ends with the command that helps
     return f"{line}; try `{_HINTS[alert.kind].format(alert.subject)}`"
 
