@@ -49,6 +49,7 @@ from meshswarm.compose.load import Loaded
 from meshswarm.entry.services import tls_secrets
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.formats.wording import listed
+from meshswarm.model.file import FileKind
 from meshswarm.model.image import ProjectPath
 from meshswarm.model.registry import images_needed
 from meshswarm.model.resolve import Resolve
@@ -191,6 +192,10 @@ def _renewals(before: View, stack: StackSpec, versions: Mapping[str, int]) -> It
     for spec in (one for one in stack.services if before.service_named(one.name)):
         if any(versions.get(f"secret/{name}", 0) > before.index for name in tls_secrets(spec)):
             yield f"{spec.name} gets a new certificate"
+    for job in (one for one in stack.jobs if before.job_named(one.name)):
+        names = {use.source for use in job.service.task.files if use.kind is FileKind.SECRET}
+        for name in sorted(x for x in names if versions.get(f"secret/{x}", 0) > before.index):
+            yield f"{job.name} gets a new version of the secret {name} with its next run"
 
 
 def _woken(before: View, stack: StackSpec) -> Iterator[ScaleService]:

@@ -49,7 +49,7 @@ services:
   worker: {{{common}, command: [work], configs: [{{source: page, target: page}}]}}
   {more}
 jobs:
-  report: {{{common}, command: [finish], triggers: {{manual: true}}}}
+  report: {{{common}, command: [finish], secrets: [key], triggers: {{manual: true}}}}
 configs: {{page: {{content: "page {version}"}}}}
 secrets: {{key: {{file: key.txt}}}}
 {top}
@@ -176,6 +176,13 @@ def test_without_the_option_a_failed_deploy_stays(shop):
     assert shop.run("stack", "rollback", "shop") == 0, shop.err
     assert "stack shop runs its revision 1 again, now as stack revision 3" in shop.err
     assert shop.version_of("web") == "1"
+
+
+def test_a_deploy_names_the_job_whose_secret_changes(shop):
+    shop.released(1, 2)
+    assert "new version" not in shop.err
+    shop.released(2, key="two")
+    assert "shop_report gets a new version of the secret shop_key with its next run" in shop.err
 
 
 def test_a_diff_shows_long_values_but_none_that_may_be_secret(shop):
