@@ -43,7 +43,7 @@ class Member:
     """When a node that is being removed has to be gone. Until then its tasks move to other nodes;
     a manager also stays until Raft does without it."""
     is_expelled: bool = False
-    """Whether it waits for new standby copies only until `leaves_by_ms`, which it cannot move."""
+    """Whether it waits for new copies only until `leaves_by_ms`. It cannot postpone that time."""
     since_ms: int = 0
     """When the member was added."""
     removed_at_ms: int | None = None

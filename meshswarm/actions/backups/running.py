@@ -63,7 +63,8 @@ async def _begin(client: Client, command: BeginBackup, tell: Tell) -> Outcome:
 
 def _notices(part: Part) -> list[Notice]:
     name = part.title
-    found = [info(f"saved {name}: {size(part.size_bytes)}, {size(part.added_bytes)} new")]
+    new = f"{size(part.added_bytes)} new{', WAL included' if part.recovery else ''}"
+    found = [info(f"saved {name}: {size(part.size_bytes)}, {new}")]
     if part.is_torn:
         text = "changed while it was read; a database needs `before` or a standby"
         found.append(warning(f"{name} {text}: meshswarm help databases"))

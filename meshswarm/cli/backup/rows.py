@@ -97,7 +97,8 @@ def copy_listing(view: View, copies: Sequence[Copy]) -> Listing:
 
     def why(row: Row) -> str:
         copy = by_name[str(row["name"])]
-        state = "" if row["state"] == "whole" else row["state"]
+        words = {"whole": "", "running": f"{copy.reason}, still running"}
+        state = words.get(str(row["state"]), row["state"])
         end = copy.expires_ms and f"kept until {local(copy.expires_ms):%Y-%m-%d}"
         return "; ".join(map(str, filter(None, (state or copy.reason, row["message"], end))))
 

@@ -80,8 +80,10 @@ def add(
 ) -> None:
     """Add a client, and print the command that gives it access.
 
-    Run that command where the client uses the cluster. The line in it is a secret, which is kept
-    nowhere else. With --key, there is no secret to print: the output is the client's `client.toml`.
+    On the client's machine, run that command, or paste it into `meshswarm context add -`, which
+    hides it from other users. The line in it is a secret, which is kept nowhere else.
+
+    With --key, there is no secret to print: the output is the client's `client.toml`.
 
     Example: `meshswarm client add anna --role deploy --stack shop`
     """
@@ -103,7 +105,8 @@ def add(
         return
 
     whole = PortableContext(cluster=cluster, client=name, keys=pair, managers=tuple(managers))
-    say(f"Run this where {name} uses the cluster. The line is a secret, and is not shown again:")
+    say(f"Run `meshswarm context add -` where {name} uses the cluster, and paste the line below.")
+    say("It is a secret, and is not shown again:")
     command = f"meshswarm context add {line_of(whole)}"
     show_result(options, {"context": line_of(whole), "command": command}, command)
 

@@ -175,7 +175,7 @@ async def _explained(
     if traffic:
         requests = (await requests_now(client, view)).get(view.find_service(name).id)
         if requests is not None:
-            advice = f"; too many fail, see `meshswarm logs {name}`" if requests.trouble else ""
+            advice = f"; too many failed, see `meshswarm logs {name}`" if requests.trouble else ""
             traffic["traffic"].insert(0, f"in the last minute: {requests}{advice}")
         traffic |= requests_row(requests)
     lines = [*of_job.summary] if of_job and is_read else []

@@ -101,7 +101,7 @@ def users_of(view: View, row: VolumeSet) -> list[str]:
 
 
 def awaits_copies(view: View, node_id: NodeId, *, must_go: bool) -> bool:
-    """Return whether its copies keep a leaving node. If it must go, only a takeover does."""
+    """Return whether a leaving node stays for a takeover or, unless it must go, for a new copy."""
     rows = (
         row
         for row in view.volume_sets.values()

@@ -75,7 +75,7 @@ def _cores(task: Task, first: NodeStats | None, last: NodeStats, span_s: float) 
 
 
 def _total(known: Sequence[float], tasks: int) -> float | None:
-    """Return the sum for this many tasks; None if none is measured. Others count as average."""
+    """Return the sum for this many tasks, or None if unknown. Unmeasured ones count as average."""
     if not known:
         return None if tasks else 0.0
     return sum(known) * max(1.0, tasks / len(known))
