@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from attrs import evolve
 
 from tests.support.forked import start_server
+from tools.rig import postgres
 from tools.rig.engine import engine_obstacle
 from tools.walk.project import Project
 from tools.walk.steps import Step
@@ -28,6 +29,8 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("lines", nargs="*", help="Take these steps, such as 'stop {db}', instead.")
     given = parser.parse_args(arguments)
     if obstacle := engine_obstacle():
+        parser.error(obstacle)
+    if given.postgres and (obstacle := postgres.install()):  # the hosts have no way out
         parser.error(obstacle)
     first = secrets.randbelow(10**9) if given.seed is None else given.seed
     tally = Tally()

@@ -8,7 +8,6 @@ from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
 
-from tools.rig import postgres
 from tools.rig.engine import Engine
 from tools.rig.fleet import CLIENTS, Fleet, fleet
 from tools.walk.app import saved_image, saved_postgres_image
@@ -39,9 +38,7 @@ class World:
         self.rig.spawn(CLIENTS, server, subprocess.DEVNULL)
 
     def add_postgres(self) -> None:
-        """Give all engines the image of the database with PostgreSQL."""
-        if obstacle := postgres.install():
-            raise RuntimeError(obstacle)
+        """Give all engines the image of the database with PostgreSQL, which must be installed."""
         saved = saved_postgres_image()
         for engine in (self.twin, *self.hosts.engines.values()):
             engine.load(saved)
