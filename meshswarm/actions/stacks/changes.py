@@ -1,6 +1,6 @@
 """Describe what a deploy changes in a stack, before or during the deploy. Pure."""
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from attrs import evolve
 
@@ -87,6 +87,16 @@ def secret_changes(before: View, after: View, stack: str) -> Iterator[str]:
 def renews_certificate(before: View, after: View, name: str) -> bool:
     """Return whether a secret from which the service's routes take their certificate changes."""
     names = tls_secrets(service.spec) if (service := before.service_named(name)) else ()
+    return _renews(before, after, names)
+
+
+def renews_job_secret(before: View, after: View, name: str) -> bool:
+    """Return whether the next run of a job gets another content of a secret."""
+    uses = _secrets(job.spec.service) if (job := before.job_named(name)) else ()
+    return _renews(before, after, [use.source for use in uses])
+
+
+def _renews(before: View, after: View, names: Iterable[str]) -> bool:
     pairs = ((before.secrets.get(one), after.secrets.get(one)) for one in names)
     return any(old and new and old.digest != new.digest for old, new in pairs)
 

@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from attrs import Factory, frozen
 
-from meshswarm.actions.stacks.changes import project_paths, renews_certificate
+from meshswarm.actions.stacks.changes import project_paths, renews_certificate, renews_job_secret
 from meshswarm.actions.stacks.spec_changes import Change, changes_of
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.rollouts.turns import order_for, with_order
@@ -27,6 +27,7 @@ DEPENDENCY = Change(field="dependency", verb="changed")
 """The reason for the restart of a service that follows the updates of another one."""
 
 CERTIFICATE = Change(field="certificate", verb="changed")
+SECRET = Change(field="secret", verb="changed")
 
 SOURCES = Change(field="sources of the image", verb="changed")
 """The reason for a new image whose digest only the build will tell."""
@@ -100,14 +101,18 @@ def plan_of(
     `after` is the view with the new stack, and `effects` are the changes in it. The services and
     jobs in `rebuilt` get an image from changed sources.
     """
-    changed = [(name, effect) for name, effect in effects if effect != UNCHANGED]
+    changed = [
+        (name, effect)
+        for name, effect in effects
+        if effect != UNCHANGED or renews_job_secret(before, after, name)
+    ]
     return StackPlan(
         stack=stack,
         services=tuple(
             _service(name, effect, before, after, forecasts.get(name), name in rebuilt)
             for name, effect in changed
         ),
-        unchanged=sum(effect == UNCHANGED for _, effect in effects),
+        unchanged=len(effects) - len(changed),
     )
 
 
@@ -125,7 +130,8 @@ def _service(
     sources = (SOURCES,) if is_rebuilt else ()
     renewed = (CERTIFICATE,) if renews_certificate(before, after, name) else ()
     if old is None or new is None:
-        return PlannedService(name=name, action=action, changes=sources, tasks=tasks)
+        secret = (SECRET,) if renews_job_secret(before, after, name) else ()
+        return PlannedService(name=name, action=action, changes=sources + secret, tasks=tasks)
     replaced = _replaced(before, old, new, is_rebuilt)
     changes = sources + renewed + changes_of(old.spec, new.spec, project_paths(before, after))
     return PlannedService(

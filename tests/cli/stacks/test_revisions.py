@@ -181,6 +181,10 @@ def test_without_the_option_a_failed_deploy_stays(shop):
 def test_a_deploy_names_the_job_whose_secret_changes(shop):
     shop.released(1, 2)
     assert "new version" not in shop.err
+    for key in ("one", "two"):
+        (shop.folder / "key.txt").write_text(key)
+        assert 0 == shop.run("plan", str(shop.folder), "-p", "shop")
+        assert (key == "two") == ("change shop_report\n  secret changed" in shop.out)
     shop.released(2, key="two")
     assert "shop_report gets a new version of the secret shop_key with its next run" in shop.err
 
