@@ -279,6 +279,8 @@ def _of_copies(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
         elif node.availability is Availability.DRAIN and _gets_new_copy(view, row):
             text += f", and is being replaced because {node.name} is drained"
             yield SetFinding(volume, text)
+        elif node.id in view.members and view.members[node.id].leaves:
+            yield SetFinding(volume, f"{text}, but {node.name} is leaving the cluster", HELP)
         elif node.availability is not Availability.ACTIVE:
             text += f", but {node.name} takes no tasks"
             yield SetFinding(volume, text, f"meshswarm node activate {node.name}")

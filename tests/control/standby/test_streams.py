@@ -260,6 +260,9 @@ def test_nobody_is_told_to_activate_a_standby_that_is_being_replaced(world):
     world.kill(C)
     world.wait(30_000)
     assert "meshswarm node activate b" in {x.command for x in findings(world.view, world.now_ms)}
+    member = Member(id=B.id, name="b", role=MemberRole.WORKER, public_key=b"", leaves_by_ms=0)
+    said = map(str, findings(evolve(world.view, members=Map({B.id: member})), world.now_ms))
+    assert any("b is leaving the cluster" in one and "activate" not in one for one in said)
 
 
 def test_two_standbys_that_leave_do_not_count_on_each_other():
