@@ -130,14 +130,15 @@ class ChangeFeed:
     def _tell_nodes(self, before: View, changed: frozenset[Key]) -> None:
         """Wake the watchers of the nodes that have these tasks.
 
-        A task never changes its node. If the new view lacks the task, `before` shows its node.
+        A task never gets another node. If the task or its node is gone, `before` shows the node.
         """
         keys: dict[NodeId, list[Key]] = {}
         for key in changed:
             table, name = key
             if table is not Table.TASKS:
                 continue
-            task = self.view.tasks.get(TaskId(name)) or before.tasks.get(TaskId(name))
+            task = self.view.tasks.get(TaskId(name))
+            task = task if task and task.node_id else before.tasks.get(TaskId(name))
             if task is not None and task.node_id in self._by_node:
                 keys.setdefault(task.node_id, []).append(key)
         for node_id, some in sorted(keys.items()):  # in the same order in each simulated run

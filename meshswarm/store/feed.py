@@ -154,6 +154,9 @@ def follow(view: View, delta: Delta) -> View:  # noqa: C901, PLR0912 -- a table
         transaction.put_revision(revision)
     for stack in delta.stacks:
         transaction.put_stack(stack)
+    for task in (one for one in delta.tasks if one.node_id is None):
+        if (known := transaction.view.tasks.get(task.id)) and known.node_id is not None:
+            transaction.drop_task(known)  # its node was removed
     transaction.put_tasks(delta.tasks)
     transaction.put_configs({config.name: config for config in delta.configs})
     for rollout in delta.rollouts:

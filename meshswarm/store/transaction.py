@@ -338,7 +338,7 @@ class Transaction:
         _write(self.view, "clients", clients)
 
     def put_task(self, task: Task) -> None:
-        """Write a task. Its service never changes, and its node changes only once, from None."""
+        """Write a task. Its service never changes. To take its node away, drop the row first."""
         view, version = self.view, self._version(task.version)
         if task.version != version:
             task = evolve(task, version=version)

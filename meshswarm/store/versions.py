@@ -80,6 +80,9 @@ WITH_STREAMS = (0, 5)
 WITH_EXPULSION = (0, 5)
 """The first release that distinguishes `node rm --force` from `node leave`."""
 
+WITH_KEPT_RESULTS = (0, 5)
+"""The first release that remembers finished tasks after their node is removed."""
+
 WITH_VITALS = (0, 5)
 """The first release that judges requests, keeps logs, and serves certificates from secrets."""
 

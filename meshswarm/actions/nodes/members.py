@@ -27,7 +27,7 @@ from meshswarm.store.topics.members import (
     SetMemberRole,
 )
 from meshswarm.store.topics.nodes import ForgetNode
-from meshswarm.store.versions import WITH_EXPULSION, managers_know
+from meshswarm.store.versions import WITH_EXPULSION, WITH_KEPT_RESULTS, managers_know
 from meshswarm.store.view import Table, View
 
 LOOK_S = 0.1
@@ -106,13 +106,15 @@ async def remove_nodes(
 
 def removal_of(view: View, node_id: NodeId, *, force: bool, is_willing: bool = False) -> Command:
     """Return the command that removes a node. Earlier releases keep no table of members."""
+    keeps_results = managers_know(view, WITH_KEPT_RESULTS)
     if node_id not in view.members:
-        return ForgetNode(node_id=node_id)
+        return ForgetNode(node_id=node_id, keeps_results=keeps_results)
     return RemoveMember(
         member_id=node_id,
         force=force,
         is_lost=is_one_of_the_lost(view, node_id),
         expels=force and not is_willing and managers_know(view, WITH_EXPULSION),
+        keeps_results=keeps_results,
     )
 
 
@@ -228,7 +230,7 @@ def tell_kept(reasons: Sequence[str], detach: bool, tell: Tell) -> None:
         raise MeshswarmError(
             "the removal has begun, but it waits for you to move data",
             details=reasons,
-            hint="after that it completes by itself; `meshswarm node ls` shows when",
+            hint="after that it completes by itself, and `meshswarm node ls` drops the node",
         )
     for reason in reasons:
         tell(warning(f"{reason}"))

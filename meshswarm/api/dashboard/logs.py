@@ -190,7 +190,7 @@ def _fill_gap(feed: _Feed, view: View, task: Task, why: str) -> None:
     replica = replica_name(view, task)
     for chunk in kept_lines(view, task):
         _add(feed, replica, chunk)
-    name = f"its task on {node_name(view, task.node_id)}"
+    name = f"its task on {node_name(view, task.node_id)}" if task.node_id else "its task"
     feed.add(task.status.since_ms, replica, gap_text(view, task, name, why))
 
 

@@ -113,13 +113,15 @@ class _Logs(StreamingResponse):
                 await watch.wait()
 
     async def _start_one(self, readers: asyncio.TaskGroup, view: View, task: Task) -> None:
+        if task.node_id is None:
+            return  # its container is gone with its node
         follows = self._follows and not task.status.state.is_terminal
         permits = self._following if follows else self._reading
         if follows and permits.locked():
             await self._tell(task, f"{MAX_FOLLOWED} tasks are followed, the limit")
             return
         await permits.acquire()
-        node = view.nodes.get(task.node_id) if task.node_id else None
+        node = view.nodes.get(task.node_id)
         reader = readers.create_task(self._read(node, task, follows), name=f"logs of {task.id}")
         reader.add_done_callback(lambda _: permits.release())
 

@@ -83,7 +83,7 @@ def remove(
         typer.Option(
             "--force",
             help="Also remove nodes that are not down. Their tasks get a minute to move to other "
-            "nodes. Unlike `node leave`, this does not wait for new standby copies.",
+            "nodes. Unlike `node leave`, this waits no longer than that for new standby copies.",
         ),
     ] = False,
     detach: NoWait = False,

@@ -78,7 +78,7 @@ def move(
     That node first gets the images. Then the tasks stop, and start there once all data is checked
     and on the disk. Their other named volumes move too. Then the old copy is removed. If the move
     fails, the tasks start where they were. A volume with a standby is copied while its tasks
-    keep running, and its former node keeps a copy.
+    keep running, and it has a standby again afterwards.
 
     Example: `meshswarm volume move shop_data --to n2`
     """

@@ -144,7 +144,8 @@ class Relay:
     def _way_to_task(self, request: Request) -> tuple[Link, str]:
         task = _task(self._driver.feed.view, request)
         if task.node_id is None:
-            raise NotFound(f"task {task.name} has no node yet, so it has no {request.method}")
+            yet = " yet" if task.is_live else ""
+            raise NotFound(f"task {task.name} has no node{yet}, so it has no {request.method}")
         return self._way(task.node_id, request)
 
     def _server_of(self, node_id: NodeId) -> Peer | None:

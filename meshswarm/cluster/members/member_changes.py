@@ -27,7 +27,7 @@ from meshswarm.store.commands import Simple
 from meshswarm.store.lookups.volumes import running_spec
 from meshswarm.store.topics.members import FinishRemoval, ImportMembers, NewMember, SetMemberAddress
 from meshswarm.store.topics.nodes import ForgetNode
-from meshswarm.store.versions import WITH_EXPULSION, managers_know
+from meshswarm.store.versions import WITH_EXPULSION, WITH_KEPT_RESULTS, managers_know
 from meshswarm.store.view import Table, View
 
 log = logging.getLogger("meshswarm.cluster")
@@ -194,11 +194,12 @@ class MemberChanges:
         for node_id, address in moves(view, self._membership.moved):
             await self._propose(SetMemberAddress(node_id=node_id, address=address))
         now_ms = self._proposals.log_time_ms()
+        keeps_results = managers_know(view, WITH_KEPT_RESULTS)
         for node_id in gone(view, conf, self._liveness, now_ms):
-            await self._propose(FinishRemoval(node_id=node_id))
+            await self._propose(FinishRemoval(node_id=node_id, keeps_results=keeps_results))
         for node in forgettable(view, self._forget_ms, now_ms):
             await self._propose(forgets(self._driver.core.id, node, self._forget_ms))
-            await self._propose(ForgetNode(node_id=node.id))
+            await self._propose(ForgetNode(node_id=node.id, keeps_results=keeps_results))
         wanted = list(changes(view.members, conf))
         for change in wanted:
             if await self._change(change):

@@ -224,7 +224,8 @@ def by_node(before: View, view: View, changed: Iterable[Key]) -> dict[NodeId, se
     found: dict[NodeId, set[TaskId]] = {}
     for table, name in changed:
         if table is Table.TASKS:
-            task = view.tasks.get(TaskId(name)) or before.tasks.get(TaskId(name))
+            task = view.tasks.get(TaskId(name))
+            task = task if task and task.node_id else before.tasks.get(TaskId(name))
             if task is not None and task.node_id is not None:
                 found.setdefault(task.node_id, set()).add(task.id)
     return found

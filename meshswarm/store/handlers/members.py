@@ -99,11 +99,11 @@ def _add_to_pool(transaction: Transaction, token_id: str, new: NewMember) -> Non
     transaction.put_row(Table.NODE_POOLS, pool.name, changed)
 
 
-def expel_worker(transaction: Transaction, node_id: NodeId) -> None:
+def expel_worker(transaction: Transaction, node_id: NodeId, keeps_results: bool = False) -> None:
     """Remove a worker at once, unless it is removed already."""
     member = transaction.view.members.get(node_id)
     if member is not None and not member.is_removed:
-        _finish(transaction, member, transaction.view.nodes.get(node_id))
+        _finish(transaction, member, keeps_results)
 
 
 def put_client_key(transaction: Transaction, command: PutClientKey) -> Effects:
@@ -190,7 +190,7 @@ def remove_member(transaction: Transaction, command: RemoveMember) -> Effects:
         if not (command.is_lost and is_one_of_the_lost(view, member.id)):
             _refuse_without_quorum(view, member)
     elif node is None or not (is_up or _may_run_alone(view, node)):
-        _finish(transaction, member, node)
+        _finish(transaction, member, command.keeps_results)
         return ((member.name, "removed"),)
     elif not is_up:
         refuse_live_volumes(view, node)
@@ -219,7 +219,7 @@ def finish_removal(transaction: Transaction, command: FinishRemoval) -> Effects:
     member = _present(transaction.view, command.node_id)
     if not member.leaves:
         raise Conflict(f"{member.name} does not leave")
-    _finish(transaction, member, transaction.view.nodes.get(member.id))
+    _finish(transaction, member, command.keeps_results)
     return ((member.name, "removed"),)
 
 
@@ -350,9 +350,9 @@ def _answers(node: Node | None) -> bool:
     return node is None or node.state not in (NodeState.SUSPECT, NodeState.DOWN)
 
 
-def _finish(transaction: Transaction, member: Member, node: Node | None) -> None:
-    if node is not None:
-        remove_node(transaction, node)
+def _finish(transaction: Transaction, member: Member, keeps_results: bool) -> None:
+    if (node := transaction.view.nodes.get(member.id)) is not None:
+        remove_node(transaction, node, keeps_results)
     _close(transaction, member)
 
 

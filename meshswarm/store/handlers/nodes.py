@@ -1,10 +1,15 @@
 """Carry out commands about nodes: remove nodes that are gone for good, and record events."""
 
+from collections.abc import Iterator
+
 from attrs import evolve
 
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.model.last_words import MAX_BYTES, MAX_LINES, LastWords
 from meshswarm.model.node import MAX_EVENTS, SICK, WELL, Node, NodeEvent, NodeRole, NodeState
+from meshswarm.model.service import RestartCondition, Service
+from meshswarm.model.task import DesiredState, Reason, Task, TaskState
+from meshswarm.model.volume import MountKind
 from meshswarm.store.handlers.volumes import forget_node_volumes
 from meshswarm.store.lookups.last_words import next_to_go
 from meshswarm.store.lookups.standby_prospects import sets_keeping
@@ -38,12 +43,12 @@ def forget_node(transaction: Transaction, command: ForgetNode) -> Effects:
             f"{node.name} is {node.state.value}, not down",
             hint=f"meshswarm node drain {node.name}, then stop meshswarm on that host",
         )
-    remove_node(transaction, node)
+    remove_node(transaction, node, command.keeps_results)
     return ((node.name, "removed"),)
 
 
-def remove_node(transaction: Transaction, node: Node) -> None:
-    """Delete a node and the rows of its tasks.
+def remove_node(transaction: Transaction, node: Node, keeps_results: bool = False) -> None:
+    """Delete a node and the rows of its tasks, except for the results that are to be kept.
 
     :raises Conflict: if one of these tasks is live and has volumes on the node, or if a volume
         set needs the node.
@@ -52,9 +57,46 @@ def remove_node(transaction: Transaction, node: Node) -> None:
         raise Conflict(reason.text, hint=reason.command or "try again then")
     refuse_live_volumes(transaction.view, node)
     forget_node_volumes(transaction, node)
+    results = list(_results_on(transaction.view, node)) if keeps_results else []
     for task in transaction.view.tasks_on(node.id):
         transaction.drop_task(task)
+    for task in results:
+        status = evolve(task.status, has_unnamed_volumes=False)
+        transaction.put_task(evolve(task, node_id=None, devices=(), addresses={}, status=status))
     transaction.drop_node(node.id)
+
+
+def _results_on(view: View, node: Node) -> Iterator[Task]:
+    """Yield the node's tasks without whose rows a job or a migration would run again.
+
+    A job's task that has not ended is lost, so that its restart policy decides what follows.
+    """
+    tasks = sorted(view.tasks_on(node.id), key=lambda x: (x.created_at_ms, x.is_live, x.id))
+    latest = {(task.service_id, task.slot): task for task in tasks}
+    for task in tasks:
+        service, status = view.services.get(task.service_id), task.status
+        if service is None or not task.slot or task.desired is DesiredState.REMOVE:
+            continue
+        if _prepares_data(view, service):
+            continue
+        if not service.spec.mode.is_job:
+            may_end = view.spec_of(task).task.restart.condition is not RestartCondition.ANY
+            is_latest = task is latest[task.service_id, task.slot]
+            if may_end and is_latest and status.state is TaskState.COMPLETE:
+                yield task
+        elif status.state.is_terminal:
+            yield task
+        else:
+            lost = evolve(status, state=TaskState.LOST, reason=Reason.NODE_DOWN)
+            message = f"node {node.name} was removed"
+            yield evolve(task, status=evolve(lost, message=message, since_ms=view.clock_ms))
+
+
+def _prepares_data(view: View, service: Service) -> bool:
+    """Return whether a service may fill a volume for others. That work can be gone with a node."""
+    kinds = {one.kind for one in service.spec.task.mounts if not one.read_only}
+    is_for_others = not service.spec.mode.is_job or service.spec.name in view.dependents
+    return is_for_others and not kinds.isdisjoint((MountKind.VOLUME, MountKind.BIND))
 
 
 def refuse_live_volumes(view: View, node: Node) -> None:

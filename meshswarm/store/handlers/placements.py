@@ -223,7 +223,8 @@ def _desired(view: View, command: SetDesired) -> Task:
         task = altered(task, grace_s=None)
     ending = task.ending if command.reason is Reason.NONE else command.reason
     status, is_live = task.status, command.desired <= DesiredState.RUNNING
-    if task.node_id is None and not (is_live and not status.state.is_terminal):
+    is_unplaced = task.node_id is None and status.started_at_ms is None
+    if is_unplaced and not (is_live and not status.state.is_terminal):
         status = TaskStatus(
             state=TaskState.SHUTDOWN,
             reason=Reason.STOPPED,

@@ -114,7 +114,7 @@ def step_pool(transaction: Transaction, command: StepPool) -> Effects:
     for one in command.state.nodes:
         old = before.get(one.name)
         if old is not None and old.phase is not one.phase:
-            _enter(transaction, pool, old, one.phase)
+            _enter(transaction, pool, old, one.phase, command.keeps_results)
     nodes = tuple(
         one if one.phase.is_coming else evolve(one, token_ids=()) for one in command.state.nodes
     )
@@ -122,7 +122,9 @@ def step_pool(transaction: Transaction, command: StepPool) -> Effects:
     return ()
 
 
-def _enter(transaction: Transaction, pool: NodePool, one: PoolNode, phase: PoolPhase) -> None:
+def _enter(
+    transaction: Transaction, pool: NodePool, one: PoolNode, phase: PoolPhase, keeps_results: bool
+) -> None:
     node = transaction.view.nodes.get(one.node_id) if one.node_id else None
     if not phase.is_coming:
         _revoke(transaction, one.token_ids)
@@ -133,7 +135,7 @@ def _enter(transaction: Transaction, pool: NodePool, one: PoolNode, phase: PoolP
         raise Conflict(f"{one.name} has to stay: {why}")
     if phase is PoolPhase.REMOVING:
         _refuse_working(transaction, one, one.node_id)
-        expel_worker(transaction, one.node_id)
+        expel_worker(transaction, one.node_id, keeps_results)
     elif phase is PoolPhase.DRAINING:
         _switch(transaction, one, Availability.ACTIVE, Availability.DRAIN)
     elif one.phase is PoolPhase.DRAINING:

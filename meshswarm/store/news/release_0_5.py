@@ -21,8 +21,9 @@ from meshswarm.store.commands import PutStack, RevertService, RollBackService, S
 from meshswarm.store.news.news import News
 from meshswarm.store.topics.backups import CloseRestore, EndHold, MarkOpened, RenewOpening
 from meshswarm.store.topics.docker_objects import PostService
-from meshswarm.store.topics.members import BeginAnew, RemoveMember
-from meshswarm.store.topics.nodes import ReportSymptoms, SetAilments
+from meshswarm.store.topics.members import BeginAnew, FinishRemoval, RemoveMember
+from meshswarm.store.topics.nodes import ForgetNode, ReportSymptoms, SetAilments
+from meshswarm.store.topics.pools import StepPool
 from meshswarm.store.topics.stack_revisions import RevertStack, RollBackStack
 from meshswarm.store.topics.standby import (
     BeginTakeover,
@@ -126,3 +127,8 @@ NEWS |= News(
 )
 NEWS |= News(attributes={NodeDescription: frozenset({"second_writers", "compose_doubles"})})
 NEWS |= News(attributes={RemoveMember: frozenset({"expels"}), Member: frozenset({"is_expelled"})})
+NEWS |= News(
+    attributes=dict.fromkeys(
+        (ForgetNode, RemoveMember, FinishRemoval, StepPool), frozenset({"keeps_results"})
+    )
+)

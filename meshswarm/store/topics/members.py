@@ -85,6 +85,8 @@ class RemoveMember:
     this only if those do not vote, as after a recovery."""
     expels: bool = False
     """Wait for new standby copies only during the grace, since the node's key may be stolen."""
+    keeps_results: bool = False
+    """As in `ForgetNode`."""
 
 
 @frozen(kw_only=True)
@@ -92,6 +94,8 @@ class FinishRemoval:
     """Complete the removal of a manager, which Raft has removed already."""
 
     node_id: NodeId
+    keeps_results: bool = False
+    """As in `ForgetNode`."""
 
 
 @frozen(kw_only=True)

@@ -15,6 +15,8 @@ class ForgetNode:
     """
 
     node_id: NodeId
+    keeps_results: bool = False
+    """Keep the rows of tasks that must not run again, without a node."""
 
 
 @frozen(kw_only=True)

@@ -33,6 +33,8 @@ class StepPool:
     version: Version
     state: PoolState
     events: tuple[PoolEvent, ...] = ()
+    keeps_results: bool = False
+    """As in `ForgetNode`."""
 
 
 @frozen(kw_only=True)

@@ -102,7 +102,8 @@ def _goes_forward(old: Task, new: Task) -> None:
             f"{new.name} goes back from {old.status.state.label} to {new.status.state.label}, "
             f"{old.desired.label} to {new.desired.label}"
         )
-    if old.node_id is not None and new.node_id != old.node_id:
+    is_result = new.node_id is None and new.status.state.is_terminal  # of a removed node
+    if old.node_id is not None and new.node_id != old.node_id and not is_result:
         raise Violation(f"{new.name} moves from {old.node_id} to {new.node_id}")
 
 

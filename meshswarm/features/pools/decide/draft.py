@@ -6,6 +6,7 @@ from meshswarm.formats.wording import span
 from meshswarm.model.node import Node
 from meshswarm.model.node_pool import MAX_TEXT, NodePool, PoolEvent, PoolNode, PoolPhase
 from meshswarm.store.topics.pools import StepPool
+from meshswarm.store.versions import WITH_KEPT_RESULTS, managers_know
 from meshswarm.store.view import View
 
 RETRY_MS, MAX_RETRY_MS = 10_000, 600_000
@@ -67,4 +68,10 @@ class Draft:
         if state == self.pool.state and not self._events:
             return None
         events = tuple(self._events)
-        return StepPool(name=self.pool.name, version=self.pool.version, state=state, events=events)
+        return StepPool(
+            name=self.pool.name,
+            version=self.pool.version,
+            state=state,
+            events=events,
+            keeps_results=managers_know(self.view, WITH_KEPT_RESULTS),
+        )

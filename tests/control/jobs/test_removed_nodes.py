@@ -1,0 +1,75 @@
+"""What has run to its end does not run again when its node is removed."""
+
+import pytest
+from attrs import evolve
+from immutables import Map
+
+from meshswarm.actions.nodes.members import removal_of
+from meshswarm.model.member import Member, MemberRole
+from meshswarm.model.node import NodeRole, NodeState
+from meshswarm.model.service import Mode, RestartCondition, RestartPolicy
+from meshswarm.model.task import DesiredState, TaskState
+from meshswarm.model.volume import Mount, MountKind
+from meshswarm.store.commands import CreateTask, SetDesired
+from meshswarm.store.feed import delta_of, follow
+from meshswarm.store.topics.nodes import ForgetNode
+from meshswarm.store.view import Table
+from tests.support.builders import commit, node, service, task, view
+from tests.support.deciding import decided, of_kind
+
+STAYING, GONE = node("n1"), node("n2", role=NodeRole.WORKER, state=NodeState.DOWN)
+ONCE = RestartPolicy(condition=RestartCondition.NONE)
+RETRIED = RestartPolicy(condition=RestartCondition.ON_FAILURE)
+DATA = (Mount(kind=MountKind.VOLUME, source="data", target="/data"),)
+JOB = Mode.REPLICATED_JOB
+
+
+def having(state, **fields):
+    work = service("work", **fields)
+    return view([STAYING, GONE], [work], [task(work, 1, GONE, state, ran_ms=10)])
+
+
+@pytest.mark.parametrize("is_member", [True, False])
+@pytest.mark.parametrize(
+    ("fields", "state", "runs_again"),
+    [
+        ({"mode": JOB}, TaskState.COMPLETE, False),
+        ({"mode": JOB, "restart": ONCE}, TaskState.FAILED, False),
+        ({"mode": JOB, "restart": ONCE}, TaskState.RUNNING, False),
+        ({"mode": JOB}, TaskState.RUNNING, True),
+        ({"restart": ONCE}, TaskState.COMPLETE, False),
+        ({"restart": ONCE}, TaskState.FAILED, True),
+        ({"restart": ONCE, "mounts": DATA}, TaskState.COMPLETE, True),
+        ({"mode": JOB, "mounts": DATA}, TaskState.COMPLETE, False),
+        ({"restart": RETRIED}, TaskState.COMPLETE, False),
+        ({"restart": RETRIED}, TaskState.FAILED, True),
+        ({"restart": ONCE}, TaskState.RUNNING, True),
+        ({}, TaskState.COMPLETE, True),
+    ],
+)
+def test_only_unfinished_work_starts_elsewhere(fields, state, runs_again, is_member):
+    before = having(state, **fields)
+    if is_member:
+        member = Member(id=GONE.id, name=GONE.name, role=MemberRole.WORKER, public_key=b"")
+        before = evolve(before, members=Map({GONE.id: member}))
+
+    after = commit(before, removal_of(before, GONE.id, force=False)).view
+
+    assert ([STAYING.id], []) == (list(after.nodes), after.tasks_on(GONE.id))
+    assert runs_again == bool(of_kind(decided(after), CreateTask))
+
+
+def test_a_removal_in_an_old_log_still_deletes_all_tasks():
+    before = having(TaskState.COMPLETE, mode=JOB)
+    assert not commit(before, ForgetNode(node_id=GONE.id)).view.tasks
+
+
+def test_a_kept_result_reaches_watchers_and_outlasts_a_stop():
+    before = having(TaskState.COMPLETE, restart=ONCE)
+    after = commit(before, removal_of(before, GONE.id, force=False)).view
+    (key,) = after.tasks
+
+    copy = follow(before, delta_of(after, [(Table.TASKS, key)], frozenset(Table)))
+    assert (after.tasks, []) == (copy.tasks, copy.tasks_on(GONE.id))
+    stopped = commit(after, SetDesired(task_id=key, desired=DesiredState.SHUTDOWN)).view
+    assert TaskState.COMPLETE is stopped.tasks[key].status.state
