@@ -1,4 +1,4 @@
-"""What has run to its end does not run again when its node is removed."""
+"""Finished jobs and migrations do not run again when their node is removed."""
 
 import pytest
 from attrs import evolve
