@@ -16,7 +16,7 @@ from meshswarm.api import connections, tcp_port, tls
 from meshswarm.api import connections as parsing
 from meshswarm.cluster.clients.http_authority import Authority, new_key, private_pem, public_pem
 from tests.support.http_api import free_address, on_socket, serving
-from tests.support.managers import OPS_PEER, Managers, idle_service, managers, until
+from tests.support.managers import OPS_PEER, Managers, idle_service, managers
 from tests.support.patience import PATIENCE_S
 
 
@@ -34,8 +34,7 @@ async def status(address: str, context: ssl.SSLContext, path: str = "/ui/", **mo
 
 
 async def certificate_of_ops(cluster: Managers, folder: Path) -> Path:
-    leader = await cluster.leads()
-    await until(lambda: OPS_PEER.id in leader.manager_node.driver.feed.view.members)
+    await cluster.leads()
     assert 0 == await cluster.command("client", "certificate", "ops", str(folder))
     return folder / "ca.pem"
 

@@ -27,8 +27,8 @@ def source_spec(*stacks, url="http://127.0.0.1/repo.git", **fields):
 
 
 class Following:
-    def __init__(self, cluster, server, cache):
-        self.cluster, self.server, self.cache = cluster, server, cache
+    def __init__(self, cluster, server, cache, children):
+        self.cluster, self.server, self.cache, self.children = cluster, server, cache, children
         self.manager = cluster.members[0]
 
     @property
@@ -67,8 +67,7 @@ async def following(tmp_path, clients=(OPS_PEER,)):
         async with managers(tmp_path, 1, clients=clients) as cluster, asyncio.TaskGroup() as tasks:
             leader = await cluster.leads()
             node, cache = leader.manager_node, tmp_path / "git-cache"
-            keeper = tasks.create_task(
-                GitKeeper(node, Children(node, leader.endpoint), cache).run()
-            )
-            yield Following(cluster, server, cache)
+            children = Children(node, leader.endpoint)
+            keeper = tasks.create_task(GitKeeper(node, children, cache).run())
+            yield Following(cluster, server, cache, children)
             keeper.cancel()

@@ -53,7 +53,7 @@ def settings_of(manager: Manager, data_dir: Path, **http: Any) -> settings.Setti
 @asynccontextmanager
 async def serving(manager: Manager, **http: Any) -> AsyncIterator[Backend]:
     """Run the HTTP server of this manager. Its socket is `backend.settings.http_socket`."""
-    await until(lambda: manager.manager_node is not None)
+    await until(manager.has_members)
     with tempfile.TemporaryDirectory(prefix="http-") as folder:  # a socket's path must be short
         own = settings_of(manager, Path(folder), **http)
         backend = Backend(own, manager.manager_node, manager.endpoint)

@@ -27,7 +27,7 @@ from meshswarm.node.leader_features import serve_features
 from meshswarm.store.commands import Command, PutService, encode_command
 from meshswarm.store.log_entry import Request
 from meshswarm.store.outcome import Outcome
-from meshswarm.store.view import View
+from meshswarm.store.view import Table, View
 from tests.support.patience import PATIENCE_S
 
 T = TypeVar("T")
@@ -94,6 +94,18 @@ class Manager:
             self.manager_node is not None
             and self.manager_node.driver.core.status().leader is not None
         )
+
+    def has_members(self) -> bool:
+        """Return whether its state names the members. If not, urge the leader to write them.
+
+        A new cluster's leader takes up to a second for that. The entry would then come before,
+        during or after a test, depending on the speed of the machine.
+        """
+        if self.manager_node and self.keys.id in self.manager_node.driver.feed.view.members:
+            return True
+        if (leader := self._cluster.leader) is not None:
+            leader.manager_node.driver.feed.wake(Table.MEMBERS)
+        return False
 
     async def run(self) -> None:
         self._starts += 1
@@ -223,8 +235,8 @@ class Managers:
         return leaders[0] if len(leaders) == 1 else None
 
     async def leads(self, *, not_: Manager | None = None) -> Manager:
-        """The leader, as soon as there is one (other than `not_`)."""
-        await until(lambda: self.leader is not None and self.leader is not not_)
+        """The leader, as soon as there is one (other than `not_`) that has written the members."""
+        await until(lambda: self.leader not in (None, not_) and self.leader.has_members())
         assert self.leader is not None
         return self.leader
 

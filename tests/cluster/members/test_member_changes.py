@@ -156,7 +156,6 @@ async def registered(cluster: Managers) -> Manager:
 async def test_a_new_manager_learns_then_votes_and_all_know_it(tmp_path: Path) -> None:
     async with managers(tmp_path, 1) as cluster:
         first = await cluster.leads()
-        await until(lambda: len(first.manager_node.driver.feed.view.members) == 1)
         await first.propose(idle_service("before"))
         second = await join(cluster, "n2")
         third = await join(cluster, "n3")
@@ -289,7 +288,6 @@ def peer_of(name: str) -> Peer:
 async def test_a_manager_that_has_caught_up_trusts_its_own_state_again(tmp_path: Path):
     async with managers(tmp_path, 1) as cluster:
         leader = await cluster.leads()
-        await until(lambda: len(leader.manager_node.driver.feed.view.members) == 1)
         view, membership = leader.manager_node.driver.feed.view, leader.manager_node._membership
         leader.manager_node.learn_managers([leader.peer], (view.term, view.index + 5))
         assert membership.is_behind

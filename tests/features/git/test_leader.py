@@ -4,7 +4,6 @@ import asyncio
 import os
 import re
 import shutil
-from unittest import mock
 
 import pytest
 
@@ -56,15 +55,14 @@ async def test_a_commit_deploys_only_the_stacks_that_differ(tmp_path):
 @pytest.mark.parametrize("number", [30, pytest.param(1_000, marks=pytest.mark.long)])
 async def test_polls_without_a_change_write_nothing(tmp_path, monkeypatch, number):
     monkeypatch.setattr(sources, "MIN_POLL_S", 0)
+    monkeypatch.setattr(children, "MAX_DEPLOYS", 1)
 
     async def assert_quiet(times):
-        proposals = git.manager.manager_node.proposals
-        with mock.patch.object(proposals, "append", wraps=proposals.append) as append:
-            for _ in range(times):
-                await until(lambda seen=git.server.requests: git.server.requests > seen)
-        # On a busy machine, the deploying child repeats its request, which changes nothing.
-        assert [] == [one for one in append.call_args_list if one.args[2] != git.source.client]
-        assert append.call_count < 5
+        async with git.children.turn(pytest.fail):  # so the deploying child has ended
+            index = (await git.manager.read()).index
+        for _ in range(times):
+            await until(lambda seen=git.server.requests: git.server.requests > seen)
+        assert git.view.index == index
 
     async with following(tmp_path) as git:
         git.server.commit({SHOP: idle_stack()})
