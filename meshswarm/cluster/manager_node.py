@@ -207,6 +207,7 @@ class ManagerNode:
             self.status,
             self.encryption,
             self.identity.name,
+            self._changes.imported,
         )
         self.http_access = HttpAccess(
             self.driver.feed, self.proposals, self.encryption, self._endpoint

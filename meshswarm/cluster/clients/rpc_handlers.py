@@ -5,7 +5,7 @@ that need an agent through `relay`.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import aclosing
 
 from meshswarm.answers import FileRow
@@ -111,6 +111,7 @@ class RpcHandlers:
         status: Callable[[], dict[str, object]],
         encryption: SecretEncryption,
         name: str,
+        imported: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         self._driver = driver
         self._proposals = proposals
@@ -120,6 +121,7 @@ class RpcHandlers:
         self._encryption = encryption
         self._turns = driver.feed.turns
         self._name = name
+        self._imported = imported
         endpoint.set_needs(NEEDS)
         self._reports = Batching[tuple[bytes, str], Outcome](
             self._submit_reports,
@@ -226,10 +228,17 @@ class RpcHandlers:
 
     # --- views --------------------------------------------------------------------------------
 
+    async def _current(self, tables: frozenset[Table]) -> View:
+        """Return a view in which these tables are up to date. Raises `Unavailable`."""
+        await self._proposals.read()
+        if Table.MEMBERS in tables and self._imported is not None:
+            await self._imported()
+        return self._driver.feed.view
+
     async def _read(self, request: Request) -> Reply:
         """Return a copy of the tables, or tell a client that can stream a large one to do so."""
         tables = visible(request.peer, _tables(request.body))
-        view = _view_for(request, await self._proposals.read(), tables)
+        view = _view_for(request, await self._current(tables), tables)
         can_stream = isinstance(request.body, dict) and request.body.get("can_stream") is True
         if can_stream and Table.TASKS in tables and len(view.tasks) > MAX_READ_TASKS:
             return Reply({"stream": True})
@@ -274,7 +283,7 @@ class RpcHandlers:
     async def _watch(self, request: Request) -> AsyncIterator[Chunk]:
         """Stream a copy of the tables, then deltas. A watcher that lags gets a new copy."""
         tables = visible(request.peer, _tables(request.body))
-        await self._proposals.read()
+        await self._current(tables)
         with self._driver.feed.watching(tables) as watch:
             while True:
                 await watch.wait()

@@ -8,6 +8,7 @@ the state at every step, so a new leader continues where the last one stopped.
 import asyncio
 import logging
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 
 from meshswarm.cluster.consensus.driver import Driver
 from meshswarm.cluster.consensus.proposals import Proposals
@@ -40,6 +41,10 @@ TOGETHER_S = 0.02
 
 REST_S = 1.0
 """The time between two looks at members that are as they should be."""
+
+IMPORT_S = 2 * REST_S
+"""How long after an election reads wait for the peers of the settings file. These may never come:
+the leader may have another file, and the state refuses a name that is taken."""
 
 COPIES_MS = 3_600_000
 """How long a leaving node waits at most until other nodes have replaced its standby copies."""
@@ -156,6 +161,25 @@ class MemberChanges:
         """After how much time dead workers are forgotten; 0 for never."""
         self._proposed: dict[Simple, float] = {}
         """When each command was proposed last."""
+        self._import_due_s = 0.0
+        driver.on_role_change(self._expect_import)
+
+    def _expect_import(self) -> None:
+        self._import_due_s = asyncio.get_running_loop().time() + IMPORT_S
+
+    async def imported(self) -> None:
+        """Wait until a new leader has added the peers of the settings file, or has had its time.
+
+        Otherwise a client would be told that these nodes and clients do not exist.
+        """
+        feed, now = self._driver.feed, asyncio.get_running_loop().time
+        if now() >= self._import_due_s or not self._membership.unknown_to(feed.view.members):
+            return
+        feed.wake(Table.MEMBERS)  # if this manager leads, it adds them now
+        with feed.watching(frozenset({Table.MEMBERS})) as watch, suppress(TimeoutError):
+            async with asyncio.timeout_at(self._import_due_s):
+                while self._membership.unknown_to(watch.take()[0].members):
+                    await watch.wait()
 
     async def run(self) -> None:
         """Work until cancelled."""
