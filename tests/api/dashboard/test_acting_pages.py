@@ -138,6 +138,7 @@ async def test_deploy_shows_faults_then_the_plan_then_its_progress(dev, chromium
 
         await file.press("Enter")
         await expect(answer).to_have_text("No service would change. edge is as the file says.")
+        await page.evaluate("() => { window.fetch = () => new Promise(() => {}) }")  # no new plan
         await file.press("Enter")
         assert await page.is_disabled("#go"), "the plan on show is that of another text"
     dev.run("stack", "rm", "edge", "--detach")
