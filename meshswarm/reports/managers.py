@@ -13,6 +13,11 @@ from meshswarm.formats.wording import listed
 from meshswarm.formats.wording import size as size
 from meshswarm.ids import NodeId
 
+ALL_ANSWER = (
+    "all managers answer, so an election may be under way; if this lasts, check their disks and "
+    "the links between them: meshswarm help operations"
+)
+
 
 @frozen(kw_only=True)
 class Votes:
@@ -52,6 +57,12 @@ def votes_of(answers: Iterable[Answer]) -> Votes:
     return Votes.counted_by(leader_of(answers), said)
 
 
+def may_elect(answers: Sequence[Answer]) -> bool:
+    """Return whether no leader has answered, but enough managers to elect one."""
+    able = sum(one.status is not None and one.status.raft_state != LOCKED for one in answers)
+    return leader_of(answers) is None and 2 * able > len(answers)
+
+
 def without_leader(answers: Sequence[Answer]) -> tuple[str, str]:
     """Return why no leader answered, or who leads according to the others, and what helps."""
     said = [answer.status for answer in answers if answer.status is not None]
@@ -61,7 +72,8 @@ def without_leader(answers: Sequence[Answer]) -> tuple[str, str]:
         wait = "waits for its" if len(locked) == 1 else "wait for the"
         what = f"no manager leads: {listed(locked)} {wait} unlock key"
         return what, "meshswarm cluster unlock"
-    if said and not any(status.last_index for status in said):
+    are_all = len(said) == len(answers) > 0 and all(len(one.voters) <= len(said) for one in said)
+    if said and not are_all and not any(status.last_index for status in said):
         missing = [answer.name for answer in answers if answer.status is None]
         left = f", and {', '.join(missing)} did not answer" if missing else ""
         return (
@@ -74,7 +86,7 @@ def without_leader(answers: Sequence[Answer]) -> tuple[str, str]:
         return (
             "no manager leads: changes are refused until a majority of the managers can reach "
             "each other",
-            NO_QUORUM,
+            ALL_ANSWER if are_all else NO_QUORUM,
         )
     newest = max(heard, key=lambda status: status.term)
     return (

@@ -1,5 +1,7 @@
 """`meshswarm status`: say in a few lines whether all is well."""
 
+import asyncio
+import time
 from collections.abc import Iterator, Mapping, Sequence
 
 import typer
@@ -25,12 +27,17 @@ from meshswarm.model.task import TaskState
 from meshswarm.model.vitals import UPDATE, Requests
 from meshswarm.network.endpoints import network_problems
 from meshswarm.pacing.wall_clock import now_ms
-from meshswarm.reports.managers import differences
+from meshswarm.reports.managers import differences, may_elect
 from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.lookups.vitals import image_problem, new_digest
 from meshswarm.store.view import View
 
 MOST_TOLD = 10
+
+ELECTION_S, LOOK_S = 3.0, 0.1
+"""How long to wait for an election, and the pause between two looks at it."""
+
+UNKNOWN = "it is unknown whether all is well, since the state could not be read; try again"
 
 
 def status(ctx: typer.Context, output: Output = None) -> None:
@@ -49,11 +56,17 @@ def status(ctx: typer.Context, output: Output = None) -> None:
     for line in lines:
         say(line)
     commands.status(ctx, output)
+    if not lines and options.format is Format.TABLE:  # a manager leads after all
+        say(UNKNOWN)
 
 
 async def _look(client: Client) -> list[str]:
     """Return the summary; nothing without a leader, which `cluster status` explains."""
     answers = await client.statuses()
+    deadline = time.monotonic() + ELECTION_S
+    while may_elect(answers) and time.monotonic() < deadline:
+        await asyncio.sleep(LOOK_S)
+        answers = await client.statuses()
     if leader_of(answers) is None:
         return []
     try:
