@@ -179,15 +179,6 @@ class ManagerNode:
         """Create the parts that let nodes join, change their roles, and leave."""
         membership, endpoint = self._membership, self._endpoint
         Rosters(membership, endpoint)
-        self._joining = Joining(
-            self.identity.cluster_id,
-            self.identity.cluster_name,
-            self.driver,
-            self.proposals,
-            membership,
-            endpoint,
-        )
-        Reachability(membership, endpoint)
         self._changes = MemberChanges(
             self.driver,
             self.proposals,
@@ -195,6 +186,16 @@ class ManagerNode:
             self._settings.liveness,
             self._settings.forget_ms,
         )
+        self._joining = Joining(
+            self.identity.cluster_id,
+            self.identity.cluster_name,
+            self.driver,
+            self.proposals,
+            membership,
+            endpoint,
+            self._changes.imported,
+        )
+        Reachability(membership, endpoint)
 
     def _answer_clients(self) -> None:
         """Handle the calls of clients, and of managers on their behalf."""

@@ -18,7 +18,12 @@ EXPLAINED = {
     "store": "The disk of the replicated log.",
     "log": "What the node writes about itself.",
     "peers": "One table for each node of the cluster. The list is the same on every node.",
-    "clients": "One table for each key that may use the cluster, the same on every manager.",
+    "clients": (
+        "One table for each key that may use the cluster, the same on every manager. The leader "
+        "adds the new keys of its own file to the cluster, so restart all managers. After that, "
+        "changing or deleting a table has no effect: use `meshswarm client add NAME --role view "
+        "--key KEY` or `meshswarm client revoke NAME`."
+    ),
 }
 
 

@@ -40,6 +40,7 @@ REACH_S = 5.0
 
 async def add_member(client: Client, member: NewMember) -> None:
     """Let a node into the cluster without a token. Raises `Conflict` if it is refused."""
+    await client.read(Table.MEMBERS)  # in a new cluster, this waits until the names are taken
     for _, effect in (await client.propose(ImportMembers(members=(member,)))).effects:
         if effect != "added":
             raise Conflict(effect.removeprefix("refused: "), hint="meshswarm node ls")

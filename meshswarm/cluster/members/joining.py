@@ -3,6 +3,7 @@
 import asyncio
 import hmac
 import logging
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -43,12 +44,14 @@ class Joining:
         proposals: Proposals,
         membership: Membership,
         endpoint: Endpoint,
+        imported: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         self._cluster_id, self._cluster_name = cluster_id, cluster_name
         self._driver = driver
         self._proposals = proposals
         self._membership = membership
         self._endpoint = endpoint
+        self._imported = imported
         self._entry_ms = -1
         """The log time of the last entry that `admit` has seen."""
         self._entry_seen_ms = 0
@@ -113,6 +116,8 @@ class Joining:
             public_key=request.peer.public_key,
             address=asked.address,
         )
+        if self._imported is not None:
+            await self._imported()
         await self._proposals.propose(JoinCluster(token_id=token.id, member=member))
         log.info("%s joined the cluster with token %s", asked.name, token.id)
         answer = JoinAnswer(

@@ -44,7 +44,7 @@ REST_S = 1.0
 
 IMPORT_S = 2 * REST_S
 """How long after an election reads wait for the peers of the settings file. These may never come:
-the leader may have another file, and the state refuses a name that is taken."""
+the leader may have another file, and the state refuses an address that is taken."""
 
 COPIES_MS = 3_600_000
 """How long a leaving node waits at most until other nodes have replaced its standby copies."""
@@ -161,6 +161,7 @@ class MemberChanges:
         """After how much time dead workers are forgotten; 0 for never."""
         self._proposed: dict[Simple, float] = {}
         """When each command was proposed last."""
+        self._overruled: set[str] = set()
         self._import_due_s = 0.0
         driver.on_role_change(self._expect_import)
 
@@ -170,15 +171,16 @@ class MemberChanges:
     async def imported(self) -> None:
         """Wait until a new leader has added the peers of the settings file, or has had its time.
 
-        Otherwise a client would be told that these nodes and clients do not exist.
+        Otherwise a client would be told that these nodes and clients do not exist, and a newcomer
+        could take one of their names.
         """
         feed, now = self._driver.feed, asyncio.get_running_loop().time
-        if now() >= self._import_due_s or not self._membership.unknown_to(feed.view.members):
+        if now() >= self._import_due_s or not self._membership.lacks_peers(feed.view.members):
             return
         feed.wake(Table.MEMBERS)  # if this manager leads, it adds them now
         with feed.watching(frozenset({Table.MEMBERS})) as watch, suppress(TimeoutError):
             async with asyncio.timeout_at(self._import_due_s):
-                while self._membership.unknown_to(watch.take()[0].members):
+                while self._membership.lacks_peers(watch.take()[0].members):
                     await watch.wait()
 
     async def run(self) -> None:
@@ -201,6 +203,7 @@ class MemberChanges:
     async def _step(self) -> bool:
         """Do the next thing. Returns whether there may be more to do."""
         view, conf = self._driver.feed.view, self._driver.core.status().conf
+        self._warn_of_overruled(view)
         unknown = self._membership.unknown_to(view.members)
         if unknown:
             rows = tuple(
@@ -229,6 +232,17 @@ class MemberChanges:
             if await self._change(change):
                 break
         return bool(wanted)
+
+    def _warn_of_overruled(self, view: View) -> None:
+        """Say once that a client's rights in the settings file have no effect."""
+        told, self._overruled = self._overruled, self._membership.overruled_by(view.members)
+        for name in sorted(self._overruled - told):
+            log.warning(
+                "the rights of client %s in the settings file have no effect, since the cluster "
+                "remembers others; to change those: meshswarm client add %s --role ROLE --key KEY",
+                name,
+                name,
+            )
 
     async def _propose(self, command: Simple) -> None:
         """Append the command, but not again within `AGAIN_S`: the state may refuse it."""

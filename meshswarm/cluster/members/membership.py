@@ -209,6 +209,17 @@ class Membership:
         unknown = (peer for peer in peers if peer.id not in members)
         return sorted(unknown, key=lambda peer: peer.name)
 
+    def lacks_peers(self, members: Mapping[NodeId, Member]) -> bool:
+        """Return whether the state lacks a configured peer whose name is free."""
+        taken = {one.name for one in members.values() if not one.is_removed}
+        return any(peer.name not in taken for peer in self.unknown_to(members))
+
+    def overruled_by(self, members: Mapping[NodeId, Member]) -> set[str]:
+        """Return the names of the configured clients that have other rights in the state."""
+        clients = (peer for peer in self._configured if peer.role is PeerRole.CLIENT)
+        pairs = ((peer, members[peer.id]) for peer in clients if peer.id in members)
+        return {row.name for peer, row in pairs if not row.is_removed and row.access != peer.access}
+
     def _peer(self, member: Member, *, is_in_raft: bool) -> Peer | None:
         """Return the member as a peer; None if its row cannot be used.
 
