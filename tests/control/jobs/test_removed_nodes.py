@@ -5,17 +5,22 @@ from attrs import evolve
 from immutables import Map
 
 from meshswarm.actions.nodes.members import removal_of
+from meshswarm.ids import node_id_of
 from meshswarm.model.member import Member, MemberRole
 from meshswarm.model.node import NodeRole, NodeState
+from meshswarm.model.node_pool import PoolPhase
 from meshswarm.model.service import Mode, RestartCondition, RestartPolicy
 from meshswarm.model.task import DesiredState, TaskState
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.commands import CreateTask, SetDesired
 from meshswarm.store.feed import delta_of, follow
+from meshswarm.store.topics.members import BeginAnew, FinishRemoval, NewMember
 from meshswarm.store.topics.nodes import ForgetNode
+from meshswarm.store.topics.pools import StepPool
 from meshswarm.store.view import Table
 from tests.support.builders import commit, node, service, task, view
 from tests.support.deciding import decided, of_kind
+from tests.support.pool_world import grown
 
 STAYING, GONE = node("n1"), node("n2", role=NodeRole.WORKER, state=NodeState.DOWN)
 ONCE = RestartPolicy(condition=RestartCondition.NONE)
@@ -73,3 +78,34 @@ def test_a_kept_result_reaches_watchers_and_outlasts_a_stop():
     assert (after.tasks, []) == (copy.tasks, copy.tasks_on(GONE.id))
     stopped = commit(after, SetDesired(task_id=key, desired=DesiredState.SHUTDOWN)).view
     assert TaskState.COMPLETE is stopped.tasks[key].status.state
+
+
+def after_leaving(before):
+    fields = {"role": MemberRole.WORKER, "public_key": b"", "leaves_by_ms": 1}
+    before = evolve(before, members=Map({GONE.id: Member(id=GONE.id, name=GONE.name, **fields)}))
+    return before, FinishRemoval(node_id=GONE.id)
+
+
+def in_a_pool(before):
+    pool = grown(4).pool
+    row = evolve(pool.state.nodes[0], name=GONE.name, node_id=GONE.id)
+    pool = evolve(pool, state=evolve(pool.state, nodes=(row,)))
+    member = Member(id=GONE.id, name=GONE.name, role=MemberRole.WORKER, public_key=b"")
+    before = evolve(before, members=Map({GONE.id: member}), node_pools=Map({pool.name: pool}))
+    state = evolve(pool.state, nodes=(evolve(row, phase=PoolPhase.REMOVING),))
+    return before, StepPool(name=pool.name, version=pool.version, state=state)
+
+
+def after_a_restore(before):
+    key = b"new".ljust(40, b"x")
+    new = NewMember(id=node_id_of(key), name="n1", role=MemberRole.MANAGER, public_key=key)
+    return commit(before, BeginAnew(manager=new)).view, ForgetNode(node_id=GONE.id)
+
+
+@pytest.mark.parametrize("keeps_results", [True, False])
+@pytest.mark.parametrize("way", [after_leaving, in_a_pool, after_a_restore])
+def test_each_way_out_of_the_cluster_can_keep_a_finished_job(way, keeps_results):
+    before, removal = way(having(TaskState.COMPLETE, mode=JOB))
+    after = commit(before, evolve(removal, keeps_results=keeps_results)).view
+    assert GONE.id not in after.nodes
+    assert keeps_results != bool(of_kind(decided(after), CreateTask))
