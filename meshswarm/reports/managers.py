@@ -72,7 +72,8 @@ def without_leader(answers: Sequence[Answer]) -> tuple[str, str]:
         wait = "waits for its" if len(locked) == 1 else "wait for the"
         what = f"no manager leads: {listed(locked)} {wait} unlock key"
         return what, "meshswarm cluster unlock"
-    are_all = len(said) == len(answers) > 0 and all(len(one.voters) <= len(said) for one in said)
+    voters = max((len(status.voters) for status in said), default=0)  # early releases name none
+    are_all = 0 < voters <= len(said) == len(answers)
     if said and not are_all and not any(status.last_index for status in said):
         missing = [answer.name for answer in answers if answer.status is None]
         left = f", and {', '.join(missing)} did not answer" if missing else ""

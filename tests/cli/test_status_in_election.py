@@ -11,18 +11,20 @@ from meshswarm.errors import NO_QUORUM, Unavailable
 from meshswarm.reports.managers import ALL_ANSWER, may_elect, without_leader
 from tests.support.fake_cluster import FakeClient, cluster_of, managers
 
+
+def reporting(answers, **fields):
+    return [evolve(one, status=evolve(one.status, **fields)) for one in answers]
+
+
 NAMES = ("n1", "n2", "n3")
-ELECTING, LED = managers(*NAMES, leader=None), managers(*NAMES, leader="n1")
+ELECTING = reporting(managers(*NAMES, leader=None), voters={f"id{name}": name for name in NAMES})
+LED = managers(*NAMES, leader="n1")
 
 
 def status_after(*answers):
     client = FakeClient(cluster_of(*NAMES))
     client.statuses = mock.AsyncMock(side_effect=answers)
     return main(["status"], client.connect)
-
-
-def reporting(answers, **fields):
-    return [evolve(one, status=evolve(one.status, **fields)) for one in answers]
 
 
 def test_status_waits_for_the_election(capsys, monkeypatch):
@@ -51,5 +53,5 @@ def test_a_minority_is_told_at_once_to_start_the_others():
 
 
 def test_managers_that_the_client_does_not_know_may_be_missing():
-    known = reporting(ELECTING[:1], voters={f"id{name}": name for name in NAMES})
-    assert NO_QUORUM == without_leader(known)[1]
+    assert NO_QUORUM == without_leader(ELECTING[:1])[1]
+    assert NO_QUORUM == without_leader(reporting(ELECTING[:1], voters={}))[1]

@@ -239,7 +239,8 @@ class MemberChanges:
         for name in sorted(self._overruled - told):
             log.warning(
                 "the rights of client %s in the settings file have no effect, since the cluster "
-                "remembers others; to change those: meshswarm client add %s --role ROLE --key KEY",
+                "remembers others; correct the file, or change those: meshswarm client add %s "
+                "--role ROLE --key KEY, with --stack for each stack to which it is limited",
                 name,
                 name,
             )

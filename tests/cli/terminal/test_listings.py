@@ -233,7 +233,7 @@ def test_cluster_status_without_a_leader_is_shown_and_exits_with_7(
     out, err = capsys.readouterr()
     assert "Follower" in out
     assert "no manager leads" in err
-    assert "all managers answer, so an election may be under way" in err
+    assert "only if most managers are lost for good, with their disks:" in err
 
 
 def test_cluster_status_says_whom_a_new_cluster_waits_for(

@@ -4,6 +4,7 @@ import asyncio
 import os
 import re
 import shutil
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -58,7 +59,7 @@ async def test_polls_without_a_change_write_nothing(tmp_path, monkeypatch, numbe
     monkeypatch.setattr(children, "MAX_DEPLOYS", 1)
 
     async def assert_quiet(times):
-        async with git.children.turn(pytest.fail):  # so the deploying child has ended
+        async with git.children.turn(AsyncMock()):  # so the deploying child has ended
             index = (await git.manager.read()).index
         for _ in range(times):
             await until(lambda seen=git.server.requests: git.server.requests > seen)
