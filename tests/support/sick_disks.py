@@ -23,6 +23,8 @@ class SickDisk:
         self._works.set()
         self._is_broken = self._is_full = False
         self.commits_tried = 0
+        self.failed_syncs: list[int] = []
+        """The value of `commits_tried` at each sync that failed."""
         journal.disk.pace.note(STALL_MS)  # It is known to be sick: no event loop waits for it.
         self._write, self._sync = log._write, log._sync
         log._write = self._written
@@ -39,6 +41,7 @@ class SickDisk:
     def _synced(self, descriptor: int) -> None:
         self._works.wait()
         if self._is_broken:
+            self.failed_syncs.append(self.commits_tried)
             raise SyncFailed(errno.EIO, os.strerror(errno.EIO))
         self._sync(descriptor)
 

@@ -236,7 +236,7 @@ async def test_a_failed_sync_ends_the_node_and_is_never_tried_again(tmp_path: Pa
         disk.break_()
         await _propose(leader, "after")
         await until(lambda: victim.manager_node is None)
-        assert 1 == disk.commits_tried
+        assert [disk.commits_tried] == disk.failed_syncs, "one sync fails, and no write follows"
         failures = victim.failure
         assert isinstance(failures, ExceptionGroup | Corrupt)
         assert "Input/output error" in repr(failures)
