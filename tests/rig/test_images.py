@@ -16,6 +16,7 @@ from meshswarm.cli.contexts.connection import connect
 from meshswarm.cli.main import main
 from meshswarm.model.image_messages import DAMAGED, TIDY
 from meshswarm.store.lookups.images import engine_nodes
+from tests.support.damage import flipped
 from tests.support.dev import eventually
 from tests.support.images import blob_of, put, saved, tar_of
 from tests.support.seeds import sampled
@@ -202,7 +203,7 @@ def test_a_layer_that_decayed_on_both_keepers_comes_from_an_engine(user):
     data = layer(MB)
     user.push("rot:1", [data], "--node a")
     for host in "ab":
-        user.file(host, data).write_bytes(data[:-1] + b"!")
+        user.file(host, data).write_bytes(flipped(data, -1))
     user.run("image push rot:1 --from a")
     assert user.having("rot:1") == "abc"
     assert data == user.file("c", data).read_bytes()

@@ -29,6 +29,7 @@ from tests.cluster.journal.journal_world import (
     snapshot,
     written,
 )
+from tests.support.damage import flipped
 
 Capture = pytest.CaptureFixture[str]
 Tree = dict[str, tuple[object, ...]]
@@ -180,7 +181,7 @@ def test_what_is_damaged_is_named_with_what_to_do(left: Path) -> None:
 
 def test_a_damaged_snapshot_is_a_fault_only_where_it_is_needed(left: Path) -> None:
     snapshot_file = left / "snapshot-8-2"
-    snapshot_file.write_bytes(snapshot_file.read_bytes()[:-1] + b"?")
+    snapshot_file.write_bytes(flipped(snapshot_file.read_bytes(), -1))
     report = looked_at(left)
     assert [False] == [file.is_readable for file in report.snapshots]
     assert "no readable snapshot reaches the log, which begins at 6" == report.faults[-1]

@@ -34,6 +34,7 @@ from tests.cluster.journal.journal_world import (
     write_number,
     written,
 )
+from tests.support.damage import flipped
 from tests.support.managers import until
 from tests.support.power_cuts import Disk, Image
 
@@ -248,7 +249,7 @@ def test_killed_or_without_power_while_damage_is_put_right_it_is_not_forgotten(
     whole = lived(memory / "raft", Life.live)
     name = segment_name(segment_numbers(whole.directory)[1]) if what == "log" else "journal.mark"
     data = (whole.directory / name).read_bytes()
-    (whole.directory / name).write_bytes(data[:200] + b"?" + data[201:] if what == "log" else b"?")
+    (whole.directory / name).write_bytes(flipped(data, 200) if what == "log" else b"?")
     life = Life(whole.directory)
     life.disk.settle()
     with life.disk.watched():

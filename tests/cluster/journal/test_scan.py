@@ -36,6 +36,7 @@ from meshswarm.formats.encryption.data_keys import DataKey, KeyRing
 from meshswarm.ids import ClusterId, Index, NodeId, Term
 from meshswarm.raft.types import Entry, EntryKind, HardState
 from tests.cluster.journal.journal_world import CLUSTER, CONF, NODE, entries, hard_state
+from tests.support.damage import flipped
 
 IDENTITY = Identity(CLUSTER, NODE, CONF)
 SEGMENT = 1_024
@@ -188,7 +189,7 @@ def test_a_commit_in_place_of_a_torn_one_is_the_only_one(three: Path, tmp_path: 
     data, (start, end) = path.read_bytes(), spans(path)[-1]
     whole = last_counter(directory)
     for torn in (start + 8, (start + end) // 2, end - 1):
-        path.write_bytes(data[:torn] + b"?" + data[torn + 1 :])
+        path.write_bytes(flipped(data, torn))
         log = Log(directory, examined(directory))
         log.append(head_after(whole), head_bytes(head_after(whole)), entries(whole, whole, size=10))
         log.close()
@@ -334,7 +335,7 @@ def test_no_content_is_taken_for_a_record(three: Path, tmp_path: Path) -> None:
     if path.name == "log-1":
         data = path.read_bytes()
         at = data.index(forged)
-        path.write_bytes(data[: at - 1] + b"?" + data[at:])
+        path.write_bytes(flipped(data, at - 1))
         contents = examined(directory)
         assert ((), head_after(2)) == (contents.faults, contents.head)
     else:
@@ -454,7 +455,7 @@ def test_another_format_is_refused_only_if_it_is_sound(monkeypatch: pytest.Monke
     with pytest.raises(Conflict, match=f"has format {FORMAT + 1}"):
         read_segment(newer, "log-7")
     with pytest.raises(Corrupt, match="log-7 is damaged"):
-        read_segment(newer[:-1] + b"?", "log-7")
+        read_segment(flipped(newer, -1), "log-7")
 
 
 def test_places_know_the_last_record_of_each_entry() -> None:
