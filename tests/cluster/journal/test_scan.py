@@ -322,24 +322,24 @@ def test_nobody_can_tell_the_salt_of_a_segment_beforehand(three: Path) -> None:
     assert 3 == len(salts)
 
 
-def test_no_content_is_taken_for_a_record(three: Path, tmp_path: Path) -> None:
+def test_no_content_is_taken_for_a_record(
+    three: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Records of another log, and of the same one before: whole, behind a commit that is torn."""
     directory = tmp_path / "log"
     log = begun(directory)
     append(log, 1, 2)
     forged = (three / segment_name(2)).read_bytes() + (directory / "log-1").read_bytes()[64:]
     content = Entry(Index(3), Term(1), forged)
+    monkeypatch.setattr("meshswarm.cluster.journal.segments.SEGMENT_BYTES", 4 * SEGMENT)
     log.append(head_after(3), head_bytes(head_after(3)), [content])
     log.close()
-    path = next(path for path in directory.glob("log-*") if forged in path.read_bytes())
-    if path.name == "log-1":
-        data = path.read_bytes()
-        at = data.index(forged)
-        path.write_bytes(flipped(data, at - 1))
-        contents = examined(directory)
-        assert ((), head_after(2)) == (contents.faults, contents.head)
-    else:
-        assert content == examined(directory).entries[-1]
+    assert content == examined(directory).entries[-1]
+    path = directory / segment_name(1)
+    data = path.read_bytes()
+    path.write_bytes(flipped(data, data.index(forged) - 1))
+    contents = examined(directory)
+    assert ((), head_after(2)) == (contents.faults, contents.head)
 
 
 # --- bytes ----------------------------------------------------------------------------------------
