@@ -96,6 +96,8 @@ def test_the_scheduled_jobs_of_the_manual_work(tmp_path: Path) -> None:
         dev.run("secret", "create", "backup_context", str(access))
         dev.run("secret", "create", "backup_passphrase", str(phrase))
         dev.deploy(yaml.safe_dump(jobs_of_the_page(backups, tmp_path / "state")))
+        for job in "t_backup", "t_restore":  # or the hour of the test would matter
+            dev.run("job", "pause", job)
         for _ in range(3):
             dev.run("job", "run", "t_backup")
             await_next_second()  # which names the next file

@@ -118,7 +118,9 @@ def test_a_cluster_is_restored_beside_the_living_one(site: Site) -> None:
     site.meshswarm("exec", "t_db", "--", "touch", "/data/saved")
     with s3.server(site.rig.address(LAPTOP)) as storage:
         site.variables |= {**storage.login, "MESHSWARM_BACKUP_PASSPHRASE": "it's $a \\horse"}
-        site.meshswarm("backup", "enable", storage.repository("shop"))
+        site.meshswarm(
+            "backup", "enable", storage.repository("shop"), "--schedule=off", "--drill=off"
+        )
         site.meshswarm("backup", "run")
 
         restore = ("backup", "restore", "--cluster", storage.repository("shop"), jumping(site))

@@ -130,7 +130,9 @@ def shop():
         assert made.query("a", f"insert into writes select generate_series(1, {ROWS})") == ["", ""]
         for service in ("files", "cache"):
             made.inside(service, "echo cat > /data/photo")
-        made.dev.run("backup", "enable", storage.repository("shop"), "--schedule=off")
+        made.dev.run(
+            "backup", "enable", storage.repository("shop"), "--schedule=off", "--drill=off"
+        )
         made.dev.run("backup", "run", timeout_s=240)
         made.wipe()
         yield made
