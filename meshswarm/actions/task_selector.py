@@ -7,6 +7,7 @@ from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import Service
 from meshswarm.model.task import Task, TaskState
 from meshswarm.reports.wording import node_name
+from meshswarm.store.lookups.names import task_by_id
 from meshswarm.store.view import View
 
 
@@ -77,15 +78,16 @@ def _service_and_slot(
         return None
 
     def is_meant(task: Task) -> bool:
-        return slot == (str(task.slot) if task.slot else node_name(view, task.node_id))
+        node = node_name(view, task.node_id)
+        return slot.removesuffix(f"@{node}") == (str(task.slot) if task.slot else node)
 
     return service, is_meant
 
 
 def _by_id(view: View, target: str) -> Task:
-    name, _, last = target.rpartition(".")
+    name = target.rpartition(".")[0]
     try:
-        return view.find_task(last)  # a container's name ends with the id
+        return view.tasks[task_by_id(target, view.tasks.values())]
     except NotFound:
         message = f"there is no service, slot or task {target!r}"
         raise NotFound(message, hint=view.no_service(name or target)) from None

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 from attrs import evolve, frozen
 
+from meshswarm.errors import NotFound
 from meshswarm.ids import ClientId, Index, JobId, NodeId, ServiceId, TaskId, Term, Version
 from meshswarm.model.alert import Alert, Notification, Receiver
 from meshswarm.model.autoscale import Scaling
@@ -40,7 +41,7 @@ from meshswarm.model.task import Task
 from meshswarm.model.vitals import Observation
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_transfer import VolumeTransfer
-from meshswarm.store.lookups.names import by_prefix, meant
+from meshswarm.store.lookups.names import by_prefix, is_node_name, meant
 from meshswarm.store.outcome import ClientSession
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.tables import PLAIN_TABLES as PLAIN_TABLES
@@ -246,11 +247,13 @@ class View:
         return self.jobs[by_prefix(text, self.jobs, "job", hint)]
 
     def find_node(self, text: str) -> Node:
-        """Return the node with this name, or with an id that begins with this text."""
+        """Return the node with this name or beginning of an id. `MEMBERS` has the former names."""
         named = self.node_named(text)
         if named is not None:
             return named
         hint = meant(text, self.node_ids, "meshswarm node ls")
+        if text not in self.nodes and is_node_name(text, self.members.values()):
+            raise NotFound(f"there is no node {text!r}", hint=hint)
         return self.nodes[by_prefix(text, self.nodes, "node", hint)]
 
     def find_task(self, text: str) -> Task:

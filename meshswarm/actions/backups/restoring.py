@@ -27,7 +27,7 @@ from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.topics.backups import BeginRestores
 from meshswarm.store.view import Table, View
 
-TABLES = (*backups.TABLES, Table.TASKS, Table.REVISIONS, Table.RUNS, Table.NETWORKS)
+TABLES = (*backups.TABLES, Table.TASKS, Table.REVISIONS, Table.RUNS, Table.NETWORKS, Table.MEMBERS)
 """The tables from which restores are planned."""
 
 _TRY_AGAIN = "try again, or choose an earlier backup with --at: meshswarm backup ls"

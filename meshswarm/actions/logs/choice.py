@@ -10,7 +10,7 @@ from meshswarm.model.task import Task
 from meshswarm.reports.tasks import may_have_written
 from meshswarm.reports.wording import node_name
 from meshswarm.store.lookups.last_words import forgotten_tasks
-from meshswarm.store.lookups.names import by_prefix
+from meshswarm.store.lookups.names import task_by_id
 from meshswarm.store.view import View
 
 ID_LENGTH = 5
@@ -64,7 +64,7 @@ def _meant(view: View, target: str) -> list[Task]:
             service = view.find_service(target)
         except NotFound as no_service:
             try:
-                return [_find_task(view, target.rpartition(".")[2])]
+                return [_find_task(view, target)]
             except NotFound:
                 message = f"there is no service or task {target!r}"
                 raise NotFound(message, hint=no_service.hint) from None
@@ -73,12 +73,12 @@ def _meant(view: View, target: str) -> list[Task]:
     return [task for task in tasks if may_have_written(task)]
 
 
-def _find_task(view: View, prefix: str) -> Task:
+def _find_task(view: View, target: str) -> Task:
     try:
-        return view.find_task(prefix)
+        return view.tasks[task_by_id(target, view.tasks.values())]
     except NotFound:
-        hint = "meshswarm ps SERVICE"
-        return view.last_words[by_prefix(prefix, view.last_words, "task", hint)].task
+        forgotten = (one.task for one in view.last_words.values())
+        return view.last_words[task_by_id(target, forgotten)].task
 
 
 def _tasks_of(view: View, service: Service) -> list[Task]:
@@ -86,11 +86,11 @@ def _tasks_of(view: View, service: Service) -> list[Task]:
 
 
 def _tasks_of_slot(view: View, service: Service, slot: str) -> list[Task]:
-    return [
-        task
-        for task in _tasks_of(view, service)
-        if slot in (str(task.slot), node_name(view, task.node_id), task.id)
-    ]
+    def is_meant(task: Task) -> bool:
+        node = node_name(view, task.node_id)
+        return slot.removesuffix(f"@{node}") in (str(task.slot), node, task.id)
+
+    return [task for task in _tasks_of(view, service) if is_meant(task)]
 
 
 def check_slots(view: View, targets: Sequence[str]) -> None:

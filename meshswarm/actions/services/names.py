@@ -1,18 +1,25 @@
 """Turn the short names of a Compose file, such as `web`, `web.2` or `data`, into full names."""
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
 from meshswarm.actions.stacks.folder import Folder, find_folder
+from meshswarm.client import Client
 from meshswarm.errors import Conflict, MeshswarmError, NotFound
 from meshswarm.model.job import Job
+from meshswarm.store.lookups.names import MIN_ID_LENGTH
 from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.view import Table, View
 
 TABLES = (Table.STACKS, Table.SERVICES, Table.JOBS)
 """The tables that `full_name` needs. Without the jobs, it finds only services."""
 
-MIN_ID_LENGTH = 5
-"""In a project, shorter words are not taken for the beginning of an id in another stack."""
+
+async def read_for(client: Client, texts: Iterable[str], *tables: Table) -> View:
+    """Read the tables, and past revisions if `full_name` must tell a former name from an id."""
+    view = await client.read(*tables)
+    if any(_stacks_by_id(view, text) and not any(_stacks_with(view, text)) for text in texts):
+        return await client.read(*tables, Table.STACK_REVISIONS)
+    return view
 
 
 def full_name(view: View, text: str, folder: Callable[[], Folder | None] = find_folder) -> str:
@@ -23,16 +30,18 @@ def full_name(view: View, text: str, folder: Callable[[], Folder | None] = find_
     matches nothing is returned as it is, since it may be an id.
 
     :raises Conflict: if several stacks have the name, or the stack runs another folder's project.
-    :raises NotFound: if the name exists only outside the folder's stack, or only in its file.
+    :raises NotFound: if only another stack, the folder's file or a past revision has the name.
     """
     names = (text, text.rpartition(".")[0])
     if any(name in view.service_ids or name in view.job_ids for name in names):
         return text
     stacks = sorted({stack for name in names for stack in _stacks_with(view, name)})
     by_id = _stacks_by_id(view, text.rpartition(".")[2])
-    if not stacks and not by_id:
+    if not stacks:
         refuse_undeployed(view, names, folder)
-        return text
+        if not by_id:
+            return text
+        _refuse_removed(view, text, folder())
     candidates = [f"{stack}_{text}" for stack in stacks]
     if (here := folder()) is None:
         if len(stacks) > 1:
@@ -42,7 +51,8 @@ def full_name(view: View, text: str, folder: Callable[[], Folder | None] = find_
             )
         return candidates[0] if stacks else text
     if here.stack not in stacks and (stacks or by_id != {here.stack}):
-        refuse_undeployed(view, names, folder)
+        if stacks:
+            refuse_undeployed(view, names, folder)
         raise NotFound(
             f"this project's stack {here.stack} has no service {text!r}",
             hint=f"other stacks need the full name: {', '.join(candidates) or 'STACK_SERVICE'}",
@@ -82,7 +92,8 @@ def refuse_undeployed(
     kind: str = "service",
 ) -> None:
     """Raise `NotFound` if the project's file has a service, volume, config or secret so named."""
-    if any(key.startswith(names[0]) for table in (view.services, view.tasks) for key in table):
+    ids = (key for table in (view.services, view.tasks) for key in table)
+    if len(names[0]) >= MIN_ID_LENGTH and any(key.startswith(names[0]) for key in ids):
         return
     try:
         if (here := folder()) is None or here.path is None or here.stack in view.git_stacks:
@@ -105,6 +116,16 @@ def refuse_undeployed(
             if view.services and not view.services_of(here.stack):
                 message += ", or your key may not see it"
             raise NotFound(message, hint=f"meshswarm up -d{only}")
+
+
+def _refuse_removed(view: View, text: str, here: Folder | None) -> None:
+    for stack in (row.spec for row in view.stack_revisions.values()):
+        known = {one.name for one in stack.services} | {one.name for one in stack.jobs}
+        if (name := f"{stack.name}_{text}") in known and (here is None or here.stack == stack.name):
+            raise NotFound(
+                f"{name} is not deployed any more",
+                hint=f"meshswarm stack history {stack.name}",
+            )
 
 
 def _stacks_with(view: View, name: str) -> Iterator[str]:

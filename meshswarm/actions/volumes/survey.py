@@ -125,7 +125,7 @@ async def forget(
 ) -> None:
     """Let tasks start without the data that these nodes have in these volumes."""
     tables = (Table.HELD_VOLUMES, Table.NODES, Table.VOLUME_SETS, Table.STACKS, Table.SERVICES)
-    view = await client.read(*tables)
+    view = await client.read(*tables, Table.MEMBERS)
     volumes = [volume_name(view, one) for one in volumes]
     done: Effects = ()
     for node_id in [_node_id(view, name) for name in nodes]:

@@ -45,7 +45,7 @@ async def move_volume(
     tell: Tell,
 ) -> None:
     """Move the volume to the node `to`. `force` gives the unnamed volumes of its tasks up."""
-    view = await client.read(*{*TABLES, Table.STACKS})
+    view = await client.read(*{*TABLES, Table.STACKS, Table.MEMBERS})
     in_set = sets_by_volume(view).get(volume := volume_name(view, volume))
     if in_set is not None and (source is None or view.find_node(source).id == in_set.owner):
         await takeovers.move(
@@ -129,7 +129,7 @@ async def cancel_transfer(
 ) -> None:
     """Give up the move or restore of the volume."""
     view = await client.read(
-        Table.VOLUME_TRANSFERS, Table.NODES, Table.VOLUME_SETS, Table.HELD_VOLUMES
+        Table.VOLUME_TRANSFERS, Table.NODES, Table.MEMBERS, Table.VOLUME_SETS, Table.HELD_VOLUMES
     )
     volume = volume_name(view, volume)
     if (in_set := sets_by_volume(view).get(volume)) is not None and in_set.moves_to is not None:

@@ -28,7 +28,8 @@ from meshswarm.cli.terminal.output import Listing, show_document
 from meshswarm.cli.terminal.progress import act
 from meshswarm.client import Client
 from meshswarm.pacing.wall_clock import now_ms
-from meshswarm.store.view import View
+from meshswarm.store.lookups.names import MIN_ID_LENGTH
+from meshswarm.store.view import Table, View
 
 app = typer.Typer(
     no_args_is_help=True, help="List, run and pause jobs, and show their runs and logs."
@@ -82,7 +83,9 @@ def history(
     async def make(_: Client, view: View) -> Listing:
         return job_rows.history(view, find_job(view, job), now_ms())
 
-    show_list(options_of(ctx, output, stale=stale), TABLES, make, filters=filters, watch=watch)
+    # The list does not name its job, so nobody would see that a former name was taken for an id.
+    tables = (*TABLES, Table.STACK_REVISIONS) if len(job) < MIN_ID_LENGTH else TABLES
+    show_list(options_of(ctx, output, stale=stale), tables, make, filters=filters, watch=watch)
 
 
 @app.command("inspect")

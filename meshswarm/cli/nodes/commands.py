@@ -102,7 +102,14 @@ def ps(
     def choose(view: View) -> list[Task]:
         return view.tasks_on(view.find_node(node).id)
 
-    show_tasks(options_of(ctx, output, stale=stale), choose, every, filters, watch=watch)
+    show_tasks(
+        options_of(ctx, output, stale=stale),
+        choose,
+        every,
+        filters,
+        watch=watch,
+        tables=[Table.MEMBERS],
+    )
 
 
 @app.command("update")
@@ -252,7 +259,7 @@ async def nodes_and_managers(client: Client) -> tuple[View, list[Answer]]:
     """Return the nodes with their tasks, and the status of each manager, read at the same time."""
     async with asyncio.TaskGroup() as group:
         view = group.create_task(
-            client.read(Table.NODES, Table.NETWORKS, Table.TASKS), name="read nodes"
+            client.read(Table.NODES, Table.MEMBERS, Table.NETWORKS, Table.TASKS), name="read nodes"
         )
         answers = group.create_task(client.statuses(), name="ask managers")
     return view.result(), answers.result()

@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.actions.services.names import TABLES, full_name, volume_name
+from meshswarm.actions.services.names import TABLES, full_name, read_for, volume_name
 from meshswarm.actions.stacks.folder import Folder, find_folder
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.complete import complete_service, complete_stack
@@ -83,7 +83,7 @@ def resolved(options: Options, *names: str) -> list[str]:
     """Ask the cluster for the full names of these services or jobs."""
     if options.has_full_names:
         return list(names)
-    view = ask(options, lambda client: client.read(*TABLES))
+    view = ask(options, lambda client: read_for(client, names, *TABLES))
     return [full_name(view, name) for name in names]
 
 

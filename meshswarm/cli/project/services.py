@@ -67,7 +67,7 @@ def stop(
     Example: `meshswarm stop web`
     """
     options, wait_s = options_of(ctx, output), None if detach else timeout
-    view = _read(options)
+    view = _read(options, services)
     chosen = _lasting(view, services, project)
     if loss := stopping.loss_by_stop(view, chosen):
         confirm(loss, "Stop?", yes=yes)
@@ -91,7 +91,7 @@ def start(
     Example: `meshswarm start web`
     """
     options, wait_s = options_of(ctx, output), None if detach else timeout
-    view = _read(options)
+    view = _read(options, services)
     chosen = _lasting(view, services, project)
     act(options, partial(stopping.start, names=chosen, wait_s=wait_s))
     for spec in (started(view.find_service(name).spec) for name in chosen):
@@ -113,7 +113,7 @@ def restart(
     Example: `meshswarm restart web`
     """
     options, wait_s = options_of(ctx, output), None if detach else timeout
-    chosen = _lasting(_read(options), services, project)
+    chosen = _lasting(_read(options, services), services, project)
     give_grace(options, chosen, grace)
     act(options, partial(verbs.restart, names=chosen, wait_s=wait_s))
 
@@ -203,8 +203,9 @@ def port(
         print("\n".join(dict.fromkeys(one.address for one in addresses)))
 
 
-def _read(options: Options) -> View:
-    return ask(options, lambda client: client.read(*names.TABLES, Table.TASKS, Table.NODES))
+def _read(options: Options, services: Sequence[str] | None = None) -> View:
+    tables = (*names.TABLES, Table.TASKS, Table.NODES)
+    return ask(options, lambda client: names.read_for(client, services or (), *tables))
 
 
 def _lasting(view: View, services: Sequence[str] | None, project: str | None) -> list[str]:

@@ -25,7 +25,7 @@ from meshswarm.control.explain.why import why as explain
 from meshswarm.control.explain.why_job import why_job
 from meshswarm.errors import NotFound, Unavailable
 from meshswarm.formats.wording import age
-from meshswarm.ids import TaskId
+from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.service import Service
 from meshswarm.model.task import TaskState
 from meshswarm.network.traffic_report import endpoint_reports, traffic_sentences
@@ -84,7 +84,8 @@ def why(
             raise
         if stack := _stack_meant(view, service):
             return [await _of_stack(client, view, stack, options.format)]
-        if service and (node := view.node_named(service)) and not _is_service(view, service):
+        node = service and (view.node_named(service) or view.nodes.get(NodeId(service)))
+        if service and node and not _is_service(view, service):
             lines = list(why_node(view, node, now_ms()))
             return [({"node": node.name, "summary": lines}, lines)]
         names = services_in(view, None) if service is None else [_named(view, service)]

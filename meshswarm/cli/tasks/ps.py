@@ -21,12 +21,13 @@ from meshswarm.client import Client
 from meshswarm.control.services.slots import slots_of
 from meshswarm.errors import NotFound
 from meshswarm.formats.wording import listed
+from meshswarm.ids import NodeId
 from meshswarm.model.service import Service
 from meshswarm.model.task import Task, TaskState
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.lookups.names import no_stack
 from meshswarm.store.lookups.stopped import is_stopped
-from meshswarm.store.view import View
+from meshswarm.store.view import Table, View
 
 Every = Annotated[
     bool | None,
@@ -123,14 +124,15 @@ def show_tasks(
     filters: Sequence[str] | None,
     *,
     watch: bool,
+    tables: Sequence[Table] = (),
 ) -> None:
-    """Print the chosen tasks; `every` is the value of `--all/--live`."""
+    """Print the chosen tasks. `every` is `--all/--live`; `choose` also gets `tables`."""
     scope = task_list.scope_of(every, options.format, parse_filters(filters))
 
     async def make(_: Client, view: View) -> Listing:
         return task_list.tasks(view, choose(view), now_ms(), scope)
 
-    show_list(options, task_list.TABLES, make, filters=filters, watch=watch)
+    show_list(options, (*task_list.TABLES, *tables), make, filters=filters, watch=watch)
 
 
 def tasks_of_stack(view: View, stack: str) -> list[Task]:
@@ -155,7 +157,8 @@ def _chosen(
         return tasks_of_stack(view, stack), view.services_of(stack)
     if target is None:
         return view.tasks.values(), view.services.values()
-    service, node = view.service_named(target), view.node_named(target)
+    service = view.service_named(target)
+    node = view.node_named(target) or view.nodes.get(NodeId(target))
     if service is None and target in view.stacks:
         return tasks_of_stack(view, target), view.services_of(target)
     if service is None and node is not None:

@@ -32,7 +32,7 @@ async def task_for_run(
     client: Client, target: str, request: PipeRequest, *, no_deps: bool, build: bool
 ) -> AsyncIterator[tuple[View, Task]]:
     """Yield the task to which the command's pipe goes."""
-    view = await client.read(*TABLES)
+    view = await names.read_for(client, [target], *TABLES)
     files: Sequence[Content] = ()
     if found := _in_folder(view, target):
         project, loaded = found

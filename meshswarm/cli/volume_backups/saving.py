@@ -28,6 +28,7 @@ from meshswarm.store.view import Table
 TABLES = (
     Table.STACKS,
     Table.NODES,
+    Table.MEMBERS,
     Table.SERVICES,
     Table.REVISIONS,
     Table.VOLUME_SETS,

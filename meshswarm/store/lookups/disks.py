@@ -25,6 +25,7 @@ from meshswarm.store.view import Table, View
 
 TABLES = (
     Table.NODES,
+    Table.MEMBERS,
     Table.SERVICES,
     Table.REVISIONS,
     Table.STACK_REVISIONS,

@@ -4,9 +4,14 @@ from collections.abc import Iterable
 from typing import TypeVar
 
 from meshswarm.errors import Conflict, NotFound
-from meshswarm.store.persistent_map import Map
+from meshswarm.ids import TaskId
+from meshswarm.model.member import Member, MemberRole
+from meshswarm.model.task import Task
 
 Id = TypeVar("Id", bound=str)
+
+MIN_ID_LENGTH = 5
+"""Shorter words, such as `db` or the number of a slot, often begin some id by chance."""
 
 
 def meant(text: str, names: Iterable[str], listing: str) -> str:
@@ -27,7 +32,22 @@ def no_stack(name: str, known: Iterable[str]) -> NotFound:
     return NotFound(f"there is no stack {name!r}", hint=meant(name, known, "meshswarm stack ls"))
 
 
-def by_prefix(text: str, table: Map[Id, object], noun: str, hint: str) -> Id:
+def is_node_name(text: str, members: Iterable[Member]) -> bool:
+    """Return whether a node has or had this name, which is then no beginning of an id."""
+    return any(one.name == text and one.role is not MemberRole.CLIENT for one in members)
+
+
+def task_by_id(target: str, tasks: Iterable[Task]) -> TaskId:
+    """Return the task that `ID` or `SERVICE.SLOT.ID` means. Raises like `by_prefix`."""
+    if "." in (without_node := target.partition("@")[0]):  # as `logs` prints it
+        target = without_node
+    name, _, last = target.rpartition(".")
+    if name and len(last) < MIN_ID_LENGTH:  # it may be the slot of a mistyped service
+        tasks = (task for task in tasks if f"_{target}" in f"_{task.name}")
+    return by_prefix(last, (task.id for task in tasks), "task", "meshswarm ps SERVICE")
+
+
+def by_prefix(text: str, table: Iterable[Id], noun: str, hint: str) -> Id:
     """Return the only id that begins with `text`. Raises `Conflict` or `NotFound`."""
     found = sorted(key for key in table if text and key.startswith(text))
     if len(found) == 1:
