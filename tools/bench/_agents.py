@@ -32,6 +32,7 @@ from meshswarm.mesh.limits import DEFAULT_LIMITS
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.node import NodeRole
 from meshswarm.model.service import RuntimeKind
+from meshswarm.node import lifecycle
 from meshswarm.node.process_files import die_with_parent
 from meshswarm.store.assignments import Assignment
 
@@ -40,9 +41,9 @@ STEP = 25
 
 MAX_SOCKETS = 20_000
 
-GC_THRESHOLD = (50_000, 20, 1_000)
-"""What three hundred agents hold is looked at for garbage three hundred times more rarely than what
-one does: it would stop all of them for a second."""
+GC_THRESHOLD = (*lifecycle.GC_THRESHOLD[:2], 1_000_000)
+"""Young objects are collected in the small portions of a real node, and old ones never. A longer
+collection silences all agents of the process, and on a busy host they are then called down."""
 
 LIMITS = evolve(DEFAULT_LIMITS, safety_poll_s=2.0)
 """Hundreds of agents in a process share one thread of ZeroMQ's and poll rarely: what a host would
