@@ -1,7 +1,8 @@
 """The identifiers of the domain, as `NewType`s that the type checker keeps apart.
 
-Ids are short lower-case base32 strings. Users may type any unique beginning of an id. The id of a
-node is derived from its CURVE public key, so only the owner of the key can claim the id.
+Ids are short lower-case base32 strings. Users may type any unique beginning of an id, of four
+characters or more to change the object. The id of a node is derived from its CURVE public key, so
+only the owner of the key can claim the id.
 """
 
 import base64

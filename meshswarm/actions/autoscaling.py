@@ -30,7 +30,7 @@ async def change_autoscale(
 ) -> None:
     """Change the setting; without any change, remove it."""
     view = await client.read(Table.SERVICES, *git.TABLES)
-    service = view.find_service(name)
+    service = view.find_service(name, to_act=True)
     spec = evolve(service.spec, autoscale=None)
     if fields or targets:
         setting = _changed(service.spec.autoscale, fields, targets)

@@ -21,7 +21,7 @@ TABLES = (*names.TABLES, Table.RUNS, Table.TASKS, Table.NODES, Table.BACKUP_PLAN
 
 async def run(client: Client, job: str, *, wait_s: float | None, tell: Tell = ignore) -> None:
     """Run the job now. Unless `wait_s` is None, wait until the run is complete."""
-    found = find_job(await names.read_for(client, [job], *names.TABLES), job)
+    found = find_job(await client.read(*names.TABLES), job, to_act=True)
     effects = (await client.propose(RunJob(job_id=found.id))).effects
     tell(Accepted(effects))
     runs = [name for name, _ in effects]
@@ -34,7 +34,7 @@ async def run(client: Client, job: str, *, wait_s: float | None, tell: Tell = ig
 
 async def pause(client: Client, job: str, *, is_paused: bool, tell: Tell = ignore) -> None:
     """Suspend or resume the job's schedule."""
-    found = find_job(await names.read_for(client, [job], *names.TABLES), job)
+    found = find_job(await client.read(*names.TABLES), job, to_act=True)
     command = (PauseJob if is_paused else ResumeJob)(job_id=found.id)
     tell(Accepted((await client.propose(command)).effects))
 
@@ -43,7 +43,7 @@ async def cancel(
     client: Client, targets: Sequence[str], *, wait_s: float | None, tell: Tell = ignore
 ) -> None:
     """Stop the named runs, and all runs of the named jobs."""
-    view = await names.read_for(client, targets, *TABLES, *git.TABLES)
+    view = await client.read(*TABLES, *git.TABLES)
     runs = [run for target in targets for run in _under_way(view, target)]
     await _stop(client, view, [CancelRun(service_id=one.service_id) for one in runs], tell)
     await _await_end(client, view, runs, wait_s, tell)
@@ -53,8 +53,8 @@ async def remove(
     client: Client, jobs: Sequence[str], *, wait_s: float | None, tell: Tell = ignore
 ) -> None:
     """Remove the jobs with all their runs."""
-    view = await names.read_for(client, jobs, *TABLES, *git.TABLES)
-    ids = [find_job(view, name).id for name in jobs]
+    view = await client.read(*TABLES, *git.TABLES)
+    ids = [find_job(view, name, to_act=True).id for name in jobs]
     await _stop(client, view, [RemoveJob(job_id=key) for key in ids], tell)
     await _await_end(client, view, [run for key in ids for run in view.runs_of(key)], wait_s, tell)
 
@@ -84,7 +84,7 @@ def _under_way(view: View, target: str) -> list[Run]:
         if run.phase.is_over:
             raise Conflict(f"run {target} has ended already; its state is {run.phase.value}")
         return [run]
-    job = find_job(view, target)
+    job = find_job(view, target, to_act=True)
     found = [one for one in view.runs_of(job.id) if not one.phase.is_over]
     if not found:
         name = job.spec.name

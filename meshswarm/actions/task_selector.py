@@ -7,7 +7,7 @@ from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import Service
 from meshswarm.model.task import Task, TaskState
 from meshswarm.reports.wording import node_name
-from meshswarm.store.lookups.names import task_by_id
+from meshswarm.store.lookups.names import SURE_ID_LENGTH, may_be_chance, task_by_id, too_short
 from meshswarm.store.view import View
 
 
@@ -69,7 +69,7 @@ def _service_and_slot(
     view: View, target: str
 ) -> tuple[Service, Callable[[Task], bool] | None] | None:
     """Return the service, and a test for its tasks if a slot is named."""
-    service = view.service_named(target)
+    service = view.service_named(target) or _service_by_id(view, target)
     if service is not None:
         return service, None
     name, _, slot = target.rpartition(".")
@@ -84,12 +84,21 @@ def _service_and_slot(
     return service, is_meant
 
 
+def _service_by_id(view: View, text: str) -> Service | None:
+    """Return the service whose id begins with the text, unless that of a task does."""
+    if len(text) < SURE_ID_LENGTH or any(key.startswith(text) for key in view.tasks):
+        return None
+    return view.find_service(text) if any(key.startswith(text) for key in view.services) else None
+
+
 def _by_id(view: View, target: str) -> Task:
     name = target.rpartition(".")[0]
+    message = f"there is no service, slot or task {target!r}"
+    if any(may_be_chance(target, key) for key in (*view.tasks, *view.services)):
+        raise NotFound(message, hint=f"{too_short(target)}; {view.no_service(target)}")
     try:
         return view.tasks[task_by_id(target, view.tasks.values())]
     except NotFound:
-        message = f"there is no service, slot or task {target!r}"
         raise NotFound(message, hint=view.no_service(name or target)) from None
 
 

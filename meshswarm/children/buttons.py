@@ -22,7 +22,7 @@ async def restore(client: Client, name: str) -> None:
     """Begin to restore a service, unless its data has returned since the page was drawn."""
     view = await client.read()
     slot = view.held_volumes.get(name)
-    outage = outage_of(view, view.find_service(slot.service if slot else name))
+    outage = outage_of(view, view.find_service(slot.service if slot else name, to_act=True))
     if outage is None or outage.is_restoring:
         raise Conflict(f"{name} does not wait for you any more", hint=f"meshswarm why {name}")
     await restoring.begin(client, restoring.planned(view, name))

@@ -90,7 +90,7 @@ class AsyncCluster:
         :raises Conflict: if that brings back replaced secrets, unless `with_secrets` allows it.
         """
         client, record = self.client, Recorder(self._tell)
-        view = await names.read_for(client, [name], *names.TABLES)
+        view = await client.read(*names.TABLES)
         if name in view.stacks:
             plan = await plan_rollback(client, name, to, tell=record)
             _check_secrets(plan.secrets, is_allowed=with_secrets)
@@ -144,7 +144,7 @@ class AsyncCluster:
             request = PipeRequest(kind=PipeKind.RUN, argv=argv, has_input=bool(stdin))
         except ValueError as error:
             raise Invalid(f"the command is not valid: {error}") from error
-        view = await names.read_for(self.client, [target], *names.TABLES, Table.TASKS, Table.NODES)
+        view = await self.client.read(*names.TABLES, Table.TASKS, Table.NODES)
         task = running_task(view, _full_name(view, target))
         what = f"{argv[0]} in {label(view, task)}"
         try:
@@ -210,7 +210,7 @@ class AsyncCluster:
         return self._streams.of(work, only_newest=True)
 
     async def _service(self, name: str) -> str:
-        return _full_name(await names.read_for(self.client, [name], *names.TABLES), name)
+        return _full_name(await self.client.read(*names.TABLES), name)
 
 
 def _full_name(view: View, name: str) -> str:

@@ -206,12 +206,13 @@ class View:
     def _tasks(self, ids: IdSet[TaskId]) -> list[Task]:
         return sorted((self.tasks[i] for i in ids), key=task_order)
 
-    def find_service(self, text: str) -> Service:
+    def find_service(self, text: str, *, to_act: bool = False) -> Service:
         """Return the service with this full name, or with an id that begins with this text."""
         named = self.service_named(text)
         if named is not None:
             return named
-        return self.services[by_prefix(text, self.services, "service", self.no_service(text))]
+        hint = self.no_service(text)
+        return self.services[by_prefix(text, self.services, "service", hint, to_act=to_act)]
 
     def no_service(self, text: str) -> str:
         """Return a hint for an unknown service: another kind of object with this name, or services
@@ -236,7 +237,7 @@ class View:
         ids = self.runs_by_job.get(job_id, Map())
         return sorted((self.runs[i] for i in ids), key=lambda run: run.number)
 
-    def find_job(self, text: str) -> Job:
+    def find_job(self, text: str, *, to_act: bool = False) -> Job:
         """Return the job with this full name, or with an id that begins with this text."""
         named = self.job_named(text)
         if named is not None:
@@ -244,9 +245,9 @@ class View:
         hint = meant(text, self.job_ids, "meshswarm job ls")
         if self.service_named(text) is not None:
             hint = f"{text} is a service: meshswarm service inspect {text}"
-        return self.jobs[by_prefix(text, self.jobs, "job", hint)]
+        return self.jobs[by_prefix(text, self.jobs, "job", hint, to_act=to_act)]
 
-    def find_node(self, text: str) -> Node:
+    def find_node(self, text: str, *, to_act: bool = False) -> Node:
         """Return the node with this name or beginning of an id. `MEMBERS` has the former names."""
         named = self.node_named(text)
         if named is not None:
@@ -254,11 +255,12 @@ class View:
         hint = meant(text, self.node_ids, "meshswarm node ls")
         if text not in self.nodes and is_node_name(text, self.members.values()):
             raise NotFound(f"there is no node {text!r}", hint=hint)
-        return self.nodes[by_prefix(text, self.nodes, "node", hint)]
+        return self.nodes[by_prefix(text, self.nodes, "node", hint, to_act=to_act)]
 
-    def find_task(self, text: str) -> Task:
+    def find_task(self, text: str, *, to_act: bool = False) -> Task:
         """Return the task with an id that begins with this text."""
-        return self.tasks[by_prefix(text, self.tasks, "task", "meshswarm ps SERVICE")]
+        hint = "meshswarm ps SERVICE"
+        return self.tasks[by_prefix(text, self.tasks, "task", hint, to_act=to_act)]
 
 
 def task_order(task: Task) -> tuple[int, str, int, str]:

@@ -40,6 +40,16 @@ def encoded(text):
     return base64.b64encode(text.encode()).decode()
 
 
+@pytest.mark.parametrize("root", ["/services", "/secrets", "/configs"])
+async def test_a_short_word_is_not_taken_for_an_id(tmp_path, root):
+    spec = WEB if root == "/services" else {"Name": "api-key", "Data": encoded("open")}
+    async with api(tmp_path) as (_, http):
+        key = (await http.post(f"{root}/create", json=spec)).json()["ID"]
+        for method in http.get, http.delete:
+            refused(await method(f"{root}/{key[:2]}"), 404, "at least 4 characters")
+        assert (await http.delete(f"{root}/{key[:4]}")).is_success
+
+
 async def test_the_life_of_a_service(tmp_path):
     async with api(tmp_path) as (_, http):
         made = await http.post("/v1.41/services/create", json=WEB | {"Colour": "red"})

@@ -187,6 +187,7 @@ async def test_nodes_are_listed_changed_and_removed(tmp_path):
         assert ["w"] == await names('{"node.label": ["a=1"]}')
         assert [manager.name] == await names('{"role": {"manager": true}}')
         assert [] == await names('{"membership": ["pending"]}')
+        assert 404 == (await http.delete(f"/nodes/{node['ID'][:3]}?force=1")).status_code
         assert [404, 400, 400, 200] == [
             (await http.delete(f"/nodes/{text}")).status_code
             for text in ("-", f"{manager.name}?force=1", "w", "w?force=1")

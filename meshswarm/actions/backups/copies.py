@@ -32,7 +32,7 @@ from meshswarm.store.topics.standby import DropSnapshot
 from meshswarm.store.versions import WITH_COPIES, is_earlier
 from meshswarm.store.view import Table, View
 
-TABLES = (*restoring.TABLES, Table.STACKS, Table.OWNERS)
+TABLES = (*restoring.TABLES, Table.STACKS, Table.OWNERS, Table.MEMBERS)
 
 ANSWER_S = 15.0
 

@@ -27,7 +27,7 @@ from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.topics.backups import BeginRestores
 from meshswarm.store.view import Table, View
 
-TABLES = (*backups.TABLES, Table.TASKS, Table.REVISIONS, Table.RUNS, Table.NETWORKS, Table.MEMBERS)
+TABLES = (*backups.TABLES, Table.TASKS, Table.REVISIONS, Table.RUNS, Table.NETWORKS)
 """The tables from which restores are planned."""
 
 _TRY_AGAIN = "try again, or choose an earlier backup with --at: meshswarm backup ls"
@@ -44,7 +44,8 @@ def planned(
     )
     choice = Choice(name=name, sources=sources_named(view, copies, name), copies=copies)
     return planned_for(
-        view, evolve(choice, until_ms=until_ms, node=view.find_node(node) if node else None)
+        view,
+        evolve(choice, until_ms=until_ms, node=view.find_node(node, to_act=True) if node else None),
     )
 
 

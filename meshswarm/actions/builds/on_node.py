@@ -22,7 +22,7 @@ PIECE_S = 120.0
 
 def builder_named(view: View, text: str) -> Node:
     """Return the node that `--build-on` names, unless it cannot build."""
-    node, hint = view.find_node(text), "choose another node from `meshswarm node ls`"
+    node, hint = view.find_node(text, to_act=True), "choose another node from `meshswarm node ls`"
     if node.state is NodeState.DOWN:
         raise Unavailable(f"{node.name} cannot build: it is down", hint=hint)
     if is_earlier(node, WITH_TRANSFERS):

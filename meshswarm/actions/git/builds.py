@@ -55,7 +55,9 @@ async def with_current_images(
             wanted.append(build)
     if not wanted:
         return loaded
-    builder = view.find_node(node) if node else choose_builder(view, loaded.spec, wanted)
+    builder = (
+        view.find_node(node, to_act=True) if node else choose_builder(view, loaded.spec, wanted)
+    )
     if builder not in engine_nodes(view) or builder.description.low_disk:
         message = f"{builder.name} cannot build: it is down, or lacks Docker or disk space"
         raise Unavailable(message, hint="meshswarm node ls")

@@ -41,7 +41,7 @@ def changed_spec(view: View, change: SourceChange) -> SourceSpec:
     old = view.git_sources.get(name)
     spec = old.spec if old else SourceSpec(name=name, url=change.url, folders=())
     folders = _folders(view, old, change.paths, repository)
-    node = change.build_on and view.find_node(change.build_on).name
+    node = change.build_on and view.find_node(change.build_on, to_act=True).name
     return evolve(
         spec,
         url=change.url,

@@ -37,7 +37,7 @@ from meshswarm.store.topics.git import PauseSource, PutSource, RemoveSource, Syn
 from meshswarm.store.versions import WITH_GIT, behind
 from meshswarm.store.view import Table, View
 
-TABLES = (*git.TABLES, Table.NODES, Table.MEMBERS)
+TABLES = (*git.TABLES, Table.NODES)
 
 _NO_PORT = (
     "no manager takes webhooks from other hosts, unless a proxy passes them on; on a manager, "

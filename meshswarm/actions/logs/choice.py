@@ -1,6 +1,6 @@
 """Choose the tasks that names mean, and give each a label."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 
 from meshswarm.errors import NotFound
@@ -10,7 +10,7 @@ from meshswarm.model.task import Task
 from meshswarm.reports.tasks import may_have_written
 from meshswarm.reports.wording import node_name
 from meshswarm.store.lookups.last_words import forgotten_tasks
-from meshswarm.store.lookups.names import task_by_id
+from meshswarm.store.lookups.names import may_be_chance, task_by_id
 from meshswarm.store.view import View
 
 ID_LENGTH = 5
@@ -37,6 +37,15 @@ def chosen_tasks(view: View, targets: Sequence[str]) -> list[Task]:
     for target in targets:
         found |= {task.id: task for task in _meant(view, target)}
     return sorted(found.values(), key=lambda task: task.created_at_ms)
+
+
+def guesses(view: View, targets: Sequence[str]) -> Iterator[str]:
+    """Yield a sentence for each short word that is taken for the beginning of an id."""
+    for text in (one for one in targets if one not in view.service_ids):
+        found = [one.spec.name for one in view.services.values() if may_be_chance(text, one.id)]
+        tasks = () if found else later_tasks(view, [text], ())
+        for name in found or [one.name for one in tasks if may_be_chance(text, one.id)]:
+            yield f"this shows {name}, whose id begins with {text!r}"
 
 
 def later_tasks(view: View, targets: Sequence[str], stacks: Sequence[str]) -> list[Task]:

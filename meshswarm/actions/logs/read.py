@@ -11,8 +11,8 @@ from contextlib import aclosing
 
 from attrs import frozen
 
-from meshswarm.actions.events import Tell, warning
-from meshswarm.actions.logs.choice import check_slots, chosen_tasks, labels, later_tasks
+from meshswarm.actions.events import Tell, note, warning
+from meshswarm.actions.logs.choice import check_slots, chosen_tasks, guesses, labels, later_tasks
 from meshswarm.actions.logs.kept import Kept, find_kept_logs, read_kept, tell_limits
 from meshswarm.actions.logs.order import (
     HOLD_S,
@@ -97,6 +97,8 @@ async def read_logs(
             check_slots(view, unknown)
     except NotFound as error:
         raise kept.explained(error) from None
+    for guess in guesses(view, request.targets):
+        tell(note(guess))
     tell_limits(kept, request.since_ms, tell)
     reader = _Reader(client, request, deliver, tell, kept.logs)
     try:

@@ -33,8 +33,8 @@ async def set_availability(
 
     :raises Conflict: if a drain would leave unnamed volumes behind, unless `force` is set.
     """
-    record, view = Recorder(tell), await client.read(Table.NODES, Table.MEMBERS, Table.VOLUME_SETS)
-    nodes = [view.find_node(name) for name in names]
+    record, view = Recorder(tell), await client.read(Table.NODES, Table.VOLUME_SETS)
+    nodes = [view.find_node(name, to_act=True) for name in names]
     leaving = [row for row in sorted_sets(view) if any(row.owner == node.id for node in nodes)]
     if leaving and availability is Availability.DRAIN and not force:
         _refuse_unnamed(await client.read(Table.SERVICES, Table.HELD_VOLUMES), leaving)
@@ -75,7 +75,7 @@ async def relabel(
     client: Client, name: str, edit: Callable[[Mapping[str, str]], Mapping[str, str]]
 ) -> str:
     """Give the node the labels that `edit` makes of its present ones, and return the effect."""
-    node = (await client.read(Table.NODES, Table.MEMBERS)).find_node(name)
+    node = (await client.read(Table.NODES)).find_node(name, to_act=True)
     if (labels := edit(node.labels)) == dict(node.labels):
         return "unchanged"
     await client.propose(UpdateNode(node_id=node.id, labels=labels))

@@ -60,7 +60,7 @@ async def revoke_tokens(client: Client, tokens: Sequence[str]) -> Effects:
     view = await client.read(Table.JOIN_TOKENS)
     done: Effects = ()
     for text in tokens:
-        found = [one for one in view.join_tokens if one.startswith(text)]
+        found = [one for one in view.join_tokens if text and one.startswith(text)]
         token_id = found[0] if len(found) == 1 else text
         done += (await client.propose(RevokeJoinToken(token_id=token_id))).effects
     return done
@@ -210,7 +210,7 @@ def node_named(view: View, text: str) -> NodeId:
         for one in view.members.values()
         if one.name == text and one.role is not MemberRole.CLIENT and not one.is_removed
     ]
-    return named[0] if named and text not in view.node_ids else view.find_node(text).id
+    return named[0] if named and text not in view.node_ids else view.find_node(text, to_act=True).id
 
 
 def has_role(view: View, node_id: NodeId, role: NodeRole) -> bool:

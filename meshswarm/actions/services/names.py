@@ -1,9 +1,8 @@
 """Turn the short names of a Compose file, such as `web`, `web.2` or `data`, into full names."""
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 
 from meshswarm.actions.stacks.folder import Folder, find_folder
-from meshswarm.client import Client
 from meshswarm.errors import Conflict, MeshswarmError, NotFound
 from meshswarm.model.job import Job
 from meshswarm.store.lookups.names import MIN_ID_LENGTH
@@ -14,14 +13,6 @@ TABLES = (Table.STACKS, Table.SERVICES, Table.JOBS)
 """The tables that `full_name` needs. Without the jobs, it finds only services."""
 
 
-async def read_for(client: Client, texts: Iterable[str], *tables: Table) -> View:
-    """Read the tables, and past revisions if `full_name` must tell a former name from an id."""
-    view = await client.read(*tables)
-    if any(_stacks_by_id(view, text) and not any(_stacks_with(view, text)) for text in texts):
-        return await client.read(*tables, Table.STACK_REVISIONS)
-    return view
-
-
 def full_name(view: View, text: str, folder: Callable[[], Folder | None] = find_folder) -> str:
     """Return the full name of the service or job that `text` means, with its `.SLOT` if it has one.
 
@@ -30,7 +21,7 @@ def full_name(view: View, text: str, folder: Callable[[], Folder | None] = find_
     matches nothing is returned as it is, since it may be an id.
 
     :raises Conflict: if several stacks have the name, or the stack runs another folder's project.
-    :raises NotFound: if only another stack, the folder's file or a past revision has the name.
+    :raises NotFound: if the name exists only outside the folder's stack, or only in its file.
     """
     names = (text, text.rpartition(".")[0])
     if any(name in view.service_ids or name in view.job_ids for name in names):
@@ -41,7 +32,6 @@ def full_name(view: View, text: str, folder: Callable[[], Folder | None] = find_
         refuse_undeployed(view, names, folder)
         if not by_id:
             return text
-        _refuse_removed(view, text, folder())
     candidates = [f"{stack}_{text}" for stack in stacks]
     if (here := folder()) is None:
         if len(stacks) > 1:
@@ -51,19 +41,20 @@ def full_name(view: View, text: str, folder: Callable[[], Folder | None] = find_
             )
         return candidates[0] if stacks else text
     if here.stack not in stacks and (stacks or by_id != {here.stack}):
+        hint = f"other stacks need the full name, or {MIN_ID_LENGTH} characters of an id"
         if stacks:
             refuse_undeployed(view, names, folder)
-        raise NotFound(
-            f"this project's stack {here.stack} has no service {text!r}",
-            hint=f"other stacks need the full name: {', '.join(candidates) or 'STACK_SERVICE'}",
-        )
+            hint = f"other stacks need the full name: {', '.join(candidates)}"
+        raise NotFound(f"this project's stack {here.stack} has no service {text!r}", hint=hint)
     here.is_source(view)
     return f"{here.stack}_{text}" if stacks else text
 
 
-def find_job(view: View, text: str) -> Job:
+def find_job(view: View, text: str, *, to_act: bool = False) -> Job:
     """Return the job that `text` means. Raises like `full_name`."""
-    return view.find_job(full_name(view, text))
+    if text not in view.job_ids and not any(_stacks_with(view, text)):
+        refuse_undeployed(view, [text], kind="job")
+    return view.find_job(full_name(view, text), to_act=to_act)
 
 
 def in_project(view: View, text: str, known: Collection[str]) -> str:
@@ -91,7 +82,7 @@ def refuse_undeployed(
     folder: Callable[[], Folder | None] = find_folder,
     kind: str = "service",
 ) -> None:
-    """Raise `NotFound` if the project's file has a service, volume, config or secret so named."""
+    """Raise `NotFound` if the project's file has an object of this kind and name."""
     ids = (key for table in (view.services, view.tasks) for key in table)
     if len(names[0]) >= MIN_ID_LENGTH and any(key.startswith(names[0]) for key in ids):
         return
@@ -105,27 +96,18 @@ def refuse_undeployed(
         return
     known = {(one.kind.value, one.name) for one in loaded.files}
     known |= {("volume", x.source or "") for one in loaded.spec.services for x in one.task.mounts}
+    known |= {("job", one.name) for one in loaded.spec.jobs}
     known |= {
         ("service", x) for x in (*loaded.left_out, *(one.name for one in loaded.spec.services))
     }
     for short in (name.removeprefix(f"{here.stack}_") for name in names):
         is_stack = short == here.stack and not (short in view.stacks or view.services_of(short))
         if is_stack or (kind, f"{here.stack}_{short}") in known:
-            only = f" {short}" if kind == "service" and not is_stack else ""
+            only = f" {short}" if kind in ("service", "job") and not is_stack else ""
             message = f"{short} is in this project's file, but is not deployed"
             if view.services and not view.services_of(here.stack):
                 message += ", or your key may not see it"
             raise NotFound(message, hint=f"meshswarm up -d{only}")
-
-
-def _refuse_removed(view: View, text: str, here: Folder | None) -> None:
-    for stack in (row.spec for row in view.stack_revisions.values()):
-        known = {one.name for one in stack.services} | {one.name for one in stack.jobs}
-        if (name := f"{stack.name}_{text}") in known and (here is None or here.stack == stack.name):
-            raise NotFound(
-                f"{name} is not deployed any more",
-                hint=f"meshswarm stack history {stack.name}",
-            )
 
 
 def _stacks_with(view: View, name: str) -> Iterator[str]:

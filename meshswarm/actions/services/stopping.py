@@ -79,7 +79,7 @@ async def start(
         return PutService(spec=started(service.spec), version=service.version)
 
     view = await client.read(Table.SERVICES)
-    specs = [view.find_service(name).spec for name in names]
+    specs = [view.find_service(name, to_act=True).spec for name in names]
     named = {spec.name for spec in specs}
     for spec in specs:  # the list grows
         for needed in filter(None, (view.service_named(one.service) for one in spec.depends_on)):
@@ -109,12 +109,12 @@ async def _change(
 
 def dependencies_first(view: View, names: Iterable[str]) -> list[str]:
     """Sort the services. A dependency without replicas counts as met, so the order matters."""
-    wanted = dict.fromkeys(view.find_service(name).spec.name for name in names)
+    wanted = dict.fromkeys(view.find_service(name, to_act=True).spec.name for name in names)
     return sorted(wanted, key=lambda name: -len(dependents_of(view, [name])))
 
 
 def _lasting(view: View, name: str) -> Service:
-    service = view.find_service(name)
+    service = view.find_service(name, to_act=True)
     if service.spec.mode.is_job:
         raise Conflict(
             f"{name} is a job, which ends by itself",

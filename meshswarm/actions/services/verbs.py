@@ -80,7 +80,7 @@ async def update(
     record = Recorder(tell)
 
     async def amend(client: Client, view: View, commands: list[Command]) -> list[Command]:
-        present = view.find_service(name).spec
+        present = view.find_service(name, to_act=True).spec
         has_image = edit(present).task.image != present.task.image
         had = {(use.kind, use.source) for use in present.task.files if not use.is_template}
         commands = [
@@ -104,7 +104,7 @@ async def update(
 
 def edited(name: str, edit: Edit, tell: Tell, view: View) -> Command:
     """Return the command for the edit. It is refused if somebody changes the service meanwhile."""
-    service = view.find_service(name)
+    service = view.find_service(name, to_act=True)
     spec = as_known(view, service.spec, edit(service.spec))
     for text in upgrade_notes(view, [spec]):
         tell(note(text))
@@ -113,7 +113,7 @@ def edited(name: str, edit: Edit, tell: Tell, view: View) -> Command:
 
 def forced(name: str, edit: Edit, view: View) -> Command | None:
     """Return the command that replaces the service's tasks, or None if the edit does that."""
-    service = view.find_service(name)
+    service = view.find_service(name, to_act=True)
     is_same = edit(service.spec).task == service.spec.task
     return RestartService(service_id=service.id) if is_same else None
 
@@ -128,7 +128,7 @@ async def scale(
     """Give each named service its number of replicas."""
 
     def make(name: str, replicas: int, view: View) -> Command:
-        service = view.find_service(name)
+        service = view.find_service(name, to_act=True)
         if replicas <= 0 or not is_stopped(service.spec):
             return ScaleService(service_id=service.id, replicas=replicas)
         if (spec := started(service.spec)).mode.is_global:
@@ -161,7 +161,7 @@ async def rollback(
         record(warning(secrets_in_words(secrets)))
 
     async def fetch(client: Client, view: View, commands: list[Command]) -> list[Command]:
-        command, spec = _going_back(name, to, view), view.find_service(name).spec
+        command, spec = _going_back(name, to, view), view.find_service(name, to_act=True).spec
         if task := task_after(view, command):
             key = stack_revision_key(spec.stack or "", command.stack_revision)
             if task == task_in(view.stack_revisions.get(key), spec.name):
@@ -178,14 +178,14 @@ async def secrets_of_rollback(client: Client, name: str, to: int | None) -> tupl
     """Return the replaced secrets that a rollback of the service would bring back."""
     tables = (*TABLES, *HISTORY, Table.JOBS, Table.SECRETS, Table.KEPT_FILES)
     view = await client.read(*dict.fromkeys(tables))
-    service = view.find_service(name)
+    service = view.find_service(name, to_act=True)
     target = task_after(view, _going_back(name, to, view))
     uses = target.files if target is not None else ()
     return tuple(replaced_secrets(view, uses, service.spec.task.files))
 
 
 def _going_back(name: str, to: int | None, view: View) -> RollBackService:
-    service, is_known = view.find_service(name), managers_know(view, WITH_RECOVERY)
+    service, is_known = view.find_service(name, to_act=True), managers_know(view, WITH_RECOVERY)
     name, kept = service.spec.name, view.revisions[service.id]
     command = RollBackService(service_id=service.id, revision=to, is_stable=is_known)
     command = evolve(command, with_names=managers_know(view, WITH_ONE_COUNTER))
@@ -223,7 +223,9 @@ async def pause(client: Client, name: str, *, tell: Tell = ignore) -> Result:
 
     def make(view: View) -> Command:
         is_known = managers_know(view, WITH_RECOVERY)
-        return PauseRollout(service_id=view.find_service(name).id, after_failure=is_known)
+        return PauseRollout(
+            service_id=view.find_service(name, to_act=True).id, after_failure=is_known
+        )
 
     return await change(client, make, wait_s=None, tell=tell)
 
@@ -239,7 +241,7 @@ async def resume(
     """Continue a paused rollout: with one step, with all, or by default as the service says."""
 
     def make(view: View) -> Command:
-        found = view.find_service(name)
+        found = view.find_service(name, to_act=True)
         last = view.rollouts.get(found.id)
         goes_back = last is not None and last.phase.goes_back
         policy = found.spec.rollback if goes_back else found.spec.update
@@ -255,7 +257,7 @@ async def restart(
     """Replace all tasks of the services, with the order and parallelism of an update."""
 
     def make(name: str, view: View) -> Command:
-        service = view.find_service(name)
+        service = view.find_service(name, to_act=True)
         if is_stopped(service.spec):
             return PutService(spec=started(service.spec), version=service.version)
         return RestartService(service_id=service.id)
@@ -271,7 +273,7 @@ async def remove(
     """Remove the services. Their named volumes stay."""
 
     def make(name: str, view: View) -> Command:
-        return RemoveService(service_id=view.find_service(name).id)
+        return RemoveService(service_id=view.find_service(name, to_act=True).id)
 
     names = dependencies_first(await client.read(Table.SERVICES), [*names][::-1])[::-1]
     return await change(client, *(partial(make, name) for name in names), wait_s=wait_s, tell=tell)

@@ -38,7 +38,7 @@ from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
 from meshswarm.store.lookups.volumes import refuse_slot
 from meshswarm.store.topics.standby import AcceptLoss, MoveSet, ReturnSet, SeizeSet
 from meshswarm.store.versions import WITH_AILMENTS, is_earlier
-from meshswarm.store.view import Table, View
+from meshswarm.store.view import View
 
 Step = Callable[[View, VolumeSet], str]
 """Returns what a set still waits for; "" once it is done. Raises if it never will be."""
@@ -145,8 +145,8 @@ async def move(
     tell: Tell = ignore,
 ) -> None:
     """Move the volume's set to a node without loss. `force` gives unnamed volumes up."""
-    view = await client.read(*TABLES, Table.MEMBERS)
-    row, target = set_with(view, volume), view.find_node(to)
+    view = await client.read(*TABLES)
+    row, target = set_with(view, volume), view.find_node(to, to_act=True)
     if target.id == row.owner and row.moves_to is None:
         tell(accepted(row, "unchanged"))
         return

@@ -53,9 +53,9 @@ class Survey:
             tell(warning(f"no answer from {name}: {why}"))
 
 
-def chosen_nodes(view: View, names: Sequence[str] | None) -> list[Node]:
+def chosen_nodes(view: View, names: Sequence[str] | None, *, to_act: bool = False) -> list[Node]:
     """Return the named nodes, or all. Raises `NotFound` for an unknown name."""
-    ids = {view.find_node(name).id for name in names or ()}
+    ids = {view.find_node(name, to_act=to_act).id for name in names or ()}
     return [node for node in view.sorted_nodes() if not ids or node.id in ids]
 
 
@@ -125,7 +125,7 @@ async def forget(
 ) -> None:
     """Let tasks start without the data that these nodes have in these volumes."""
     tables = (Table.HELD_VOLUMES, Table.NODES, Table.VOLUME_SETS, Table.STACKS, Table.SERVICES)
-    view = await client.read(*tables, Table.MEMBERS)
+    view = await client.read(*tables)
     volumes = [volume_name(view, one) for one in volumes]
     done: Effects = ()
     for node_id in [_node_id(view, name) for name in nodes]:
@@ -163,4 +163,4 @@ def _node_id(view: View, text: str) -> NodeId:
         for node_id in _nodes_of(held):
             if node_id == text and node_id not in view.nodes:
                 return node_id
-    return view.find_node(text).id
+    return view.find_node(text, to_act=True).id

@@ -45,15 +45,17 @@ async def move_volume(
     tell: Tell,
 ) -> None:
     """Move the volume to the node `to`. `force` gives the unnamed volumes of its tasks up."""
-    view = await client.read(*{*TABLES, Table.STACKS, Table.MEMBERS})
+    view = await client.read(*{*TABLES, Table.STACKS})
     in_set = sets_by_volume(view).get(volume := volume_name(view, volume))
-    if in_set is not None and (source is None or view.find_node(source).id == in_set.owner):
+    if in_set is not None and (
+        source is None or view.find_node(source, to_act=True).id == in_set.owner
+    ):
         await takeovers.move(
             client, volume, to, force=force, detach=detach, wait_s=timeout_s, tell=tell
         )
         return
-    target = view.find_node(to)
-    holder = holder_of(view, volume) if source is None else view.find_node(source).id
+    target = view.find_node(to, to_act=True)
+    holder = holder_of(view, volume) if source is None else view.find_node(source, to_act=True).id
     begun = transfer_using(view, holder, volume)
     if holder == target.id:
         if begun is not None and begun.target != holder:
@@ -129,7 +131,7 @@ async def cancel_transfer(
 ) -> None:
     """Give up the move or restore of the volume."""
     view = await client.read(
-        Table.VOLUME_TRANSFERS, Table.NODES, Table.MEMBERS, Table.VOLUME_SETS, Table.HELD_VOLUMES
+        Table.VOLUME_TRANSFERS, Table.NODES, Table.VOLUME_SETS, Table.HELD_VOLUMES
     )
     volume = volume_name(view, volume)
     if (in_set := sets_by_volume(view).get(volume)) is not None and in_set.moves_to is not None:
@@ -137,7 +139,7 @@ async def cancel_transfer(
         return
     rows = [row for row in unfinished(view) if volume in row.names and row.phase.is_open]
     if source is not None:
-        rows = [row for row in rows if row.source == view.find_node(source).id]
+        rows = [row for row in rows if row.source == view.find_node(source, to_act=True).id]
     if not rows:
         raise NotFound(f"{volume} is not being moved", hint="meshswarm volume moves")
     if len(rows) > 1:
@@ -189,7 +191,7 @@ async def _until_stopped(client: Client, transfer_id: str) -> None:
 
 def target_of(view: View, volume: str, named: str | None) -> tuple[NodeId, NodeId | None]:
     """Return the node to restore onto, and the lost node whose place it takes, if any."""
-    target, held = node_with(view, volume, named, "--node"), holders(view, volume)
+    target, held = node_with(view, volume, named, "--node", to_act=True), holders(view, volume)
     if is_lost(view, target):
         raise Conflict(
             f"{name_of(view, target)} is down", hint="restore onto another node with --node NODE"

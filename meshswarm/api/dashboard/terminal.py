@@ -46,7 +46,7 @@ _open: WeakKeyDictionary[Backend, dict[str, _Terminal]] = WeakKeyDictionary()
 async def _page(request: Request) -> Response:
     caller = caller_of(request, RUNNING_COMMANDS)
     view = own_view(backend_of(request).view, caller.access)
-    task = view.find_task(request.path_params["task"])
+    task = view.find_task(request.path_params["task"], to_act=True)
     node = view.nodes.get(task.node_id) if task.node_id else None
     host = node.name if node else "no node"
     name = f"{task.service_name}.{task.slot or host}"
@@ -58,7 +58,8 @@ async def _page(request: Request) -> Response:
 async def _run(request: Request) -> Response:
     """Run the posted command, and push its output until it ends."""
     caller, backend = caller_of(request, RUNNING_COMMANDS), backend_of(request)
-    task, window = backend.view.find_task(request.path_params["task"]), _window(request)
+    task = backend.view.find_task(request.path_params["task"], to_act=True)
+    window = _window(request)
     try:
         argv = tuple(shlex.split((await fields_of(request)).get("command", "")))
         pipe_request = PipeRequest(kind=PipeKind.RUN, argv=argv, has_input=True, window=window)

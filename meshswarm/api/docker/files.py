@@ -154,7 +154,7 @@ class Files:
                 found[key] = row
             if count % IDS_IN_A_TURN == 0:
                 await asyncio.sleep(0)
-        return find(self.kind.value, text, found, {})
+        return find(self.kind.value, text, found, {}, to_act=True)
 
     async def _put(
         self, client: Client, name: str, data: bytes, labels: Json, version: Version

@@ -45,7 +45,7 @@ Choice = Callable[[View], Iterable[TaskId] | None]
 async def service_logs(request: Request) -> Response:
     """Answer with the output of all tasks of a service."""
     view = await state_for(request)
-    service = named_service(request, view)
+    service = named_service(request, view, to_act=False)
 
     def choice(newer: View) -> Iterable[TaskId] | None:
         return newer.tasks_by_service.get(service.id, ()) if service.id in newer.services else None

@@ -13,11 +13,10 @@ from meshswarm.api.docker.query import flag, object_version, out_of_sequence
 from meshswarm.api.docker.replies import list_reply, reply
 from meshswarm.api.exchange import backend_of
 from meshswarm.client import Client
-from meshswarm.errors import Conflict, Invalid, NotFound, Unavailable
+from meshswarm.errors import Conflict, Invalid, Unavailable
 from meshswarm.model.access import AccessRole, Need
 from meshswarm.model.node import Availability, Node, NodeRole
 from meshswarm.store.lookups.docker_swarm import swarm_of, wanted_role
-from meshswarm.store.lookups.names import is_node_name
 from meshswarm.store.topics.docker_swarm import PostNode
 from meshswarm.store.view import View
 
@@ -125,16 +124,9 @@ def _failed_precondition(error: Conflict) -> Invalid:
 
 
 def _named(request: Request, view: View) -> Node:
-    return node_named(view, request.path_params["node"])
-
-
-def node_named(view: View, text: str) -> Node:
-    """Return the node with this name, id or beginning of an id. Raises `NotFound`."""
     given = {name: key for key, name in swarm_of(view).node_names.items() if key in view.nodes}
     ids = {**given, **view.node_ids}
-    if text not in ids and text not in view.nodes and is_node_name(text, view.members.values()):
-        raise NotFound(f"node {text} not found")
-    return find("node", text, view.nodes, ids)
+    return find("node", request.path_params["node"], view.nodes, ids, to_act=True)
 
 
 ROUTES = (

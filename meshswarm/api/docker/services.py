@@ -38,9 +38,10 @@ from meshswarm.store.view import View
 _SHAPE = dict.fromkeys(("username", "password", "auth", "identitytoken", "registrytoken"), str)
 
 
-def named_service(request: Request, view: View) -> Service:
+def named_service(request: Request, view: View, *, to_act: bool = True) -> Service:
     """Return the service that the request's path names."""
-    return find("service", request.path_params["id"], view.services, view.service_ids)
+    text = request.path_params["id"]
+    return find("service", text, view.services, view.service_ids, to_act=to_act)
 
 
 async def list_services(request: Request) -> Response:

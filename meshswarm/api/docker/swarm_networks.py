@@ -120,7 +120,7 @@ def target_id(text: str, networks: Mapping[str, SwarmNetwork]) -> str:
     """Return the id of the network that a client names, which may be a predefined one."""
     ids = {one.name: key for key, one in networks.items()}
     ids |= {mode.value: key for key, mode in MODES.items()}
-    return find("network", text, {key: key for key in ids.values()}, ids)
+    return find("network", text, {key: key for key in ids.values()}, ids, to_act=True)
 
 
 def predefined(mode: NetworkMode) -> SwarmNetwork:

@@ -272,5 +272,5 @@ defer(app, "token", "meshswarm.cli.cluster.join_tokens:app")
 async def _elect(client: Client, node: str | None) -> Elected:
     if node is None:
         return await client.elect()
-    view = await client.read(Table.NODES, Table.MEMBERS)
-    return await client.elect(view.find_node(node).id)
+    view = await client.read(Table.NODES)
+    return await client.elect(view.find_node(node, to_act=True).id)

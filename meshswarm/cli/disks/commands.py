@@ -115,7 +115,7 @@ async def remove_named(
 ) -> None:
     """Remove these volumes, and add each to `done`. All names are checked before the first goes."""
     view = await client.read(*TABLES, Table.STACKS)
-    answers = await survey(client, chosen_nodes(view, nodes), _KINDS, 0)
+    answers = await survey(client, chosen_nodes(view, nodes, to_act=True), _KINDS, 0)
     answers.warn(say_notice)
     copies, needs, planned = Copies(view, answers.items), Needs(view), []
     for name in dict.fromkeys(in_project(view, one, set(copies.names())) for one in names):

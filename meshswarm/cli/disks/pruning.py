@@ -63,7 +63,7 @@ def prune(options: Options, scope: Scope, *, dry_run: bool, yes: bool) -> None:
 async def find(client: Client, scope: Scope) -> tuple[list[Finding], Survey]:
     """Return what nobody uses on the nodes that answer."""
     view = await client.read(*TABLES)
-    nodes, needs = chosen_nodes(view, scope.nodes), Needs(view)
+    nodes, needs = chosen_nodes(view, scope.nodes, to_act=True), Needs(view)
     answers = await survey(client, nodes, scope.kinds, scope.sizes_within_s)
     findings: list[Finding] = []
 

@@ -11,6 +11,7 @@ from attrs import frozen
 from meshswarm.actions.services.names import full_name
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.events.lines import EventLines
+from meshswarm.cli.project.choice import note_guess
 from meshswarm.cli.terminal.arguments import Service
 from meshswarm.cli.terminal.listing import Filter, parse_filters
 from meshswarm.cli.terminal.options import Format, Options, Output, When, options_of
@@ -186,6 +187,7 @@ def _chooser(view: View, service: str | None) -> Callable[[Event], bool]:
     if service is None:
         return lambda _: True
     found = view.find_service(full_name(view, service))
+    note_guess(service, found)
     return lambda event: concerns(event, found)
 
 

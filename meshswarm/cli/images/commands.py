@@ -73,10 +73,10 @@ def push(
     async def work(client: Client) -> None:
         view = await client.read(Table.NODES, Table.MEMBERS, Table.IMAGES)
         scope = scope_of(client, view, stack or "")
-        wanted = [view.find_node(one).id for one in nodes or ()]
+        wanted = [view.find_node(one, to_act=True).id for one in nodes or ()]
         send = partial(push_image, client)
         if source is not None:
-            send = partial(push_from_node, client, view.find_node(source).id)
+            send = partial(push_from_node, client, view.find_node(source, to_act=True).id)
         for name in names:
             pushed = await send(
                 name, stack=scope, nodes=wanted, wait_for_all=not detach, tell=say_notice

@@ -1,6 +1,6 @@
 """`meshswarm job`: run jobs by hand or on a schedule, and show how their runs went."""
 
-from functools import partial
+from functools import cache, partial
 from typing import Annotated
 
 import typer
@@ -20,6 +20,7 @@ from meshswarm.cli.logs.stream import (
     print_logs,
     request_of,
 )
+from meshswarm.cli.project.choice import note_guess
 from meshswarm.cli.terminal.arguments import JobName, JobNames, JobsOrRuns
 from meshswarm.cli.terminal.listing import Filters, Watch, list_command, show_list
 from meshswarm.cli.terminal.messages import say
@@ -28,8 +29,7 @@ from meshswarm.cli.terminal.output import Listing, show_document
 from meshswarm.cli.terminal.progress import act
 from meshswarm.client import Client
 from meshswarm.pacing.wall_clock import now_ms
-from meshswarm.store.lookups.names import MIN_ID_LENGTH
-from meshswarm.store.view import Table, View
+from meshswarm.store.view import View
 
 app = typer.Typer(
     no_args_is_help=True, help="List, run and pause jobs, and show their runs and logs."
@@ -79,13 +79,13 @@ def history(
 
     Example: `meshswarm job history shop_backup --filter phase=failed`
     """
+    say_once = cache(say)
 
     async def make(_: Client, view: View) -> Listing:
-        return job_rows.history(view, find_job(view, job), now_ms())
+        note_guess(job, found := find_job(view, job), say_once)
+        return job_rows.history(view, found, now_ms())
 
-    # The list does not name its job, so nobody would see that a former name was taken for an id.
-    tables = (*TABLES, Table.STACK_REVISIONS) if len(job) < MIN_ID_LENGTH else TABLES
-    show_list(options_of(ctx, output, stale=stale), tables, make, filters=filters, watch=watch)
+    show_list(options_of(ctx, output, stale=stale), TABLES, make, filters=filters, watch=watch)
 
 
 @app.command("inspect")
@@ -96,7 +96,8 @@ def inspect(ctx: typer.Context, job: JobName, output: Output = None) -> None:
     """
     options = options_of(ctx, output)
     view = ask(options, lambda client: client.read(*TABLES))
-    show_document(options, job_rows.document(view, find_job(view, job), now_ms()))
+    note_guess(job, found := find_job(view, job))
+    show_document(options, job_rows.document(view, found, now_ms()))
 
 
 @app.command("logs")
@@ -128,7 +129,8 @@ def logs(
     """
     options = options_of(ctx, output, stale=stale)
     view = ask(options, lambda client: client.read(*TABLES))
-    chosen = run_of(view, find_job(view, job), number)
+    note_guess(job, found := find_job(view, job))
+    chosen = run_of(view, found, number)
     if view.services[chosen.service_id].spec.backup is not None:
         say(f"a backup has no tasks that write logs; its run is {chosen.phase.value}")
         if chosen.message:

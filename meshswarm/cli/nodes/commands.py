@@ -4,7 +4,7 @@ import asyncio
 import gc
 import os
 from collections.abc import Mapping
-from functools import partial
+from functools import cache, partial
 from typing import Annotated
 
 import typer
@@ -13,10 +13,12 @@ from meshswarm.answers import Answer, leader_of
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.lazy import defer
 from meshswarm.cli.nodes.node_home import settings_file
+from meshswarm.cli.project.choice import note_guess
 from meshswarm.cli.tasks.ps import Every, show_tasks
 from meshswarm.cli.terminal import rows
 from meshswarm.cli.terminal.arguments import LabelAdd, LabelRm, Node, Nodes, ThisNode
 from meshswarm.cli.terminal.listing import Filters, Watch, list_command
+from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import (
     Format,
     NoWait,
@@ -98,9 +100,11 @@ def ps(
 
     Example: `meshswarm node ps n1 --filter state=running`
     """
+    say_once = cache(say)
 
     def choose(view: View) -> list[Task]:
-        return view.tasks_on(view.find_node(node).id)
+        note_guess(node, found := view.find_node(node), say_once)
+        return view.tasks_on(found.id)
 
     show_tasks(
         options_of(ctx, output, stale=stale),
@@ -153,7 +157,7 @@ def inspect(
     options = options_of(ctx, output, stale=stale)
     view, answers = ask(options, nodes_and_managers)
     leader = leader_of(answers)
-    found = view.find_node(node)
+    note_guess(node, found := view.find_node(node))
     leader_id, votes = leader.id if leader else None, votes_of(answers)
     row = dict(rows.node_row(view, found, leader_id, votes))
     live = [task for task in view.tasks_on(found.id) if task.is_live]

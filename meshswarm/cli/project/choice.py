@@ -1,18 +1,22 @@
 """Find the stack and the services that a command means."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import cache
 from typing import Annotated
 
 import typer
 
-from meshswarm.actions.services.names import TABLES, full_name, read_for, volume_name
+from meshswarm.actions.services.names import TABLES, full_name, volume_name
 from meshswarm.actions.stacks.folder import Folder, find_folder
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.complete import complete_service, complete_stack
+from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Options, seconds_of
 from meshswarm.errors import NotFound
-from meshswarm.store.lookups.names import no_stack
+from meshswarm.model.job import Job
+from meshswarm.model.node import Node
+from meshswarm.model.service import Service
+from meshswarm.store.lookups.names import may_be_chance, no_stack
 from meshswarm.store.view import Table, View
 
 SomeServices = Annotated[
@@ -70,20 +74,30 @@ def stack_of(view: View, folder: Folder) -> str:
     return folder.stack
 
 
-def services_in(view: View, names: Sequence[str] | None, project: str | None = None) -> list[str]:
+def services_in(
+    view: View, names: Sequence[str] | None, project: str | None = None, *, to_act: bool = False
+) -> list[str]:
     """Return the full names of these services, or of all that the project has besides jobs."""
     if not names:
         services = view.services_of(stack_of(view, folder_of(project)))
         return [one.spec.name for one in services if not one.spec.mode.is_job]
     folder = cache(lambda: find_folder() if project is None else folder_of(project))
-    return [view.find_service(full_name(view, name, folder)).spec.name for name in names]
+    names = [full_name(view, name, folder) for name in names]
+    return [view.find_service(name, to_act=to_act).spec.name for name in names]
+
+
+def note_guess(text: str, found: Service | Job | Node, tell: Callable[[str], None] = say) -> None:
+    """Say on stderr if a short word was taken for the beginning of this object's id."""
+    name = found.name if isinstance(found, Node) else found.spec.name
+    if may_be_chance(text, found.id) and not f"_{name}".endswith(f"_{text}"):
+        tell(f"note: this shows {name}, whose id begins with {text!r}")
 
 
 def resolved(options: Options, *names: str) -> list[str]:
     """Ask the cluster for the full names of these services or jobs."""
     if options.has_full_names:
         return list(names)
-    view = ask(options, lambda client: read_for(client, names, *TABLES))
+    view = ask(options, lambda client: client.read(*TABLES))
     return [full_name(view, name) for name in names]
 
 

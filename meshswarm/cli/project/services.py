@@ -16,6 +16,7 @@ from meshswarm.cli.project.choice import (
     SomeServices,
     folder_of,
     give_grace,
+    note_guess,
     services_in,
     stack_of,
 )
@@ -67,7 +68,7 @@ def stop(
     Example: `meshswarm stop web`
     """
     options, wait_s = options_of(ctx, output), None if detach else timeout
-    view = _read(options, services)
+    view = _read(options)
     chosen = _lasting(view, services, project)
     if loss := stopping.loss_by_stop(view, chosen):
         confirm(loss, "Stop?", yes=yes)
@@ -91,7 +92,7 @@ def start(
     Example: `meshswarm start web`
     """
     options, wait_s = options_of(ctx, output), None if detach else timeout
-    view = _read(options, services)
+    view = _read(options)
     chosen = _lasting(view, services, project)
     act(options, partial(stopping.start, names=chosen, wait_s=wait_s))
     for spec in (started(view.find_service(name).spec) for name in chosen):
@@ -113,7 +114,7 @@ def restart(
     Example: `meshswarm restart web`
     """
     options, wait_s = options_of(ctx, output), None if detach else timeout
-    chosen = _lasting(_read(options, services), services, project)
+    chosen = _lasting(_read(options), services, project)
     give_grace(options, chosen, grace)
     act(options, partial(verbs.restart, names=chosen, wait_s=wait_s))
 
@@ -159,7 +160,7 @@ def rollback(
     elif message or with_data:
         raise typer.BadParameter("--message and --with-data need the whole stack")
     else:
-        (name,) = services_in(view, [service], project)
+        (name,) = services_in(view, [service], project, to_act=True)
         if to is not None:
             say(f"note: with a service, --to takes a number of `meshswarm service inspect {name}`")
         update_command.rollback(ctx, name, to, detach, timeout, output, yes)
@@ -186,7 +187,7 @@ def port(
     options = options_of(ctx, output)
     view = _read(options)
     (name,) = services_in(view, [service], project)
-    found = view.find_service(name)
+    note_guess(service, found := view.find_service(name))
     ports = [one for one in found.spec.task.ports if inside in (None, one.inside, str(one.target))]
     if not ports:
         raise NotFound(
@@ -203,12 +204,12 @@ def port(
         print("\n".join(dict.fromkeys(one.address for one in addresses)))
 
 
-def _read(options: Options, services: Sequence[str] | None = None) -> View:
-    tables = (*names.TABLES, Table.TASKS, Table.NODES)
-    return ask(options, lambda client: names.read_for(client, services or (), *tables))
+def _read(options: Options) -> View:
+    return ask(options, lambda client: client.read(*names.TABLES, Table.TASKS, Table.NODES))
 
 
 def _lasting(view: View, services: Sequence[str] | None, project: str | None) -> list[str]:
     """Return the named services, or all but completed ones, so that no migration runs again."""
     over = [] if services else completed(view, folder_of(project).stack)
-    return [one for one in dict.fromkeys(services_in(view, services, project)) if one not in over]
+    named = services_in(view, services, project, to_act=True)
+    return [one for one in dict.fromkeys(named) if one not in over]

@@ -1,6 +1,6 @@
 """`meshswarm service`: list, change, scale and remove services, and show their logs."""
 
-from functools import partial
+from functools import cache, partial
 from typing import Annotated
 
 import typer
@@ -19,13 +19,14 @@ from meshswarm.cli.logs.stream import (
     print_logs,
     request_of,
 )
-from meshswarm.cli.project.choice import resolved
+from meshswarm.cli.project.choice import note_guess, resolved
 from meshswarm.cli.tasks.ps import Every, show_tasks
 from meshswarm.cli.terminal import rows
 from meshswarm.cli.terminal.arguments import Service, Services
 from meshswarm.cli.terminal.complete import complete_service, complete_task
 from meshswarm.cli.terminal.key_value_options import split_count
 from meshswarm.cli.terminal.listing import Filters, Watch, list_command
+from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Stale, Timeout, options_of
 from meshswarm.cli.terminal.output import Listing, show_document
 from meshswarm.client import Client
@@ -59,9 +60,11 @@ def ps(
 
     Example: `meshswarm service ps shop_web --filter state=failed -o wide`
     """
+    say_once = cache(say)
 
     def choose(view: View) -> list[Task]:
-        return view.tasks_of(view.find_service(full_name(view, service)).id)
+        note_guess(service, found := view.find_service(full_name(view, service)), say_once)
+        return view.tasks_of(found.id)
 
     show_tasks(options_of(ctx, output, stale=stale), choose, every, filters, watch=watch)
 
@@ -76,7 +79,7 @@ def inspect(ctx: typer.Context, service: Service, output: Output = None) -> None
 
     options = options_of(ctx, output)
     view = ask(options, lambda client: client.read(*TABLES, Table.STACKS))
-    found = view.find_service(full_name(view, service))
+    note_guess(service, found := view.find_service(full_name(view, service)))
     show_document(options, rows.service_document(view, found))
 
 

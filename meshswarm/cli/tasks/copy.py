@@ -11,7 +11,7 @@ from typing import Annotated
 import typer
 from attrs import frozen
 
-from meshswarm.actions.services.names import full_name, read_for
+from meshswarm.actions.services.names import full_name
 from meshswarm.actions.task_selector import running_task
 from meshswarm.calls.remote_pipe import RemotePipe
 from meshswarm.cli.contexts.connection import ask
@@ -154,9 +154,8 @@ async def _bring(client: Client, local: Path, name: str, there: Place) -> tuple[
 
 
 async def _task_of(client: Client, place: Place) -> tuple[View, Task]:
-    target = place.target or ""
-    view = await read_for(client, [target], Table.SERVICES, Table.TASKS, Table.NODES, Table.STACKS)
-    return view, running_task(view, full_name(view, target))
+    view = await client.read(Table.SERVICES, Table.TASKS, Table.NODES, Table.STACKS)
+    return view, running_task(view, full_name(view, place.target or ""))
 
 
 async def _finished(pipe: RemotePipe, said: bytearray, path: str) -> str:

@@ -154,7 +154,7 @@ def exec_(
 
     async def work(client: Client) -> int:
         client.dial(Lane.BULK)
-        view = await names.read_for(client, [target], *TABLES)
+        view = await client.read(*TABLES)
         name, argv, flags = names.full_name(view, target), tuple(command), given
         if name != target:
             flags = flags or _usual_flags()

@@ -11,7 +11,7 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.actions.services.names import full_name, read_for
+from meshswarm.actions.services.names import full_name
 from meshswarm.actions.task_selector import label, running_task
 from meshswarm.calls.remote_pipe import RemotePipe
 from meshswarm.cli.contexts.connection import ask
@@ -95,7 +95,7 @@ async def _serve(
     client: Client, options: Options, target: str, address: str, pairs: list[tuple[int, int]]
 ) -> None:
     """Listen on the local ports, and forward each connection through a pipe of its own."""
-    view = await read_for(client, [target], *TABLES)
+    view = await client.read(*TABLES)
     target = full_name(view, target)
     name = label(view, running_task(view, target))
     connections: set[asyncio.Task[None]] = set()

@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import cache
 from itertools import groupby
 from operator import attrgetter
 from typing import Annotated, Literal
@@ -10,7 +11,7 @@ import typer
 
 from meshswarm.actions.services.names import full_name
 from meshswarm.actions.stacks.folder import find_folder
-from meshswarm.cli.project.choice import folder_of, stack_of
+from meshswarm.cli.project.choice import folder_of, note_guess, stack_of
 from meshswarm.cli.tasks import task_list
 from meshswarm.cli.terminal.complete import complete_place
 from meshswarm.cli.terminal.listing import Filters, Watch, parse_filters, show_list
@@ -85,9 +86,10 @@ def ps(
     is_project |= (quiet or services) and find_folder() is not None
     status = status or ("running" if (quiet or services) and not every else None)
     stopped: list[str] = []
+    say_once, targets = cache(say), (target, *(more or ()))
 
     def choose(view: View) -> Iterable[Task]:
-        found = [_chosen(view, one, is_project=is_project) for one in (target, *(more or ()))]
+        found = [_chosen(view, one, say_once, is_project=is_project) for one in targets]
         specs = (one.spec for _, some in found for one in some)
         stopped[:] = sorted({spec.name for spec in specs if is_stopped(spec)})
         tasks = {task.id: task for some, _ in found for task in some}.values()
@@ -146,7 +148,7 @@ def tasks_of_stack(view: View, stack: str) -> list[Task]:
 
 
 def _chosen(
-    view: View, target: str | None, *, is_project: bool
+    view: View, target: str | None, tell: Callable[[str], None], *, is_project: bool
 ) -> tuple[Iterable[Task], Iterable[Service]]:
     """Return the tasks and the services of the stack, service or node that `ps` means.
 
@@ -168,4 +170,5 @@ def _chosen(
         service = view.find_service(name)
     except NotFound as error:
         raise NotFound(f"there is no stack, service or node {target!r}", hint=error.hint) from None
+    note_guess(target, service, tell)
     return view.tasks_of(service.id), [service]

@@ -32,7 +32,7 @@ async def task_for_run(
     client: Client, target: str, request: PipeRequest, *, no_deps: bool, build: bool
 ) -> AsyncIterator[tuple[View, Task]]:
     """Yield the task to which the command's pipe goes."""
-    view = await names.read_for(client, [target], *TABLES)
+    view = await client.read(*TABLES)
     files: Sequence[Content] = ()
     if found := _in_folder(view, target):
         project, loaded = found
@@ -55,7 +55,7 @@ async def task_for_run(
                 "it needs a service of this folder's file", param_hint="--build"
             )
         task = _deployed(view, name)
-        spec = view.find_service(task.service_name if task else name).spec
+        spec = view.find_service(task.service_name if task else name, to_act=True).spec
     if task is not None:
         yield view, task
         return

@@ -28,7 +28,6 @@ from meshswarm.store.view import Table
 TABLES = (
     Table.STACKS,
     Table.NODES,
-    Table.MEMBERS,
     Table.SERVICES,
     Table.REVISIONS,
     Table.VOLUME_SETS,
@@ -45,7 +44,7 @@ async def back_up(client: Client, spec: BackupSpec, path: Path, *, stop: bool) -
     """Make a backup, write it to `path`, and return its size in bytes."""
     view = await client.read(*TABLES)
     spec = evolve(spec, volume=volume_name(view, spec.volume))
-    source = source_of(view, spec, "--node")
+    source = source_of(view, spec, "--node", to_act=True)
     pieces = streamed(client, source.node_id, MAKE, codec.unstructure(source))
     with written(path) as file:
         async with tasks_stopped(client, source, say_notice) if stop else nullcontext():

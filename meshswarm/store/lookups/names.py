@@ -13,6 +13,9 @@ Id = TypeVar("Id", bound=str)
 MIN_ID_LENGTH = 5
 """Shorter words, such as `db` or the number of a slot, often begin some id by chance."""
 
+SURE_ID_LENGTH = 4
+"""What changes an object needs this much of its id, which a name matches once in a million."""
+
 
 def meant(text: str, names: Iterable[str], listing: str) -> str:
     """Return a hint with the names that resemble the unknown one, if there are any."""
@@ -41,15 +44,30 @@ def task_by_id(target: str, tasks: Iterable[Task]) -> TaskId:
     """Return the task that `ID` or `SERVICE.SLOT.ID` means. Raises like `by_prefix`."""
     if "." in (without_node := target.partition("@")[0]):  # as `logs` prints it
         target = without_node
-    name, _, last = target.rpartition(".")
-    if name and len(last) < MIN_ID_LENGTH:  # it may be the slot of a mistyped service
+    _, dot, last = target.rpartition(".")
+    if dot and len(last) < MIN_ID_LENGTH:  # it may be the slot of a mistyped service
         tasks = (task for task in tasks if f"_{target}" in f"_{task.name}")
     return by_prefix(last, (task.id for task in tasks), "task", "meshswarm ps SERVICE")
 
 
-def by_prefix(text: str, table: Iterable[Id], noun: str, hint: str) -> Id:
-    """Return the only id that begins with `text`. Raises `Conflict` or `NotFound`."""
+def may_be_chance(text: str, key: str) -> bool:
+    """Return whether `text` begins the id, but may as well be a mistyped or removed name."""
+    return 0 < len(text) < SURE_ID_LENGTH and key.startswith(text) and key != text
+
+
+def too_short(text: str) -> str:
+    """Return the hint for a text of which `may_be_chance` is true."""
+    return f"if {text!r} is the beginning of an id, type at least {SURE_ID_LENGTH} characters"
+
+
+def by_prefix(text: str, table: Iterable[Id], noun: str, hint: str, *, to_act: bool = False) -> Id:
+    """Return the only id that begins with `text`. Raises `Conflict` or `NotFound`.
+
+    Set `to_act` for anything but showing the object: then no match counts that `may_be_chance`.
+    """
     found = sorted(key for key in table if text and key.startswith(text))
+    if to_act and found and may_be_chance(text, found[0]):
+        found, hint = [], f"{too_short(text)}; {hint}"
     if len(found) == 1:
         return found[0]
     if found:

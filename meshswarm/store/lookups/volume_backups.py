@@ -44,10 +44,12 @@ def is_lost(view: View, node_id: NodeId) -> bool:
     return node_id not in view.nodes or view.nodes[node_id].state is NodeState.DOWN
 
 
-def node_with(view: View, volume: str, named: str | None, option: str) -> NodeId:
+def node_with(
+    view: View, volume: str, named: str | None, option: str, *, to_act: bool = False
+) -> NodeId:
     """Return the named node, or the only one with the volume. Users name one with `option`."""
     refuse_path(volume)
-    found = [view.find_node(named).id] if named else holders(view, volume)
+    found = [view.find_node(named, to_act=to_act).id] if named else holders(view, volume)
     if not found:
         refuse_slot(view, volume)
         raise NotFound(
@@ -60,11 +62,14 @@ def node_with(view: View, volume: str, named: str | None, option: str) -> NodeId
     return found[0]
 
 
-def source_of(view: View, spec: BackupSpec, option: str) -> BackupSource:
+def source_of(view: View, spec: BackupSpec, option: str, *, to_act: bool = False) -> BackupSource:
     """Return the request for this backup. Raises `Unavailable` for obstacles that may pass soon."""
     refuse_path(spec.volume)
     used = [] if spec.node else present_holders(view, spec.volume)
-    node_id = used[0] if len(used) == 1 else node_with(view, spec.volume, spec.node, option)
+    if len(used) == 1:
+        node_id = used[0]
+    else:
+        node_id = node_with(view, spec.volume, spec.node, option, to_act=to_act)
     if is_lost(view, node_id):
         refusal = NodeDown if node_id in view.nodes else Conflict
         raise refusal(f"{spec.volume} is on {name_of(view, node_id)}, which is down")
