@@ -5,13 +5,14 @@ asks the agent. All of this uses the bulk lane.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
 from typing import Any
 
 from meshswarm.cluster.agents.last_heard import LastHeard
 from meshswarm.cluster.agents.node_method import NodeCall, NodeMethod
 from meshswarm.cluster.agents.sessions import AgentSessions
 from meshswarm.cluster.consensus.driver import Driver
-from meshswarm.errors import Conflict, Invalid, NotFound, Unavailable
+from meshswarm.errors import Conflict, Denied, Invalid, NotFound, Unavailable
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.mesh.endpoint import Endpoint
@@ -43,6 +44,16 @@ even if the task does not read the input."""
 LONGEST_CALL_S = 3_600.0
 """The time after which a call ends even if its caller still waits."""
 
+CatchUp = Callable[[], Awaitable[object]]
+"""Waits until this manager's view has all that is committed. Raises `Unavailable`."""
+
+
+async def _try_to(catch_up: CatchUp | None) -> None:
+    """Catch up before a refusal: the caller may have asked a manager that is ahead of this one."""
+    if catch_up is not None:
+        with suppress(Unavailable):  # without a leader, the present view decides
+            await catch_up()
+
 
 class Relay:
     """Registers the methods on the endpoint, and remembers where each open pipe leads."""
@@ -54,13 +65,14 @@ class Relay:
         heard: LastHeard,
         endpoint: Endpoint,
         managers: Callable[[NodeId], Peer | None],
-        catch_up: Callable[[], Awaitable[object]] | None = None,
+        catch_up: CatchUp | None = None,
     ) -> None:
         self._driver = driver
         self._sessions = sessions
         self._heard = heard
         self._endpoint = endpoint
         self._managers = managers
+        self._catch_up = catch_up
         self._pipes: dict[tuple[NodeId, str], tuple[Link, str]] = {}
         self.nodes = NodeRelay(
             endpoint, lambda: driver.feed.view, sessions.link_to, self._server_of, catch_up
@@ -73,6 +85,7 @@ class Relay:
 
     async def _logs(self, request: Request) -> AsyncIterator[Chunk]:
         """Stream a task's output."""
+        await self._learn_of_task(request)
         if (access := request.peer.access).hides_others:
             task = _task(view := self._driver.feed.view, request)
             check_reader(
@@ -90,6 +103,7 @@ class Relay:
                 key = (request.peer.id, name)
             case _:
                 raise Invalid("a request for a pipe must name the pipe")
+        await self._learn_of_task(request)
         self._check_stacks(request)
         link, method = self._way_to_task(request)
         if key in self._pipes:
@@ -121,7 +135,7 @@ class Relay:
     async def _stats(self, request: Request) -> Reply:
         """Return the present resource usage of a node and its tasks, or its entry's status."""
         match request.body:
-            case {"node": str() as node_id} if NodeId(node_id) in self._driver.feed.view.nodes:
+            case {"node": str() as node_id} if await self._knows(NodeId(node_id)):
                 pass
             case _:
                 raise NotFound(
@@ -130,6 +144,20 @@ class Relay:
                 )
         link, method = self._way(NodeId(node_id), request)
         return await link.call(Lane.BULK, method, request.body, timeout_s=STATS_TIMEOUT_S)
+
+    async def _knows(self, node_id: NodeId) -> bool:
+        if node_id not in self._driver.feed.view.nodes:
+            await _try_to(self._catch_up)
+        return node_id in self._driver.feed.view.nodes
+
+    async def _learn_of_task(self, request: Request) -> None:
+        """Catch up with the leader, unless the view has the request's task on a node."""
+        try:
+            is_placed = _task(self._driver.feed.view, request).node_id is not None
+        except NotFound:
+            is_placed = False
+        if not is_placed:
+            await _try_to(self._catch_up)
 
     def _check_stacks(self, request: Request) -> None:
         """Raise `Denied` if the task's service belongs to a stack that the client may not
@@ -191,7 +219,7 @@ class NodeRelay:
     """Registers the methods on the endpoint.
 
     `link_to` returns the link to a node that has its session here, and `server_of` the manager
-    that has the session of another node. `catch_up` waits until `view` has all that is committed.
+    that has the session of another node.
     """
 
     def __init__(
@@ -200,7 +228,7 @@ class NodeRelay:
         view: Callable[[], View],
         link_to: Callable[[NodeId], Link | None],
         server_of: Callable[[NodeId], Peer | None],
-        catch_up: Callable[[], Awaitable[object]] | None = None,
+        catch_up: CatchUp | None = None,
     ) -> None:
         self.methods: dict[str, NodeMethod] = {}
         """The methods that are passed on, each with its allowed callers. Others are refused."""
@@ -237,7 +265,11 @@ class NodeRelay:
         if method not in self.methods:
             raise NotFound(f"agents do not answer `{method:.100}`")
         call = NodeCall(peer=request.peer, node_id=node.id, method=method, body=body)
-        self.methods[method].check(self._view(), call)
+        try:
+            self.methods[method].check(self._view(), call)
+        except (Denied, NotFound, Unavailable):
+            await _try_to(self._catch_up)
+            self.methods[method].check(self._view(), call)
         if self.methods[method].is_by_stack and request.peer.access.hides_others:
             body = codec.structure(body, dict[str, Any]) | {"stacks": request.peer.access.stacks}
         if (link := self._link_to(node.id)) is not None:

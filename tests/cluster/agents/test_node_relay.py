@@ -2,13 +2,14 @@
 
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 from attrs import evolve
 
 from meshswarm import __version__
 from meshswarm.cluster.agents.node_method import NodeMethod
-from meshswarm.cluster.agents.relay import NodeRelay
+from meshswarm.cluster.agents.relay import NodeRelay, Relay
 from meshswarm.errors import Denied, NotFound, Unavailable
 from meshswarm.mesh import keys
 from meshswarm.mesh.endpoint import Endpoint
@@ -19,7 +20,8 @@ from meshswarm.model.access import AccessRole, Need
 from meshswarm.model.node import NodeDescription
 from meshswarm.store.view import View, build_view
 from tests.mesh.meeting import accepted_in_full, peer_of
-from tests.support.builders import node
+from tests.support.builders import node, service, task
+from tests.support.builders import view as view_of
 
 
 def only_own(_view, call):
@@ -27,7 +29,13 @@ def only_own(_view, call):
         raise Denied("not yours")
 
 
+def only_after_entry_1(view, call):
+    if view.index < 1:
+        raise {"denied": Denied, "unavailable": Unavailable}[call.body]("it is not under way")
+
+
 METHODS = {
+    "ordered": NodeMethod(check_worker=only_after_entry_1),
     "echo": NodeMethod(check_worker=only_own),
     "for_clients": NodeMethod(need=Need(AccessRole.ADMIN)),
 }
@@ -43,7 +51,7 @@ async def count(_request):
 
 
 @asynccontextmanager
-async def cluster(version=__version__, earlier=(), *, has_restarted=False):
+async def cluster(version=__version__, earlier=(), *, has_restarted=False, has_leader=True):
     """Yield the links of worker w1 to m1 and m2, and the id of worker w2, which m2 serves.
 
     `version` is that of w2. The managers in `earlier` run release 0.2, which has no relay. A
@@ -61,7 +69,9 @@ async def cluster(version=__version__, earlier=(), *, has_restarted=False):
     views = dict.fromkeys(("m1", "m2"), View() if has_restarted else view)
 
     async def catch_up(name):
-        views[name] = view
+        if not has_leader:
+            raise Unavailable("no leader")
+        views[name] = evolve(view, index=1)
 
     m1, m2, w1, w2 = ends = [
         Endpoint(pair, name=name, incarnation=1, listen="127.0.0.1:0", peers=[*peers.values()])
@@ -83,6 +93,7 @@ async def cluster(version=__version__, earlier=(), *, has_restarted=False):
                 )
                 relay.methods.update(METHODS)
         serve_call(w2, "echo", echo)
+        serve_call(w2, "ordered", echo)
         serve_stream(w2, "echo", count)
         w2.link(second).open(*Lane)
         await accepted_in_full(m2, w2)
@@ -118,6 +129,50 @@ async def test_a_manager_that_has_just_started_does_not_deny_that_a_node_exists(
         assert await link.call("echo", "w1", timeout_s=30) == Reply("w1", ())
         with pytest.raises(NotFound, match="there is no node"):
             await reach(managers, "unknown")
+
+
+@pytest.mark.parametrize("refusal", ["denied", "unavailable"])
+async def test_a_manager_that_lags_catches_up_before_it_refuses(refusal):
+    async with cluster() as (managers, other):
+        link = await reach(managers, other)
+        assert await link.call("ordered", refusal, timeout_s=30) == Reply(refusal, ())
+
+
+async def test_without_a_leader_a_manager_decides_by_what_it_knows():
+    async with cluster(has_leader=False) as (managers, other):
+        link = await reach(managers, other)
+        assert await link.call("echo", "w1", timeout_s=30) == Reply("w1", ())
+        with pytest.raises(Denied, match="not yours"):
+            await link.call("echo", "w9", timeout_s=30)
+
+
+@pytest.mark.parametrize("method", ["logs", "pipe", "stats"])
+async def test_a_manager_that_lags_finds_a_new_task_and_its_node(method):
+    pairs = {name: keys.generate() for name in ("m1", "m2")}
+    peers = [peer_of(pair, name, PeerRole.MANAGER) for name, pair in pairs.items()]
+    m1, m2 = [
+        Endpoint(pair, name=name, incarnation=1, listen="127.0.0.1:0", peers=peers)
+        for name, pair in pairs.items()
+    ]
+    n1, web, feed = node("n1"), service("web"), SimpleNamespace(view=View())
+    new = task(web, 1, n1)
+
+    async def catch_up():
+        feed.view = view_of([n1], [web], [new])
+
+    async with m1.opened(), m2.opened():
+        link = m1.link(evolve(peers[1], address=m2.address))
+        to_agent = m2.link(evolve(peers[0], address=m1.address))  # m1 also plays the agent
+        sessions = SimpleNamespace(link_to={n1.id: to_agent}.get)
+        Relay(SimpleNamespace(feed=feed), sessions, None, m2, lambda _: None, catch_up)
+        body = {"task": new.id, "node": n1.id, "pipe": "p"}
+        if method == "stats":
+            m1.on_call("task.stats", echo, roles={PeerRole.MANAGER})
+            assert (await link.call(Lane.BULK, method, body, timeout_s=30)).body == body
+        else:
+            m1.on_stream(f"task.{method}", count, roles={PeerRole.MANAGER})
+            async with link.stream(Lane.BULK, method, body) as chunks:
+                assert [chunk.body async for chunk in chunks] == list(range(200))
 
 
 async def test_a_node_of_an_earlier_release_is_named():
