@@ -14,7 +14,7 @@ MIN_ID_LENGTH = 5
 """Shorter words, such as `db` or the number of a slot, often begin some id by chance."""
 
 SURE_ID_LENGTH = 4
-"""What changes an object needs this much of its id, which a name matches once in a million."""
+"""Commands that act need this many characters of an id. A name matches one id in a million."""
 
 
 def meant(text: str, names: Iterable[str], listing: str) -> str:
