@@ -5,7 +5,6 @@ asks the agent. All of this uses the bulk lane.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import suppress
 from typing import Any
 
 from meshswarm.cluster.agents.last_heard import LastHeard
@@ -48,11 +47,10 @@ CatchUp = Callable[[], Awaitable[object]]
 """Waits until this manager's view has all that is committed. Raises `Unavailable`."""
 
 
-async def _try_to(catch_up: CatchUp | None) -> None:
+async def _before_refusal(catch_up: CatchUp | None) -> None:
     """Catch up before a refusal: the caller may have asked a manager that is ahead of this one."""
     if catch_up is not None:
-        with suppress(Unavailable):  # without a leader, the present view decides
-            await catch_up()
+        await catch_up()
 
 
 class Relay:
@@ -147,7 +145,7 @@ class Relay:
 
     async def _knows(self, node_id: NodeId) -> bool:
         if node_id not in self._driver.feed.view.nodes:
-            await _try_to(self._catch_up)
+            await _before_refusal(self._catch_up)
         return node_id in self._driver.feed.view.nodes
 
     async def _learn_of_task(self, request: Request) -> None:
@@ -157,7 +155,7 @@ class Relay:
         except NotFound:
             is_placed = False
         if not is_placed:
-            await _try_to(self._catch_up)
+            await _before_refusal(self._catch_up)
 
     def _check_stacks(self, request: Request) -> None:
         """Raise `Denied` if the task's service belongs to a stack that the client may not
@@ -268,7 +266,7 @@ class NodeRelay:
         try:
             self.methods[method].check(self._view(), call)
         except (Denied, NotFound, Unavailable):
-            await _try_to(self._catch_up)
+            await _before_refusal(self._catch_up)
             self.methods[method].check(self._view(), call)
         if self.methods[method].is_by_stack and request.peer.access.hides_others:
             body = codec.structure(body, dict[str, Any]) | {"stacks": request.peer.access.stacks}

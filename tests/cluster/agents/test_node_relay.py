@@ -138,12 +138,12 @@ async def test_a_manager_that_lags_catches_up_before_it_refuses(refusal):
         assert await link.call("ordered", refusal, timeout_s=30) == Reply(refusal, ())
 
 
-async def test_without_a_leader_a_manager_decides_by_what_it_knows():
+async def test_without_a_leader_a_manager_passes_calls_on_but_refuses_none_for_good():
     async with cluster(has_leader=False) as (managers, other):
         link = await reach(managers, other)
         assert await link.call("echo", "w1", timeout_s=30) == Reply("w1", ())
-        with pytest.raises(Denied, match="not yours"):
-            await link.call("echo", "w9", timeout_s=30)
+        with pytest.raises(Unavailable, match="no leader"):
+            await link.call("ordered", "denied", timeout_s=30)
 
 
 @pytest.mark.parametrize("method", ["logs", "pipe", "stats"])
