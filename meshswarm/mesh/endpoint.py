@@ -1,6 +1,7 @@
 """Provide the endpoint, through which a node or a client uses the mesh."""
 
 import asyncio
+import math
 import secrets
 import socket
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iterable, Mapping
@@ -254,12 +255,17 @@ class Endpoint:
         self._joiners.are_admitted = are_admitted
 
     async def lives(self, node: NodeId, timeout_s: float) -> bool:
-        """Return whether the process that dialed us as this node answers in time."""
+        """Return whether the process that dialed us as this node answers in time.
+
+        Time in which this process is stalled does not count.
+        """
         listener, now = self._listener, self._site.now
         if listener is None:
             return False
         asked_at = now()
-        while (lanes := listener.lanes_of(node)) and now() < asked_at + timeout_s:
+        for _ in range(math.ceil(timeout_s / ASK_S)):
+            if not (lanes := listener.lanes_of(node)):
+                return False
             if has_answered(lanes, asked_at):
                 return True
             ask(lanes)

@@ -18,6 +18,7 @@ from contextlib import suppress
 from meshswarm.cluster.agents.heartbeat_vouching import HeartbeatVouching
 from meshswarm.cluster.agents.last_heard import HeardReport, LastHeard
 from meshswarm.cluster.agents.route_feed import RouteFeed
+from meshswarm.cluster.agents.twins import Twins
 from meshswarm.cluster.change_feed import Watch
 from meshswarm.cluster.consensus.driver import Driver
 from meshswarm.cluster.consensus.proposals import Proposals
@@ -25,14 +26,13 @@ from meshswarm.cluster.keys.registry_logins import RegistryLogins
 from meshswarm.cluster.keys.secret_encryption import SecretEncryption
 from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.control.nodes.kept_tasks import why_node_stays
-from meshswarm.errors import Denied, Invalid, MeshswarmError, NotFound, Unavailable
+from meshswarm.errors import Denied, Invalid, NotFound, Unavailable
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId, Version
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.links import Link
 from meshswarm.mesh.peers import NODES, Lane, Peer, PeerRole
 from meshswarm.mesh.requests import Chunk, Reply, Request, in_parts
-from meshswarm.mesh.shared_state import refused_twin
 from meshswarm.model.file import FileKind, FileUse
 from meshswarm.store.assignments import AssignmentChange, Encoder, SentAssignments, SessionHello
 from meshswarm.store.commands import RegisterNode
@@ -44,12 +44,7 @@ OPEN, BEAT, BEAT_ACK, PROBE = "session.open", "session.beat", "session.beat_ack"
 HEARD, HEARD_ACK, ASK = "heard", "heard.ack", "heard.ask"
 FILE = "session.file"
 KEPT = "session.kept"
-LIVES = "session.lives"
 REMOVAL = "session.removal"
-
-LIVES_S = 1.0
-"""How long a manager waits for a node's answer when another manager asks whether the node is
-alive."""
 
 MAX_ASKED = 100
 """The most suspects that one question to the other managers names. The next question names the
@@ -104,11 +99,13 @@ class AgentSessions:
         """The managers that get the next report, at most `ANSWER_S` from now."""
         self._asked_at = -ASK_AGAIN_S
         self.routes = RouteFeed(driver.feed, endpoint, lambda: self._others)
-        self._logins = RegistryLogins(endpoint, lambda: driver.feed.view, encryption, managers)
+        self._logins = RegistryLogins(
+            endpoint, lambda: driver.feed.view, encryption, managers, proposals.read
+        )
+        self._twins = Twins(endpoint, heard, self._serving)
         endpoint.on_stream(OPEN, self._serve, roles=NODES)
         endpoint.on_call(FILE, self._give, roles=NODES)
         endpoint.on_call(KEPT, self._why_kept, roles=NODES)
-        endpoint.on_call(LIVES, self._lives, roles={PeerRole.MANAGER})
         endpoint.on_call(REMOVAL, self._confirm_removal, roles={PeerRole.REMOVED})
         endpoint.on_notify(BEAT, self._on_heartbeat)
         endpoint.on_notify(HEARD, self._on_heard, roles={PeerRole.MANAGER})
@@ -260,7 +257,9 @@ class AgentSessions:
         log.info("session opened node=%s incarnation=%d", peer.name, incarnation)
         try:
             # From an old view, the agent would be told to stop tasks that it has just got.
-            await self._proposals.read()
+            node = (await self._proposals.read()).nodes.get(peer.id)
+            if node is not None and node.incarnation > incarnation:
+                await self._register(registration)  # raises the refusal that the old view hid
             with self._driver.feed.watching_node(peer.id) as watch:
                 self._watches[peer.id] = watch
                 async for change in self._changes(peer.id, watch):
@@ -301,34 +300,10 @@ class AgentSessions:
         """Raise `Conflict` if an older process of the node is alive and served by another
         manager."""
         node = self._driver.feed.view.nodes.get(peer.id)
-        server = self._heard.server_of(peer.id)
-        others = (other for other in self._others if other.id not in (peer.id, self._endpoint.id))
-        manager = next((other for other in others if other.id == server), None)
-        if node is None or manager is None or node.incarnation >= incarnation:
-            return
-        try:
-            link = self._endpoint.link(manager)
-            asked = [peer.id, incarnation]
-            reply = await link.call(Lane.CONTROL, LIVES, asked, timeout_s=2 * LIVES_S)
-        except MeshswarmError as error:  # then that manager does not serve it either
-            log.info("cannot ask %s whether %s lives: %s", manager.name, peer.name, error.message)
-            return
-        if reply.body is True:
-            self._endpoint.refuse(peer.id, node.incarnation)
-            raise refused_twin(peer.name, manager.name)
-
-    async def _lives(self, request: Request) -> Reply:
-        """Return whether an older process of the node has its session here and answers. The new
-        process does not count, although it may have tried this manager first."""
-        match request.body:
-            case [str() as node_id, int() as incarnation]:
-                served = self._serving.get(NodeId(node_id), incarnation)
-                is_older = served < incarnation
-                return Reply(is_older and await self._endpoint.lives(NodeId(node_id), LIVES_S))
-            case str() as node_id:  # a manager of an earlier release asks
-                return Reply(await self._endpoint.lives(NodeId(node_id), LIVES_S))
-            case _:
-                raise Invalid("the request must name a node")
+        if node is None or node.incarnation < incarnation:  # a known process needs no leader here
+            node = (await self._proposals.read()).nodes.get(peer.id)
+        if node is not None and node.incarnation < incarnation:
+            await self._twins.refuse(node, incarnation, self._others)
 
     async def _confirm_removal(self, request: Request) -> Reply:
         """Confirm that a node was removed, and name the epoch of the state that says so."""

@@ -5,7 +5,7 @@ brings it such a task, or it fetches such an image for a client that may deploy.
 an engine, so does the worker that resolves a tag for a deploy. Clients get none.
 """
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 
 from meshswarm.cluster.keys.secret_encryption import SecretEncryption
 from meshswarm.errors import Denied, Invalid, Unavailable
@@ -31,7 +31,7 @@ from meshswarm.store.view import View
 
 
 class RegistryLogins:
-    """Registers a manager's calls about registries."""
+    """Registers a manager's calls about registries. `read` returns an up-to-date view."""
 
     def __init__(
         self,
@@ -39,9 +39,11 @@ class RegistryLogins:
         view: Callable[[], View],
         encryption: SecretEncryption,
         managers: Callable[[], tuple[Peer, ...]],
+        read: Callable[[], Awaitable[View]] | None = None,
     ) -> None:
         self._endpoint = endpoint
         self._view = view
+        self._read = read
         self._encryption = encryption
         self._managers = managers
         endpoint.on_call(LOGIN, self._give, roles=NODES)
@@ -53,6 +55,8 @@ class RegistryLogins:
         host, view = request.body, self._view()
         if not isinstance(host, str):
             raise Invalid("the request must name a registry")
+        if self._read is not None and not pulls_from(view, request.peer.id, host):
+            view = await self._read()  # the node hears of a move from the leader itself
         is_due = host in view.registry_logins and pulls_from(view, request.peer.id, host)
         return Reply(None, self._opened(view, host) if is_due else ())
 

@@ -171,6 +171,15 @@ async def test_a_login_reaches_only_workers_that_pull_from_there(task, puller):
     assert f"a{puller}" == await manager.receivers(RESOLVE)
 
 
+async def test_a_manager_that_lags_gives_the_login_to_a_node_that_needs_it_by_now():
+    manager = Manager()
+    await store_login(manager, HOST, ADA)
+    before, spec = manager.view, ServiceSpec(name="s", task=TaskSpec(image=f"{HOST}/app"))
+    manager.view = with_task(then(before, PutService(spec=spec)), "s", 1, "b", TaskState.PREPARING)
+    RegistryLogins(manager, lambda: before, manager.encryption, lambda: (), manager.read)
+    assert "b" == await manager.receivers(LOGIN)
+
+
 async def test_a_worker_resolves_with_the_login_if_no_manager_has_an_engine():
     manager = Manager()
     await store_login(manager, HOST, ADA)

@@ -1,11 +1,14 @@
 """Two processes of one worker, each with another manager."""
 
+import asyncio
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
 
+from meshswarm.cluster.agents import twins
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.formats import codec
 from meshswarm.mesh import keys
@@ -16,10 +19,18 @@ from meshswarm.model.node import NodeDescription, NodeRole
 from meshswarm.store.assignments import SessionHello
 from meshswarm.store.commands import RegisterNode
 from tests.mesh.meeting import eventually
+from tests.support.lag import PATIENT, leader_and_laggard
 from tests.support.managers import Manager, managers
+from tests.support.patience import PATIENCE_S
 
 PAIR = keys.generate()
 WORKER = Peer(name="w1", role=PeerRole.WORKER, public_key=PAIR.public)
+
+
+@pytest.fixture(autouse=True)
+def _patience(monkeypatch):
+    monkeypatch.setattr(twins, "LIVES_S", PATIENCE_S)
+    monkeypatch.setattr(twins, "UNREPORTED_S", PATIENCE_S)
 
 
 @asynccontextmanager
@@ -52,14 +63,18 @@ async def _process(
             yield chunks
 
 
-async def test_a_copy_of_a_worker_that_lives_is_refused_by_every_manager(tmp_path: Path) -> None:
-    async with managers(tmp_path, clients=(WORKER,)) as cluster:
-        await eventually(lambda: cluster.leader)
-        first, second, _ = cluster.members
+@pytest.mark.parametrize("is_reported", [True, False])
+async def test_a_copy_of_a_worker_that_lives_is_refused_by_a_manager_that_lags(
+    tmp_path, is_reported
+):
+    async with managers(tmp_path, settings=PATIENT, clients=(WORKER,)) as cluster:
+        first, second = await leader_and_laggard(cluster)
         real, copied, later = list[Conflict](), list[Conflict](), list[Conflict]()
         async with _process(1, first, real) as session:
             await anext(session)
             await eventually(lambda: _server(second) == first.keys.id)
+            if not is_reported:
+                second.manager_node.sessions._heard.server_of = lambda _: None
             async with _process(2, second, copied) as copy:
                 with pytest.raises(Unavailable):
                     await anext(copy)
@@ -89,6 +104,45 @@ async def test_a_worker_that_restarts_is_not_taken_for_its_own_copy(
         async with _process(2, second, reported, known=first) as session:
             await anext(session)
         assert [] == reported
+
+
+async def test_a_manager_that_lags_serves_no_process_that_was_replaced(tmp_path):
+    async with managers(tmp_path, settings=PATIENT, clients=(WORKER,)) as cluster:
+        first, second = await leader_and_laggard(cluster)
+        for incarnation in (1, 2):
+            await second.read()
+            async with _process(incarnation, first, []) as session:
+                await anext(session)
+        async with _process(1, second, []) as session:
+            with pytest.raises(Conflict, match="a newer process of node w1 has registered"):
+                await anext(session)
+
+
+async def test_the_answer_of_the_new_process_does_not_count_for_the_old_one(tmp_path):
+    async with managers(tmp_path, settings=PATIENT, clients=(WORKER,)) as cluster:
+        first, second = await leader_and_laggard(cluster)
+
+        async def replaced_meanwhile(node_id, _timeout_s):
+            del first.manager_node.sessions._serving[node_id]
+            return True
+
+        first.endpoint.lives = replaced_meanwhile
+        async with _process(1, first, []) as old:
+            await anext(old)
+            await eventually(lambda: _server(second) == first.keys.id)
+            await second.read()
+            async with _process(2, second, []) as new:
+                await anext(new)
+        assert 2 == (await first.read()).nodes[PAIR.id].incarnation
+
+
+async def test_a_manager_that_stalls_does_not_take_a_process_for_dead(tmp_path):
+    async with managers(tmp_path, 1, PATIENT, clients=(WORKER,)) as cluster:
+        manager = await cluster.leads()
+        async with _process(1, manager, []) as session:
+            await anext(session)
+            asyncio.get_running_loop().call_soon(time.sleep, 1.1)
+            assert await manager.endpoint.lives(PAIR.id, 1.0)
 
 
 def _server(manager: Manager) -> object:
