@@ -4,6 +4,7 @@ import os
 
 from meshswarm.client import Client
 from meshswarm.cluster.manager_node import ManagerNode
+from meshswarm.errors import Unavailable
 from meshswarm.ids import ClientId, digest_id
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import Peer, PeerRole
@@ -39,6 +40,15 @@ class Backend:
     async def read(self) -> View:
         """Return a state with all acknowledged changes. Raises `Unavailable` without a quorum."""
         return await self.manager.proposals.read()
+
+    async def newest(self) -> View:
+        """Return the state of `read`, or this manager's own if it cannot catch up."""
+        if self.manager.driver.fitness.is_stuck:
+            return self.view
+        try:
+            return await self.read()
+        except Unavailable:
+            return self.view
 
     def client_of(self, caller: Peer) -> Client:
         """Return a client with the caller's rights. The log shows its changes under that name."""

@@ -7,7 +7,7 @@ from contextlib import contextmanager, suppress
 
 from meshswarm.api.access import Login
 from meshswarm.api.backend import Backend
-from meshswarm.errors import MeshswarmError
+from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.credential import CredentialKind, credential_id, digest_of
 from meshswarm.store.handlers.credentials import holder_of
@@ -20,7 +20,15 @@ as a logout, has this time to send its answer."""
 CATCH_UP_S = 0.05
 """The least time between two questions to the leader because of unknown credentials."""
 
-CATCH_UP_TIMEOUT_S = 1.0
+CATCH_UP_TIMEOUT_S = 3.0
+
+
+def unverified(what: str) -> Unavailable:
+    """Return the error for a login or secret that may be newer than this manager's state."""
+    return Unavailable(
+        f"this manager does not know the {what}, and cannot catch up with a leader to check it",
+        hint="meshswarm cluster status",
+    )
 
 
 class Credentials:
@@ -33,6 +41,9 @@ class Credentials:
         """The callers for which the backend may have a client."""
         self._next_catch_up = asyncio.Event()
         self._is_catch_up_wanted = asyncio.Event()
+        self._has_asked = False
+        self._catch_ups = 0
+        """How often the leader's state has come."""
         self._has_new_request = asyncio.Event()
 
     async def run(self) -> None:
@@ -45,14 +56,24 @@ class Credentials:
     async def login(self, presented: bytes, kinds: Collection[CredentialKind]) -> Login | None:
         """Return the login for this secret or certificate; None if it is not valid.
 
-        A credential may be so new that this manager has not heard of it yet.
+        A credential may be so new that this manager has not heard of it yet, or may have ended
+        while this manager was down. Raises `Unavailable` for an unknown one if no leader answers.
         """
         digest = digest_of(presented)
-        if credential_id(digest) not in self._backend.view.credentials:
-            self._is_catch_up_wanted.set()
-            await self._next_catch_up.wait()
+        key = credential_id(digest)
+        if not self._has_asked or key not in self._backend.view.credentials:
+            is_current = await self.catch_up()
+            if not is_current and key not in self._backend.view.credentials:
+                raise unverified("login")
         login = self._login(digest)
         return login if login and login.credential and login.credential.kind in kinds else None
+
+    async def catch_up(self) -> bool:
+        """Read the leader's state at a rate that is safe for strangers. Return whether it came."""
+        before = self._catch_ups
+        self._is_catch_up_wanted.set()
+        await self._next_catch_up.wait()
+        return self._catch_ups > before
 
     @contextmanager
     def watching(self, login: Login, end: Callable[[], None]) -> Iterator[None]:
@@ -87,10 +108,12 @@ class Credentials:
             self._is_catch_up_wanted.clear()
             done, self._next_catch_up = self._next_catch_up, asyncio.Event()
             try:
-                with suppress(MeshswarmError, TimeoutError):  # then the state here decides
+                with suppress(MeshswarmError, TimeoutError):  # `catch_up` then returns False
                     async with asyncio.timeout(CATCH_UP_TIMEOUT_S):
                         await self._backend.read()
+                    self._catch_ups += 1
             finally:
+                self._has_asked = True
                 done.set()
             await asyncio.sleep(CATCH_UP_S)
 

@@ -10,9 +10,9 @@ from meshswarm.api import git_hooks, login_page, origins
 from meshswarm.api.access import Login, NotLoggedIn, Way
 from meshswarm.api.backend import LOCAL_ADMIN, Backend
 from meshswarm.api.credentials import Credentials
-from meshswarm.api.exchange import refusal
+from meshswarm.api.exchange import refusal, status_of
 from meshswarm.api.login import HOME, cookie_name
-from meshswarm.errors import Denied
+from meshswarm.errors import Denied, Unavailable
 from meshswarm.model.credential import CredentialKind
 from meshswarm.pacing.loop_turns import Turns
 
@@ -37,7 +37,7 @@ class Gate:
             await self._turns.next(1 / REQUESTS_PER_TURN)
         try:
             login = request.state.login = await self._admitted(request)
-        except Denied as error:
+        except (Denied, Unavailable) as error:
             if scope["type"] == "websocket":
                 await send({"type": "websocket.close"})  # before the handshake, this sends 403
             else:
@@ -49,7 +49,7 @@ class Gate:
             await self._while_valid(login, scope, receive, send)
 
     async def _admitted(self, request: HTTPConnection) -> Login | None:
-        """Return the request's login; None at a public address. Raises `Denied`."""
+        """Return the login; None at a public address. Raises `Denied` or `Unavailable`."""
         origins.check_host(request, self._names)
         if request.state.way is Way.SOCKET:
             origins.check_origin(request, has_session=False)
@@ -109,10 +109,12 @@ def _hint(request: HTTPConnection) -> str:
     return "`meshswarm client token NAME` makes a token, and `client certificate` files for Docker"
 
 
-def _refused(request: HTTPConnection, error: Denied) -> Response:
+def _refused(request: HTTPConnection, error: Denied | Unavailable) -> Response:
+    is_browser = "text/html" in request.headers.get("accept", "")
+    if is_browser and isinstance(error, Unavailable):
+        return login_page.failed("The login failed", error, status_of(error))
     if not isinstance(error, NotLoggedIn):
         return refusal(error)
-    is_browser = "text/html" in request.headers.get("accept", "")
     response = login_page.not_logged_in() if is_browser else refusal(error)
     response.headers["www-authenticate"] = 'Bearer realm="meshswarm"'
     return response

@@ -18,6 +18,7 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
 from meshswarm.api.backend import Backend
+from meshswarm.api.credentials import unverified
 from meshswarm.api.exchange import TooLarge, refusal
 from meshswarm.errors import Denied, MeshswarmError
 from meshswarm.features.git.leader.keys import webhook_secret
@@ -76,11 +77,16 @@ class GitHooks:
 
     async def _take(self, request: Request) -> Response:
         name = request.path_params["source"]
+        is_current = await request.state.credentials.catch_up()
         try:
             async with asyncio.timeout(BODY_S):
                 payload = await _verified(request, (await self._secret(name)).encode())
         except (TimeoutError, ClientDisconnect):
             return _answer(408, f"the body of a webhook must arrive within {BODY_S:g} s")
+        except Denied:
+            if is_current:
+                raise
+            raise unverified("secret") from None
         if any(request.headers.get(one, "push") not in _PUSHES for one in _EVENTS):
             return _answer(200, "the secret is right; only pushes cause a poll")
         view = await self._backend.read()

@@ -30,7 +30,10 @@ async def log_in(request: Request) -> Response:
     if request.method == "HEAD":  # a check of the address must not use the link up
         return Response()
     secret = request.path_params["secret"].encode()
-    link: Login | None = await request.state.credentials.login(secret, LINKS)
+    try:
+        link: Login | None = await request.state.credentials.login(secret, LINKS)
+    except Unavailable as error:
+        return login_page.failed("The login failed", error, status_of(error))
     if link is None or link.credential is None or request.state.owner not in (None, link.caller.id):
         return login_page.link_is_over()
     cookie = secrets.token_urlsafe(32)

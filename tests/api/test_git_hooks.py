@@ -17,8 +17,10 @@ from meshswarm.features.git.leader.keys import webhook_secret
 from meshswarm.model.git import Commit, Reading
 from meshswarm.node.leader_features import hook_port
 from meshswarm.store.topics.git import Found, PauseSource, PutSource, RecordPoll
+from tests.api.test_login import on_port
 from tests.support.following import source_spec
 from tests.support.http_api import free_address, serving, settings_of
+from tests.support.lag import PATIENT, leader_and_laggard
 from tests.support.managers import OPS, managers
 from tests.support.patience import PATIENCE_S
 
@@ -90,6 +92,16 @@ async def test_each_kind_of_server_causes_a_poll_at_any_manager(tmp_path):
         ]
         assert [await sender.post(*one) for one in requests] == [202] * len(requests)
         assert await sender.polls() == len(requests)
+
+
+async def test_a_manager_that_lags_takes_the_webhook_of_a_new_source(tmp_path):
+    async with managers(tmp_path, settings=PATIENT) as cluster:
+        leader, follower = await leader_and_laggard(cluster)
+        await leader.propose(PutSource(spec=source_spec("shop")))
+        source = (await leader.read()).git_sources["repo"]
+        secret = await webhook_secret(leader.manager_node.encryption, source)
+        async with on_port(follower) as http:
+            assert await Sender(follower, http, secret).post(push()) == 202
 
 
 async def test_webhooks_without_news_write_no_log_entry(tmp_path):

@@ -35,8 +35,8 @@ def endpoint(methods: str, path: str, handler: Handler) -> Route:
     async def checked(request: Request) -> Response:
         try:
             _check_version(request)
-            if path.startswith(_OF_A_SWARM):
-                check_active(backend_of(request).view)
+            if path.startswith(_OF_A_SWARM) and not is_swarm_active(backend_of(request).view):
+                check_active(await backend_of(request).newest())
             response = await handler(request)
         except TooLarge as error:  # Docker's own limit is that of a message to its manager
             response = refusal(Unclassified(error.message))

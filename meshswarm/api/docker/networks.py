@@ -1,6 +1,6 @@
 """Answer for the networks of services, and pass calls about the host's own on to its engine.
 
-These calls read the manager's own state, so that the engine's networks work without a quorum too.
+Without a quorum, these calls read the manager's own state, so that the engine's networks work.
 """
 
 from collections.abc import Iterator, Mapping
@@ -39,7 +39,7 @@ _BOOLEANS = {"true": True, "1": True, "false": False, "0": False}
 
 async def list_networks(request: Request) -> Response:
     """Answer with the cluster's networks; for admins, also with the engine's."""
-    networks, filters = _networks(request), filters_of(request, FILTERS)
+    networks, filters = await _networks(request), filters_of(request, FILTERS)
     filters.check_values("type", ("custom", "builtin"), Unclassified)
     filters.check_values("dangling", _BOOLEANS)
     view = backend_of(request).view
@@ -99,7 +99,7 @@ async def _of_engine(request: Request, path: str = "") -> list[Json]:
 
 async def inspect_network(request: Request) -> Response:
     """Answer with one network. With `scope=swarm`, Docker's predefined ones count too."""
-    network, text = _named(request), request.path_params["id"]
+    network, text = await _named(request), request.path_params["id"]
     strict_flag(request, "verbose")
     scope = request.query_params.get("scope", "")
     mode = ours.MODES.get(text) or (ours.MODES.get(network_id(text)) if scope == "swarm" else None)
@@ -125,7 +125,7 @@ async def _endpoints(request: Request, network: SwarmNetwork) -> Json:
 
 async def create_network(request: Request) -> Response:
     """Create a network with the driver `overlay` or the scope `swarm`."""
-    taken = {one.name: one for one in _networks(request).values()}
+    taken = {one.name: one for one in (await _networks(request)).values()}
     body = await body_of(request)
     posted, unknown = conformed(decoded(request, body), ours.CREATE)
     name = posted.get("Name", "")
@@ -153,7 +153,7 @@ async def create_network(request: Request) -> Response:
 
 async def remove_network(request: Request) -> Response:
     """Remove a network that no service is in."""
-    network = _named(request)
+    network = await _named(request)
     if network is None:
         return await _to_engine(request)
     client = client_for(request)
@@ -171,14 +171,14 @@ async def _to_engine(request: Request, *, is_possible: bool = True) -> Response:
     raise NotFound(f"network {request.path_params['id'][:200]} not found")
 
 
-def _networks(request: Request) -> Mapping[str, SwarmNetwork]:
+async def _networks(request: Request) -> Mapping[str, SwarmNetwork]:
     caller_of(request)
-    view = backend_of(request).view
+    view = await backend_of(request).newest()
     return ours.swarm_networks(view) if is_swarm_active(view) else {}
 
 
-def _named(request: Request) -> SwarmNetwork | None:
-    text, networks = request.path_params["id"], _networks(request)
+async def _named(request: Request) -> SwarmNetwork | None:
+    text, networks = request.path_params["id"], await _networks(request)
     begun = [one for key, one in networks.items() if key.startswith(text)]
     by_prefix = begun[0] if len(begun) == 1 and len(text) >= LEAST_PREFIX else None
     return networks.get(network_id(text), by_prefix)

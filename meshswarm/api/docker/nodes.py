@@ -87,7 +87,7 @@ async def update_node(request: Request) -> Response:
     try:
         await client.propose(posted)
     except Conflict as error:
-        if _named(request, backend_of(request).view).version != version:
+        if _named(request, await backend_of(request).newest()).version != version:
             raise out_of_sequence() from error
         raise _failed_precondition(error) from error
     return Response()

@@ -159,7 +159,7 @@ async def _put(
     try:
         await client.propose(command)
     except Conflict as error:
-        if swarm_of(backend_of(request).view).version != row.version:
+        if swarm_of(await backend_of(request).newest()).version != row.version:
             raise out_of_sequence() from error
         raise
     if unlock_key is not None:
