@@ -65,23 +65,25 @@ async def _ask(
     asking = Endpoint(pair, name=request.name, incarnation=incarnation, limits=limits)
     async with asking.opened() as endpoint:
         while time.monotonic() < deadline:
+            refused_at = None  # a manager that lags lacks the token, so the others are asked too
             for manager in token.managers:
                 try:
                     reply = await endpoint.link(manager).call(
                         Lane.CONTROL, JOIN, codec.unstructure(request), timeout_s=CALL_S
                     )
                     return codec.decode(b"".join(reply.payloads), JoinAnswer, lenient=True)
-                except KeyRefused as error:
-                    if time.monotonic() < refused_until:
-                        continue
-                    raise Denied(
-                        f"{manager.address} lets no new hosts in: the token has expired, or was "
-                        "used or revoked",
-                        hint="`meshswarm cluster token create` prints a new one",
-                    ) from error
+                except KeyRefused:
+                    if time.monotonic() >= refused_until:
+                        refused_at = manager.address
                 except Unavailable as error:
                     log.info("%s: %s", manager.address, error.message)
                     failure = error
+            if refused_at is not None:
+                raise Denied(
+                    f"{refused_at} lets no new hosts in: the token has expired, or was used or "
+                    "revoked",
+                    hint="`meshswarm cluster token create` prints a new one",
+                )
             await asyncio.sleep(PAUSE_S)
     named = ", ".join(manager.address or "" for manager in token.managers)
     raise Unavailable(

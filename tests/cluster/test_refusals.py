@@ -43,6 +43,7 @@ from meshswarm.store.commands import (
 from meshswarm.store.topics.members import RemoveMember, RevokeJoinToken
 from meshswarm.store.view import Table
 from tests.mesh.meeting import frames_of, name_of, push, stranger
+from tests.support.lag import PATIENT, leader_and_laggard
 from tests.support.managers import FAST, Manager, Managers, managers, until
 from tests.support.patience import PATIENCE_S
 from tests.support.samples import sample
@@ -324,6 +325,18 @@ async def test_a_revoked_token_lets_nobody_in(
         with pytest.raises(Denied, match="lets no new hosts in: the token has expired, or was"):
             await join(other)
         assert before < dropped(leader, "refused_key")
+
+
+async def test_a_host_asks_the_other_managers_if_one_lacks_its_token(tmp_path, monkeypatch):
+    monkeypatch.setattr(joining, "REFUSED_S", 0.0)
+    monkeypatch.setattr(joining, "CALL_S", PATIENCE_S)
+    async with managers(tmp_path, settings=PATIENT) as cluster:
+        leader, follower = await leader_and_laggard(cluster)
+        token, pair = JoinToken.new([follower.peer, leader.peer]), keys.generate()
+        await leader.propose(token.command(NodeRole.WORKER))
+        await until(lambda: leader.endpoint._joiners.are_admitted)
+        await asyncio.to_thread(joining.ask_to_join, token, pair, "new", "", PATIENCE_S)
+        assert pair.id in (await leader.read()).members
 
 
 async def test_a_client_asks_another_manager_if_one_does_not_know_it_yet(tmp_path: Path) -> None:

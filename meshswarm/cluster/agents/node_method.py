@@ -37,6 +37,8 @@ class NodeMethod:
     """The check for workers; None if workers may not use the method."""
     is_by_stack: bool = False
     """Whether the manager sets `stacks` in the body, if the caller may read only some stacks."""
+    needs_newest: bool = False
+    """Whether the check protects data, so that a manager catches up with the leader first."""
 
     def check(self, view: View, call: NodeCall) -> None:
         """Raise `Denied` unless the call is allowed."""

@@ -263,9 +263,12 @@ class NodeRelay:
         if method not in self.methods:
             raise NotFound(f"agents do not answer `{method:.100}`")
         call = NodeCall(peer=request.peer, node_id=node.id, method=method, body=body)
+        is_checked = request.peer.role is not PeerRole.MANAGER
+        if is_checked and self.methods[method].needs_newest and self._catch_up is not None:
+            await self._catch_up()
         try:
             self.methods[method].check(self._view(), call)
-        except (Denied, NotFound, Unavailable):
+        except (Conflict, Denied, NotFound, Unavailable):
             await _before_refusal(self._catch_up)
             self.methods[method].check(self._view(), call)
         if self.methods[method].is_by_stack and request.peer.access.hides_others:

@@ -220,6 +220,8 @@ class RpcHandlers:
             case {"name": str() as name}, (bytes() as content,):
                 # The digest in the answer tells whether a guess of the content is right.
                 peer, secret = request.peer, Touched("secret", name)
+                if peer.access.stacks:
+                    await self._proposals.read()
                 check_stacks([secret], peer.name, peer.access, self._driver.feed.view)
                 sealed = await self._encryption.seal(name, content)
                 return Reply([sealed.digest, sealed.key_id], (sealed.sealed,))

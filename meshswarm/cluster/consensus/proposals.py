@@ -187,9 +187,10 @@ class Proposals:
         leader keeps leading, raises `Conflict` with a `target`, and `Unavailable` without one.
         """
         deadline = self._deadline()
-        status = self._driver.core.status()
-        if target is not None and target not in status.conf.voters:
-            raise Invalid("only managers can lead", hint="meshswarm node ls")
+        if target is not None and target not in self._driver.core.status().conf.voters:
+            await self.read()  # it may have become a manager just now
+            if target not in self._driver.core.status().conf.voters:
+                raise Invalid("only managers can lead", hint="meshswarm node ls")
         leader = await self._leader(deadline)
         if leader is not None:
             reply = await self._endpoint.link(leader).call(

@@ -27,6 +27,8 @@ def _check_removal(view: View, call: NodeCall) -> None:
 METHODS = {
     LIST_METHOD: NodeMethod(need=Need(AccessRole.VIEW)),
     REMOVE_METHOD: NodeMethod(
-        need=Need(AccessRole.DEPLOY, "removing data from nodes"), check_client=_check_removal
+        need=Need(AccessRole.DEPLOY, "removing data from nodes"),
+        check_client=_check_removal,
+        needs_newest=True,
     ),
 }

@@ -10,13 +10,15 @@ from attrs import evolve
 from meshswarm import __version__
 from meshswarm.cluster.agents.node_method import NodeMethod
 from meshswarm.cluster.agents.relay import NodeRelay, Relay
-from meshswarm.errors import Denied, NotFound, Unavailable
+from meshswarm.errors import Conflict, Denied, NotFound, Unavailable
+from meshswarm.features.disks import access as disks
 from meshswarm.mesh import keys
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import reach, serve_call, serve_stream
 from meshswarm.mesh.peers import Lane, PeerRole
 from meshswarm.mesh.requests import Chunk, Reply
 from meshswarm.model.access import AccessRole, Need
+from meshswarm.model.disk_use import REMOVE_METHOD
 from meshswarm.model.node import NodeDescription
 from meshswarm.store.view import View, build_view
 from tests.mesh.meeting import accepted_in_full, peer_of
@@ -31,10 +33,17 @@ def only_own(_view, call):
 
 def only_after_entry_1(view, call):
     if view.index < 1:
-        raise {"denied": Denied, "unavailable": Unavailable}[call.body]("it is not under way")
+        refusals = {"denied": Denied, "unavailable": Unavailable, "conflict": Conflict}
+        raise refusals[call.body]("it is not under way")
+
+
+def only_before_entry_1(view, _call):
+    if view.index >= 1:
+        raise Conflict("it is in use")
 
 
 METHODS = {
+    "remove": evolve(disks.METHODS[REMOVE_METHOD], check_worker=only_before_entry_1),
     "ordered": NodeMethod(check_worker=only_after_entry_1),
     "echo": NodeMethod(check_worker=only_own),
     "for_clients": NodeMethod(need=Need(AccessRole.ADMIN)),
@@ -131,11 +140,18 @@ async def test_a_manager_that_has_just_started_does_not_deny_that_a_node_exists(
             await reach(managers, "unknown")
 
 
-@pytest.mark.parametrize("refusal", ["denied", "unavailable"])
+@pytest.mark.parametrize("refusal", ["denied", "unavailable", "conflict"])
 async def test_a_manager_that_lags_catches_up_before_it_refuses(refusal):
     async with cluster() as (managers, other):
         link = await reach(managers, other)
         assert await link.call("ordered", refusal, timeout_s=30) == Reply(refusal, ())
+
+
+async def test_a_manager_that_lags_lets_nothing_be_removed_that_is_in_use_by_now():
+    async with cluster() as (managers, other):
+        link = await reach(managers, other)
+        with pytest.raises(Conflict, match="in use"):
+            await link.call("remove", None, timeout_s=30)
 
 
 async def test_without_a_leader_a_manager_passes_calls_on_but_refuses_none_for_good():
