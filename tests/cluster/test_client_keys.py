@@ -41,6 +41,10 @@ async def let(admin: Client, cluster: Managers, access: Access) -> None:
     await until(is_known)
 
 
+def knows_anna(manager) -> bool:
+    return ANNA.id in manager.endpoint._site.allowed
+
+
 async def test_a_client_may_do_what_its_row_says_until_it_is_removed(tmp_path: Path) -> None:
     async with managers(tmp_path, clients=(KNOWN,)) as cluster:
         await cluster.leads()
@@ -63,6 +67,7 @@ async def test_a_client_may_do_what_its_row_says_until_it_is_removed(tmp_path: P
                 await admin.propose(RemoveMember(member_id=ANNA.id))
                 with pytest.raises(Denied, match="the key of anna was removed"):
                     await anext(watch)
+                await until(lambda: not any(map(knows_anna, cluster.members)))
                 with pytest.raises(Denied, match="no manager knows the key of this client"):
                     await anna.read(Table.CONFIGS)
                 for member in cluster.members:

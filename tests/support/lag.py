@@ -1,5 +1,7 @@
 """A follower that lags for certain, not just for a few milliseconds."""
 
+import asyncio
+
 from attrs import evolve
 
 from tests.support.managers import FAST, Manager, Managers, until
@@ -21,8 +23,9 @@ def lag(manager: Manager) -> None:
 
     async def catch_up(index):
         nonlocal wanted
-        wanted = max(wanted, index)
-        hold(())
+        if asyncio.current_task().get_name() != "data protection":  # it reads in the background
+            wanted = max(wanted, index)
+            hold(())
         await applied(index)
 
     driver._apply, driver.applied = hold, catch_up

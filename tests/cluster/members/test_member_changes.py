@@ -232,6 +232,7 @@ async def test_a_new_manager_hears_a_leader_that_it_did_not_know(tmp_path: Path)
     async with managers(tmp_path, 1) as cluster:
         founder = await cluster.leads()
         leader = await join(cluster, "n2")
+        await until(lambda: leader.keys.id in conf_of(leader).voters)
         await founder.manager_node.proposals.hand_over(leader.keys.id)
         await cluster.leads(not_=founder)
         new = await ask_to_join(cluster, "n3", founder)
@@ -312,6 +313,7 @@ async def test_a_manager_comes_back_to_a_leader_that_was_a_worker_when_it_left(t
         await becomes(NodeRole.WORKER, returns)
         await returns.stop()
         await becomes(NodeRole.MANAGER, leads_later)
+        await leads_later.read()  # it cannot lead before it knows that it votes
         await stays.manager_node.proposals.hand_over(leads_later.keys.id)
         leader = await cluster.leads(not_=stays)
         command = SetMemberRole(node_id=returns.keys.id, role=NodeRole.MANAGER)
