@@ -441,8 +441,9 @@ async def test_a_command_beside_the_task_may_not_linger(ground: ProcessGround) -
 
 
 def _memory_can_be_limited() -> bool:
+    trial = TaskId(f"trial{os.getpid()}")  # all test processes ask at the same time
     try:
-        made = cgroup.Cgroups.detect().create(TaskId("trial"), Resources(memory_bytes=1 << 24))
+        made = cgroup.Cgroups.detect().create(trial, Resources(memory_bytes=1 << 24))
     except OSError:
         return False
     cgroup.remove(made)
