@@ -44,7 +44,7 @@ def not_logged_in() -> Response:
 def link_is_over() -> Response:
     """Return the page for a link that starts no session."""
     back = '<p>If you opened it in this browser, <a href="/ui/">go to the dashboard</a>.</p>'
-    return _page("This link was used already, or has expired", back + HOW, 403)
+    return _page("This link was used already, has expired, or is not valid", back + HOW, 403)
 
 
 def logged_out() -> Response:

@@ -6,13 +6,13 @@ import time
 from pathlib import Path
 
 from meshswarm.cluster.members.join_token import JoinToken
-from meshswarm.errors import Denied, KeyRefused, MeshswarmError, Unavailable
+from meshswarm.errors import NO_QUORUM, Denied, KeyRefused, MeshswarmError, Unavailable
 from meshswarm.formats import codec
 from meshswarm.mesh import keys
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.limits import MeshLimits
-from meshswarm.mesh.peers import Lane
+from meshswarm.mesh.peers import Lane, Peer
 from meshswarm.model.joining import JOIN, JoinAnswer, JoinRequest
 from meshswarm.pacing import wall_clock
 
@@ -37,7 +37,14 @@ def own_keys(file: Path) -> KeyPair:
     if file.exists():
         return keys.load(file)
     pair = keys.generate()
-    file.parent.mkdir(parents=True, exist_ok=True)
+    try:
+        file.parent.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise MeshswarmError(
+            f"cannot make the folder for the key: {error.strerror}",
+            where=str(file.parent),
+            hint="choose another place with --config",
+        ) from error
     keys.save(pair, file)
     return pair
 
@@ -65,26 +72,31 @@ async def _ask(
     asking = Endpoint(pair, name=request.name, incarnation=incarnation, limits=limits)
     async with asking.opened() as endpoint:
         while time.monotonic() < deadline:
-            refused_at = None  # a manager that lags lacks the token, so the others are asked too
+            refusals: dict[Peer, KeyRefused] = {}  # a manager that lags lacks the token: ask all
             for manager in token.managers:
                 try:
                     reply = await endpoint.link(manager).call(
                         Lane.CONTROL, JOIN, codec.unstructure(request), timeout_s=CALL_S
                     )
                     return codec.decode(b"".join(reply.payloads), JoinAnswer, lenient=True)
-                except KeyRefused:
+                except KeyRefused as error:
                     if time.monotonic() >= refused_until:
-                        refused_at = manager.address
+                        refusals[manager] = error
                 except Unavailable as error:
                     log.info("%s: %s", manager.address, error.message)
-                    failure = error
-            if refused_at is not None:
+                    failure = failure if failure.hint == NO_QUORUM else error
+            if refusals:
+                manager, refusal = refusals.popitem()
                 raise Denied(
-                    f"{refused_at} lets no new hosts in: the token has expired, or was used or "
-                    "revoked",
+                    f"{manager.address} lets no new hosts in: the token has expired, or was used "
+                    "or revoked",
                     hint="`meshswarm cluster token create` prints a new one",
-                )
+                ) from refusal
             await asyncio.sleep(PAUSE_S)
+    if failure.hint == NO_QUORUM:
+        raise Unavailable(
+            f"the cluster cannot let a host in now: {failure.message}", hint=NO_QUORUM
+        )
     named = ", ".join(manager.address or "" for manager in token.managers)
     raise Unavailable(
         f"no manager answers at {named}: {failure.message}",

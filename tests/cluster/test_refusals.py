@@ -16,7 +16,7 @@ from meshswarm.cluster.agents.sessions import HEARD, REMOVAL
 from meshswarm.cluster.clients.needs import NEEDS
 from meshswarm.cluster.consensus import wire
 from meshswarm.cluster.members.join_token import JoinToken
-from meshswarm.errors import Denied, KeyRefused, MeshswarmError
+from meshswarm.errors import Denied, KeyRefused, MeshswarmError, Unavailable
 from meshswarm.features.autoscale.leader.autoscaler import Autoscaler
 from meshswarm.features.vitals.leader import Vitals
 from meshswarm.mesh import keys
@@ -322,8 +322,9 @@ async def test_a_revoked_token_lets_nobody_in(
         await until(lambda: not leader.endpoint._joiners.are_admitted)
         before = dropped(leader, "refused_key")
         monkeypatch.setattr(joining, "REFUSED_S", 0.0)
-        with pytest.raises(Denied, match="lets no new hosts in: the token has expired, or was"):
+        with pytest.raises(Denied, match="lets no new hosts in: the token has expired") as raised:
             await join(other)
+        assert isinstance(raised.value.__cause__, KeyRefused)  # `node join` then names an old key
         assert before < dropped(leader, "refused_key")
 
 
@@ -337,6 +338,19 @@ async def test_a_host_asks_the_other_managers_if_one_lacks_its_token(tmp_path, m
         await until(lambda: leader.endpoint._joiners.are_admitted)
         await asyncio.to_thread(joining.ask_to_join, token, pair, "new", "", PATIENCE_S)
         assert pair.id in (await leader.read()).members
+
+
+async def test_a_host_that_joins_without_a_quorum_is_told_so(tmp_path):
+    async with managers(tmp_path, 2) as cluster:
+        await cluster.leads()
+        stays, lost = cluster.members
+        token = JoinToken.new([stays.peer, lost.peer])
+        await stays.propose(token.command(NodeRole.WORKER))
+        await until(lambda: stays.endpoint._joiners.are_admitted)
+        await lost.stop()
+        await until(lambda: stays.role == "Disconnected")
+        with pytest.raises(Unavailable, match=r"cannot let a host in now: .* no quorum"):
+            await asyncio.to_thread(joining.ask_to_join, token, keys.generate(), "new", "", 2.0)
 
 
 async def test_a_client_asks_another_manager_if_one_does_not_know_it_yet(tmp_path: Path) -> None:

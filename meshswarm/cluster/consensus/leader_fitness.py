@@ -91,7 +91,7 @@ class LeaderFitness:
         if set(status.conf.voters) == {status.id}:
             self._warn(stuck)  # no other manager can have been elected meanwhile
         else:
-            self._complain(f"{stuck}: not leading any longer")
+            self._complain(f"{stuck}: not leading any longer" if self._core.leads else stuck)
             self._core.abdicate()
 
     def _note(self, because: str | None) -> None:

@@ -35,6 +35,14 @@ def test_a_removed_host_hears_of_its_old_key(tmp_path, capsys, monkeypatch):
     assert "still has its old key" in capsys.readouterr().err
 
 
+def test_a_file_in_place_of_the_settings_folder_is_named(tmp_path, capsys):
+    (tmp_path / "file").touch()
+    place = [f"--config={tmp_path}/file/node.toml", f"--data-dir={tmp_path}/data", "--no-start"]
+    for command in (["cluster", "init"], ["node", "join", token_of("n1")]):
+        assert main([*command, "--address=10.0.0.2", *place]) != 0
+        assert f"{tmp_path}/file" in capsys.readouterr().err
+
+
 def test_an_unknown_runtime_is_refused_before_anything_happens(tmp_path, capsys):
     place = [f"--config={tmp_path}/new/node.toml", f"--data-dir={tmp_path}/data", "--no-start"]
     for command in (["cluster", "init"], ["node", "join", token_of("n1")]):
