@@ -175,6 +175,8 @@ class Channel:
             if not self._admits_process(message):
                 return False
             standing.incarnation = max(standing.incarnation, incarnation)
+            if self._claimed is None:
+                standing.at_address = standing.incarnation
         if newest is not None and number <= newest:
             what = "a message older than one seen before"
             self._site.faults.note(DropCause.STALE, standing.peer.name, what)
@@ -192,7 +194,7 @@ class Channel:
             return False
         if standing.is_fenced(incarnation):
             faults.note(DropCause.FENCED, name, "a message of a process that was replaced")
-            if message.type is not Type.FENCED:
+            if message.type is not Type.FENCED and not self._site.may_return(standing, incarnation):
                 self.outlet.offer(Type.FENCED, body=standing.incarnation)
             return False
         if (

@@ -254,23 +254,28 @@ class Endpoint:
         only handlers that name this role."""
         self._joiners.are_admitted = are_admitted
 
-    async def lives(self, node: NodeId, timeout_s: float) -> bool:
+    async def lives(self, node: NodeId, timeout_s: float, before: float = math.inf) -> bool:
         """Return whether the process that dialed us as this node answers in time.
 
-        Time in which this process is stalled does not count.
+        Only incarnations less than `before` count. A stall of this process extends the time.
         """
         listener, now = self._listener, self._site.now
         if listener is None:
             return False
         asked_at = now()
         for _ in range(math.ceil(timeout_s / ASK_S)):
-            if not (lanes := listener.lanes_of(node)):
+            if not (lanes := listener.lanes_of(node, before)):
                 return False
             if has_answered(lanes, asked_at):
                 return True
             ask(lanes)
             await asyncio.sleep(ASK_S)
         return False
+
+    def fence_by(self, registered: Callable[[NodeId], int]) -> None:
+        """Tell a process that it is replaced only once `registered` returns a newer incarnation of
+        its node. Without this call, it is enough that a newer process was heard."""
+        self._site.registered = registered
 
     def refuse(self, node: NodeId, older: int) -> None:
         """Cut off the processes that dialed us as this node, since an older one (incarnation

@@ -1,6 +1,7 @@
 """Accept the connections that peers dial to us: one ROUTER socket, and a channel for each
 connection."""
 
+import math
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -20,7 +21,7 @@ from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.links import Link
 from meshswarm.mesh.peers import NODES, Lane, check_address
 from meshswarm.mesh.shared_state import SharedState, Standing
-from meshswarm.mesh.socket_reader import SocketReader
+from meshswarm.mesh.socket_reader import Sent, SocketReader
 from meshswarm.mesh.sockets import (
     HANDSHAKE_FAILURES,
     Context,
@@ -196,6 +197,13 @@ class Listener:
             self._site.faults.note(DropCause.REVOKED, user, "was removed, and still sends")
             self._connections.end(user, self._site.now())
             return None
+        if (
+            standing.is_fenced(claimed.incarnation)
+            and self._site.may_return(standing, claimed.incarnation)
+            and not self._take_back(standing, claimed.incarnation, raw)
+        ):
+            self._site.faults.note(DropCause.FENCED, user, "a newer process of it was heard")
+            return None
         if standing.is_newer(claimed.incarnation) and self._rivals.holds(
             user, claimed.incarnation, raw, frames, self._site.now()
         ):
@@ -217,6 +225,23 @@ class Listener:
         self._on_entered(user)
         return channel
 
+    def _take_back(self, standing: Standing, older: int, raw: bytes) -> bool:
+        """Let an older process be the node again, if it is the registered one or the only one.
+
+        The newer process is then held up with its next message, as if it had come second.
+        """
+        node, registered = standing.peer.id, self._site.registered
+        is_registered = registered is not None and registered(node) == older
+        if not is_registered and self._has_dialed(node):
+            return False
+        if self._send(raw, Type.PING) is not Sent.OK:  # a late message of a process that has ended
+            return False
+        ask(self.lanes_of(node))  # so that the newer one's next message comes now
+        for channel in self._channels_of(node):
+            channel.close()
+        standing.incarnation = older
+        return True
+
     def _standing(self, user: NodeId) -> Standing | None:
         """Return the entry of a peer; None if the peer may not connect any more."""
         if (peer := self._site.allowed.get(user)) is not None:
@@ -230,14 +255,21 @@ class Listener:
         site.faults.note(DropCause.TWIN, claimed.node, "a copy of a node that runs is refused")
         peer = site.allowed.get(claimed.node)
         older = site.standing(peer).incarnation if peer else 0
-        sequence = next(site.sequences)
-        frames = encode(Type.FENCED, site.incarnation, sequence, 0, "", older, (), site.limits)
-        self._pump.send(frames, to=raw)
+        self._send(raw, Type.FENCED, older)
 
-    def lanes_of(self, node: NodeId) -> list[Channel]:
-        """Return the open channels of the newest process that was let in."""
+    def _send(self, raw: bytes, kind: Type, body: object = None) -> Sent:
+        """Send a message on a connection that needs no channel."""
+        site = self._site
+        frames = encode(kind, site.incarnation, next(site.sequences), 0, "", body, (), site.limits)
+        return self._pump.send(frames, to=raw)
+
+    def lanes_of(self, node: NodeId, before: float = math.inf) -> list[Channel]:
+        """Return the open channels of the newest process that was let in, if its incarnation is
+        less than `before`. A process that is replaced has none."""
         accepted = self._accepted.get(node)
-        return list(accepted.lanes.values()) if accepted else []
+        if accepted is None or self._site.is_replaced(node, accepted.incarnation):
+            return []
+        return list(accepted.lanes.values()) if accepted.incarnation < before else []
 
     def _has_dialed(self, node: NodeId) -> bool:
         """Return whether a process of this node is connected; end its closed connections."""

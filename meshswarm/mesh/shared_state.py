@@ -35,6 +35,8 @@ class Standing:
     streams_served: int = 0
     calls_left: int | None = None
     """How many more calls and streams the peer may begin; None if there is no limit."""
+    at_address: int = 0
+    """The newest incarnation that has answered at the peer's address."""
 
     def is_fenced(self, incarnation: int) -> bool:
         """Return whether a newer process of this node is known. Clients may run many processes at
@@ -69,6 +71,8 @@ class SharedState:
         self.on_fenced: Callable[[Conflict], None] | None = None
         self.has_dialed: Callable[[NodeId], bool] = lambda _: False
         """Returns whether a process of this node has dialed us and is still connected."""
+        self.registered: Callable[[NodeId], int] | None = None
+        """Returns the newest incarnation of a node that the cluster is known to have accepted."""
         self.allowed: dict[NodeId, Peer] = {}
         self.removed: set[NodeId] = set()
         """The ids that are never allowed again."""
@@ -139,6 +143,20 @@ class SharedState:
     def keep(self, standing: Standing) -> None:
         """Keep the entry of a peer from before it was allowed."""
         self._standings[standing.peer.id] = standing
+
+    def is_replaced(self, node: NodeId, incarnation: int) -> bool:
+        """Return whether the cluster is known to have accepted a newer process of the node."""
+        return self.registered is not None and incarnation < self.registered(node)
+
+    def may_return(self, standing: Standing, incarnation: int) -> bool:
+        """Return whether a process may still be the node, although a newer one was heard.
+
+        That one may be a copy that the cluster refuses. But if it has answered at the node's
+        address, it may have voted or stored entries, which the older one would not know.
+        """
+        return self.registered is not None and incarnation >= max(
+            self.registered(standing.peer.id), standing.at_address
+        )
 
     def fenced(self, newest: int, told_by: Peer) -> None:
         """Report that a manager knows another process with our identity, so that this one can stop.

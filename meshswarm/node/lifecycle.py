@@ -191,6 +191,7 @@ def _fence_of(endpoint: Endpoint) -> asyncio.Future[Conflict]:
     """Return a future for the error with which the cluster shuts this node out."""
     fenced: asyncio.Future[Conflict] = asyncio.get_running_loop().create_future()
     endpoint.on_fenced(fenced.set_result)
+    endpoint.fence_by(lambda _: 0)  # only a running manager knows whom else to shut out
     return fenced
 
 

@@ -4,6 +4,7 @@ Messages are passed as Python values: they are not encoded, encrypted or queued.
 """
 
 import asyncio
+import math
 from collections.abc import (
     AsyncGenerator,
     AsyncIterator,
@@ -112,11 +113,14 @@ class SimEndpoint(Endpoint):
         """Return None: simulated hosts have no addresses."""
         return None
 
-    async def lives(self, node: NodeId, timeout_s: float) -> bool:
+    async def lives(self, node: NodeId, timeout_s: float, before: float = math.inf) -> bool:
         """Return whether the process that this node last used still answers."""
         link, there = self.accepted(node), self.destinations[node].process
-        is_same = there is not None and self._newest.get(node) == there.incarnation
+        is_same = there is not None and self._newest.get(node) == there.incarnation < before
         return is_same and link is not None and link.is_up
+
+    def fence_by(self, registered: Callable[[NodeId], int]) -> None:
+        """Do nothing: a simulated process has ended before the next one starts."""
 
     def refuse(self, node: NodeId, older: int) -> None:
         """Do nothing: two simulated processes never claim to be the same node."""

@@ -102,7 +102,7 @@ class AgentSessions:
         self._logins = RegistryLogins(
             endpoint, lambda: driver.feed.view, encryption, managers, proposals.read
         )
-        self._twins = Twins(endpoint, heard, self._serving)
+        self._twins = Twins(endpoint, heard, lambda: driver.feed.view, settings.liveness)
         endpoint.on_stream(OPEN, self._serve, roles=NODES)
         endpoint.on_call(FILE, self._give, roles=NODES)
         endpoint.on_call(KEPT, self._why_kept, roles=NODES)
@@ -204,7 +204,7 @@ class AgentSessions:
         now, core = self._awake_s(), self._driver.core
         self._heard.note(peer.id, now)
         self._vouching.heard(peer.id, sequence, _loop_ms())
-        if peer.id not in self._driver.feed.view.nodes and peer.id in self._watches:
+        if self._twins.registered(peer.id) != incarnation and peer.id in self._watches:
             self._watches[peer.id].wake()  # to end the session, so that the node registers again
         if (asker := self._asked.pop(peer.id, None)) is not None:
             self._tell_soon(asker)
@@ -257,12 +257,12 @@ class AgentSessions:
         log.info("session opened node=%s incarnation=%d", peer.name, incarnation)
         try:
             # From an old view, the agent would be told to stop tasks that it has just got.
-            node = (await self._proposals.read()).nodes.get(peer.id)
-            if node is not None and node.incarnation > incarnation:
+            await self._proposals.read()
+            if self._twins.registered(peer.id) > incarnation:
                 await self._register(registration)  # raises the refusal that the old view hid
             with self._driver.feed.watching_node(peer.id) as watch:
                 self._watches[peer.id] = watch
-                async for change in self._changes(peer.id, watch):
+                async for change in self._changes(peer.id, incarnation, watch):
                     yield Chunk(self._epoch() or None, in_parts(change))
         finally:
             if self._serving.get(peer.id) == incarnation:
@@ -272,7 +272,9 @@ class AgentSessions:
                 self._heard.doubt(peer.id, self._awake_s())
             log.info("session closed node=%s incarnation=%d", peer.name, incarnation)
 
-    async def _changes(self, node_id: NodeId, watch: Watch) -> AsyncIterator[bytes]:
+    async def _changes(
+        self, node_id: NodeId, incarnation: int, watch: Watch
+    ) -> AsyncIterator[bytes]:
         """Yield all assignments of the node, then their changes, each as an encoded
         `AssignmentChange`."""
         sent = SentAssignments(node_id)
@@ -281,6 +283,8 @@ class AgentSessions:
             await watch.wait()
             if node_id not in self._driver.feed.view.nodes:
                 raise Unavailable("the cluster forgot this node while it was away")
+            if self._twins.registered(node_id) > incarnation:
+                raise Unavailable("a newer process of this node has registered")
             change = await self._encoded(sent.next_in_parts(*watch.take()))
             if change:
                 yield change
@@ -297,8 +301,7 @@ class AgentSessions:
         return encoder.whole()
 
     async def _refuse_twin(self, peer: Peer, incarnation: int) -> None:
-        """Raise `Conflict` if an older process of the node is alive and served by another
-        manager."""
+        """Raise `Conflict` if an older process of the node is alive elsewhere."""
         node = self._driver.feed.view.nodes.get(peer.id)
         if node is None or node.incarnation < incarnation:  # a known process needs no leader here
             node = (await self._proposals.read()).nodes.get(peer.id)

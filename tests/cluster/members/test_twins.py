@@ -5,13 +5,17 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
+from attrs import evolve
 
 from meshswarm.cluster.agents import twins
+from meshswarm.control.nodes.liveness import LivenessPolicy
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.formats import codec
 from meshswarm.mesh import keys
+from meshswarm.mesh.drop_counts import DropCause
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import Lane, Peer, PeerRole
 from meshswarm.mesh.requests import Chunk
@@ -118,22 +122,82 @@ async def test_a_manager_that_lags_serves_no_process_that_was_replaced(tmp_path)
                 await anext(session)
 
 
-async def test_the_answer_of_the_new_process_does_not_count_for_the_old_one(tmp_path):
+@asynccontextmanager
+async def _connected(incarnation, manager, reported):
+    """Yield the link of a worker process that has dialed this manager, but has no session."""
+    endpoint = Endpoint(PAIR, name="w1", incarnation=incarnation, peers=[manager.peer])
+    endpoint.on_fenced(reported.append)
+    async with endpoint.opened():
+        link = endpoint.link(manager.peer)
+        link.open(Lane.CONTROL)
+        yield link
+
+
+async def test_a_copy_that_reaches_a_manager_first_does_not_end_the_original(tmp_path):
+    async with managers(tmp_path, 1, PATIENT, clients=(WORKER,)) as cluster:
+        manager, ended = await cluster.leads(), []
+        site = manager.endpoint._site
+        copy_ends = asyncio.Event()
+
+        async def copy():
+            async with _connected(2, manager, []):
+                await copy_ends.wait()
+
+        cluster.tasks.create_task(copy())
+        await eventually(lambda: manager.endpoint.accepted(PAIR.id))
+        async with _connected(1, manager, ended) as link:
+            await eventually(lambda: site.faults.counts[DropCause.FENCED])
+            copy_ends.set()
+            await eventually(lambda: not site.has_dialed(PAIR.id))
+            assert [] == ended
+            await link.call(Lane.DATA, "applied", None, timeout_s=PATIENCE_S)
+        assert [] == ended
+
+
+async def test_a_copy_is_refused_while_the_original_is_between_sessions(tmp_path):
     async with managers(tmp_path, settings=PATIENT, clients=(WORKER,)) as cluster:
         first, second = await leader_and_laggard(cluster)
+        async with _process(1, second, []) as session:
+            await anext(session)
+        async with _connected(1, first, []):
+            await eventually(lambda: first.endpoint.accepted(PAIR.id))
+            async with _process(2, second, refused := []) as copy:
+                with pytest.raises(Unavailable):
+                    await anext(copy)
+                await eventually(lambda: refused)
+        assert "runs already" in refused[0].message
 
-        async def replaced_meanwhile(node_id, _timeout_s):
-            del first.manager_node.sessions._serving[node_id]
-            return True
 
-        first.endpoint.lives = replaced_meanwhile
+async def test_a_manager_that_has_just_started_waits_for_the_original(tmp_path, monkeypatch):
+    monkeypatch.setattr(twins, "REDIAL_S", PATIENCE_S)
+    settings = evolve(PATIENT, liveness=LivenessPolicy(suspect_ms=600_000, down_ms=900_000))
+    async with managers(tmp_path, 1, settings, clients=(WORKER,)) as cluster:
+        manager, ended, refused = await cluster.leads(), [], []
+        async with _process(1, manager, ended) as session:
+            await anext(session)
+        await eventually(lambda: not manager.endpoint._site.has_dialed(PAIR.id))
+        async with _process(2, manager, refused, known=manager):
+            await asyncio.sleep(0.2)  # long enough to register
+            async with _process(1, manager, ended) as session:
+                await anext(session)
+                await eventually(lambda: refused)
+        assert ([], 1) == (ended, (await manager.read()).nodes[PAIR.id].incarnation)
+
+
+async def test_a_process_that_was_replaced_in_its_absence_ends(tmp_path):
+    async with managers(tmp_path, settings=PATIENT, clients=(WORKER,)) as cluster:
+        first, second = await leader_and_laggard(cluster)
+        first.endpoint.lives, ended = AsyncMock(return_value=False), []
         async with _process(1, first, []) as old:
             await anext(old)
-            await eventually(lambda: _server(second) == first.keys.id)
-            await second.read()
             async with _process(2, second, []) as new:
                 await anext(new)
-        assert 2 == (await first.read()).nodes[PAIR.id].incarnation
+                await first.read()
+                first.manager_node.sessions._on_heartbeat(WORKER, [1, 1], ())
+                await eventually(lambda: PAIR.id not in first.manager_node.sessions.serving)
+        async with _connected(1, second, ended):
+            await eventually(lambda: ended)
+        assert ended[0].message.endswith("runs, and is newer")
 
 
 async def test_a_manager_that_stalls_does_not_take_a_process_for_dead(tmp_path):
@@ -141,8 +205,8 @@ async def test_a_manager_that_stalls_does_not_take_a_process_for_dead(tmp_path):
         manager = await cluster.leads()
         async with _process(1, manager, []) as session:
             await anext(session)
-            asyncio.get_running_loop().call_soon(time.sleep, 1.1)
-            assert await manager.endpoint.lives(PAIR.id, 1.0)
+            asyncio.get_running_loop().call_soon(time.sleep, 3.1)
+            assert await manager.endpoint.lives(PAIR.id, 3.0)
 
 
 def _server(manager: Manager) -> object:
