@@ -20,6 +20,7 @@ from pathlib import Path
 import pytest
 from attrs import define
 
+from meshswarm.store.lookups.backups import backup_under_way
 from meshswarm.store.lookups.streams import newest_base
 from tests.support.dev import eventually
 from tests.support.guide import Reader
@@ -231,12 +232,21 @@ def test_staging_gets_the_data_and_a_password_of_its_own(reader: Owner) -> None:
     assert (rows, tasks) == (reader.rows(), reader.tasks("shop_web") | reader.tasks("shop_db"))
 
 
-def test_a_deleted_file_comes_back(reader: Owner) -> None:
-    reader.site.meshswarm("exec", "blog_web", "--", "rm", "/uploads/logo.png")
-    reader.replaced["restore web "] = "restore blog_web "
-    reader.follow("restore", "A file was deleted")
-    eventually(lambda: "a logo" in reader.visit(BLOG, "logo.png"))
-    reader.site.meshswarm("down", "-v", "-p", "blog", "--yes")
+def test_a_deleted_file_comes_back_after_a_further_backup(reader: Owner) -> None:
+    site = reader.site
+    try:
+        reader.mark_time()
+        # The cluster begins a backup by itself after the restore into staging.
+        eventually(lambda: backup_under_way(state_of(site)) is None)
+        change = "echo some news > /uploads/news.txt; rm /uploads/logo.png"
+        site.meshswarm("exec", "blog_web", "--", "sh", "-c", change)
+        site.meshswarm("backup", "run")
+        reader.replaced["restore web "] = "restore blog_web "
+        reader.follow("restore", "A file was deleted")
+        eventually(lambda: "a logo" in reader.visit(BLOG, "logo.png"))
+        assert "some news" in reader.visit(BLOG, "news.txt")
+    finally:  # the later tests count on a single standby
+        site.meshswarm("down", "-v", "-p", "blog", "--yes")
 
 
 def test_a_dropped_table_and_the_whole_database_come_back(reader: Owner) -> None:
