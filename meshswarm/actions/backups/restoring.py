@@ -123,6 +123,21 @@ def copy_in_words(view: View, row: Restore) -> str:
     return f"{name} of {backups.time_of(view, at_ms)}" if at_ms else name
 
 
+def read_too_late(view: View, rows: Sequence[Restore], until_ms: int) -> Iterator[str]:
+    """Yield a line for each of the restores' backups that was still under way at `until_ms`.
+
+    Streamed databases are left out, since their WAL is replayed to the exact time.
+    """
+    for backup in backups.newest_first(view):
+        own = (row for row in rows if row.backup == backup.id)
+        names = {row.source_of(one.name) for row in own for one in row.parts if not one.recovery}
+        if names and not 0 < backup.ended_at_ms <= until_ms:
+            yield (
+                f"the backup {backup.id} had not ended at that time, so it may have later changes "
+                f"of {listed(sorted(names), most=5)}; to find an earlier one: meshswarm backup ls"
+            )
+
+
 def _amount(row: Restore, part: Part) -> str:
     amount = size(part.size_bytes) if part.size_bytes or not row.origin else "all files"
     if part.name in row.paths:

@@ -7,7 +7,7 @@ import typer
 
 from meshswarm.actions.backups import opening, restoring
 from meshswarm.cli.backup.choosing import Asked, At, chosen
-from meshswarm.cli.backup.data_restore import say_newer
+from meshswarm.cli.backup.data_restore import comment_on_choice
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.tasks import execute
 from meshswarm.cli.tasks.execute import Interactive, NoTty, Tty, User, Variables, Workdir
@@ -17,7 +17,6 @@ from meshswarm.client import Client
 from meshswarm.features.backup.decide.copies import is_in_use
 from meshswarm.features.backup.decide.uses import plan_open
 from meshswarm.formats.wording import listed
-from meshswarm.store.lookups.backups import time_of_copy
 from meshswarm.store.lookups.volume_transfers import name_of
 
 SHELL = ("sh", "-c", "command -v bash >/dev/null && exec bash; exec sh")
@@ -67,7 +66,7 @@ def open_(
         plan = plan_open(view, choice, is_idle=no_start)
         node_name = name_of(view, plan.node_id)
         say(f"{plan.title}: opening {restoring.copy_in_words(view, plan)} on {node_name}")
-        say_newer(choice, time_of_copy(view, plan))
+        comment_on_choice(view, choice, [plan])
         own = (
             one for one in choice.sources if is_in_use(view, one) and plan.trials[0] in one.slots
         )

@@ -84,7 +84,7 @@ def _confirm(
     if not choice.paths and (names := sorted({one.name for one in left} - taken)):
         say(f"not restored: {listed(names, most=10)}")
     at_ms = min(time_of_copy(view, row) for row in rows)
-    say_newer(choice, at_ms)
+    comment_on_choice(view, choice, rows)
     titles = listed(sorted({row.title for row in rows}))
     if any(row.paths for row in rows):
         danger = f"{titles} will restart, with these files as the copy has them"
@@ -96,8 +96,12 @@ def _confirm(
     confirm(danger, "Restore?", yes=yes)
 
 
-def say_newer(choice: Choice, at_ms: int) -> None:
-    """Tell the user if a copy is newer than the backup that was chosen by default."""
+def comment_on_choice(view: View, choice: Choice, rows: Sequence[Restore]) -> None:
+    """Tell the user if the chosen backup may be too new, or if another copy is newer."""
+    if choice.until_ms is not None and choice.replays:
+        for line in restoring.read_too_late(view, rows, choice.until_ms):
+            say(f"warning: {line}")
+    at_ms = min(time_of_copy(view, row) for row in rows)
     if choice.copy is None and choice.until_ms is None and at_ms:
         newer = (x for x in choice.copies if x.content.started_at_ms > at_ms and x.origin)
         for copy in (one for one in newer if one.kind != REPLACED):
@@ -182,7 +186,7 @@ def export(options: Options, asked: Asked, path: Path) -> None:
         if asked.copy is not None:
             copies.find_copy(choice.copies, asked.copy)
         plan, total = plan_export(view, choice), 0
-        say_newer(choice, time_of_copy(view, plan))
+        comment_on_choice(view, choice, [plan])
         with written(path) as file, progress("received") as report:
             async with opening.opened(client, plan, say_notice) as row:
                 link = await client.reach(row.node_id)

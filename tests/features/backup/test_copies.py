@@ -13,6 +13,7 @@ from meshswarm.actions.backups.copies import choice_of
 from meshswarm.agent.volumes import host_folders
 from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.cli.backup.choosing import until_of
+from meshswarm.cli.backup.data_restore import comment_on_choice
 from meshswarm.errors import Conflict, Denied, Invalid, NotFound
 from meshswarm.features.backup.agent.replaced import ReplacedData
 from meshswarm.features.backup.decide.copies import all_copies
@@ -25,6 +26,7 @@ from meshswarm.model.volume_backup import KeptBackup, backup_name
 from meshswarm.store.command_access import Touched, check_command, check_stacks
 from meshswarm.store.topics.backups import BeginRestores, CloseRestore, RenewOpening
 from tests.features.backup.test_decisions import DAY_MS, World, plain
+from tests.features.backup.test_wal import BASE
 from tests.support.set_world import A, B
 
 SHOP = Access(role=AccessRole.DEPLOY, stacks=("shop", "stage"))
@@ -59,8 +61,25 @@ def test_a_time_takes_the_newest_copy_but_never_replaced_data(world):
         return row.backup.partition("-")[0]
 
     assert [world.night, "file", world.night] == list(map(taken, (None, now_ms, now_ms - 60_000)))
-    with pytest.raises(NotFound, match="oldest copy"):
+    with pytest.raises(NotFound, match=r"oldest copy is from \S+ \d+:\d+:\d+ UTC"):
         taken(1)
+
+
+def test_a_time_in_the_middle_of_a_backup_gets_a_warning(world, capsys):
+    name = world.back_up(takes_ms=60_000)
+    backup = world.view.backups[name]
+
+    def said(until_ms, recovery=None, **fields):
+        wish = choice(world, "shop_db", until_ms=until_ms, **fields)
+        (row,) = plan_swaps(world.view, wish)
+        parts = tuple(evolve(one, recovery=recovery) for one in row.parts)
+        comment_on_choice(world.view, wish, [evolve(row, parts=parts)])
+        return " ".join(capsys.readouterr().err.split())
+
+    assert "may have later changes of shop_data;" in said(backup.ended_at_ms - 1)
+    assert ("", "") == (said(backup.ended_at_ms), said(None))
+    assert "" == said(backup.started_at_ms, replays=False), "the user has named this backup"
+    assert "" == said(backup.started_at_ms, recovery=BASE), "WAL reaches the exact time"
 
 
 def test_a_backup_is_made_while_another_kind_of_copy_is_open(world):

@@ -38,7 +38,7 @@ class World(SetWorld):
         self.do(commands.PutBackupPlan(plan=evolve(plan, **settings)))
         self.snapshots, self.count = [], 0
 
-    def back_up(self, size_bytes=MIB, failure="", accepts_sizes=False):
+    def back_up(self, size_bytes=MIB, failure="", accepts_sizes=False, takes_ms=0):
         self.now_ms += DAY_MS
         self.do(commands.BeginBackup(accepts_sizes=accepts_sizes))
         row = backups.backup_under_way(self.view)
@@ -54,6 +54,7 @@ class World(SetWorld):
         work = tidying(self.view, self.snapshots)
         self.snapshots = [one for one in self.snapshots if one.id not in work.snapshots]
         self.do(commands.ForgetBackups(ids=work.backups, lost=work.lost))
+        self.now_ms += takes_ms
         self.do(commands.EndBackup(id=row.id))
         return row.id
 

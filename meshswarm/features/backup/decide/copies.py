@@ -266,12 +266,14 @@ def newest_copy(
     if found := next((one for one, names in early if needed <= names), None):
         return found
     title = listed(sorted({one.name for one in data}), most=3)
-    when = "" if until_ms is None else f" up to {time_of(view, until_ms)}"
-    oldest = (time_of(view, one.content.started_at_ms) for one, _ in covers[-1:] if not early)
+    when = "" if until_ms is None else f" up to {time_of(view, until_ms, with_seconds=True)}"
+    oldest = (one.content.started_at_ms for one, _ in covers[-1:] if not early)
     first = f"meshswarm backup {'run' if plan_of(view) else 'enable REPOSITORY'}"
     raise NotFound(
         f"no backup{when} has the data of {title}",
-        details=[f"the oldest copy is from {one}" for one in oldest],
+        details=[
+            f"the oldest copy is from {time_of(view, one, with_seconds=True)}" for one in oldest
+        ],
         hint="name a copy from `meshswarm backup ls`, or choose another time or less data"
         if copies
         else first,
