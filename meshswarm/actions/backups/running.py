@@ -17,6 +17,9 @@ from meshswarm.store.topics.backups import AdvanceRestore, BeginBackup, CloseRes
 from meshswarm.store.versions import WITH_COPIES, is_earlier
 from meshswarm.store.view import Table, View
 
+MAX_WAITS = 5
+"""The number of other backups in a row that a run waits for."""
+
 
 async def views_from(client: Client, index: Index, *tables: Table) -> AsyncGenerator[View, None]:
     """Yield each state of the tables that includes this entry of the log."""
@@ -46,18 +49,19 @@ async def run(
 
 
 async def _begin(client: Client, command: BeginBackup, tell: Tell) -> Outcome:
-    """Begin a backup. The cluster may just be making a base of PostgreSQL, which ends first."""
-    try:
-        return await client.propose(command)
-    except Conflict:
-        view = await client.read(Table.BACKUPS, Table.VOLUME_SETS)
-        if not any(row.policy.streams for row in view.volume_sets.values()):
-            raise
-    if other := backup_under_way(view):
-        tell(info(f"waiting for the backup {other.id}"))
-    async with aclosing(views_from(client, view.index, Table.BACKUPS)) as views:
-        while backup_under_way(view):
-            view = await anext(views)
+    """Begin a backup. The cluster may just be making bases of PostgreSQL, which end first."""
+    for _ in range(MAX_WAITS):
+        try:
+            return await client.propose(command)
+        except Conflict:
+            view = await client.read(Table.BACKUPS, Table.VOLUME_SETS)
+            if not any(row.policy.streams for row in view.volume_sets.values()):
+                raise
+        if other := backup_under_way(view):
+            tell(info(f"waiting for the backup {other.id}"))
+        async with aclosing(views_from(client, view.index, Table.BACKUPS)) as views:
+            while backup_under_way(view):
+                view = await anext(views)
     return await client.propose(command)
 
 
