@@ -1,6 +1,7 @@
 """The guide's own commands and files on three empty servers, and what users do next.
 
 Only what needs the internet is replaced: the domains, the bucket, the webhook and the authority.
+The backup gets a time zone, so that its schedule does not depend on the hour of the test.
 The test does by itself what the pages ask for in prose: it sets DNS, waits, and pulls the plug.
 The tests of this file build on each other.
 """
@@ -12,7 +13,7 @@ import sysconfig
 import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
-from datetime import datetime
+from datetime import UTC, datetime
 from functools import partial
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
@@ -142,6 +143,11 @@ def webhook(address: str) -> Iterator[tuple[str, list[bytes]]]:
             thread.join()
 
 
+def zone_at_noon() -> str:
+    """Return a time zone in which neither the nightly backup nor the drill is due for hours."""
+    return f"Etc/GMT{datetime.now(UTC).hour - 12:+d}"
+
+
 @pytest.fixture(scope="module")
 def first_reader(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Owner]:
     assert s3.install() is None
@@ -158,6 +164,7 @@ def first_reader(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Owner]:
             "10.0.0.100": FLOATING,
             "s3:https://s3.example.com/shop": storage.repository("shop"),
             **{f"{name}=...": f"{name}={value}" for name, value in storage.login.items()},
+            "backup enable ": f"backup enable --timezone={zone_at_noon()} ",
             "entry enable\n": f"entry enable {' '.join(pebble.options)}\n",
         }
         yield Owner(site.home, site.variables, replaced, site=site, pebble=pebble, alerts=alerts)

@@ -227,7 +227,9 @@ class Life:
         if step.kind == "backup run" or (self._saved is None and step.kind != "backup ls"):
             if not self.world.has_backups:
                 folder = str(self.world.rig.scratch / "backups")
-                self._must("backup", "enable", folder, "--schedule=off", "--drill=off")
+                # Each restore of PostgreSQL begins a backup, which must not push ours out.
+                keep = ["--keep=all"] if self.project.runs_postgres else []
+                self._must("backup", "enable", folder, "--schedule=off", "--drill=off", *keep)
                 self.world.has_backups = True
             if not any(one.role == "db" for one in self.ours.running()):
                 return NOTHING
