@@ -4,6 +4,7 @@ In the stack `t`, `db` has a standby, `files` has a volume and a path of its hos
 unnamed volume, and `app` needs `db`. The stack `s` is a staging copy on another host.
 """
 
+import re
 import tarfile
 
 import pytest
@@ -162,6 +163,22 @@ def test_single_files_come_back_and_only_they_are_kept_aside(site):
 
     site.must("restore", "t_files", site.newest("t_files", "replaced")["name"], "--yes")
     assert ["night", "day", "day", "day", "70"] == site.inside("t_files", look)
+
+
+def test_a_restore_names_only_the_data_that_it_has_replaced(site):
+    restore = ("restore", "t_uploads", "--yes", "--at", site.newest("t_files", "backup")["name"])
+
+    said = site.backup(*restore, "--path=other").stderr
+    assert [site.newest("t_files", "replaced")["name"]] == re.findall(r"replaced-\w+", said)
+    assert re.search(r"the backup of \S+ \d+:\d+:\d+ UTC", said)
+    assert "replaced-" not in site.backup(*restore, "--path=no").stderr
+
+
+def test_an_export_says_which_files_it_has_or_lacks(site, tmp_path):
+    export = ("restore", "t_uploads", "--to", tmp_path / "some.tar")
+
+    assert "with --at" in site.backup(*export, "--path=no").stderr
+    assert "saved only other of t_uploads from" in site.backup(*export, "--path=other").stderr
 
 
 def test_a_missing_file_and_a_link_are_refused_before_anything_stops(site):

@@ -60,9 +60,10 @@ async def _ready(client: Client, row: Restore, index: Index, tell: Tell) -> Rest
                 said = state_of(view, row)
                 tell(info(f"{row.title}: {said}"))
     if not (row.is_opened and row.opening):
+        other = "try again, or choose another copy with --at: meshswarm backup ls"
         raise MeshswarmError(
             f"cannot open {row.backup}: {row.failure or 'somebody has closed it'}",
-            hint=_way_out(row) if has_started else "meshswarm backup ls",
+            hint=_way_out(row) if has_started else other,
         )
     if row.opening.remark:
         tell(warning(row.opening.remark))

@@ -120,7 +120,7 @@ def copy_in_words(view: View, row: Restore) -> str:
         end = backups.time_of(view, at_ms, with_seconds=True) if at_ms else "the archive's end"
         return f"the backup of {backups.time_of(view, backup.started_at_ms)} with WAL up to {end}"
     name = row.backup if row.origin else "the backup"
-    return f"{name} of {backups.time_of(view, at_ms)}" if at_ms else name
+    return f"{name} of {backups.time_of(view, at_ms, with_seconds=True)}" if at_ms else name
 
 
 def read_too_late(view: View, rows: Sequence[Restore], until_ms: int) -> Iterator[str]:
@@ -134,7 +134,7 @@ def read_too_late(view: View, rows: Sequence[Restore], until_ms: int) -> Iterato
         if names and not 0 < backup.ended_at_ms <= until_ms:
             yield (
                 f"the backup {backup.id} had not ended at that time, so it may have later changes "
-                f"of {listed(sorted(names), most=5)}; to find an earlier one: meshswarm backup ls"
+                f"of {listed(sorted(names), most=5)}; to see all copies: meshswarm backup ls"
             )
 
 

@@ -50,7 +50,7 @@ async def chosen(client: Client, asked: Asked) -> tuple[View, Choice]:
         copy, until_ms = None, until_of(asked.at, wall_clock.now_ms())
     choice = copies.choice_of(view, known, asked.name)
     if asked.at in view.backups:
-        choice = evolve(choice, copies=[one for one in known if one.origin is None], replays=False)
+        choice = evolve(choice, replays=False)
     node = view.find_node(asked.node, to_act=True) if asked.node else None
     return view, evolve(choice, copy=copy, until_ms=until_ms, paths=asked.paths, node=node)
 

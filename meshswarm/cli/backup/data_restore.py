@@ -98,7 +98,7 @@ def _confirm(
 
 def comment_on_choice(view: View, choice: Choice, rows: Sequence[Restore]) -> None:
     """Tell the user if the chosen backup may be too new, or if another copy is newer."""
-    if choice.until_ms is not None and choice.replays:
+    if choice.until_ms is not None and choice.until_ms < wall_clock.now_ms() and choice.replays:
         for line in restoring.read_too_late(view, rows, choice.until_ms):
             say(f"warning: {line}")
     at_ms = min(time_of_copy(view, row) for row in rows)
@@ -194,7 +194,10 @@ def export(options: Options, asked: Asked, path: Path) -> None:
                     async for piece in pieces:
                         total += await asyncio.to_thread(file.write, piece)
                         report(total)
-        say(f"saved {plan.names[0]} from {restoring.copy_in_words(view, plan)}: {size(total)}")
+        what = plan.names[0]
+        if what in plan.paths:
+            what = f"only {listed(plan.paths[what], most=5)} of {what}"
+        say(f"saved {what} from {restoring.copy_in_words(view, plan)}: {size(total)}")
         return total
 
     total = ask(options, work)

@@ -56,7 +56,8 @@ class Choice:
     def copy_for(self, view: View, data: Sequence[Data]) -> Copy:
         """Return the copy from which this data comes."""
         choose = copy_until if self.replays else newest_copy
-        copy = self.copy or choose(view, self.copies, data, self.until_ms)
+        among = [one for one in self.copies if self.replays or one.origin is None]
+        copy = self.copy or choose(view, among, data, self.until_ms)
         if not copy.base:
             return copy
         base = Copy(content=view.backups[copy.base], reason=copy.reason, goal=copy.goal)
