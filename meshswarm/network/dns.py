@@ -111,6 +111,8 @@ def _answer_other(
     servers = _addresses_among(asker.name_servers)
     if is_open and "." in name:
         return Relay(servers, _response(query, dns.rcode.SERVFAIL))
+    if asker.has_local_names and not is_open:  # musl may ask the engine at the same time
+        return Reply(_response(query, dns.rcode.SERVFAIL))
     unknown = _response(query, dns.rcode.NXDOMAIN)  # after SERVFAIL, musl waits 5 s
     return Relay(servers, unknown) if is_open and servers else Reply(unknown)
 

@@ -36,6 +36,8 @@ class Asker:
     """Whether the task's rules are still being loaded. Answers with virtual addresses wait."""
     is_open: bool = False
     """Whether the task may ask for outside names although all its zones are internal."""
+    has_local_names: bool = False
+    """Whether the task is also in a network of its host, whose names only the engine knows."""
     name_servers: tuple[str, ...] = ()
     """The servers for other names; empty for those of the host."""
 

@@ -139,6 +139,7 @@ def askers_of(outlook: Outlook) -> dict[str, Asker]:
                 is_balanced=inside is None or inside.is_balanced,
                 is_waiting=inside is None and one.node_id == outlook.me.id,
                 is_open=one.is_open,
+                has_local_names=bool(service and service.aliases.keys() - one.addresses.keys()),
                 # The host asks for the task, so the task's loopback becomes its address.
                 name_servers=tuple(
                     one.addresses[network] if server.startswith("127.") else server

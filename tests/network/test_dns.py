@@ -85,6 +85,11 @@ def test_no_query_leaves_internal_networks() -> None:
     assert "relay 192.0.2.1" == outcome(query("example.org"), also_open)
 
 
+def test_a_name_that_the_engine_may_have_is_not_denied() -> None:
+    inside = with_asker(addresses={"back": "10.0.17.9"}, has_local_names=True)
+    assert ["SERVFAIL"] * 2 == [outcome(query(one), inside) for one in ("cache", "example.org")]
+
+
 def test_name_servers_are_addresses() -> None:
     own = with_asker(name_servers=("wrong", "192.0.2.1"))
     assert "relay 192.0.2.1" == outcome(query("example.org"), own)

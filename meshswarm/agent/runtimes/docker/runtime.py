@@ -23,7 +23,7 @@ from meshswarm.agent.filled_placeholders import filled
 from meshswarm.agent.runtimes import port_pipe
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.docker.cleanup import Sweeper
-from meshswarm.agent.runtimes.docker.containers import hooks, limits, pipes
+from meshswarm.agent.runtimes.docker.containers import hooks, limits, pipes, resolv_conf
 from meshswarm.agent.runtimes.docker.containers import options as container_options
 from meshswarm.agent.runtimes.docker.containers import spec as container_spec
 from meshswarm.agent.runtimes.docker.containers.attached import AttachedTasks
@@ -328,6 +328,8 @@ class DockerRuntime:
         host = config["HostConfig"]
         permit = await self._permits.devices(task.id, image)
         host["Devices"] = [*host.get("Devices", ()), *permit]
+        if permit:  # otherwise the engine does not see the node's files
+            resolv_conf.add(host, assignment.spec, traits, self._files.of(self.kind, task.id))
         if assignment.volume_set and self.adjust is not None:
             await self.adjust(assignment, config)
         return config

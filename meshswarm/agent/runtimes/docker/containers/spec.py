@@ -165,7 +165,7 @@ def config_of(
     unset = [name for name in spec.unset_variables if name not in spec.environment]
     environment = {name: text for name, text in environment.items() if name not in unset}
     host = _host_config(spec, traits.log_driver, log_bytes)
-    _add_files(host, spec, files, has_selinux=traits.has_selinux)
+    bind_files(host, _file_mounts(spec, files), traits)
     if requests := engine_requests(spec.devices, devices):
         host["DeviceRequests"] = requests
     config: dict[str, Any] = {
@@ -355,14 +355,14 @@ def _bind(mount: Mount) -> str:
     return f"{mount.source}:{mount.target}:{','.join(filter(None, options)) or 'rw'}"
 
 
-def _add_files(host: dict[str, Any], spec: TaskSpec, files: Path, *, has_selinux: bool) -> None:
-    """Mount the configs and secrets.
+def bind_files(host: dict[str, Any], mounts: list[tuple[str, str]], traits: Traits) -> None:
+    """Mount files that the node has written, given as sources and targets.
 
     With SELinux this takes the older text form, since only that gives the files a label that
     containers can read.
     """
-    for source, target in _file_mounts(spec, files):
-        if has_selinux:
+    for source, target in mounts:
+        if traits.has_selinux:
             host["Binds"].append(f"{source}:{target}:ro,z")
         else:
             host["Mounts"].append(

@@ -1,6 +1,7 @@
 """Create the SDK's clients for a Docker engine, and reuse their connections."""
 
 import os
+import re
 from collections.abc import Mapping
 from functools import partial
 from typing import Any
@@ -47,6 +48,8 @@ class Traits:
     """The folder with the engine's data."""
     restores_live: bool = False
     """Whether containers outlive the engine (`live-restore`)."""
+    forwards_internal_names: bool = True
+    """Whether its resolver is known to pass on the queries of containers in `internal` networks."""
 
 
 def has_containerd_store(info: Mapping[str, Any]) -> bool:
@@ -57,6 +60,7 @@ def has_containerd_store(info: Mapping[str, Any]) -> bool:
 def traits_of(info: Mapping[str, Any], api_version: str) -> Traits:
     """Return the engine's traits from the answer to `GET /info`."""
     options = {str(option) for option in info.get("SecurityOptions") or ()}
+    version = tuple(map(int, re.findall(r"\d+", str(info.get("ServerVersion")))[:3]))
     return Traits(
         log_driver=str(info["LoggingDriver"]),
         has_selinux="name=selinux" in options,
@@ -68,6 +72,7 @@ def traits_of(info: Mapping[str, Any], api_version: str) -> Traits:
         warnings=tuple(str(text) for text in info.get("Warnings") or ()),
         root_dir=str(info.get("DockerRootDir", "")),
         restores_live=bool(info.get("LiveRestoreEnabled")),
+        forwards_internal_names=not (20, 10) <= version < (26, 1, 3),
     )
 
 

@@ -1,0 +1,61 @@
+"""Let a container in `internal` networks ask the node's resolver itself, if its engine does not.
+
+The first fix of CVE-2024-29018 lets the engine's resolver pass on no query of such a container, not
+even to a server within its network (moby, issue 47822). Debian 12 has that fix, and reports the
+same version as before. The node's resolver passes on none of these queries either, so the
+container still reaches no name server outside.
+"""
+
+import posixpath
+from pathlib import Path
+
+from meshswarm.agent.files.files_dir import disk_failures
+from meshswarm.agent.runtimes.docker.containers.spec import bind_files
+from meshswarm.agent.runtimes.docker.engine.calls import Json
+from meshswarm.agent.runtimes.docker.engine.clients import Traits
+from meshswarm.model.service import TaskSpec
+from meshswarm.network.attachment import SPANS
+
+TARGET = "/etc/resolv.conf"
+
+ENGINES_RESOLVER = "127.0.0.11"
+
+
+def text_of(spec: TaskSpec, traits: Traits) -> str:
+    """Return the resolv.conf for an attached task; "" if the engine's or its own file applies.
+
+    The resolvers of other nodes are left out. musl asks all servers at once, and those would answer
+    before the container has its rules.
+    """
+    spans = [SPANS in use.endpoint for use in spec.networks]
+    is_closed = all(use.internal for use in spec.networks)
+    if traits.forwards_internal_names or not (is_closed and any(spans)):
+        return ""
+    targets = [*(one.target for one in spec.mounts), *(one.target for one in spec.files)]
+    if TARGET in map(posixpath.normpath, targets):
+        return ""
+    # Tools such as nslookup ask only the first server, and only the engine has local names.
+    own = spec.options["dns"][0]
+    servers = (own, ENGINES_RESOLVER) if all(spans) else (ENGINES_RESOLVER, own)
+    lines = (
+        *(("nameserver", [one]) for one in servers),
+        ("search", [one for one in spec.options.get("dns_search", ()) if one != "."]),
+        ("options", [*spec.options["dns_opt"], "ndots:0"]),
+    )
+    return "".join(f"{key} {' '.join(words)}\n" for key, words in lines if words)
+
+
+def add(host: Json, spec: TaskSpec, traits: Traits, directory: Path) -> None:
+    """Write the file into the task's directory and mount it, if the task needs it.
+
+    :raises RuntimeFailure: if the file cannot be written.
+    """
+    if not (text := text_of(spec, traits)):
+        return
+    aside = directory / "resolv.conf.new"
+    with disk_failures():
+        directory.mkdir(exist_ok=True)
+        aside.write_text(text)
+        aside.chmod(0o444)
+        file = aside.replace(directory / "resolv.conf")
+    bind_files(host, [(str(file), TARGET)], traits)
