@@ -66,8 +66,9 @@ def asker_at(served: Served, source: str) -> Asker | None:
     """Return the asker with this IPv4 address; None if the address is in no zone."""
     if asker := served.askers.get(source):
         return asker
-    network = _network_of(served, source)
-    return None if network is None else Asker(addresses={network: source}, is_balanced=False)
+    if (network := _network_of(served, source)) is None:
+        return None
+    return Asker(addresses={network: source}, is_balanced=False, has_local_names=True)
 
 
 def answer(

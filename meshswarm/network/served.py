@@ -37,7 +37,7 @@ class Asker:
     is_open: bool = False
     """Whether the task may ask for outside names although all its zones are internal."""
     has_local_names: bool = False
-    """Whether the task is also in a network of its host, whose names only the engine knows."""
+    """Whether the task may also be in a network of its host, whose names only the engine knows."""
     name_servers: tuple[str, ...] = ()
     """The servers for other names; empty for those of the host."""
 

@@ -298,6 +298,8 @@ class DockerRuntime:
             traits = await self._change(self._engine.traits)
             unknown = container_options.unknown_to(traits.api_version, assignment.spec.options)
             warnings = (*made.warnings, *unknown, *limits.without_effect(assignment.spec, traits))
+            directory = self._files.of(self.kind, task.id)
+            warnings += resolv_conf.if_missing(assignment.spec, traits, directory)
             for warning in warnings:
                 log.warning("task=%s engine says: %s", task.name, warning)
             return descriptions.created(assignment, made.id, warnings)

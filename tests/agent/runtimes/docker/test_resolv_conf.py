@@ -3,7 +3,7 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.agent.runtimes.docker.containers.resolv_conf import text_of
+from meshswarm.agent.runtimes.docker.containers.resolv_conf import add, if_missing, text_of
 from meshswarm.agent.runtimes.docker.engine.clients import traits_of
 from meshswarm.model.network import NetworkUse
 from meshswarm.model.service import TaskSpec
@@ -28,6 +28,14 @@ def test_the_own_node_is_asked_before_an_engine_that_may_pass_nothing_on(version
 @pytest.mark.parametrize("version", ["26.1.3", "26.1.5+dfsg1", "29.0.0-rc.1", "dev"])
 def test_other_engines_keep_their_own_file(version):
     assert "" == text_of(SPEC, engine(version))
+
+
+def test_a_task_that_lacks_its_file_gets_a_warning(tmp_path):
+    (warning,) = if_missing(SPEC, engine("20.10.24"), tmp_path)
+    assert "files_dir" in warning
+    assert () == if_missing(SPEC, engine("28.0.0"), tmp_path)
+    add({"Mounts": []}, SPEC, engine("20.10.24"), tmp_path)
+    assert () == if_missing(SPEC, engine("20.10.24"), tmp_path)
 
 
 @pytest.mark.parametrize(

@@ -9,14 +9,14 @@ container still reaches no name server outside.
 import posixpath
 from pathlib import Path
 
-from meshswarm.agent.files.files_dir import disk_failures
+from meshswarm.agent.files.files_dir import USE_TMPFS, disk_failures
 from meshswarm.agent.runtimes.docker.containers.spec import bind_files
 from meshswarm.agent.runtimes.docker.engine.calls import Json
 from meshswarm.agent.runtimes.docker.engine.clients import Traits
 from meshswarm.model.service import TaskSpec
 from meshswarm.network.attachment import SPANS
 
-TARGET = "/etc/resolv.conf"
+NAME, TARGET = "resolv.conf", "/etc/resolv.conf"
 
 ENGINES_RESOLVER = "127.0.0.11"
 
@@ -52,10 +52,17 @@ def add(host: Json, spec: TaskSpec, traits: Traits, directory: Path) -> None:
     """
     if not (text := text_of(spec, traits)):
         return
-    aside = directory / "resolv.conf.new"
+    aside = directory / f"{NAME}.new"
     with disk_failures():
         directory.mkdir(exist_ok=True)
         aside.write_text(text)
         aside.chmod(0o444)
-        file = aside.replace(directory / "resolv.conf")
+        file = aside.replace(directory / NAME)
     bind_files(host, [(str(file), TARGET)], traits)
+
+
+def if_missing(spec: TaskSpec, traits: Traits, directory: Path) -> tuple[str, ...]:
+    """Return a warning if the task needs the file, and has not got it."""
+    if not text_of(spec, traits) or (directory / NAME).exists():
+        return ()
+    return (f"it may find no services, since its node cannot give it a {NAME}: {USE_TMPFS}",)
