@@ -97,10 +97,12 @@ class Rebuilder:
         view = self._view
         at_ms = view.backups[self._backup].started_at_ms
         has_wal = not self._is_dated and any(x.recovery for x in view.backups[self._backup].parts)
+        may_be_later = self._is_dated and view.backups[self._backup].parts
         return (
             f"the cluster {self._name} with {count(len(view.services), 'service')} comes back as "
             f"it was at {time_of(view, at_ms)}, {span(max(0, wall_clock.now_ms() - at_ms))} ago"
             + ("; PostgreSQL also gets its later WAL" if has_wal else "")
+            + ("; volumes may have changes from while that backup ran" if may_be_later else "")
         )
 
     def _context_for(self, first: Host) -> str:
