@@ -186,6 +186,8 @@ class Agent:
             serve_call(self.endpoint, trial.METHOD, self.traffic.try_overlay)
         for runtime in self.runtimes.values():
             runtime.board.spec_of = self._spec_of
+            if self.traffic is not None:
+                runtime.board.sharing_names = self.traffic.sharing_names
         self._pipes = PipeServer(self.endpoint, self.runtime_of)
         # Only the real Docker runtime has this part, and importing its class would load the SDK.
         if registries := getattr(self.runtimes.get(RuntimeKind.DOCKER), "registries", None):

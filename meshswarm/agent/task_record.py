@@ -85,6 +85,8 @@ class Held:
     has_unnamed_volumes: bool = False
     has_terminal: bool = False
     """Whether the task writes to a terminal."""
+    is_walled: bool = False
+    """Whether all its networks are internal, and its engine may pass on no DNS query from there."""
     hooks: str = ""
     """The hooks that run before the start, after it and before the stop, as JSON; empty if there
     are none."""

@@ -49,7 +49,7 @@ class Reply:
 
     data: bytes
     is_early: bool = False
-    """Whether the answer has virtual addresses that do not work in the asker yet."""
+    """Whether the answer should wait until the node has seen the asker's container."""
 
 
 @frozen
@@ -60,6 +60,20 @@ class Relay:
     """Empty for the servers of the host."""
     failure: bytes
     """The answer if no server gives one."""
+
+
+@frozen
+class AskEngine:
+    """The decision to ask the engine's resolver in the container with this address."""
+
+    container: str
+    unknown: bytes
+    """The answer if the engine does not know the name either."""
+    failure: bytes
+    """The answer if the engine gives none."""
+
+
+Decision = Reply | Relay | AskEngine
 
 
 def asker_at(served: Served, source: str) -> Asker | None:
@@ -73,7 +87,7 @@ def asker_at(served: Served, source: str) -> Asker | None:
 
 def answer(
     served: Served, source: str, data: bytes, *, is_tcp: bool, shuffle: Shuffle
-) -> Reply | Relay | None:
+) -> Decision | None:
     """Decide what to do with any bytes from the address `source`. None means silence."""
     asker = asker_at(served, source)
     if asker is None or len(data) < HEADER_BYTES or _flags(data) & dns.flags.QR:
@@ -99,23 +113,26 @@ def answer(
     return _answer_other(served, asker, query, name)
 
 
-def _answer_other(
-    served: Served, asker: Asker, query: dns.message.Message, name: str
-) -> Reply | Relay:
+def _answer_other(served: Served, asker: Asker, query: dns.message.Message, name: str) -> Decision:
     """Answer for a name that no service or task has."""
     address = _reversed_address(name)
     if address and (network := _network_of(served, address)) is not None:
         pointers = served.zones[network].pointers if network in asker.addresses else {}
-        return Reply(_with_pointer(query, pointers.get(address)))
+        if address in pointers or asker.outpost is None:
+            return Reply(_with_pointer(query, pointers.get(address)))
     zones = [served.zones.get(network) for network in asker.addresses]
     is_open = asker.is_open or not all(zone is not None and zone.internal for zone in zones)
     servers = _addresses_among(asker.name_servers)
     if is_open and "." in name:
         return Relay(servers, _response(query, dns.rcode.SERVFAIL))
-    if asker.has_local_names and not is_open:  # musl may ask the engine at the same time
-        return Reply(_response(query, dns.rcode.SERVFAIL))
     unknown = _response(query, dns.rcode.NXDOMAIN)  # after SERVFAIL, musl waits 5 s
-    return Relay(servers, unknown) if is_open and servers else Reply(unknown)
+    if is_open and servers:
+        return Relay(servers, unknown)
+    if asker.outpost is not None:
+        return AskEngine(asker.first_address, unknown, _response(query, dns.rcode.SERVFAIL))
+    if asker.has_local_names and not is_open:  # musl would believe us, and not wait for the engine
+        return Reply(_response(query, dns.rcode.SERVFAIL), asker.is_waiting)
+    return Reply(unknown, asker.is_waiting and (asker.has_local_names or not is_open))
 
 
 def _look_up(served: Served, asker: Asker, name: str) -> tuple[tuple[str, ...], bool] | None:
@@ -248,6 +265,11 @@ def is_answer_to(query: bytes, data: bytes) -> bool:
         return asked.is_response(dns.message.from_wire(data, question_only=True))
     except dns.exception.DNSException:
         return False
+
+
+def signature_of(query: bytes) -> bytes:
+    """Return the id and the name of a query. Both stay the same if an engine passes it on."""
+    return query[:2] + query[HEADER_BYTES:].partition(b"\0")[0]
 
 
 def is_failure(response: bytes) -> bool:

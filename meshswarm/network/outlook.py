@@ -10,6 +10,7 @@ from meshswarm.model.addresses import tunnel_address
 from meshswarm.model.network import Network
 from meshswarm.network.endpoints import Endpoint, Standing
 from meshswarm.network.routes import NodeRoute, Routes
+from meshswarm.network.served import OpenNamespace
 from meshswarm.store.view import Table
 
 
@@ -21,6 +22,10 @@ class Inside:
     """The address from which the container answers clients outside; empty if it cannot."""
     is_balanced: bool = False
     """Whether the node can load rules for virtual addresses into the container."""
+    is_walled: bool = False
+    """See `Held.is_walled`."""
+    outpost: OpenNamespace | None = None
+    """The namespace of a walled container, if the node can enter it."""
 
 
 @frozen(kw_only=True, slots=False)

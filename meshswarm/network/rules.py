@@ -17,7 +17,7 @@ from meshswarm.network.endpoints import Standing, chosen
 from meshswarm.network.host_routes import Sources
 from meshswarm.network.ingress import Ingress, Target
 from meshswarm.network.outlook import Outlook
-from meshswarm.network.served import DNS_PORT
+from meshswarm.network.served import DNS_PORT, ENGINES_RESOLVER, OUTPOST
 
 TABLE = "ip meshswarm"
 
@@ -70,7 +70,7 @@ def balancing_of(outlook: Outlook, networks: Iterable[str]) -> Balancing:
     return Balancing(targets=targets, lost=tuple(lost), held=tuple(held))
 
 
-def container_rules(balancing: Balancing) -> str:
+def container_rules(balancing: Balancing, *, has_outpost: bool = False) -> str:
     """Return the rules of a container.
 
     They are in the container, not on the host, because tasks answer each other directly over the
@@ -78,7 +78,10 @@ def container_rules(balancing: Balancing) -> str:
     """
     served = {virtual: tasks for virtual, tasks in balancing.targets.items() if tasks}
     refused = [*balancing.lost, *sorted(balancing.targets.keys() - served.keys())]
-    spread = (f"ip daddr {virtual} dnat to {_one_of(tasks)}" for virtual, tasks in served.items())
+    spread = [f"ip daddr {virtual} dnat to {_one_of(tasks)}" for virtual, tasks in served.items()]
+    if has_outpost:
+        query = f"ip saddr != {OUTPOST} ip daddr {ENGINES_RESOLVER} {_TRANSPORT} th dport 53"
+        spread.append(f"{query} dnat to {ENGINES_RESOLVER}:{DNS_PORT}")
     return _table(
         _set("refused", "ipv4_addr", refused),
         _chain("balance", _hook("nat", "output", _BEFORE_ENGINE), *spread),

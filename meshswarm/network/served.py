@@ -9,6 +9,19 @@ from meshswarm.model.network import Protocol
 DNS_PORT = 4753
 """The resolver's port. The kernel redirects port 53 to it, since another program may have that."""
 
+ENGINES_RESOLVER = "127.0.0.11"
+
+OUTPOST = "127.0.0.12"
+"""The address in a container from which the netserver asks the engine's resolver."""
+
+
+@frozen(kw_only=True)
+class OpenNamespace:
+    """The network namespace of a container, which the agent holds open."""
+
+    path: str
+    inode: int
+
 
 @frozen(kw_only=True)
 class Name:
@@ -37,9 +50,16 @@ class Asker:
     is_open: bool = False
     """Whether the task may ask for outside names although all its zones are internal."""
     has_local_names: bool = False
-    """Whether the task may also be in a network of its host, whose names only the engine knows."""
+    """Whether the task may ask its engine at the same time, which knows further names."""
+    outpost: OpenNamespace | None = None
+    """Set if the netserver answers in place of the task's engine, and asks it for other names."""
     name_servers: tuple[str, ...] = ()
     """The servers for other names; empty for those of the host."""
+
+    @property
+    def first_address(self) -> str:
+        """Return the address that stands for the task, from whichever network it asks."""
+        return next(iter(self.addresses.values()))
 
 
 @frozen(kw_only=True)

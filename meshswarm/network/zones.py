@@ -3,6 +3,8 @@
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 
+from attrs import evolve
+
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.network import EndpointMode, Network
 from meshswarm.network.endpoints import Endpoint, Standing, chosen
@@ -133,7 +135,7 @@ def askers_of(outlook: Outlook) -> dict[str, Asker]:
         for one in members:
             service = outlook.routes.services.get(one.service_id)
             inside = outlook.containers.get(one.task_id)
-            found[one.addresses[network]] = Asker(
+            asker = Asker(
                 addresses=dict(sorted(one.addresses.items(), key=lambda x: (x[0] == ENTRY, x[0]))),
                 stack=(service.stack or "") if service else "",
                 is_balanced=inside is None or inside.is_balanced,
@@ -146,4 +148,12 @@ def askers_of(outlook: Outlook) -> dict[str, Asker]:
                     for server in one.name_servers
                 ),
             )
+            if inside is not None and inside.is_walled:
+                asker = evolve(asker, is_open=False, has_local_names=True, outpost=inside.outpost)
+            found[one.addresses[network]] = asker
     return found
+
+
+def copy_of(asker: Asker) -> Asker:
+    """Return the asker for a container that `run` has copied from this task. It has no rules."""
+    return evolve(asker, is_balanced=False, is_waiting=False, outpost=None)

@@ -91,6 +91,12 @@ def test_a_name_that_the_engine_may_have_is_not_denied() -> None:
     assert "SERVFAIL" == outcome(query("cache"), source="10.0.16.5"), "the container of a `run`"
 
 
+def test_a_name_is_not_denied_before_the_node_has_seen_a_closed_container() -> None:
+    inside = with_asker(addresses={"back": "10.0.17.9"}, is_waiting=True)
+    assert "NXDOMAIN later" == outcome(query("manual"), inside)
+    assert "NXDOMAIN" == outcome(query("manual"), with_asker(is_waiting=True))
+
+
 def test_name_servers_are_addresses() -> None:
     own = with_asker(name_servers=("wrong", "192.0.2.1"))
     assert "relay 192.0.2.1" == outcome(query("example.org"), own)

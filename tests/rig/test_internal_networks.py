@@ -1,5 +1,7 @@
 """Containers that are only in `internal` networks find each other from their first moment."""
 
+import os
+import signal
 import subprocess
 
 import pytest
@@ -27,8 +29,11 @@ def shop():
     with fleet("a", "b", environment=PATIENT) as hosts:
         eventually(lambda: 2 == sum(one.is_wired for one in view(hosts).nodes.values()))
         local = {"internal": True, "ipam": {"config": [{"subnet": "172.30.0.0/24"}]}}
-        networks = {"default": {"internal": True}, "local": local}
+        hosts.engines["a"].docker("network", "create", "--internal", "lab")
+        networks = {"default": {"internal": True}, "local": local, "lab": {"external": True}}
+        networks |= {"front": {}}
         services = {"db": on("b"), "cache": on("a", networks=["local"])}
+        services |= {"web": on("b", networks=["front"])}
         made = Shop(hosts)
         made.deploy(services, networks=networks)
         services["app"] = on(
@@ -40,6 +45,8 @@ def shop():
             read_only=True,
         )
         services["side"] = on("a", network_mode="service:app")
+        services["probe"] = on("a", networks=["default", "lab"])
+        services["api"] = on("a", networks=["default", "front"])
         made.deploy(services, networks=networks)
         yield made
 
@@ -58,3 +65,34 @@ def test_musl_also_finds_the_names_that_only_the_engine_has(shop, tmp_path):
     shop.hosts.engines["a"].docker("cp", program, f"{side.id}:/look-up")
     found = shop.execute("side", "sh", "-ec", "for _ in $(seq 100); do /look-up cache; done")
     assert [shop.execute("cache", "hostname", "-i")] * 100 == found.split()
+
+
+def test_a_task_finds_a_container_that_was_started_by_hand(shop):
+    docker = shop.hosts.engines["b"].docker
+    docker("run", "-d", "--name", "manual", "--network", "shop_default", IMAGE, "httpd", "-f")
+    assert docker("exec", "manual", "hostname", "-i") in look_up(shop, "db", "manual")
+
+
+def test_an_internal_network_that_was_made_by_hand_hides_no_service(shop):
+    assert shop.virtual("db") in look_up(shop, "probe", "db")
+
+
+def look_up(shop, asker, name, server=""):
+    return shop.execute(asker, "sh", "-c", f"nslookup -type=a {name} {server} 2>&1; true")
+
+
+def test_the_engines_address_has_all_names_also_with_a_new_netserver(shop):
+    def answers():
+        return "".join(look_up(shop, "app", one, "127.0.0.11") for one in ("db", "cache"))
+
+    wanted = (shop.virtual("db"), shop.execute("cache", "hostname", "-i"))
+    assert all(one in answers() for one in wanted)
+    assert "NXDOMAIN" in look_up(shop, "db", "example.test", "127.0.0.11")
+    os.kill(shop.netserver("a"), signal.SIGKILL)
+    eventually(lambda: all(one in answers() for one in wanted))
+
+
+def test_a_one_off_finds_the_names_of_all_its_networks(shop):
+    line = f"{CALL} && nc web 80 -e true && echo reached"
+    for _ in range(4):  # more often than a node has addresses for such containers
+        assert "reached" in shop.run("run", "shop_api", "--", "sh", "-c", line)

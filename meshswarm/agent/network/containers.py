@@ -15,6 +15,7 @@ from meshswarm.agent.network.nftables import Nftables
 from meshswarm.ids import TaskId
 from meshswarm.network import rules
 from meshswarm.network.outlook import Inside, Outlook
+from meshswarm.network.served import ENGINES_RESOLVER, OpenNamespace
 
 log = logging.getLogger(__name__)
 
@@ -30,13 +31,15 @@ class Container:
     """Empty while the containers of `pre_start` run in its place."""
     address: str = ""
     started_at_ms: int | None = None
+    is_walled: bool = False
 
 
 class Namespace:
     """The network namespace of a process. Raises `OSError` unless it has this address."""
 
-    def __init__(self, pid: int, address: str) -> None:
+    def __init__(self, pid: int, address: str, *, is_walled: bool = False) -> None:
         self._pid = pid
+        self._must_divert = is_walled
         self._loaded = rules.Balancing(targets={})
         self.descriptor = os.open(f"/proc/{pid}/ns/net", os.O_RDONLY)
         try:
@@ -48,12 +51,18 @@ class Namespace:
         except OSError:
             os.close(self.descriptor)
             raise
+        path, inode = f"/proc/{os.getpid()}/fd/{self.descriptor}", os.stat(self.descriptor).st_ino
+        self.outpost = OpenNamespace(path=path, inode=inode) if is_walled else None
 
     def load(self, balancing: rules.Balancing) -> None:
         """Replace the rules if they differ. Raises `OSError`."""
-        if balancing == self._loaded:
+        if balancing == self._loaded and not self._must_divert:
             return
-        self._nftables.run(rules.container_rules(balancing))
+        self._nftables.run(rules.container_rules(balancing, has_outpost=self.outpost is not None))
+        if self._must_divert and self._uses_udp():  # nginx keeps one socket for all its queries
+            forget = partial(programs.forget_flows, "--orig-dst", ENGINES_RESOLVER)
+            programs.inside(self.descriptor, forget)
+        self._must_divert = False
         gone, self._loaded = _tasks_of(self._loaded) - _tasks_of(balancing), balancing
         for address in gone if gone and self._uses_udp() else ():
             programs.inside(self.descriptor, partial(programs.forget_flows, "--reply-src", address))
@@ -98,6 +107,8 @@ class Containers:
             task_id: Inside(
                 address=self._open.get(task_id, container).address,
                 is_balanced=task_id in self._open,
+                is_walled=container.is_walled,
+                outpost=self._open[task_id].outpost if task_id in self._open else None,
             )
             for task_id, container in containers.items()
         }
@@ -136,7 +147,7 @@ def _namespace_of(container: Container) -> Namespace | None:
     """Return the container's namespace; None if it has ended, or has a kernel of its own."""
     for pid in _processes_of(container.id) if container.id and container.address else ():
         try:
-            return Namespace(pid, container.address)
+            return Namespace(pid, container.address, is_walled=container.is_walled)
         except OSError as error:
             log.info("cannot enter pid=%d of container=%.12s: %s", pid, container.id, error)
     return None

@@ -7,6 +7,7 @@ has a volume set, or a client tries the overlay.
 import logging
 import os
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -27,8 +28,8 @@ from meshswarm.network.devices import WIRE
 from meshswarm.network.endpoints import Endpoint
 from meshswarm.network.ingress import Ingress, PortKey, ingresses_of
 from meshswarm.network.outlook import Inside, Outlook
-from meshswarm.network.served import Served
-from meshswarm.network.zones import askers_of, own_names_of, zones_of
+from meshswarm.network.served import Asker, Served
+from meshswarm.network.zones import askers_of, copy_of, own_names_of, zones_of
 
 log = logging.getLogger(__name__)
 
@@ -48,6 +49,8 @@ class HostNetwork:
         self._looks = Calls("network-look", 2)
         self._ingresses: Sequence[Ingress] = ()
         self._served = Served()
+        self._copies: Mapping[str, Asker] = {}
+        """The containers of `run`, by address. It is replaced as a whole, as a thread reads it."""
         self._taken: Mapping[PortKey, str] = {}
         self._held: set[PortKey] | None = None
         """The ports that no other program has; None until the netserver has answered."""
@@ -76,6 +79,17 @@ class HostNetwork:
         if self.is_connected and self._held is not None and self._ours() != self._published:
             await self._thread.finish(self._publish, outlook)
         return outlook
+
+    @contextmanager
+    def copied(self, originals: Mapping[str, str]) -> Iterator[None]:
+        """From the next pass on, answer each of these addresses like that of its original."""
+        askers = self._served.askers
+        new = {own: copy_of(askers[task]) for own, task in originals.items() if task in askers}
+        self._copies = {**self._copies, **new}
+        try:
+            yield
+        finally:
+            self._copies = {own: one for own, one in self._copies.items() if own not in new}
 
     def _ours(self) -> list[Ingress]:
         """Return the ports that the netserver or a task has. A port that another program has on
@@ -109,7 +123,7 @@ class HostNetwork:
             self._kernel.clear()
         served = Served(
             zones=zones_of(outlook),
-            askers=askers_of(outlook),
+            askers={**askers_of(outlook), **self._copies},
             own_names=own_names_of(outlook),
             forwards=tuple(one.forward for one in self._ingresses if one.forward is not None),
             cluster_id=self._cluster_id,

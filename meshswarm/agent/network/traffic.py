@@ -6,8 +6,8 @@ loaded. It is stopped once no node sends it new connections, and its open reques
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from itertools import chain, islice
 from pathlib import Path
 
@@ -175,10 +175,13 @@ class Traffic:
             self._unseen.add(task_id)
         elif held is not None and held.runtime is RuntimeKind.DOCKER and record.runs:
             self._containers[task_id] = Container(
-                id=held.runtime_id, address=held.address, started_at_ms=held.started_at_ms
+                id=held.runtime_id,
+                address=held.address,
+                started_at_ms=held.started_at_ms,
+                is_walled=held.is_walled,
             )
         elif held is not None and held.before_start:
-            self._containers[task_id] = Container()
+            self._containers[task_id] = Container(is_walled=held.is_walled)
         if was != (self._containers.get(task_id), task_id in self._unseen):
             self._is_due.set()
 
@@ -195,6 +198,17 @@ class Traffic:
         """Wait until the kernel fits the task's container, after it was created or started."""
         if assignment is not None and _is_routed(assignment):
             await self._next_pass()
+
+    @asynccontextmanager
+    async def sharing_names(self, originals: Mapping[str, str]) -> AsyncIterator[None]:
+        """Let a container of `run` see the names that its task sees. See `Board.sharing_names`."""
+        try:
+            with self._host.copied(originals):
+                if originals:
+                    await self._next_pass()
+                yield
+        finally:
+            self._is_due.set()
 
     async def drain(self, assignment: Assignment | None) -> None:
         """Wait until a task that the managers stop has no more traffic.

@@ -7,7 +7,7 @@ prepared task, start a running one, stop an ended one or remove a missing one do
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Literal, Protocol, TypeAlias
 
 from attrs import evolve, frozen
@@ -20,6 +20,8 @@ from meshswarm.model.pipe import PipeRequest, WindowSize
 from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.model.task import Reason
 from meshswarm.store.assignments import Assignment
+
+SharingNames: TypeAlias = Callable[[Mapping[str, str]], AbstractAsyncContextManager[object]]
 
 MAX_EXEC_OUTPUT = 64 * 1024
 """How many bytes of output `execute` returns; the rest is dropped."""
@@ -126,6 +128,9 @@ class Board:
         self.ailment: Ailment | None = None
         self.before_step: Callable[[TaskId], Awaitable[None]] | None = None
         """Is awaited before the container `Held.step_id` starts; may raise `RuntimeFailure`."""
+        self.sharing_names: SharingNames = nullcontext
+        """Is open while the copy of a container exists. It gets each address of the copy, with that
+        of the task in the same network."""
         self._held: dict[TaskId, Held] = {}
         self._pulled: dict[TaskId, str] = {}
         self._listeners: list[Callable[[TaskId], None]] = []

@@ -7,13 +7,15 @@ import random
 import socket
 from collections import Counter
 from collections.abc import Coroutine, Sequence
+from functools import partial
 from pathlib import Path
 
 from meshswarm.agent.network.netserver import sockets
+from meshswarm.agent.network.netserver.outposts import Outpost
 from meshswarm.agent.network.netserver.sockets import Receiver, Sender
 from meshswarm.network import dns
-from meshswarm.network.dns import Relay, Reply
-from meshswarm.network.served import Served
+from meshswarm.network.dns import AskEngine, Decision, Relay, Reply
+from meshswarm.network.served import ENGINES_RESOLVER, OpenNamespace, Served
 
 HOLD_S = 3.0
 """How long an answer with virtual addresses waits for the asker's rules."""
@@ -29,6 +31,8 @@ HEAD_START_S = 0.5
 
 TIMEOUT_S = 3.5
 """How long all servers together may take. Docker's embedded resolver waits 4 s for us."""
+
+ENGINE = (ENGINES_RESOLVER, 53)
 
 
 class Upstream:
@@ -76,23 +80,28 @@ class Upstream:
         return query[:2] + response[2:]
 
     async def _ask_one(self, server: str, query: bytes, is_tcp: bool) -> bytes | None:
-        loop = asyncio.get_running_loop()
         kind = socket.SOCK_STREAM if is_tcp else socket.SOCK_DGRAM
         try:
             with socket.socket(sockets.family_of(server), kind | socket.SOCK_NONBLOCK) as link:
-                await loop.sock_connect(link, (server, self._port))
-                await loop.sock_sendall(link, framed(query) if is_tcp else query)
-                while True:
-                    if is_tcp:
-                        response = await read_framed(link)
-                    else:
-                        response = await loop.sock_recv(link, sockets.DATAGRAM_BYTES)
-                    if dns.is_answer_to(query, response):
-                        return None if dns.is_failure(response) else response
-                    await asyncio.sleep(0)
+                return await _exchange(link, (server, self._port), query)
         except (OSError, UnicodeError) as error:  # the latter for the zone of an IPv6 address
             sockets.warn("cannot ask the name server %s: %s", server, error)
             return None
+
+
+async def _exchange(link: socket.socket, server: tuple[str, int], query: bytes) -> bytes | None:
+    """Return the server's response; None if it says that it has failed. Raises `OSError`."""
+    loop, is_tcp = asyncio.get_running_loop(), link.type == socket.SOCK_STREAM
+    await loop.sock_connect(link, server)
+    await loop.sock_sendall(link, framed(query) if is_tcp else query)
+    while True:
+        if is_tcp:
+            response = await read_framed(link)
+        else:
+            response = await loop.sock_recv(link, sockets.DATAGRAM_BYTES)
+        if dns.is_answer_to(query, response):
+            return None if dns.is_failure(response) else response
+        await asyncio.sleep(0)
 
 
 def framed(message: bytes) -> bytes:
@@ -115,28 +124,58 @@ class Resolver:
         self._served = Served()
         self._changed = asyncio.Event()
         self._pending: Counter[str] = Counter()
+        self._namespaces: dict[str, OpenNamespace] = {}
+        self._outposts: dict[str, Outpost] = {}
+        """By `Asker.first_address`, like the namespaces that should have one."""
+        self._at_engines: set[bytes] = set()
+        """The signatures of our open queries. An engine may pass them on, which leads back here."""
 
     def change(self, served: Served) -> None:
         """Take new names, and decide again about the answers that are held."""
         self._served = served
         self._changed.set()
         self._changed = asyncio.Event()
+        self._namespaces = {x.first_address: x.outpost for x in served.askers.values() if x.outpost}
+        for address, outpost in list(self._outposts.items()):
+            wanted, asker = self._namespaces.get(address), served.askers.get(address)
+            # A new agent sees no containers while their engine hangs, but they keep their rules.
+            if not (wanted.inode == outpost.inode if wanted else asker and asker.is_waiting):
+                self._outposts.pop(address).close()
+        self.open_outposts()
 
-    def take_datagram(self, receiver: Receiver, query: bytes, sender: Sender) -> None:
+    def open_outposts(self) -> str:
+        """Open the outposts that are missing. Return why one cannot be opened, or ""."""
+        failure = ""
+        for address in sorted(self._namespaces.keys() - self._outposts.keys()):
+            try:
+                self._outposts[address] = Outpost(
+                    self._namespaces[address],
+                    partial(self.take_datagram, source=address),
+                    partial(self.take_connection, source=address),
+                )
+            except OSError as error:
+                failure = f"{error.strerror or error}, in the container with the address {address}"
+        return failure
+
+    def take_datagram(
+        self, receiver: Receiver, query: bytes, sender: Sender, source: str = ""
+    ) -> None:
         """Answer a query over UDP. Known names are answered even while too many queries wait."""
-        source = sender.source[0]
+        source = source or sender.source[0]
         decision = self._decide(source, query, is_tcp=False)
         if decision is None:
             return
-        if (isinstance(decision, Relay) or decision.is_early) and self._admits(source):
-            self._begin(source, self._reply_later(receiver, query, sender))
+        if (not isinstance(decision, Reply) or decision.is_early) and self._admits(source):
+            self._begin(source, self._reply_later(receiver, query, sender, source))
         else:
-            data = decision.failure if isinstance(decision, Relay) else decision.data
+            data = decision.data if isinstance(decision, Reply) else decision.failure
             receiver.reply(data, sender)
 
-    def take_connection(self, connection: socket.socket, address: tuple[str, int]) -> None:
+    def take_connection(
+        self, connection: socket.socket, address: tuple[str, int], source: str = ""
+    ) -> None:
         """Answer the queries on a new TCP connection."""
-        source = address[0]
+        source = source or address[0]
         if dns.asker_at(self._served, source) is not None and self._admits(source):
             self._begin(source, self._converse(connection, source))
         else:
@@ -157,8 +196,10 @@ class Resolver:
         self._pending[source] += 1
         self._group.create_task(work, name="query").add_done_callback(release)
 
-    async def _reply_later(self, receiver: Receiver, query: bytes, sender: Sender) -> None:
-        if response := await self._respond(sender.source[0], query, is_tcp=False):
+    async def _reply_later(
+        self, receiver: Receiver, query: bytes, sender: Sender, source: str
+    ) -> None:
+        if response := await self._respond(source, query, is_tcp=False):
             receiver.reply(response, sender)
 
     async def _converse(self, connection: socket.socket, source: str) -> None:
@@ -183,9 +224,29 @@ class Resolver:
         if isinstance(decision, Relay):
             servers = decision.name_servers or self._upstream.host_servers()
             return await self._upstream.ask(servers, query, is_tcp=is_tcp) or decision.failure
+        if isinstance(decision, AskEngine):
+            return await self._ask_engine(decision, query, is_tcp=is_tcp)
         return None if decision is None else decision.data
 
-    def _decide(self, source: str, query: bytes, *, is_tcp: bool) -> Reply | Relay | None:
+    async def _ask_engine(self, decision: AskEngine, query: bytes, *, is_tcp: bool) -> bytes:
+        if dns.signature_of(query) in self._at_engines:
+            return decision.unknown
+        if (outpost := self._outposts.get(decision.container)) is None:
+            return decision.failure
+        ours = os.urandom(2) + query[2:]
+        self._at_engines.add(signature := dns.signature_of(ours))
+        try:
+            with outpost.link(socket.SOCK_STREAM if is_tcp else socket.SOCK_DGRAM) as link:
+                async with asyncio.timeout(TIMEOUT_S):
+                    response = await _exchange(link, ENGINE, ours)
+        except OSError as error:
+            sockets.warn("cannot ask the engine's resolver in %s: %r", decision.container, error)
+            return decision.failure
+        finally:
+            self._at_engines.discard(signature)
+        return query[:2] + response[2:] if response else decision.unknown
+
+    def _decide(self, source: str, query: bytes, *, is_tcp: bool) -> Decision | None:
         try:
             return dns.answer(self._served, source, query, is_tcp=is_tcp, shuffle=random.shuffle)
         except Exception as error:  # noqa: BLE001 - one query must not end all connections

@@ -82,6 +82,8 @@ class Ports:
                     self._open[key] = stack.pop_all()
             except OSError as error:
                 taken[key] = error.strerror or str(error)
+        if self._resolver is not None and (failure := self._resolver.open_outposts()):
+            taken.setdefault((self._dns_port, Protocol.UDP), failure)
         return taken
 
     def close(self) -> None:

@@ -65,7 +65,14 @@ def listen(
     return _listen(socket.AF_INET, port, protocol, is_shared)
 
 
-def _listen(family: int, port: int, protocol: Protocol, is_shared: bool) -> socket.socket:
+def listen_at(address: str, port: int, protocol: Protocol) -> socket.socket:
+    """Listen on a port of one address."""
+    return _listen(family_of(address), port, protocol, False, address)
+
+
+def _listen(
+    family: int, port: int, protocol: Protocol, is_shared: bool, address: str = ""
+) -> socket.socket:
     if protocol is Protocol.SCTP:
         raise OSError(errno.EPROTONOSUPPORT, "Protocol not supported")
     is_tcp = protocol is Protocol.TCP
@@ -79,7 +86,7 @@ def _listen(family: int, port: int, protocol: Protocol, is_shared: bool) -> sock
             listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, True)
         else:
             listener.setsockopt(socket.IPPROTO_IP, IP_PKTINFO, True)
-        listener.bind(("", port))
+        listener.bind((address, port))
         if is_tcp:
             listener.listen(BACKLOG)
         return listener

@@ -100,10 +100,17 @@ class Networks:
                 name, warning = await self._wait_for_network(use, assignment.task.stack)
                 uses.append(evolve(use, name=name, aliases=(*use.aliases, *names)))
                 warnings += [warning] if warning else []
+            if any(use.internal for use in uses):
+                uses = [await self._as_it_is(use) for use in uses]
             yield evolve(assignment, spec=evolve(assignment.spec, networks=tuple(uses))), warnings
         finally:
             for use in uses:
                 self._release(use.name)
+
+    async def _as_it_is(self, use: NetworkUse) -> NetworkUse:
+        """Correct `internal`, which a file does not say of a network that was made by hand."""
+        found = await self._looks.run(self._engine.network, use.name)
+        return evolve(use, internal=found["Internal"]) if found else use
 
     async def join(self, named: Assignment, container: str, *, is_named: bool = True) -> None:
         """Connect a container to those of its networks in which it was not created.

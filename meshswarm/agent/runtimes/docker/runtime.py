@@ -302,7 +302,8 @@ class DockerRuntime:
             warnings += resolv_conf.if_missing(assignment.spec, traits, directory)
             for warning in warnings:
                 log.warning("task=%s engine says: %s", task.name, warning)
-            return descriptions.created(assignment, made.id, warnings)
+            is_walled = resolv_conf.is_walled(assignment.spec, traits)
+            return evolve(descriptions.created(assignment, made.id, warnings), is_walled=is_walled)
         found = await self._looks.run(self._engine.inspect, task.name)
         if found is None:
             message = f"the engine has no container {task.name}, but does not release its name"
@@ -325,6 +326,8 @@ class DockerRuntime:
         await self._images.get_mounted(assignment.spec, self._report(assignment))
         self.early.want(task.id, assignment.spec, traits)
         labels = container_spec.labels_of(assignment, self._cluster_id, self._node_id)
+        if resolv_conf.is_walled(assignment.spec, traits):
+            labels[container_spec.WALLED_LABEL] = "true"
         config = await self._config_of(assignment, labels)
         image = str(assignment.spec.image)
         host = config["HostConfig"]
@@ -429,7 +432,8 @@ class DockerRuntime:
         if request.kind is PipeKind.ONE_OFF and self._attached.has(task_id):
             opened = self._attached.opened(held, request)
         elif request.kind is PipeKind.ONE_OFF:
-            opened = self.one_offs.opened(held, self.board.spec_of(task_id), request)
+            spec, sharing_names = self.board.spec_of(task_id), self.board.sharing_names
+            opened = self.one_offs.opened(held, spec, request, sharing_names)
         else:
             opened = pipes.opened(self._engine, self._streams, held.runtime_id, request)
         with self._stream_slot():

@@ -5,21 +5,24 @@
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Collection, Iterable, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
+from ipaddress import IPv4Network
 from typing import Any
 
 from meshswarm.agent.runtimes.bounded_threads import Calls
+from meshswarm.agent.runtimes.docker.containers import resolv_conf
 from meshswarm.agent.runtimes.docker.containers.pipes import CODE_UNKNOWN, CommandPipe
-from meshswarm.agent.runtimes.docker.containers.spec import PREFIX, links_of
+from meshswarm.agent.runtimes.docker.containers.spec import PREFIX, WALLED_LABEL, links_of
 from meshswarm.agent.runtimes.docker.containers.start_permits import NULL
 from meshswarm.agent.runtimes.docker.engine.calls import Engine
-from meshswarm.agent.runtimes.interface import Pipe, RuntimeFailure
+from meshswarm.agent.runtimes.interface import Pipe, RuntimeFailure, SharingNames
 from meshswarm.agent.task_record import Held
 from meshswarm.ids import ClusterId, NodeId
 from meshswarm.model.pipe import PipeRequest, WindowSize
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason
+from meshswarm.network.devices import BRIDGE
 
 NAME_LABEL = f"{PREFIX}one_off"
 
@@ -38,10 +41,15 @@ class OneOffs:
         self._engine, self._changes, self._streams = engine, changes, streams
         self._ours = {f"{PREFIX}cluster": cluster_id, f"{PREFIX}one_off_on": node_id}
         self._open: set[str] = set()
+        self._addresses: set[str] = set()
 
     @asynccontextmanager
     async def opened(
-        self, held: Held, spec: TaskSpec | None, request: PipeRequest
+        self,
+        held: Held,
+        spec: TaskSpec | None,
+        request: PipeRequest,
+        sharing_names: SharingNames = nullcontext,
     ) -> AsyncIterator[Pipe]:
         """Start a container like that of the task, and remove it when the block is left."""
         engine, change = self._engine, self._changes.finish
@@ -51,11 +59,20 @@ class OneOffs:
         name = f"{task['Name'].lstrip('/')}.run.{os.urandom(4).hex()}"
         is_fenced = (spec or held).stop_after_s is not None
         config = config_of(task, request, self._ours | {NAME_LABEL: name}, is_fenced=is_fenced)
-        self._open.add(name)
-        try:
+        async with AsyncExitStack() as stack:
+            own, joined = await self._reserve(task, config, stack), _networks_of(task)
+            originals = {address: joined[network]["IPAddress"] for network, address in own.items()}
+            await stack.enter_async_context(sharing_names(originals))
+            endpoints = {key: {"IPAMConfig": {"IPv4Address": one}} for key, one in own.items()}
+            if (first := config["HostConfig"]["NetworkMode"]) in endpoints:
+                config["NetworkingConfig"] = {"EndpointsConfig": {first: endpoints[first]}}
+            self._open.add(name)
+            stack.push_async_callback(change, engine.remove, name, True)
+            stack.callback(self._open.discard, name)
             await change(engine.create, name, config, None)
             for network in further_networks(task, config):
-                await change(engine.connect, network, name, {"Aliases": []})
+                endpoint = {"Aliases": [], **endpoints.get(network, {})}
+                await change(engine.connect, network, name, endpoint)
             if spec is not None and (links := links_of(spec)):
                 await change(engine.link, name, links)
             connection = await change(engine.attach, name, request)
@@ -64,9 +81,21 @@ class OneOffs:
                 if request.window is not None:
                     await pipe.resize(request.window)
                 yield pipe
-        finally:
-            self._open.discard(name)
-            await change(engine.remove, name, True)
+
+    async def _reserve(self, task: Json, config: Json, stack: AsyncExitStack) -> dict[str, str]:
+        """Choose the copy's address in each network across hosts, and keep it until `stack` ends.
+
+        The resolver knows a container only by its address, and must know it before the first query.
+        """
+        joined, own = _networks_of(task), {}
+        for name in joined if config["HostConfig"]["NetworkMode"] in joined else ():
+            network = await self._changes.run(self._engine.network, name)
+            if network is not None and _spans_hosts(network):
+                members = await self._changes.run(self._engine.containers_in, name)
+                own[name] = free_address(network, members, self._addresses)
+                self._addresses.add(own[name])
+                stack.callback(self._addresses.discard, own[name])
+        return own
 
     async def sweep(self) -> None:
         """Remove containers without a pipe, such as those of an agent that was killed."""
@@ -109,6 +138,8 @@ def config_of(
         "Devices": [d for d in task["HostConfig"]["Devices"] or () if d["PathInContainer"] != NULL],
         **_shared_namespaces(task, request, is_fenced=is_fenced),
     }
+    if WALLED_LABEL in (given.get("Labels") or ()) and not task["State"]["Running"]:
+        host = resolv_conf.without(host)  # the files of a task end with it
     variables = {one.partition("=")[0]: one for one in (*(given["Env"] or ()), *request.variables)}
     entrypoint, command = given["Entrypoint"], request.argv or given["Cmd"]
     if request.entrypoint is not None:
@@ -134,8 +165,33 @@ def config_of(
 
 def further_networks(task: Json, config: Json) -> list[str]:
     """Return the task's networks in which the new container is not created."""
-    first, networks = config["HostConfig"]["NetworkMode"], task["NetworkSettings"]["Networks"] or {}
+    first, networks = config["HostConfig"]["NetworkMode"], _networks_of(task)
     return [name for name in networks if name != first] if first in networks else []
+
+
+def free_address(network: Json, members: Iterable[Json], reserved: Collection[str]) -> str:
+    """Return an address of this node that no member of the network has.
+
+    :raises RuntimeFailure: if there is none.
+    """
+    name, ranges = network["Name"], network["IPAM"]["Config"][0]
+    taken = {_networks_of(one).get(name, {}).get("IPAddress") for one in members}
+    for address in map(str, IPv4Network(ranges["IPRange"])):
+        if address not in {ranges["Gateway"], *taken, *reserved}:
+            return address
+    raise _refused(
+        f"three containers of `run` or `docker run` are in the network {name} on this node "
+        "already; wait until one ends, or use `meshswarm exec`"
+    )
+
+
+def _spans_hosts(network: Json) -> bool:
+    bridge: str = (network.get("Options") or {}).get("com.docker.network.bridge.name", "")
+    return bridge.startswith(BRIDGE) and bridge.removeprefix(BRIDGE).isdecimal()
+
+
+def _networks_of(container: Json) -> Json:
+    return container["NetworkSettings"]["Networks"] or {}
 
 
 def _shared_namespaces(task: Json, request: PipeRequest, *, is_fenced: bool) -> Json:

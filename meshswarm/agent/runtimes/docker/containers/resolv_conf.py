@@ -4,6 +4,9 @@ The first fix of CVE-2024-29018 lets the engine's resolver pass on no query of s
 even to a server within its network (moby, issue 47822). Debian 12 has that fix, and reports the
 same version as before. The node's resolver passes on none of these queries either, so the
 container still reaches no name server outside.
+
+The file works from the container's first moment. Programs that ignore it are answered by an outpost
+of the netserver, once the container has its rules.
 """
 
 import posixpath
@@ -15,10 +18,16 @@ from meshswarm.agent.runtimes.docker.engine.calls import Json
 from meshswarm.agent.runtimes.docker.engine.clients import Traits
 from meshswarm.model.service import TaskSpec
 from meshswarm.network.attachment import SPANS
+from meshswarm.network.served import ENGINES_RESOLVER
 
 NAME, TARGET = "resolv.conf", "/etc/resolv.conf"
 
-ENGINES_RESOLVER = "127.0.0.11"
+
+def is_walled(spec: TaskSpec, traits: Traits) -> bool:
+    """Return whether an attached task needs the node's resolver, which its engine may not ask."""
+    is_closed = all(use.internal for use in spec.networks)
+    spans = any(SPANS in use.endpoint for use in spec.networks)
+    return is_closed and spans and not traits.forwards_internal_names
 
 
 def text_of(spec: TaskSpec, traits: Traits) -> str:
@@ -27,15 +36,13 @@ def text_of(spec: TaskSpec, traits: Traits) -> str:
     The resolvers of other nodes are left out. musl asks all servers at once, and those would answer
     before the container has its rules.
     """
-    spans = [SPANS in use.endpoint for use in spec.networks]
-    is_closed = all(use.internal for use in spec.networks)
-    if traits.forwards_internal_names or not (is_closed and any(spans)):
+    if not is_walled(spec, traits):
         return ""
     targets = [*(one.target for one in spec.mounts), *(one.target for one in spec.files)]
     if TARGET in map(posixpath.normpath, targets):
         return ""
-    # Tools such as nslookup ask only the first server, and only the engine has local names.
-    own = spec.options["dns"][0]
+    # Tools such as nslookup ask only the first server. Without an outpost, each lacks some names.
+    own, spans = spec.options["dns"][0], (SPANS in use.endpoint for use in spec.networks)
     servers = (own, ENGINES_RESOLVER) if all(spans) else (ENGINES_RESOLVER, own)
     lines = (
         *(("nameserver", [one]) for one in servers),
@@ -65,4 +72,11 @@ def if_missing(spec: TaskSpec, traits: Traits, directory: Path) -> tuple[str, ..
     """Return a warning if the task needs the file, and has not got it."""
     if not text_of(spec, traits) or (directory / NAME).exists():
         return ()
-    return (f"it may find no services, since its node cannot give it a {NAME}: {USE_TMPFS}",)
+    return (f"at first it may find no services, since it cannot get a {NAME}: {USE_TMPFS}",)
+
+
+def without(host: Json) -> Json:
+    """Return a container's `HostConfig` without the mount of the file."""
+    mounts = [one for one in host.get("Mounts") or () if one["Target"] != TARGET]
+    binds = [one for one in host.get("Binds") or () if f":{TARGET}:" not in one]
+    return host | {"Mounts": mounts, "Binds": binds}

@@ -41,6 +41,9 @@ HOOKS_LABEL = f"{PREFIX}hooks"
 """The label of a container with its hooks: what runs before its start, after it, and before its
 stop."""
 
+WALLED_LABEL = f"{PREFIX}walled"
+"""The label of a container whose engine may pass on none of its DNS queries."""
+
 NAMELESS = re.compile("[0-9a-f]{64}")
 """The form of volume names that the engine itself makes. Containers of earlier releases have such
 volumes."""

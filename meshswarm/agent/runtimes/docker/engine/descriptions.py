@@ -16,6 +16,7 @@ from meshswarm.agent.runtimes.docker.containers.spec import (
     NAMELESS,
     PREFIX,
     VOLUME_LABEL,
+    WALLED_LABEL,
     hooks_text,
 )
 from meshswarm.agent.task_record import Exit, Held, HeldState
@@ -120,6 +121,7 @@ def _labelled(labels: Mapping[str, str], container: str) -> Held | None:
         fencing=_fencing_of(labels.get(f"{PREFIX}fencing", "")),
         runtime=RuntimeKind.DOCKER,
         runtime_id=container,
+        is_walled=WALLED_LABEL in labels,
     )
 
 

@@ -1,0 +1,71 @@
+"""The resolver asks a container's engine for the names that it does not know itself."""
+
+import asyncio
+from socket import SOCK_DGRAM
+from unittest import mock
+
+import pytest
+from attrs import evolve
+
+from meshswarm.agent.network.netserver import resolver
+from meshswarm.network.served import Asker, OpenNamespace
+from tests.agent.network.netserving import HERE, bound, dial, read, serving
+from tests.support.names import SHOP, query, said
+from tests.support.patience import PATIENCE_S
+from tests.support.ports import free_port
+
+
+def served(**fields):
+    return evolve(SHOP, askers={HERE: Asker(addresses={"back": HERE}, **fields)})
+
+
+WALLED = served(outpost=OpenNamespace(path="/dev/null", inode=0))
+
+
+@pytest.fixture
+def outpost(monkeypatch):
+    made = mock.Mock(inode=0, link=bound)
+    monkeypatch.setattr(resolver, "Outpost", lambda *_: made)
+    return made
+
+
+@pytest.fixture
+def engine(monkeypatch, outpost):
+    with bound(SOCK_DGRAM) as listener:
+        monkeypatch.setattr(resolver, "ENGINE", listener.getsockname())
+        monkeypatch.setattr(resolver, "TIMEOUT_S", PATIENCE_S)
+        yield listener
+
+
+async def test_a_query_that_the_engine_passes_back_goes_no_further(engine):
+    async with serving(WALLED, port := free_port()):
+        with await dial(port, SOCK_DGRAM) as client, await dial(port, SOCK_DGRAM) as onward:
+            client.send(query("manual"))
+            asked, source = await asyncio.get_running_loop().sock_recvfrom(engine, 512)
+            onward.send(asked)
+            engine.sendto(await read(onward), source)
+            assert "NXDOMAIN" == said(await read(client))
+
+
+async def test_an_engine_that_hangs_costs_only_its_own_names(engine, monkeypatch):
+    monkeypatch.setattr(resolver, "TIMEOUT_S", 0.01)
+    async with serving(WALLED, port := free_port()):
+        with await dial(port, SOCK_DGRAM) as client:
+            for name, expected in (("manual", "SERVFAIL"), ("db.shop", "10.0.31.1")):
+                client.send(query(name))
+                assert expected == said(await read(client))
+
+
+async def test_an_outpost_outlasts_an_agent_that_does_not_see_the_container(outpost):
+    async with serving(WALLED, free_port()) as ports:
+        ports.change(served(is_waiting=True))
+        assert not outpost.close.called
+        ports.change(evolve(SHOP, askers={}))
+        assert 1 == outpost.close.call_count
+
+
+async def test_an_outpost_that_cannot_be_opened_is_reported():
+    async with serving(SHOP, free_port()) as ports:
+        ports.change(WALLED)
+        (reason,) = (await ports.listen()).values()
+        assert HERE in reason
