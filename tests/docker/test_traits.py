@@ -117,6 +117,14 @@ async def test_a_limit_on_an_engine_without_cgroups_is_a_warning(
     assert () == limits.without_effect(docker_task(), Traits(has_cgroups=False))
 
 
+@pytest.mark.parametrize(("api_version", "count"), [("1.43", 1), ("1.44", 0)])
+def test_a_hardware_address_that_the_engine_ignores_gets_a_warning(api_version, count):
+    own = {"mac_address": "02:42:00:00:00:77"}
+    uses = (*(NetworkUse(name=name, endpoint=own) for name in "ab"), NetworkUse(name="c"))
+    traits = Traits(api_version=api_version)
+    assert count == len(limits.without_effect(docker_task(networks=uses), traits))
+
+
 async def test_a_probe_that_a_rootless_engine_cannot_serve_is_refused(
     engine: FakeEngine, tmp_path: Path
 ) -> None:

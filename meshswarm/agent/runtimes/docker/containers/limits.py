@@ -1,12 +1,14 @@
 """Find what an engine cannot do for a task before its container is created. Pure functions."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 
 from attrs import evolve
 from docker.utils import version_lt
 
+from meshswarm.agent.runtimes.docker.containers.spec import MAC_ADDRESS_SINCE
 from meshswarm.agent.runtimes.docker.engine.clients import Traits
 from meshswarm.agent.runtimes.interface import RuntimeFailure
+from meshswarm.model.addresses import mac_of
 from meshswarm.model.network import Protocol
 from meshswarm.model.powers import forbidden_in
 from meshswarm.model.probe import HttpCheck, Probes, TcpCheck
@@ -38,7 +40,22 @@ def check(spec: TaskSpec, traits: Traits) -> None:
 
 
 def without_effect(spec: TaskSpec, traits: Traits) -> tuple[str, ...]:
-    """Return a warning if the task has limits that the engine accepts and does not enforce."""
+    """Return a warning for each setting of the task that the engine accepts and then ignores."""
+    return (*_ignored_limits(spec, traits), *_ignored_mac_addresses(spec, traits))
+
+
+def _ignored_mac_addresses(spec: TaskSpec, traits: Traits) -> Iterator[str]:
+    for use in spec.networks[1:]:
+        usual = mac_of(use.endpoint["ipv4_address"]) if SPANS in use.endpoint else None
+        is_chosen = use.endpoint.get("mac_address", usual) != usual
+        if is_chosen and version_lt(traits.api_version, MAC_ADDRESS_SINCE):
+            yield (
+                f"its `mac_address` in {use.name} has no effect: before version 25, the engine "
+                "sets one only in the first network of a service"
+            )
+
+
+def _ignored_limits(spec: TaskSpec, traits: Traits) -> tuple[str, ...]:
     limits = spec.limits
     if traits.has_cgroups or not (limits.memory_bytes or limits.nano_cpus or limits.pids):
         return ()
