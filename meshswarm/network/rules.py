@@ -98,7 +98,7 @@ def bridge_rules(outlook: Outlook) -> str:
     if ENTRY not in outlook.members:
         return ""
     subnet = outlook.routes.networks[ENTRY].subnet
-    open_to_all = [f"{gateway_of(subnet, NODES[0])}-{gateway_of(subnet, NODES[-1])}"]
+    open_to_all = [gateway_of(subnet, one.number) for one in (outlook.me, *outlook.peers.values())]
     stacks: dict[str | None, list[str]] = {}
     for task in outlook.members[ENTRY]:
         if service := outlook.routes.services.get(task.service_id):

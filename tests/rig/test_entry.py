@@ -75,7 +75,9 @@ def test_every_node_serves_https_through_updates_and_the_loss_of_the_leader(host
         eventually(lambda: ["1"] * 3 == [request().body for request in secure])
         assert [301] * 3 == [get((one, 80), HOST).status for one in addresses]
         assert [me] * 3 == [request("/cgi-bin/client").body for request in secure]
-        assert "1" == dev.run("run", "t_web", "--", "wget", "-qO-", "web").strip()
+        line = f"wget -qO- web && ! nc -w 1 t_web.{ENTRY} 80 -e true 2>&1"
+        said = dev.run("run", "t_web", "--", "sh", "-c", line)
+        assert ["1", "nc: timed out"] == said.splitlines(), "it stays out of the shared network"
 
         slow = [partial(request, "/cgi-bin/slow") for request in secure]
         with (
