@@ -3,6 +3,7 @@
 import logging
 import os
 import socket
+import sys
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import partial
@@ -15,7 +16,7 @@ from meshswarm.agent.network.nftables import Nftables
 from meshswarm.ids import TaskId
 from meshswarm.network import rules
 from meshswarm.network.outlook import Inside, Outlook
-from meshswarm.network.served import ENGINES_RESOLVER, OpenNamespace
+from meshswarm.network.served import DNS_PORT, ENGINES_RESOLVER, OpenNamespace
 
 log = logging.getLogger(__name__)
 
@@ -39,7 +40,8 @@ class Namespace:
 
     def __init__(self, pid: int, address: str, *, is_walled: bool = False) -> None:
         self._pid = pid
-        self._must_divert = is_walled
+        self.is_diverted = False
+        """Whether queries for the engine's resolver go to the netserver's outpost."""
         self._loaded = rules.Balancing(targets={})
         self.descriptor = os.open(f"/proc/{pid}/ns/net", os.O_RDONLY)
         try:
@@ -56,13 +58,14 @@ class Namespace:
 
     def load(self, balancing: rules.Balancing) -> None:
         """Replace the rules if they differ. Raises `OSError`."""
-        if balancing == self._loaded and not self._must_divert:
+        has_outpost = self.outpost is not None and programs.inside(self.descriptor, _has_outpost)
+        if (balancing, has_outpost) == (self._loaded, self.is_diverted):
             return
-        self._nftables.run(rules.container_rules(balancing, has_outpost=self.outpost is not None))
-        if self._must_divert and self._uses_udp():  # nginx keeps one socket for all its queries
+        self._nftables.run(rules.container_rules(balancing, has_outpost=has_outpost))
+        if has_outpost != self.is_diverted:  # nginx keeps one socket for all its queries
             forget = partial(programs.forget_flows, "--orig-dst", ENGINES_RESOLVER)
             programs.inside(self.descriptor, forget)
-        self._must_divert = False
+        self.is_diverted = has_outpost
         gone, self._loaded = _tasks_of(self._loaded) - _tasks_of(balancing), balancing
         for address in gone if gone and self._uses_udp() else ():
             programs.inside(self.descriptor, partial(programs.forget_flows, "--reply-src", address))
@@ -129,6 +132,10 @@ class Containers:
         if failure is not None:
             raise failure
 
+    def lack_outposts(self) -> bool:
+        """Return whether a container's rules must change once the netserver listens in it."""
+        return any(one.outpost and not one.is_diverted for one in self._open.values())
+
     def reset(self, tasks: Mapping[str, str]) -> None:
         """Reset the connections of all containers to these tasks. Raises `OSError`."""
         for namespace in self._open.values() if tasks else ():
@@ -168,6 +175,12 @@ def _processes_of(container_id: str) -> Iterator[int]:
             continue  # the process has ended
         if wanted in groups:
             yield pid
+
+
+def _has_outpost() -> bool:
+    """Return whether the netserver listens in this namespace."""
+    address = int.from_bytes(socket.inet_aton(ENGINES_RESOLVER), sys.byteorder)
+    return f": {address:08X}:{DNS_PORT:04X} " in Path("/proc/thread-self/net/udp").read_text()
 
 
 def _answering_address(own: str) -> str:

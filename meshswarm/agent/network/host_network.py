@@ -76,6 +76,8 @@ class HostNetwork:
         """
         outlook = await self._thread.finish(self._connect, outlook, containers, is_doubted)
         await self.keep_serving()
+        if self.is_connected and self._kernel.containers.lack_outposts():
+            await self._thread.finish(self._kernel.load_containers, outlook)
         if self.is_connected and self._held is not None and self._ours() != self._published:
             await self._thread.finish(self._publish, outlook)
         return outlook

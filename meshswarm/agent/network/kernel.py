@@ -60,6 +60,10 @@ class Kernel:
             self._load_bridge(rules.bridge_rules(outlook))
         with self._step("set up its network devices"):
             self._links.keep(outlook)
+        self.load_containers(outlook)
+
+    def load_containers(self, outlook: Outlook) -> None:
+        """Update the rules in containers."""
         with self._step("load the rules of its containers"):
             self.containers.load(outlook)
 

@@ -202,10 +202,10 @@ class Traffic:
     @asynccontextmanager
     async def sharing_names(self, originals: Mapping[str, str]) -> AsyncIterator[None]:
         """Let a container of `run` see the names that its task sees. See `Board.sharing_names`."""
+        await self._until(lambda: self._outlook is not None)
         try:
             with self._host.copied(originals):
-                if originals:
-                    await self._next_pass()
+                await self._next_pass()
                 yield
         finally:
             self._is_due.set()

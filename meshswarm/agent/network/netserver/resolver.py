@@ -10,6 +10,8 @@ from collections.abc import Coroutine, Sequence
 from functools import partial
 from pathlib import Path
 
+from attrs import evolve
+
 from meshswarm.agent.network.netserver import sockets
 from meshswarm.agent.network.netserver.outposts import Outpost
 from meshswarm.agent.network.netserver.sockets import Receiver, Sender
@@ -132,16 +134,25 @@ class Resolver:
 
     def change(self, served: Served) -> None:
         """Take new names, and decide again about the answers that are held."""
-        self._served = served
+        self._served = served = self._with_unseen(served)
         self._changed.set()
         self._changed = asyncio.Event()
         self._namespaces = {x.first_address: x.outpost for x in served.askers.values() if x.outpost}
         for address, outpost in list(self._outposts.items()):
-            wanted, asker = self._namespaces.get(address), served.askers.get(address)
-            # A new agent sees no containers while their engine hangs, but they keep their rules.
-            if not (wanted.inode == outpost.inode if wanted else asker and asker.is_waiting):
+            if (wanted := self._namespaces.get(address)) is None or wanted.inode != outpost.inode:
                 self._outposts.pop(address).close()
         self.open_outposts()
+
+    def _with_unseen(self, served: Served) -> Served:
+        """Keep the outposts in containers that a new agent cannot see, since their engine hangs."""
+        waiting = (x for x, one in served.askers.items() if one.is_waiting)
+        known = {x: self._served.askers[x] for x in waiting if x in self._served.askers}
+        kept = {
+            address: evolve(one, is_waiting=True)
+            for address, one in known.items()
+            if one.outpost and one.first_address in self._outposts
+        }
+        return evolve(served, askers={**served.askers, **kept}) if kept else served
 
     def open_outposts(self) -> str:
         """Open the outposts that are missing. Return why one cannot be opened, or ""."""

@@ -3,7 +3,7 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.agent.runtimes.docker.containers.resolv_conf import add, if_missing, text_of
+from meshswarm.agent.runtimes.docker.containers.resolv_conf import add, if_missing, text_of, without
 from meshswarm.agent.runtimes.docker.engine.clients import traits_of
 from meshswarm.model.network import NetworkUse
 from meshswarm.model.service import TaskSpec
@@ -36,6 +36,12 @@ def test_a_task_that_lacks_its_file_gets_a_warning(tmp_path):
     assert () == if_missing(SPEC, engine("28.0.0"), tmp_path)
     add({"Mounts": []}, SPEC, engine("20.10.24"), tmp_path)
     assert () == if_missing(SPEC, engine("20.10.24"), tmp_path)
+
+
+def test_the_copy_of_an_ended_task_keeps_only_the_users_mounts(tmp_path):
+    own = {"Source": "/srv/resolv.conf", "Target": "/etc/resolv.conf"}
+    add(host := {"Mounts": [own]}, SPEC, engine("20.10.24"), tmp_path / "t1")
+    assert [own] == without(host, "t1")["Mounts"] != host["Mounts"]
 
 
 @pytest.mark.parametrize(

@@ -62,7 +62,8 @@ class OneOffs:
         async with AsyncExitStack() as stack:
             own, joined = await self._reserve(task, config, stack), _networks_of(task)
             originals = {address: joined[network]["IPAddress"] for network, address in own.items()}
-            await stack.enter_async_context(sharing_names(originals))
+            if originals:
+                await stack.enter_async_context(sharing_names(originals))
             endpoints = {key: {"IPAMConfig": {"IPv4Address": one}} for key, one in own.items()}
             if (first := config["HostConfig"]["NetworkMode"]) in endpoints:
                 config["NetworkingConfig"] = {"EndpointsConfig": {first: endpoints[first]}}
@@ -139,7 +140,7 @@ def config_of(
         **_shared_namespaces(task, request, is_fenced=is_fenced),
     }
     if WALLED_LABEL in (given.get("Labels") or ()) and not task["State"]["Running"]:
-        host = resolv_conf.without(host)  # the files of a task end with it
+        host = resolv_conf.without(host, given["Labels"][f"{PREFIX}task"])
     variables = {one.partition("=")[0]: one for one in (*(given["Env"] or ()), *request.variables)}
     entrypoint, command = given["Entrypoint"], request.argv or given["Cmd"]
     if request.entrypoint is not None:
@@ -176,7 +177,8 @@ def free_address(network: Json, members: Iterable[Json], reserved: Collection[st
     """
     name, ranges = network["Name"], network["IPAM"]["Config"][0]
     taken = {_networks_of(one).get(name, {}).get("IPAddress") for one in members}
-    for address in map(str, IPv4Network(ranges["IPRange"])):
+    own = [str(one) for one in IPv4Network(ranges["IPRange"])]
+    for address in reversed(own):  # for `docker run`, the engine begins at the other end
         if address not in {ranges["Gateway"], *taken, *reserved}:
             return address
     raise _refused(
@@ -187,7 +189,8 @@ def free_address(network: Json, members: Iterable[Json], reserved: Collection[st
 
 def _spans_hosts(network: Json) -> bool:
     bridge: str = (network.get("Options") or {}).get("com.docker.network.bridge.name", "")
-    return bridge.startswith(BRIDGE) and bridge.removeprefix(BRIDGE).isdecimal()
+    ranges = (network.get("IPAM") or {}).get("Config") or [{}]
+    return bridge.startswith(BRIDGE) and bool(ranges[0].get("IPRange"))
 
 
 def _networks_of(container: Json) -> Json:

@@ -75,8 +75,9 @@ def if_missing(spec: TaskSpec, traits: Traits, directory: Path) -> tuple[str, ..
     return (f"at first it may find no services, since it cannot get a {NAME}: {USE_TMPFS}",)
 
 
-def without(host: Json) -> Json:
-    """Return a container's `HostConfig` without the mount of the file."""
-    mounts = [one for one in host.get("Mounts") or () if one["Target"] != TARGET]
-    binds = [one for one in host.get("Binds") or () if f":{TARGET}:" not in one]
+def without(host: Json, task_id: str) -> Json:
+    """Return a container's `HostConfig` without the file, which is removed when its task ends."""
+    ours = f"/{task_id}/{NAME}"
+    mounts = [one for one in host.get("Mounts") or () if ours not in one.get("Source", "")]
+    binds = [one for one in host.get("Binds") or () if ours not in one]
     return host | {"Mounts": mounts, "Binds": binds}
