@@ -79,7 +79,7 @@ class Site(Database):
         return done.stdout
 
     def sql(self, statement, host=None):
-        address = self.hosts.rig.address(host or min({*NAMES} - self.dark))
+        address = self.hosts.rig.address(host := host or min({*NAMES} - self.dark))
         command = postgres.client("psql", address, "-XqAtc", statement)
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as psql:
             with suppress(subprocess.TimeoutExpired):
@@ -88,7 +88,10 @@ class Site(Database):
                 state = self.state(address)
                 psql.kill()
                 pytest.fail(f"{statement} hangs\n{state}", pytrace=False)
-        assert psql.returncode == 0, statement
+        if psql.returncode:
+            flows = f"nft list table ip meshswarm; conntrack -L -p tcp --dport {postgres.PORT}"
+            kernel = self.hosts.rig.run(host, "sh", "-c", flows)
+            pytest.fail(f"{statement} fails\n{kernel}\n{self.state(address)}")
         return output.strip()
 
     def state(self, address):
