@@ -62,13 +62,13 @@ def add_agent_features(agent: Agent, keys: KeyPair) -> None:
     _add_compose_projects(agent)
     images = _add_images(agent)
     fetch = _add_prefetching(agent)
-    data = _add_volumes(agent, fetch)
-    _add_backups(agent, data, _add_standby(agent, keys, fetch), images)
+    logs, data = _add_kept_logs(agent), _add_volumes(agent, fetch)
+    data.await_log = logs.await_copy
+    _add_backups(agent, data, _add_standby(agent, keys, fetch, logs), images)
     _add_entry(agent)
-    _add_kept_logs(agent)
 
 
-def _add_kept_logs(agent: Agent) -> None:
+def _add_kept_logs(agent: Agent) -> LogKeeper:
     folder, limit_bytes = agent.data_dir / "kept-logs", agent.settings.log_bytes_max
     keeper = LogKeeper(folder, agent.runtime_of, lambda: agent.space.low, limit_bytes)
     for record in agent.records.values():
@@ -78,6 +78,7 @@ def _add_kept_logs(agent: Agent) -> None:
     serve_call(agent.endpoint, LIST_KEPT, keeper.tell_list)
     serve_stream(agent.endpoint, READ_KEPT, keeper.tell_lines)
     agent.parts["kept logs"] = keeper.run
+    return keeper
 
 
 def _add_disks(agent: Agent) -> None:
@@ -167,7 +168,9 @@ def _add_volumes(agent: Agent, fetch: Fetch | None) -> VolumeData:
     return data
 
 
-def _add_standby(agent: Agent, keys: KeyPair, fetch: Fetch | None) -> _Standby | None:
+def _add_standby(
+    agent: Agent, keys: KeyPair, fetch: Fetch | None, logs: LogKeeper
+) -> _Standby | None:
     """Let the node keep volume sets. Without `fetch`, it has no engine."""
     if fetch is None:
         agent.describers.append(_without_pool)
@@ -186,6 +189,8 @@ def _add_standby(agent: Agent, keys: KeyPair, fetch: Fetch | None) -> _Standby |
     containers = Containers(agent)
     folders = Folders(agent.settings, agent.identity, containers)
     pool = add_pool(agent, folders)
+    pool.keep_logs(logs.await_copy)
+    containers.engine.await_log = logs.await_copy
     servers = PostgresServers(agent, containers, folders, pool)
     keeper = SetKeeper(
         agent, pool, datagrams, fetch, is_supervised=systemd.is_supervised(), servers=servers

@@ -53,6 +53,7 @@ class VolumeData:
         self._deletions: WeakValueDictionary[str, asyncio.Event] = WeakValueDictionary()
         """Tells the readers of a volume that a move or restore deletes its files."""
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self.await_log: Callable[[str], None] = lambda container: None
 
     def turn(self, name: str) -> asyncio.Lock:
         """Return the lock by which backups take turns, so that none reads a half-written dump."""
@@ -97,7 +98,7 @@ class VolumeData:
         """Remove a volume, if it exists, and the ended containers of tasks that mount it."""
         engine = await self._engine()
         for container in await self.check_unused(name):
-            await self._call(engine.remove, container)
+            await self._call(engine.remove_ended, container)
         self._warn_readers(name)
         await self._call(engine.drop_volume, name)
         if await self.labels(name) is not None:
@@ -303,6 +304,7 @@ class VolumeData:
         if self._host is None:
             raise Invalid(f"{self.node_name} runs no containers, so it has no volumes")
         engine = VolumeEngine(self._host, 2 * MAX_STREAMS, *self._ids)
+        engine.await_log = self.await_log
         engine.remove_helpers()
         self._root = engine.visible_root() if folders.is_possible() else None
         return engine

@@ -6,6 +6,7 @@
 import asyncio
 import gzip
 import json
+import threading
 import zlib
 from collections import defaultdict, deque
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
@@ -42,6 +43,9 @@ COPY_S, SILENT_S = 120.0, 30.0
 
 AWAITED_S = 2.0
 """How long a reader waits for the copies of tasks that have only just been removed."""
+
+REMOVAL_WAITS_S = 10.0
+"""How long a volume that takes an ended container with it waits for the copy of the log."""
 
 VANISHED = "its container was removed before its log could be copied"
 
@@ -84,6 +88,9 @@ class _Known:
     is_queued: bool = False
     copied: asyncio.Event = Factory(asyncio.Event)
     turn: asyncio.Lock = Factory(asyncio.Lock)
+    container: str = ""
+    """Set if the task has volumes, and has started."""
+    may_go: threading.Event = Factory(threading.Event)
 
     @property
     def is_going(self) -> bool:
@@ -126,13 +133,21 @@ class LogKeeper:
             known.task, known.is_assigned, known.has_exited = own.task, True, has_exited
             known.has_run |= record.status.state is TaskState.RUNNING
             known.has_run |= held is not None and held.state is not HeldState.CREATED
-            # A volume that moves or is restored takes its ended containers with it, at once.
+            # A volume that moves or is restored takes its ended containers with it.
             has_volumes = any(one.kind is MountKind.VOLUME for one in own.spec.mounts)
+            if has_volumes and held is not None and held.state is not HeldState.CREATED:
+                known.container = held.runtime_id
             if has_exited and has_volumes and not known.is_queued:
                 known.is_queued = True
                 self._due.put_nowait(known)
         elif known is not None:
             known.is_assigned, known.has_exited = False, has_exited
+
+    def await_copy(self, container: str) -> None:
+        """Block until the log of an ended container with volumes is copied. Call it in a thread."""
+        for known in list(self._known.values()):
+            if known.container == container:
+                known.may_go.wait(REMOVAL_WAITS_S)
 
     async def run(self) -> None:
         """Delete old logs, and attend to the tasks that `look` has found, until cancelled."""
@@ -152,6 +167,7 @@ class LogKeeper:
         if (runtime := self._runtime_of(known.task.id)) is not None:
             await self._copy(runtime, known)
             return
+        known.may_go.set()
         async with known.turn:
             if not known.copied.is_set() and known.task.id not in self._kept:
                 await self._put(KeptLog(task=known.task, kept_at_ms=now_ms(), gap=VANISHED), b"")
@@ -176,8 +192,10 @@ class LogKeeper:
         async with known.turn:
             task = known.task
             if task.id in self._kept and self._kept[task.id].size_bytes:
+                known.may_go.set()
                 return
             data, gap = await self._compressed(runtime, task)
+            known.may_go.set()
             row = KeptLog(task=task, kept_at_ms=now_ms(), size_bytes=len(data), gap=gap)
             if data and (low := self._low_disk()):
                 row, data = evolve(row, size_bytes=0, gap=f"its node was low on space: {low}"), b""

@@ -8,6 +8,7 @@ from unittest.mock import Mock
 import pytest
 from attrs import evolve
 
+from meshswarm.agent.runtimes.docker.volumes.volume_engine import VolumeEngine
 from meshswarm.agent.runtimes.interface import LogLine
 from meshswarm.agent.serving.logs import Fullness, serve_logs
 from meshswarm.agent.task_record import HeldState, TaskRecord
@@ -49,7 +50,7 @@ async def remove(keeper, slot, *lines):
 def ended(slot, *mounts):
     row = evolve(task(service("web"), slot), stack="shop")
     assignment = SimpleNamespace(task=row, spec=TaskSpec(mounts=mounts))
-    held = SimpleNamespace(state=HeldState.EXITED)
+    held = SimpleNamespace(state=HeldState.EXITED, runtime_id=f"container {slot}")
     return TaskRecord(task_id=row.id, assignment=assignment, held=held)
 
 
@@ -165,6 +166,23 @@ async def test_the_log_of_a_database_outlives_the_move_that_takes_its_container(
         assert {} == await gaps(keeper)
         keeper.look(evolve(record, looked=True, held=None))
         assert ({1: ""}, ["shut down"]) == (await gaps(keeper), await lines(keeper))
+
+
+async def test_a_volume_waits_for_the_log_even_before_the_node_has_seen_the_end(tmp_path):
+    order = []
+
+    async def logs(*_, **__):
+        yield [LogLine(stream="stdout", text="shut down", at_ms=1)]
+        order.append("copied")
+
+    record = ended(1, Mount(kind=MountKind.VOLUME, source="data", target="/d"))
+    runs = SimpleNamespace(state=HeldState.RUNNING, runtime_id=record.held.runtime_id)
+    async with running(tmp_path, runtime=SimpleNamespace(logs=logs)) as keeper:
+        keeper.look(evolve(record, held=runs))
+        asyncio.get_running_loop().call_later(0.05, keeper.look, record)
+        engine = SimpleNamespace(await_log=keeper.await_copy, remove=order.append)
+        await asyncio.to_thread(VolumeEngine.remove_ended, engine, runs.runtime_id)
+    assert ["copied", runs.runtime_id] == order
 
 
 async def test_a_cancelled_copy_is_not_announced_for_ever(tmp_path):

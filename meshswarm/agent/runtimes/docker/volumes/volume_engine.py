@@ -10,7 +10,7 @@ import posixpath
 import secrets
 import socket
 import tarfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from itertools import chain
@@ -46,6 +46,13 @@ class VolumeEngine(Engine):
         super().__init__(host, pool_size)
         self._owner = node_id
         self.own_labels = own_labels(cluster_id, node_id)
+        self.await_log: Callable[[str], None] = lambda container: None
+        """Blocks while the node still needs the log of this ended container."""
+
+    def remove_ended(self, container: str) -> None:
+        """Remove the container of an ended task, which is in the way of its volume."""
+        self.await_log(container)
+        self.remove(container)
 
     def tasks_mounting(self, name: str, may_run: bool) -> list[str]:
         """Return the containers of this node's tasks with the volume; raise if it is in use."""

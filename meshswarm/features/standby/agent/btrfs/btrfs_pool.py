@@ -331,6 +331,10 @@ class BtrfsPool:
             if found is not None and not is_of_set(found, set_id):
                 raise taken(name)
 
+    def keep_logs(self, await_log: Callable[[str], None]) -> None:
+        """Call `await_log` in a thread before a volume takes an ended container with it."""
+        self._engine.await_log = await_log
+
     async def check_unused(self, volumes: Collection[str]) -> None:
         """Raise `Unavailable` if a running container mounts one of these volumes."""
         check = check_unmounted if self.sees_containers() else self._engine.check_unused

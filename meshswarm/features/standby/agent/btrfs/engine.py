@@ -77,7 +77,7 @@ class PoolEngine(VolumeEngine):
     def take_away(self, name: str) -> None:
         """Remove a volume, if it exists, and the ended tasks that mount it."""
         for container in self.ended_tasks(name):
-            self.remove(container)
+            self.remove_ended(container)
         try:
             self.drop_volume(name)
         except RuntimeFailure as failure:
