@@ -6,7 +6,7 @@ from functools import cached_property
 from attrs import Factory, evolve, frozen
 
 from meshswarm.ids import NodeId, ServiceId, TaskId
-from meshswarm.model.addresses import tunnel_address
+from meshswarm.model.addresses import node_address, tunnel_address
 from meshswarm.model.network import Network
 from meshswarm.network.endpoints import Endpoint, Standing
 from meshswarm.network.routes import NodeRoute, Routes
@@ -88,6 +88,19 @@ class Outlook:
         nodes = sorted(self.routes.nodes.values(), key=lambda node: node.number)
         others = (node for node in nodes if node.number and node.id != self.me.id)
         return {node.id: node for node in others} if self.me.number else {}
+
+    @cached_property
+    def answering(self) -> frozenset[str]:
+        """Return the addresses of the tasks that still accept or refuse a connection, and of their
+        nodes. A handshake with one of them may be under way."""
+        mute = (Standing.WAITING, Standing.SILENT, Standing.LOST)
+        found = {one.address for one in self.containers.values()}
+        for one in self.heard.tasks.values():
+            node = self.routes.nodes.get(one.node_id)
+            runs = one.node_id != self.me.id or one.is_process or one.task_id in self.containers
+            if node and runs and one.standing not in mute:
+                found |= {*one.addresses.values(), node_address(self.me.wire.pool, node.number)}
+        return frozenset(found)
 
     @cached_property
     def held(self) -> frozenset[ServiceId]:

@@ -2,6 +2,9 @@
 
 Each text replaces our whole table in one transaction. Open connections keep their way, since the
 kernel remembers it. The texts contain only numbers and addresses, never a user's words.
+
+A packet can still miss the NAT chains of both tables while one replaces the other. The filter
+chains drop such a SYN, so that its client repeats it.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -39,6 +42,7 @@ _ADMIT = f"ct mark set {MARK:#x} meta mark set {MARK:#x}"
 """Marks a connection, so that the host's firewall lets it pass."""
 
 _PORT = "meta l4proto . th dport"
+_SYN = "tcp flags & (syn | ack) == syn"
 _TRANSPORT = "meta l4proto { tcp, udp }"
 
 
@@ -82,10 +86,11 @@ def container_rules(balancing: Balancing, *, has_outpost: bool = False) -> str:
     if has_outpost:
         query = f"ip saddr != {OUTPOST} ip daddr {ENGINES_RESOLVER} {_TRANSPORT} th dport 53"
         spread.append(f"{query} dnat to {ENGINES_RESOLVER}:{DNS_PORT}")
+    missed = [f"ip daddr {_listed(served)} {_SYN} drop"] if served else []
     return _table(
         _set("refused", "ipv4_addr", refused),
         _chain("balance", _hook("nat", "output", _BEFORE_ENGINE), *spread),
-        _chain("refuse", _hook("filter", "output", 0), *_refuse("ip daddr @refused")),
+        _chain("refuse", _hook("filter", "output", 0), *_refuse("ip daddr @refused"), *missed),
         *_holding("ip daddr", balancing.held, "output"),
     )
 
@@ -132,7 +137,7 @@ def host_rules(outlook: Outlook, ingresses: Sequence[Ingress], sources: Sources 
 def _holding(match: str, values: Sequence[object], *hooks: str) -> Iterator[str]:
     """Yield the chains that drop the first packet of new connections. Their clients repeat it."""
     for hook in hooks if values else ():
-        rule = f"{match} {_listed(values)} tcp flags & (syn | ack) == syn drop"
+        rule = f"{match} {_listed(values)} {_SYN} drop"
         yield _chain(f"hold_{hook}", _hook("filter", hook, -300), rule)
 
 
@@ -152,6 +157,8 @@ def _sets(outlook: Outlook, ingresses: Sequence[Ingress]) -> Iterator[str]:
     yield _set("lost", "ipv4_addr", {at[peer.id] for peer in peers if peer.is_down} - used)
     yield _set("processes", "inet_proto . inet_service", processes)
     yield _set("unserved", "inet_service", (str(p.port) for p in ingresses if _is_unserved(p)))
+    taken = (f"{one.protocol.value} . {one.port}" for one in ingresses if one.arriving)
+    yield _set("arriving", "inet_proto . inet_service", taken)
     marks = (f"{mac_of(at[peer.id])} : {MARK + peer.number:#x}" for peer in peers)
     yield _set("senders", "ether_addr : mark", marks)
 
@@ -274,6 +281,7 @@ def _guards(outlook: Outlook) -> Iterator[str]:
         "ct state established,related accept",
         "tcp dport @unserved reject with tcp reset",
         f'iifname != "lo" iifname != "{BRIDGE}*" {_TRANSPORT} th dport {_listed(HOST_PORTS)} drop',
+        f"{new} {_PORT} @arriving {_PORT} != @processes drop",
         *_refuse(f"{new} ip protocol != icmp {_PORT} != @processes"),
     )
     yield _chain(

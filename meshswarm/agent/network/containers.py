@@ -56,7 +56,7 @@ class Namespace:
         path, inode = f"/proc/{os.getpid()}/fd/{self.descriptor}", os.stat(self.descriptor).st_ino
         self.outpost = OpenNamespace(path=path, inode=inode) if is_walled else None
 
-    def load(self, balancing: rules.Balancing) -> None:
+    def load(self, balancing: rules.Balancing, outlook: Outlook | None = None) -> None:
         """Replace the rules if they differ. Raises `OSError`."""
         has_outpost = self.outpost is not None and programs.inside(self.descriptor, _has_outpost)
         if (balancing, has_outpost) == (self._loaded, self.is_diverted):
@@ -69,6 +69,9 @@ class Namespace:
         gone, self._loaded = _tasks_of(self._loaded) - _tasks_of(balancing), balancing
         for address in gone if gone and self._uses_udp() else ():
             programs.inside(self.descriptor, partial(programs.forget_flows, "--reply-src", address))
+        mute = gone - outlook.answering if gone and outlook else ()
+        for address in mute if mute and resets.peers_of(self._pid, resets.CONNECTING) else ():
+            programs.inside(self.descriptor, partial(resets.forget_attempts, address))
 
     def reset(self, tasks: Mapping[str, str]) -> None:
         """Reset the connections to these tasks, given as in `DeadEnds`. Raises `OSError`."""
@@ -126,7 +129,7 @@ class Containers:
                 if networks not in alike:
                     alike[networks] = rules.balancing_of(outlook, networks)
                 try:
-                    namespace.load(alike[networks])
+                    namespace.load(alike[networks], outlook)
                 except OSError as error:
                     failure = error
         if failure is not None:

@@ -44,6 +44,7 @@ class Kernel:
         self._nftables: Nftables | None = None
         self._loaded = self._bridged = ""
         self._udp_targets: set[tuple[int, str, int]] = set()
+        self._tcp_targets: set[tuple[int, str, int]] = set()
         self._is_checked = False
         self._engine_had_rules = False
         self._reset_for: Outlook | None = None
@@ -79,6 +80,10 @@ class Kernel:
                 self._loaded = text
         with self._step("move UDP flows away from tasks that stop"):
             self._forget_flows(udp, node_address(outlook.me.wire.pool, outlook.me.number))
+        with self._step("move unanswered connections away from tasks that stop"):
+            self._forget_attempts(
+                outlook, [one for one in ingresses if one.protocol is Protocol.TCP]
+            )
         if not self._is_checked:
             with self._step("let published ports pass its firewall"):
                 self._check_engine(is_in_iptables=admit())
@@ -118,8 +123,15 @@ class Kernel:
             self._run(f"delete table {rules.BRIDGE_TABLE}")
         self._bridged = text
 
+    def _forget_attempts(self, outlook: Outlook, ports: Sequence[Ingress]) -> None:
+        targets, published = _targets_of(ports), {one.port for one in ports}
+        gone, self._tcp_targets = self._tcp_targets - targets, targets
+        for port, address, inner in sorted(gone):
+            if port in published and address not in outlook.answering:
+                resets.forget_attempts(address, inner)
+
     def _forget_flows(self, ports: Sequence[Ingress], own: str) -> None:
-        targets = {(one.port, *target) for one in ports for target in (*one.targets, *one.arriving)}
+        targets = _targets_of(ports)
         gone = {
             ("--orig-port-dst", str(port), "--reply-port-src", str(inner))
             if address == own
@@ -208,3 +220,7 @@ def _listings() -> Iterator[tuple[str, list[str]]]:
         variants.append("iptables-legacy")
     for program in filter(programs.find, variants):
         yield program, programs.run(program, "-w", "-S").splitlines()
+
+
+def _targets_of(ports: Sequence[Ingress]) -> set[tuple[int, str, int]]:
+    return {(one.port, *target) for one in ports for target in (*one.targets, *one.arriving)}

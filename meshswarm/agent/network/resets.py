@@ -20,6 +20,9 @@ AT_ONCE = 100
 _FLOW = re.compile(r"^tcp .*?src=(\S+) dst=(\S+) sport=(\d+) dport=(\d+)", re.MULTILINE)
 _ACK = 0x10
 
+OPEN, CONNECTING = "01", "02"
+"""The states of a socket in `/proc/net/tcp`."""
+
 
 class Flow(NamedTuple):
     """A connection as its client sees it."""
@@ -34,9 +37,7 @@ def reset(address: str, port: int | None = None) -> None:
     """Reset the connections of this namespace that are led to the address. Raises `OSError`."""
     if not programs.find("conntrack"):
         raise OSError("install conntrack (`apt install conntrack`)")
-    chosen = ("--reply-src", address, *(("--reply-port-src", str(port)) if port else ()))
-    command = ("conntrack", "-D", "-p", "tcp", "--state", "ESTABLISHED", *chosen)
-    flows = [Flow(*one) for one in _FLOW.findall(programs.run(*command, fine=(0, 1)))]  # 1: none
+    flows = _forget("ESTABLISHED", address, port)
     own = {one for one in {flow.client for flow in flows} if _is_own(one)}
     local = [flow for flow in flows if flow.client in own]
     for at in range(0, len(local), AT_ONCE):
@@ -48,6 +49,22 @@ def reset(address: str, port: int | None = None) -> None:
     for flow in flows if port else ():  # local ones too, since not all kernels can close sockets
         with suppress(OSError):  # the address has left this host, or the client has no route
             _send_ack(flow)
+
+
+def forget_attempts(address: str, port: int | None = None) -> None:
+    """Forget the unanswered connections that are led to the address. Raises `OSError`.
+
+    Their next SYN then gets another target. Otherwise every later connection from the same source
+    port would go the old way too, and keep the kernel's entry alive.
+    """
+    if programs.find("conntrack"):
+        _forget("SYN_SENT", address, port)
+
+
+def _forget(state: str, address: str, port: int | None) -> list[Flow]:
+    chosen = ("--reply-src", address, *(("--reply-port-src", str(port)) if port else ()))
+    command = ("conntrack", "-D", "-p", "tcp", "--state", state, *chosen)
+    return [Flow(*one) for one in _FLOW.findall(programs.run(*command, fine=(0, 1)))]  # 1: none
 
 
 def _is_own(address: str) -> bool:
@@ -67,11 +84,11 @@ def _send_ack(flow: Flow) -> None:
         raw.sendto(header + struct.pack("!HH", checksum, 0), (flow.client, 0))
 
 
-def peers_of(pid: int) -> set[str]:
-    """Return the IPv4 addresses to which a process's namespace has open connections."""
+def peers_of(pid: int, state: str = OPEN) -> set[str]:
+    """Return the IPv4 addresses to which a process's namespace has sockets in this state."""
     found = set()
     for table in ("tcp", "tcp6"):
         with suppress(OSError):  # the container has ended, or the kernel has no IPv6
             text = Path(f"/proc/{pid}/net/{table}").read_text()
-            found.update(re.findall(r"([0-9A-F]{8}):[0-9A-F]{4} 01 ", text))
+            found.update(re.findall(rf"([0-9A-F]{{8}}):[0-9A-F]{{4}} {state} ", text))
     return {socket.inet_ntoa(struct.pack("=I", int(one, 16))) for one in found}
