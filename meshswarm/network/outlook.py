@@ -98,7 +98,8 @@ class Outlook:
         for one in self.heard.tasks.values():
             node = self.routes.nodes.get(one.node_id)
             runs = one.node_id != self.me.id or one.is_process or one.task_id in self.containers
-            if node and runs and one.standing not in mute:
+            runs &= one.node_id not in self.silent
+            if node and not node.is_down and runs and one.standing not in mute:
                 found |= {*one.addresses.values(), node_address(self.me.wire.pool, node.number)}
         return frozenset(found)
 

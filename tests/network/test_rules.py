@@ -47,6 +47,12 @@ def test_a_virtual_address_leads_to_exactly_the_chosen_tasks_or_is_refused(seen)
     assert lost | empty == set(re.findall(r"10\.[\d.]+", refused))
 
 
+@given(outlooks())
+def test_no_task_of_a_silent_node_counts_as_answering(seen):
+    unheard = evolve(seen, silent=frozenset(seen.routes.nodes), containers={})
+    assert not unheard.answering
+
+
 @pytest.mark.chaos
 @settings(max_examples=40)
 @given(outlooks())

@@ -137,7 +137,7 @@ class HostNetwork:
 
     async def keep_serving(self) -> bool:
         """Start the netserver if it has ended. Return whether it has gained or lost ports."""
-        before = self._held
+        before = self._held, self._taken, bool(self._failure)
         try:
             self._taken, self._failure = await self._netserver.serve(self._served), ""
         except OSError as error:
@@ -147,7 +147,7 @@ class HostNetwork:
         else:
             keys = ((one.port, one.protocol) for one in self._ingresses)
             self._held = {key for key in keys if key not in self._taken}
-        return before != self._held
+        return before != (self._held, self._taken, bool(self._failure))
 
     def problems(self) -> Iterator[str]:
         """Yield a sentence for each thing that does not work on this host."""

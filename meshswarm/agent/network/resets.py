@@ -38,6 +38,7 @@ def reset(address: str, port: int | None = None) -> None:
     if not programs.find("conntrack"):
         raise OSError("install conntrack (`apt install conntrack`)")
     flows = _forget("ESTABLISHED", address, port)
+    forget_attempts(address, port)
     own = {one for one in {flow.client for flow in flows} if _is_own(one)}
     local = [flow for flow in flows if flow.client in own]
     for at in range(0, len(local), AT_ONCE):
