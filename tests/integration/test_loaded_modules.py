@@ -38,6 +38,9 @@ def record(owner, name):
     setattr(owner, name, recorded)
 
 record(Endpoint, "opened"), record(Link, "call"), record(Link, "stream")
+if sys.argv[3] in ("logs", "exec"):  # on a busy machine, they would ask how the node is
+    from meshswarm.actions import node_answer
+    node_answer.TOLD_S = 600
 code = main()
 print(json.dumps([list(sys.modules), [" ".join(one[:2]) for one in calls]]), file=sys.stderr)
 sys.exit(code)

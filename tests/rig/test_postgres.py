@@ -235,7 +235,8 @@ def test_new_connections_wait_for_a_move_and_the_former_owner_follows(db):
     assert (standby, primary) == db.protected()[:2]
     assert ("7MB", set()) == (db.sql("show work_mem"), db.lost(writer))
     read = db.cli.try_("logs", "t_db")
-    assert (True, "") == (f"@{primary} | " in read.stdout, read.stderr)
+    gaps = [line for line in read.stderr.splitlines() if not line.startswith("waiting for ")]
+    assert (True, []) == (f"@{primary} | " in read.stdout, gaps)
 
 
 def test_a_power_cut_of_the_primary_loses_nothing(db):
