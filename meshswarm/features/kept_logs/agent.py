@@ -195,14 +195,14 @@ class LogKeeper:
                 known.may_go.set()
                 return
             data, gap = await self._compressed(runtime, task)
-            known.may_go.set()
             row = KeptLog(task=task, kept_at_ms=now_ms(), size_bytes=len(data), gap=gap)
             if data and (low := self._low_disk()):
                 row, data = evolve(row, size_bytes=0, gap=f"its node was low on space: {low}"), b""
             # Readers miss the log of a task that stays in the history, even an empty one.
             if data or row.gap or task.desired is not DesiredState.REMOVE:
                 await self._put(row, data)
-                await self._tidy()
+            known.may_go.set()
+            await self._tidy()
             known.copied.set()
 
     async def _compressed(self, runtime: Runtime, task: Task) -> tuple[bytes, str]:

@@ -169,20 +169,22 @@ async def test_the_log_of_a_database_outlives_the_move_that_takes_its_container(
 
 
 async def test_a_volume_waits_for_the_log_even_before_the_node_has_seen_the_end(tmp_path):
-    order = []
+    on_disk = {}
 
     async def logs(*_, **__):
         yield [LogLine(stream="stdout", text="shut down", at_ms=1)]
-        order.append("copied")
+
+    def note_removal(container):
+        on_disk[container] = {path.suffix for path in tmp_path.iterdir()}
 
     record = ended(1, Mount(kind=MountKind.VOLUME, source="data", target="/d"))
     runs = SimpleNamespace(state=HeldState.RUNNING, runtime_id=record.held.runtime_id)
     async with running(tmp_path, runtime=SimpleNamespace(logs=logs)) as keeper:
         keeper.look(evolve(record, held=runs))
         asyncio.get_running_loop().call_later(0.05, keeper.look, record)
-        engine = SimpleNamespace(await_log=keeper.await_copy, remove=order.append)
+        engine = SimpleNamespace(await_log=keeper.await_copy, remove=note_removal)
         await asyncio.to_thread(VolumeEngine.remove_ended, engine, runs.runtime_id)
-    assert ["copied", runs.runtime_id] == order
+    assert {runs.runtime_id: {".gz", ".cbor"}} == on_disk
 
 
 async def test_a_cancelled_copy_is_not_announced_for_ever(tmp_path):
