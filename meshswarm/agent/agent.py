@@ -188,6 +188,7 @@ class Agent:
             runtime.board.spec_of = self._spec_of
             if self.traffic is not None:
                 runtime.board.sharing_names = self.traffic.sharing_names
+                runtime.board.expecting = self.traffic.newcomers.expecting
         self._pipes = PipeServer(self.endpoint, self.runtime_of)
         # Only the real Docker runtime has this part, and importing its class would load the SDK.
         if registries := getattr(self.runtimes.get(RuntimeKind.DOCKER), "registries", None):

@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import nullcontext
 
 from meshswarm.agent import last_line
 from meshswarm.agent.fence.renewals import Renewals
@@ -97,6 +98,11 @@ class StepRunner:
             await self._traffic.settle(assignment)
 
     async def _start(self, runtime: Runtime, record: TaskRecord) -> None:
+        held = record.held
+        with runtime.board.expecting(held, held.runtime_id, ()) if held else nullcontext():
+            await self._start_and_settle(runtime, record)
+
+    async def _start_and_settle(self, runtime: Runtime, record: TaskRecord) -> None:
         renewals = self._renewals() if record.stop_after_s is not None else None
         if renewals is not None:
             await renewals.before_start(record)

@@ -186,11 +186,17 @@ class Wire:
         return next((one for one in self.problems if one.startswith(start)), "")
 
 
+IN_CONTAINER = "in the container with the address"
+"""Marks the reason for a closed port that is not on the host."""
+
+
 def about_closed_port(port: int, protocol: Protocol, owner: str, reason: str) -> str:
     """Return the problem of a node that cannot listen on a port. `reason` is the system's."""
     advice = f"`ss -lnp --{protocol.value} sport = {port}` shows who has the port"
     if reason == "Permission denied":
         advice = f"start the node as root, or `sysctl net.ipv4.ip_unprivileged_port_start={port}`"
+    elif IN_CONTAINER in reason:
+        advice = "leave the port free there, and `meshswarm restart` that container's service"
     return f"{_cannot_listen(port, protocol)}for {owner} ({reason}): {advice}"
 
 

@@ -95,6 +95,21 @@ def container_rules(balancing: Balancing, *, has_outpost: bool = False) -> str:
     )
 
 
+def early_rules() -> str:
+    """Return the rules that drop a container's queries to its engine until an outpost takes them.
+
+    They expire by themselves, in case none comes. A datagram is dropped on arrival, since its
+    sender would otherwise get an error.
+    """
+    engine = f"elements = {{ {ENGINES_RESOLVER} }}"
+    query = f"ip saddr != {OUTPOST} ip daddr @engine ct status dnat"
+    return _table(
+        _block("set engine", ["type ipv4_addr", "timeout 4s", engine]),
+        _chain("streams", _hook("filter", "output", 0), f"{query} tcp dport != {DNS_PORT} drop"),
+        _chain("datagrams", _hook("filter", "input", 0), f"{query} udp dport != {DNS_PORT} drop"),
+    ).replace(TABLE, f"{TABLE}_early")
+
+
 def bridge_rules(outlook: Outlook) -> str:
     """Return the rules that keep stacks apart in the entry's network; "" if the node is not in it.
 

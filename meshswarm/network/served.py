@@ -55,11 +55,13 @@ class Asker:
     """Set if the netserver answers in place of the task's engine, and asks it for other names."""
     name_servers: tuple[str, ...] = ()
     """The servers for other names; empty for those of the host."""
+    copy_at: str = ""
+    """For a copy of the task: one of the copy's own addresses."""
 
     @property
     def first_address(self) -> str:
         """Return the address that stands for the task, from whichever network it asks."""
-        return next(iter(self.addresses.values()))
+        return self.copy_at or next(iter(self.addresses.values()))
 
 
 @frozen(kw_only=True)

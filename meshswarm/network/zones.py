@@ -10,7 +10,7 @@ from meshswarm.model.network import EndpointMode, Network
 from meshswarm.network.endpoints import Endpoint, Standing, chosen
 from meshswarm.network.outlook import Outlook
 from meshswarm.network.routes import ServiceRoute
-from meshswarm.network.served import Asker, Name, Zone
+from meshswarm.network.served import Asker, Name, OpenNamespace, Zone
 
 
 def zones_of(outlook: Outlook) -> dict[str, Zone]:
@@ -149,11 +149,16 @@ def askers_of(outlook: Outlook) -> dict[str, Asker]:
                 ),
             )
             if inside is not None and inside.is_walled:
-                asker = evolve(asker, is_open=False, has_local_names=True, outpost=inside.outpost)
+                asker = walled(asker, inside.outpost)
             found[one.addresses[network]] = asker
     return found
 
 
-def copy_of(asker: Asker) -> Asker:
-    """Return the asker for a container that `run` has copied from this task. It has no rules."""
-    return evolve(asker, is_balanced=False, is_waiting=False, outpost=None)
+def walled(asker: Asker, outpost: OpenNamespace | None) -> Asker:
+    """Return the asker for a container whose engine may pass on no query."""
+    return evolve(asker, is_open=False, has_local_names=True, outpost=outpost)
+
+
+def copy_of(asker: Asker, address: str) -> Asker:
+    """Return the asker for the copy that `run` has made of this task. It balances nothing."""
+    return evolve(asker, copy_at=address, is_balanced=False, is_waiting=False, outpost=None)

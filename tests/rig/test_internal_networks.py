@@ -15,6 +15,7 @@ from tools.rig.fleet import fleet
 pytestmark = pytest.mark.engines
 
 CALL = "nc db 80 -e true"
+ASK_ENGINE = "for _ in $(seq 30); do nslookup -type=a db 127.0.0.11 && exit; sleep 1; done; false"
 
 
 def on(host, line="httpd -f", **more):
@@ -40,7 +41,10 @@ def shop():
             "a",
             f"{CALL} && httpd -f -p 8000",
             networks=["default", "local"],
-            pre_start=[{"command": CALL.split()}],
+            pre_start=[
+                {"command": CALL.split()},
+                {"command": ["sh", "-c", ASK_ENGINE.replace("$", "$$")]},
+            ],
             user="70",
             read_only=True,
         )
@@ -90,6 +94,12 @@ def test_the_engines_address_has_all_names_also_with_a_new_netserver(shop):
     assert "NXDOMAIN" in look_up(shop, "db", "example.test", "127.0.0.11")
     os.kill(shop.netserver("a"), signal.SIGKILL)
     eventually(lambda: all(one in answers() for one in wanted))
+
+
+def test_a_one_off_has_names_at_the_engines_address_and_leaves_its_task_them(shop):
+    address = shop.execute("db", "hostname", "-i")
+    assert address in shop.run("run", "shop_probe", "--", "sh", "-c", ASK_ENGINE)
+    assert shop.virtual("db") in look_up(shop, "probe", "db", "127.0.0.11")
 
 
 def test_a_one_off_finds_the_names_of_all_its_networks(shop):

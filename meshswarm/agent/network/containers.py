@@ -2,9 +2,10 @@
 
 import logging
 import os
+import re
 import socket
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -43,6 +44,10 @@ class Namespace:
         self.is_diverted = False
         """Whether queries for the engine's resolver go to the netserver's outpost."""
         self._loaded = rules.Balancing(targets={})
+        self._may_be_stale = is_walled
+        """Whether an earlier process of the node may have left a rule for an outpost."""
+        self.mute: set[str] = set()
+        """The former targets that answer nothing, until `forget_attempts` is called."""
         self.descriptor = os.open(f"/proc/{pid}/ns/net", os.O_RDONLY)
         try:
             if os.path.samestat(os.stat(self.descriptor), os.stat("/proc/thread-self/ns/net")):
@@ -58,20 +63,25 @@ class Namespace:
 
     def load(self, balancing: rules.Balancing, outlook: Outlook | None = None) -> None:
         """Replace the rules if they differ. Raises `OSError`."""
-        has_outpost = self.outpost is not None and programs.inside(self.descriptor, _has_outpost)
-        if (balancing, has_outpost) == (self._loaded, self.is_diverted):
+        ports = programs.inside(self.descriptor, _resolver_ports) if self.outpost else set()
+        has_outpost = DNS_PORT in ports
+        if (balancing, has_outpost) == (self._loaded, self.is_diverted) and not self._may_be_stale:
             return
         self._nftables.run(rules.container_rules(balancing, has_outpost=has_outpost))
         if has_outpost != self.is_diverted:  # nginx keeps one socket for all its queries
-            forget = partial(programs.forget_flows, "--orig-dst", ENGINES_RESOLVER)
-            programs.inside(self.descriptor, forget)
-        self.is_diverted = has_outpost
+            for port in ports - {DNS_PORT} if has_outpost else {DNS_PORT}:
+                flows = ("--orig-dst", ENGINES_RESOLVER, "--reply-port-src", str(port))
+                programs.inside(self.descriptor, partial(programs.forget_flows, *flows))
+        self.is_diverted, self._may_be_stale = has_outpost, False
         gone, self._loaded = _tasks_of(self._loaded) - _tasks_of(balancing), balancing
         for address in gone if gone and self._uses_udp() else ():
             programs.inside(self.descriptor, partial(programs.forget_flows, "--reply-src", address))
-        mute = gone - outlook.answering if gone and outlook else ()
-        for address in mute if mute and resets.peers_of(self._pid, resets.CONNECTING) else ():
-            programs.inside(self.descriptor, partial(resets.forget_attempts, address))
+        if gone and outlook:
+            self.mute |= gone - outlook.answering
+
+    def delay_queries(self) -> None:
+        """Let no query reach the engine's resolver for a few seconds. Raises `OSError`."""
+        self._nftables.run(rules.early_rules())
 
     def reset(self, tasks: Mapping[str, str]) -> None:
         """Reset the connections to these tasks, given as in `DeadEnds`. Raises `OSError`."""
@@ -79,6 +89,12 @@ class Namespace:
         for address, virtual in tasks.items():
             if address in peers or virtual in peers:
                 programs.inside(self.descriptor, partial(resets.reset, address))
+
+    def forget_attempts(self) -> None:
+        """Forget the unanswered connections to the `mute` targets. Raises `OSError`."""
+        mute, self.mute = self.mute, set()
+        for address in mute & programs.inside(self.descriptor, resets.attempted):
+            programs.inside(self.descriptor, partial(resets.forget_attempts, address))
 
     def _uses_udp(self) -> bool:
         """Return whether there is a UDP socket besides that of the engine's resolver."""
@@ -100,6 +116,8 @@ class Containers:
     def __init__(self) -> None:
         self._known: dict[TaskId, Container] = {}
         self._open: dict[TaskId, Namespace] = {}
+        self._newcomers: dict[str, Namespace] = {}
+        """By the container's id."""
 
     def follow(self, containers: Mapping[TaskId, Container]) -> dict[TaskId, Inside]:
         """Open the namespaces of new containers, and close those of ended ones."""
@@ -119,30 +137,54 @@ class Containers:
             for task_id, container in containers.items()
         }
 
+    def follow_newcomers(self, ids: Collection[str]) -> dict[str, OpenNamespace]:
+        """Keep the namespaces of these containers open, unless `follow` has got them as tasks."""
+        wanted = set(ids) - {one.id for one in self._known.values()}
+        for key in self._newcomers.keys() - wanted:
+            self._newcomers.pop(key).close()
+        for key in wanted - self._newcomers.keys():
+            if found := _namespace_of(Container(id=key, address=ENGINES_RESOLVER, is_walled=True)):
+                self._newcomers[key] = found
+        return {key: one.outpost for key, one in self._newcomers.items() if one.outpost}
+
     def load(self, outlook: Outlook) -> None:
         """Update the rules in all containers. Raises the last `OSError` after trying all."""
         alike: dict[frozenset[str], rules.Balancing] = {}
-        failure: OSError | None = None
+        due = [(one, rules.Balancing(targets={})) for one in self._newcomers.values()]
         for task in outlook.own:
             if task.addresses and (namespace := self._open.get(task.task_id)):
                 networks = frozenset(task.addresses)
                 if networks not in alike:
                     alike[networks] = rules.balancing_of(outlook, networks)
-                try:
-                    namespace.load(alike[networks], outlook)
-                except OSError as error:
-                    failure = error
+                due.append((namespace, alike[networks]))
+        failure: OSError | None = None
+        for namespace, balancing in due:
+            try:
+                namespace.load(balancing, outlook)
+            except OSError as error:
+                failure = error
         if failure is not None:
             raise failure
 
     def lack_outposts(self) -> bool:
         """Return whether a container's rules must change once the netserver listens in it."""
-        return any(one.outpost and not one.is_diverted for one in self._open.values())
+        namespaces = (*self._open.values(), *self._newcomers.values())
+        return any(one.outpost and not one.is_diverted for one in namespaces)
 
     def reset(self, tasks: Mapping[str, str]) -> None:
         """Reset the connections of all containers to these tasks. Raises `OSError`."""
         for namespace in self._open.values() if tasks else ():
             namespace.reset(tasks)
+
+    def have_mute_targets(self) -> bool:
+        """Return whether `forget_attempts` has work."""
+        return any(one.mute for one in self._open.values())
+
+    def forget_attempts(self) -> None:
+        """Forget all unanswered connections to former targets. Raises `OSError`."""
+        for namespace in self._open.values():
+            if namespace.mute:
+                namespace.forget_attempts()
 
     def borrow(self, task_id: TaskId) -> int | None:
         """Return a new descriptor of the task's namespace, which the caller closes."""
@@ -155,7 +197,9 @@ def _tasks_of(balancing: rules.Balancing) -> set[str]:
 
 def _namespace_of(container: Container) -> Namespace | None:
     """Return the container's namespace; None if it has ended, or has a kernel of its own."""
-    for pid in _processes_of(container.id) if container.id and container.address else ():
+    if not container.id or not container.address:
+        return None
+    for pid, _ in processes_of([container.id], all_pids()):
         try:
             return Namespace(pid, container.address, is_walled=container.is_walled)
         except OSError as error:
@@ -163,27 +207,32 @@ def _namespace_of(container: Container) -> Namespace | None:
     return None
 
 
-def _processes_of(container_id: str) -> Iterator[int]:
-    """Yield a container's processes, the oldest first.
+def all_pids() -> set[int]:
+    """Return the numbers of this host's processes."""
+    return {int(name) for name in os.listdir("/proc") if name.isdigit()}
+
+
+def processes_of(ids: Collection[str], pids: Iterable[int]) -> Iterator[tuple[int, str]]:
+    """Yield the processes that belong to one of these containers, with its id, the oldest first.
 
     They are found by their control group. The number that an engine reports is wrong if the engine
     has a PID namespace of its own.
     """
-    wanted = container_id.encode()
-    for pid in sorted(int(name) for name in os.listdir("/proc") if name.isdigit()):
+    for pid in sorted(pids):
         try:
             with open(f"/proc/{pid}/cgroup", "rb", buffering=0) as file:
                 groups = file.read(4_096)
         except OSError:
             continue  # the process has ended
-        if wanted in groups:
-            yield pid
+        if found := next((one for one in ids if one.encode() in groups), None):
+            yield pid, found
 
 
-def _has_outpost() -> bool:
-    """Return whether the netserver listens in this namespace."""
+def _resolver_ports() -> set[int]:
+    """Return the ports on which the engine and the netserver listen in this namespace."""
     address = int.from_bytes(socket.inet_aton(ENGINES_RESOLVER), sys.byteorder)
-    return f": {address:08X}:{DNS_PORT:04X} " in Path("/proc/thread-self/net/udp").read_text()
+    table = Path("/proc/thread-self/net/udp").read_text()
+    return {int(port, 16) for port in re.findall(rf": {address:08X}:(\w+) ", table)}
 
 
 def _answering_address(own: str) -> str:

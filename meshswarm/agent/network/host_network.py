@@ -29,7 +29,7 @@ from meshswarm.network.endpoints import Endpoint
 from meshswarm.network.ingress import Ingress, PortKey, ingresses_of
 from meshswarm.network.outlook import Inside, Outlook
 from meshswarm.network.served import Asker, Served
-from meshswarm.network.zones import askers_of, copy_of, own_names_of, zones_of
+from meshswarm.network.zones import askers_of, copy_of, own_names_of, walled, zones_of
 
 log = logging.getLogger(__name__)
 
@@ -51,6 +51,8 @@ class HostNetwork:
         self._served = Served()
         self._copies: Mapping[str, Asker] = {}
         """The containers of `run`, by address. It is replaced as a whole, as a thread reads it."""
+        self.newcomers: Mapping[str, str] = {}
+        """What `Newcomers.found` returned before this pass."""
         self._taken: Mapping[PortKey, str] = {}
         self._held: set[PortKey] | None = None
         """The ports that no other program has; None until the netserver has answered."""
@@ -80,13 +82,16 @@ class HostNetwork:
             await self._thread.finish(self._kernel.load_containers, outlook)
         if self.is_connected and self._held is not None and self._ours() != self._published:
             await self._thread.finish(self._publish, outlook)
+        if self._kernel.containers.have_mute_targets():
+            await self._thread.finish(self._kernel.forget_attempts)
         return outlook
 
     @contextmanager
     def copied(self, originals: Mapping[str, str]) -> Iterator[None]:
         """From the next pass on, answer each of these addresses like that of its original."""
         askers = self._served.askers
-        new = {own: copy_of(askers[task]) for own, task in originals.items() if task in askers}
+        known = {own: askers[task] for own, task in originals.items() if task in askers}
+        new = {own: copy_of(asker, min(known)) for own, asker in known.items()}
         self._copies = {**self._copies, **new}
         try:
             yield
@@ -110,6 +115,7 @@ class HostNetwork:
         insides = {task_id: Inside(address=one.address) for task_id, one in containers.items()}
         insides |= self._kernel.containers.follow(containers if is_wired else {})
         outlook = evolve(outlook, containers=insides)
+        askers = self._askers(outlook)
         self._ingresses = ingresses_of(outlook)
         is_needed = self.is_needed or bool(outlook.routes.networks or self._ingresses)
         self.is_connected = is_wired and (is_needed or self.is_on_trial)
@@ -125,7 +131,7 @@ class HostNetwork:
             self._kernel.clear()
         served = Served(
             zones=zones_of(outlook),
-            askers={**askers_of(outlook), **self._copies},
+            askers=askers,
             own_names=own_names_of(outlook),
             forwards=tuple(one.forward for one in self._ingresses if one.forward is not None),
             cluster_id=self._cluster_id,
@@ -134,6 +140,14 @@ class HostNetwork:
         if served != self._served:
             self._served = served
         return outlook
+
+    def _askers(self, outlook: Outlook) -> dict[str, Asker]:
+        askers = {**askers_of(outlook), **self._copies}
+        outposts = self._kernel.containers.follow_newcomers(self.newcomers.values())
+        for address, container in self.newcomers.items():
+            if address in askers and container in outposts:
+                askers[address] = walled(askers[address], outposts[container])
+        return askers
 
     async def keep_serving(self) -> bool:
         """Start the netserver if it has ended. Return whether it has gained or lost ports."""

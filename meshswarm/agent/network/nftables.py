@@ -1,13 +1,15 @@
 """Load rules through libnftables. That takes 1 ms for a change, and the command `nft` takes 16.
 
-The library is not safe for threads: use one object at a time.
+The library is not safe for threads, so all objects take turns.
 """
 
 import ctypes
 import socket
+import threading
 from functools import cache
 
 _NETLINK_NETFILTER = 12
+_TURN = threading.Lock()
 
 
 @cache
@@ -28,13 +30,15 @@ class Nftables:
     def __init__(self) -> None:
         # The library would end the whole process if it could not open such a socket.
         socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER).close()
-        self._context = ctypes.c_void_p(_library().nft_ctx_new(0))
+        with _TURN:
+            self._context = ctypes.c_void_p(_library().nft_ctx_new(0))
         _library().nft_ctx_buffer_output(self._context)
         _library().nft_ctx_buffer_error(self._context)
 
     def run(self, commands: str) -> str:
         """Carry out commands as one transaction, and return their output. Raises `OSError`."""
-        has_failed = _library().nft_run_cmd_from_buffer(self._context, commands.encode())
+        with _TURN:
+            has_failed = _library().nft_run_cmd_from_buffer(self._context, commands.encode())
         output = _taken(_library().nft_ctx_get_output_buffer(self._context))
         errors = _taken(_library().nft_ctx_get_error_buffer(self._context))
         if has_failed:
@@ -43,7 +47,8 @@ class Nftables:
 
     def close(self) -> None:
         """Let go of the namespace. The rules stay."""
-        _library().nft_ctx_free(self._context)
+        with _TURN:
+            _library().nft_ctx_free(self._context)
 
 
 def _taken(buffer: int) -> str:

@@ -20,9 +20,6 @@ AT_ONCE = 100
 _FLOW = re.compile(r"^tcp .*?src=(\S+) dst=(\S+) sport=(\d+) dport=(\d+)", re.MULTILINE)
 _ACK = 0x10
 
-OPEN, CONNECTING = "01", "02"
-"""The states of a socket in `/proc/net/tcp`."""
-
 
 class Flow(NamedTuple):
     """A connection as its client sees it."""
@@ -50,6 +47,15 @@ def reset(address: str, port: int | None = None) -> None:
     for flow in flows if port else ():  # local ones too, since not all kernels can close sockets
         with suppress(OSError):  # the address has left this host, or the client has no route
             _send_ack(flow)
+
+
+def attempted() -> set[str]:
+    """Return the addresses to which unanswered connections are led. Raises `OSError`."""
+    count = Path("/proc/sys/net/netfilter/nf_conntrack_count")
+    if not int(count.read_text()) or not programs.find("conntrack"):
+        return set()
+    listed = programs.run("conntrack", "-L", "-p", "tcp", "--state", "SYN_SENT")
+    return set(re.findall(r"src=.* src=(\S+)", listed))
 
 
 def forget_attempts(address: str, port: int | None = None) -> None:
@@ -85,11 +91,11 @@ def _send_ack(flow: Flow) -> None:
         raw.sendto(header + struct.pack("!HH", checksum, 0), (flow.client, 0))
 
 
-def peers_of(pid: int, state: str = OPEN) -> set[str]:
-    """Return the IPv4 addresses to which a process's namespace has sockets in this state."""
+def peers_of(pid: int) -> set[str]:
+    """Return the IPv4 addresses to which a process's namespace has open connections."""
     found = set()
     for table in ("tcp", "tcp6"):
         with suppress(OSError):  # the container has ended, or the kernel has no IPv6
             text = Path(f"/proc/{pid}/net/{table}").read_text()
-            found.update(re.findall(rf"([0-9A-F]{{8}}):[0-9A-F]{{4}} {state} ", text))
+            found.update(re.findall(r"([0-9A-F]{8}):[0-9A-F]{4} 01 ", text))
     return {socket.inet_ntoa(struct.pack("=I", int(one, 16))) for one in found}

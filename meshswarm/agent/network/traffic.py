@@ -17,6 +17,7 @@ from meshswarm.agent.host_facts import addresses_towards
 from meshswarm.agent.network.containers import Container
 from meshswarm.agent.network.echoes import MISSES, Echoes, about_silence, answering
 from meshswarm.agent.network.host_network import HostNetwork
+from meshswarm.agent.network.newcomers import Newcomers
 from meshswarm.agent.network.route_stream import RouteStream
 from meshswarm.agent.network.settings import NetworkSettings
 from meshswarm.agent.part_restarts import keep_up
@@ -98,10 +99,12 @@ class Traffic:
         self._has_left = False
         self._trials = Calls("network-trial", 1)
         self._trial_ends_s = 0.0
+        self.newcomers = Newcomers(self._is_due.set)
 
     async def run(self) -> None:
         """Work until cancelled. Traffic then goes on as it was last planned."""
         parts = {"network": self._keep_applied, "routes": self._report, "pings": self._ping}
+        parts["newcomers"] = self.newcomers.run
         try:
             async with asyncio.TaskGroup() as group:
                 for name, work in parts.items():
@@ -338,6 +341,7 @@ class Traffic:
         me = routes.nodes.get(self._node_id) or NodeRoute(id=self._node_id, name="")
         outlook = Outlook(routes=routes, me=me, silent=self._silent)
         containers = {key: one for key, one in self._containers.items() if key in routes.tasks}
+        self._host.newcomers = self.newcomers.found(routes.tasks)
         self._outlook = await self._host.apply(outlook, containers, is_doubted=is_doubted)
 
     def _note_problems(self, *, is_doubted: bool) -> None:

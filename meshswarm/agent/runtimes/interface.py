@@ -7,7 +7,7 @@ prepared task, start a running one, stop an ended one or remove a missing one do
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from typing import Literal, Protocol, TypeAlias
 
 from attrs import evolve, frozen
@@ -22,6 +22,7 @@ from meshswarm.model.task import Reason
 from meshswarm.store.assignments import Assignment
 
 SharingNames: TypeAlias = Callable[[Mapping[str, str]], AbstractAsyncContextManager[object]]
+Expecting: TypeAlias = Callable[[Held, str, Collection[str]], AbstractContextManager[None]]
 
 MAX_EXEC_OUTPUT = 64 * 1024
 """How many bytes of output `execute` returns; the rest is dropped."""
@@ -131,6 +132,8 @@ class Board:
         self.sharing_names: SharingNames = nullcontext
         """Is open while the copy of a container exists. It gets each address of the copy, with that
         of the task in the same network."""
+        self.expecting: Expecting = lambda *_: nullcontext()
+        """Is opened before a container starts, with its id; for a copy also with its addresses."""
         self._held: dict[TaskId, Held] = {}
         self._pulled: dict[TaskId, str] = {}
         self._listeners: list[Callable[[TaskId], None]] = []

@@ -8,6 +8,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.agent.network.netserver import resolver
+from meshswarm.model.network import Protocol, about_closed_port
 from meshswarm.network.served import Asker, OpenNamespace
 from tests.agent.network.netserving import HERE, bound, dial, read, serving
 from tests.support.names import SHOP, query, said
@@ -69,3 +70,11 @@ async def test_an_outpost_that_cannot_be_opened_is_reported():
         ports.change(WALLED)
         (reason,) = (await ports.listen()).values()
         assert HERE in reason
+        assert "`meshswarm restart`" in about_closed_port(4753, Protocol.UDP, "names", reason)
+
+
+async def test_the_outpost_of_a_step_ends_before_its_task_starts(outpost):
+    step = served(outpost=WALLED.askers[HERE].outpost, is_balanced=False)
+    async with serving(step, free_port()) as ports:
+        ports.change(served(is_waiting=True))
+        assert 1 == outpost.close.call_count

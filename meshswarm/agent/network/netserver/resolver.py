@@ -15,6 +15,7 @@ from attrs import evolve
 from meshswarm.agent.network.netserver import sockets
 from meshswarm.agent.network.netserver.outposts import Outpost
 from meshswarm.agent.network.netserver.sockets import Receiver, Sender
+from meshswarm.model.network import IN_CONTAINER
 from meshswarm.network import dns
 from meshswarm.network.dns import AskEngine, Decision, Relay, Reply
 from meshswarm.network.served import ENGINES_RESOLVER, OpenNamespace, Served
@@ -145,12 +146,12 @@ class Resolver:
 
     def _with_unseen(self, served: Served) -> Served:
         """Keep the outposts in containers that a new agent cannot see, since their engine hangs."""
-        waiting = (x for x, one in served.askers.items() if one.is_waiting)
+        waiting = (x for x, one in served.askers.items() if one.is_waiting and not one.outpost)
         known = {x: self._served.askers[x] for x in waiting if x in self._served.askers}
         kept = {
             address: evolve(one, is_waiting=True)
             for address, one in known.items()
-            if one.outpost and one.first_address in self._outposts
+            if one.outpost and one.is_balanced and one.first_address in self._outposts
         }
         return evolve(served, askers={**served.askers, **kept}) if kept else served
 
@@ -165,7 +166,7 @@ class Resolver:
                     partial(self.take_connection, source=address),
                 )
             except OSError as error:
-                failure = f"{error.strerror or error}, in the container with the address {address}"
+                failure = f"{error.strerror or error}, {IN_CONTAINER} {address}"
         return failure
 
     def take_datagram(

@@ -432,8 +432,7 @@ class DockerRuntime:
         if request.kind is PipeKind.ONE_OFF and self._attached.has(task_id):
             opened = self._attached.opened(held, request)
         elif request.kind is PipeKind.ONE_OFF:
-            spec, sharing_names = self.board.spec_of(task_id), self.board.sharing_names
-            opened = self.one_offs.opened(held, spec, request, sharing_names)
+            opened = self.one_offs.opened(held, self.board.spec_of(task_id), request, self.board)
         else:
             opened = pipes.opened(self._engine, self._streams, held.runtime_id, request)
         with self._stream_slot():

@@ -6,7 +6,7 @@
 import asyncio
 import os
 from collections.abc import AsyncIterator, Collection, Iterable, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
+from contextlib import AsyncExitStack, asynccontextmanager
 from ipaddress import IPv4Network
 from typing import Any
 
@@ -16,7 +16,7 @@ from meshswarm.agent.runtimes.docker.containers.pipes import CODE_UNKNOWN, Comma
 from meshswarm.agent.runtimes.docker.containers.spec import PREFIX, WALLED_LABEL, links_of
 from meshswarm.agent.runtimes.docker.containers.start_permits import NULL
 from meshswarm.agent.runtimes.docker.engine.calls import Engine
-from meshswarm.agent.runtimes.interface import Pipe, RuntimeFailure, SharingNames
+from meshswarm.agent.runtimes.interface import Board, Pipe, RuntimeFailure
 from meshswarm.agent.task_record import Held
 from meshswarm.ids import ClusterId, NodeId
 from meshswarm.model.pipe import PipeRequest, WindowSize
@@ -45,11 +45,7 @@ class OneOffs:
 
     @asynccontextmanager
     async def opened(
-        self,
-        held: Held,
-        spec: TaskSpec | None,
-        request: PipeRequest,
-        sharing_names: SharingNames = nullcontext,
+        self, held: Held, spec: TaskSpec | None, request: PipeRequest, board: Board | None = None
     ) -> AsyncIterator[Pipe]:
         """Start a container like that of the task, and remove it when the block is left."""
         engine, change = self._engine, self._changes.finish
@@ -62,15 +58,17 @@ class OneOffs:
         async with AsyncExitStack() as stack:
             own, joined = await self._reserve(task, config, stack), _networks_of(task)
             originals = {address: joined[network]["IPAddress"] for network, address in own.items()}
-            if originals:
-                await stack.enter_async_context(sharing_names(originals))
+            if board and originals:
+                await stack.enter_async_context(board.sharing_names(originals))
             endpoints = {key: {"IPAMConfig": {"IPv4Address": one}} for key, one in own.items()}
             if (first := config["HostConfig"]["NetworkMode"]) in endpoints:
                 config["NetworkingConfig"] = {"EndpointsConfig": {first: endpoints[first]}}
             self._open.add(name)
             stack.push_async_callback(change, engine.remove, name, True)
             stack.callback(self._open.discard, name)
-            await change(engine.create, name, config, None)
+            made = await change(engine.create, name, config, None)
+            if board and made and any(originals.values()):  # an ended task has no address
+                stack.enter_context(board.expecting(held, made.id, originals))
             for network in further_networks(task, config):
                 endpoint = {"Aliases": [], **endpoints.get(network, {})}
                 await change(engine.connect, network, name, endpoint)

@@ -11,7 +11,7 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import AsyncGenerator, Iterator, Mapping
-from contextlib import aclosing, contextmanager
+from contextlib import ExitStack, aclosing, contextmanager
 
 from attrs import evolve
 
@@ -143,19 +143,21 @@ class PreStart:
 
         :raises RuntimeFailure: if it cannot start, or does not end with 0.
         """
-        pause_s = LOOK_FIRST_S
-        while True:
-            try:
-                if await self._is_over(held, number, what):
-                    return
-            except RuntimeFailure as failure:
-                if failure.reason is not Reason.RUNTIME_UNAVAILABLE:
-                    raise
-            await asyncio.sleep(pause_s)
-            pause_s = min(LOOK_MAX_S, 2 * pause_s)
+        pause_s, step = LOOK_FIRST_S, None
+        with ExitStack() as stack:
+            while True:
+                try:
+                    if not step and (step := (await self._listed(held.task_id)).get(number)):
+                        stack.enter_context(self._board.expecting(held, step["Id"], ()))
+                    if await self._is_over(held, step, what):
+                        return
+                except RuntimeFailure as failure:
+                    if failure.reason is not Reason.RUNTIME_UNAVAILABLE:
+                        raise
+                await asyncio.sleep(pause_s)
+                pause_s = min(LOOK_MAX_S, 2 * pause_s)
 
-    async def _is_over(self, held: Held, number: int, what: str) -> bool:
-        container = (await self._listed(held.task_id)).get(number)
+    async def _is_over(self, held: Held, container: Json | None, what: str) -> bool:
         found = container and await self._looks.run(self._engine.inspect, container["Id"])
         if not found:
             raise RuntimeFailure(Reason.START_FAILED, f"the container of {what} is gone")

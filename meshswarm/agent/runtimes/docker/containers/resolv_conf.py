@@ -6,7 +6,7 @@ same version as before. The node's resolver passes on none of these queries eith
 container still reaches no name server outside.
 
 The file works from the container's first moment. Programs that ignore it are answered by an outpost
-of the netserver, once the container has its rules.
+of the netserver (see `agent.network.newcomers`).
 """
 
 import posixpath
