@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from attrs import Factory, frozen
+from attrs import Factory, evolve, frozen
 
 from meshswarm.model.network import Protocol
 
@@ -62,6 +62,10 @@ class Asker:
     def first_address(self) -> str:
         """Return the address that stands for the task, from whichever network it asks."""
         return self.copy_at or next(iter(self.addresses.values()))
+
+    def walled(self, outpost: OpenNamespace | None) -> "Asker":
+        """Return this asker for a container whose engine may pass on no query."""
+        return evolve(self, is_open=False, has_local_names=True, outpost=outpost)
 
 
 @frozen(kw_only=True)

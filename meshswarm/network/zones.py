@@ -10,7 +10,7 @@ from meshswarm.model.network import EndpointMode, Network
 from meshswarm.network.endpoints import Endpoint, Standing, chosen
 from meshswarm.network.outlook import Outlook
 from meshswarm.network.routes import ServiceRoute
-from meshswarm.network.served import Asker, Name, OpenNamespace, Zone
+from meshswarm.network.served import Asker, Name, Zone
 
 
 def zones_of(outlook: Outlook) -> dict[str, Zone]:
@@ -149,14 +149,9 @@ def askers_of(outlook: Outlook) -> dict[str, Asker]:
                 ),
             )
             if inside is not None and inside.is_walled:
-                asker = walled(asker, inside.outpost)
+                asker = asker.walled(inside.outpost)
             found[one.addresses[network]] = asker
     return found
-
-
-def walled(asker: Asker, outpost: OpenNamespace | None) -> Asker:
-    """Return the asker for a container whose engine may pass on no query."""
-    return evolve(asker, is_open=False, has_local_names=True, outpost=outpost)
 
 
 def copy_of(asker: Asker, address: str) -> Asker:

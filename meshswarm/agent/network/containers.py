@@ -63,13 +63,13 @@ class Namespace:
 
     def load(self, balancing: rules.Balancing, outlook: Outlook | None = None) -> None:
         """Replace the rules if they differ. Raises `OSError`."""
-        ports = programs.inside(self.descriptor, _resolver_ports) if self.outpost else set()
-        has_outpost = DNS_PORT in ports
+        ports = partial(programs.inside, self.descriptor, _resolver_ports)
+        has_outpost = self.outpost is not None and DNS_PORT in ports()
         if (balancing, has_outpost) == (self._loaded, self.is_diverted) and not self._may_be_stale:
             return
         self._nftables.run(rules.container_rules(balancing, has_outpost=has_outpost))
         if has_outpost != self.is_diverted:  # nginx keeps one socket for all its queries
-            for port in ports - {DNS_PORT} if has_outpost else {DNS_PORT}:
+            for port in ports() - {DNS_PORT} if has_outpost else {DNS_PORT}:
                 flows = ("--orig-dst", ENGINES_RESOLVER, "--reply-port-src", str(port))
                 programs.inside(self.descriptor, partial(programs.forget_flows, *flows))
         self.is_diverted, self._may_be_stale = has_outpost, False
@@ -78,6 +78,8 @@ class Namespace:
             programs.inside(self.descriptor, partial(programs.forget_flows, "--reply-src", address))
         if gone and outlook:
             self.mute |= gone - outlook.answering
+        if self.mute:
+            self.mute -= _tasks_of(balancing)
 
     def delay_queries(self) -> None:
         """Let no query reach the engine's resolver for a few seconds. Raises `OSError`."""
@@ -176,15 +178,9 @@ class Containers:
         for namespace in self._open.values() if tasks else ():
             namespace.reset(tasks)
 
-    def have_mute_targets(self) -> bool:
-        """Return whether `forget_attempts` has work."""
-        return any(one.mute for one in self._open.values())
-
-    def forget_attempts(self) -> None:
-        """Forget all unanswered connections to former targets. Raises `OSError`."""
-        for namespace in self._open.values():
-            if namespace.mute:
-                namespace.forget_attempts()
+    def with_mute_targets(self) -> list[Namespace]:
+        """Return the namespaces that have attempts to forget."""
+        return [one for one in self._open.values() if one.mute]
 
     def borrow(self, task_id: TaskId) -> int | None:
         """Return a new descriptor of the task's namespace, which the caller closes."""

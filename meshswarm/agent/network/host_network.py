@@ -6,7 +6,7 @@ has a volume set, or a client tries the overlay.
 
 import logging
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -29,7 +29,7 @@ from meshswarm.network.endpoints import Endpoint
 from meshswarm.network.ingress import Ingress, PortKey, ingresses_of
 from meshswarm.network.outlook import Inside, Outlook
 from meshswarm.network.served import Asker, Served
-from meshswarm.network.zones import askers_of, copy_of, own_names_of, walled, zones_of
+from meshswarm.network.zones import askers_of, copy_of, own_names_of, zones_of
 
 log = logging.getLogger(__name__)
 
@@ -82,9 +82,20 @@ class HostNetwork:
             await self._thread.finish(self._kernel.load_containers, outlook)
         if self.is_connected and self._held is not None and self._ours() != self._published:
             await self._thread.finish(self._publish, outlook)
-        if self._kernel.containers.have_mute_targets():
-            await self._thread.finish(self._kernel.forget_attempts)
         return outlook
+
+    async def forget_attempts(self, is_pass_due: Callable[[], bool]) -> None:
+        """Forget the containers' unanswered connections to former targets.
+
+        That takes a program for each container, so it pauses for the next pass.
+        """
+        for namespace in self._kernel.containers.with_mute_targets():
+            try:
+                await self._thread.finish(namespace.forget_attempts)
+            except OSError as error:
+                log.warning("cannot forget the unanswered connections of a container: %s", error)
+            if is_pass_due():
+                return
 
     @contextmanager
     def copied(self, originals: Mapping[str, str]) -> Iterator[None]:
@@ -146,7 +157,7 @@ class HostNetwork:
         outposts = self._kernel.containers.follow_newcomers(self.newcomers.values())
         for address, container in self.newcomers.items():
             if address in askers and container in outposts:
-                askers[address] = walled(askers[address], outposts[container])
+                askers[address] = askers[address].walled(outposts[container])
         return askers
 
     async def keep_serving(self) -> bool:

@@ -97,13 +97,6 @@ class Kernel:
                 resets.reset(address, port)
             self.containers.reset(ends.tasks)
 
-    def forget_attempts(self) -> None:
-        """Forget the containers' unanswered connections to former targets. That is slow."""
-        try:
-            self.containers.forget_attempts()
-        except OSError as error:
-            log.warning("cannot forget the unanswered connections of a container: %s", error)
-
     def clear(self) -> None:
         """Remove all that this node has put into the host's kernel."""
         self.problems, self._loaded, self._is_checked = {}, "", False

@@ -333,6 +333,7 @@ class Traffic:
             self._ended = self._begun
             self._has_passed.set()
             self._has_passed = asyncio.Event()
+            await self._host.forget_attempts(self._is_due.is_set)
 
     async def _apply(self, *, is_doubted: bool) -> None:
         routes = Routes() if self._has_left else self.stream.routes

@@ -73,8 +73,11 @@ async def test_an_outpost_that_cannot_be_opened_is_reported():
         assert "`meshswarm restart`" in about_closed_port(4753, Protocol.UDP, "names", reason)
 
 
-async def test_the_outpost_of_a_step_ends_before_its_task_starts(outpost):
+async def test_the_outpost_of_a_step_stays_until_the_next_container_has_one(outpost):
     step = served(outpost=WALLED.askers[HERE].outpost, is_balanced=False)
     async with serving(step, free_port()) as ports:
         ports.change(served(is_waiting=True))
+        ports.change(served(is_balanced=False))
+        assert not outpost.close.called
+        ports.change(served(is_waiting=True, outpost=OpenNamespace(path="/dev/null", inode=1)))
         assert 1 == outpost.close.call_count

@@ -145,14 +145,16 @@ class Resolver:
         self.open_outposts()
 
     def _with_unseen(self, served: Served) -> Served:
-        """Keep the outposts in containers that a new agent cannot see, since their engine hangs."""
-        waiting = (x for x, one in served.askers.items() if one.is_waiting and not one.outpost)
-        known = {x: self._served.askers[x] for x in waiting if x in self._served.askers}
-        kept = {
-            address: evolve(one, is_waiting=True)
-            for address, one in known.items()
-            if one.outpost and one.is_balanced and one.first_address in self._outposts
-        }
+        """Keep the outposts in containers that a new agent has not found yet.
+
+        That of an ended `pre_start` step stays until the task's next container has one.
+        """
+        kept = {}
+        for address, known in self._served.askers.items():
+            if known.outpost and not known.copy_at and known.first_address in self._outposts:
+                new = served.askers.get(address)
+                if new and not new.outpost and (new.is_waiting or not new.is_balanced):
+                    kept[address] = new.walled(known.outpost)
         return evolve(served, askers={**served.askers, **kept}) if kept else served
 
     def open_outposts(self) -> str:

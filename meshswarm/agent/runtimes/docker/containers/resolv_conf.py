@@ -5,8 +5,8 @@ even to a server within its network (moby, issue 47822). Debian 12 has that fix,
 same version as before. The node's resolver passes on none of these queries either, so the
 container still reaches no name server outside.
 
-The file works from the container's first moment. Programs that ignore it are answered by an outpost
-of the netserver (see `agent.network.newcomers`).
+Queries to the engine's address are answered by an outpost of the netserver, and wait for it at the
+container's start (see `agent.network.newcomers`).
 """
 
 import posixpath
