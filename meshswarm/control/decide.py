@@ -13,6 +13,7 @@ from meshswarm.control.nodes.misplaced_tasks import mark_misfits_on, move_misfit
 from meshswarm.control.nodes.states import judge
 from meshswarm.control.owners import record_owners
 from meshswarm.control.pass_cache import Kept
+from meshswarm.control.pass_cause import cause_of
 from meshswarm.control.pass_state import MAX_COMMANDS, PassState
 from meshswarm.control.scheduling.schedule import explain_waiting, place
 from meshswarm.control.services.reaper import reap
@@ -24,9 +25,8 @@ from meshswarm.control.standby.takeovers import drive_takeovers, sets_rest
 from meshswarm.control.visits import in_turn, services_promised, services_to_visit, services_waiting
 from meshswarm.control.volumes.host_volumes import note_volumes, tasks_of_forgotten
 from meshswarm.control.volumes.transfers import drive_transfers
-from meshswarm.formats.wording import first_few
 from meshswarm.ids import NodeId, ServiceId, TaskId
-from meshswarm.store.commands import SetNodeState, Simple
+from meshswarm.store.commands import Simple
 from meshswarm.store.view import Key, Table, View
 
 DECISIVE = frozenset(Table) - {
@@ -36,9 +36,6 @@ DECISIVE = frozenset(Table) - {
     Table.SECRETS_KEYS,
 }
 """The tables that decisions depend on: all but the contents of configs and secrets."""
-
-MAX_NAMES = 3
-"""How many nodes, and how many services, `Decision.cause` names; it counts the others."""
 
 
 @frozen(kw_only=True)
@@ -137,7 +134,7 @@ def _decided(
     settle_revisions(state)
     return Decision(
         commands=tuple(state.commands),
-        cause=_cause(view, state),
+        cause=cause_of(state),
         wake_at_ms=state.wake_at_ms,
         revisit=frozenset(state.revisit),
         suspects=judged.suspects,
@@ -179,23 +176,3 @@ def _settle(state: PassState, service_id: ServiceId) -> None:
         reap(state, service_id)
         if len(state.commands) == before:
             return
-
-
-def _cause(view: View, state: PassState) -> str:
-    """Return the subjects of the commands in words: nodes first, then services."""
-    parts = [
-        f"node {view.nodes[command.node_id].name} {command.state.value}"
-        for command in state.commands
-        if isinstance(command, SetNodeState)
-    ]
-    services: set[str] = set()
-    for table, key in state.changed:
-        task = state.view.tasks.get(TaskId(key)) or view.tasks.get(TaskId(key))
-        if table is Table.TASKS and task is not None:
-            services.add(task.service_name)
-        elif table in (Table.ROLLOUTS, Table.RUNS):
-            service = view.services.get(ServiceId(key))
-            services |= {service.spec.name} if service else set()
-    return "; ".join(
-        x for x in (first_few(parts, MAX_NAMES), first_few(sorted(services), MAX_NAMES)) if x
-    )
