@@ -24,6 +24,7 @@ from meshswarm.control.standby.standbys import choose_standbys
 from meshswarm.control.standby.takeovers import drive_takeovers, sets_rest
 from meshswarm.control.visits import in_turn, services_promised, services_to_visit, services_waiting
 from meshswarm.control.volumes.host_volumes import note_volumes, tasks_of_forgotten
+from meshswarm.control.volumes.transfer_locks import decides_place_of_data
 from meshswarm.control.volumes.transfers import drive_transfers
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.store.commands import Simple
@@ -119,6 +120,8 @@ def _decided(
     if changed is not None:
         changed |= state.changed
     keep_networks(state, changed)
+    if any(map(decides_place_of_data, state.commands)):
+        state.end()
     visited = services_to_visit(state.view, changed)
     _each(_settle, state, visited)
     visited = _settle_by_rank(state, visited)

@@ -75,7 +75,7 @@ class PassState:
         self.now_ms = now_ms
         self.commands: list[Simple] = []
         self.refused: list[str] = []
-        self.is_full = False
+        self.is_full = self._is_ended = False
         self.wake_at_ms: int | None = None
         self.revisit: set[Key] = set()
         self.replaced: set[TaskId] = set()
@@ -207,6 +207,11 @@ class PassState:
         """Return how many more commands this pass takes."""
         return self._most - len(self.commands)
 
+    def end(self) -> None:
+        """Take no more commands, as a full pass does. The next pass comes at once."""
+        self._most, self.is_full, self._is_ended = len(self.commands), True, True
+        self.wake(self.now_ms)
+
     def revert(self, command: RevertService) -> None:
         """Roll a service back; the next pass, which comes at once, handles its tasks.
 
@@ -244,6 +249,8 @@ class PassState:
 
         A task that was to leave its node is stranded too if its successor is no better off.
         """
+        if self._is_ended:
+            return frozenset(self.replaced)  # no successor was tried
         if self.is_full:
             return frozenset()  # the next pass may create and place the successors
         rows = (self.view.tasks[task_id] for task_id in self.replaced if task_id in self.view.tasks)

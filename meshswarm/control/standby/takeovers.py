@@ -402,5 +402,7 @@ def _hand_over(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
         state.do(
             SwitchOwner(id=row.id, takeover=takeover.number, node_id=target, keeps_history=True)
         )
+    elif takeover.number > state.before.volume_sets[row.id].takeovers:
+        state.wake(state.now_ms)  # until it is committed, a user's takeover may get its number
     elif not takeover.is_stopped:
         state.do(NoteStopped(id=row.id, takeover=takeover.number))

@@ -4,7 +4,10 @@ from meshswarm.formats.wording import size
 from meshswarm.ids import NodeId
 from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.volume_transfer import TransferKind, VolumeTransfer
+from meshswarm.store.commands import Simple
 from meshswarm.store.lookups.volume_transfers import mounted_on, name_of, title_of, unfinished
+from meshswarm.store.topics.standby import SwitchOwner
+from meshswarm.store.topics.volume_transfers import AdvanceTransfer
 from meshswarm.store.view import View
 
 UNLOCKED: frozenset[NodeId] = frozenset()
@@ -28,6 +31,16 @@ def _locked_by(
         and row.locks(node_id)
         and mounted_on(view, node_id, spec, service, str(slot or node_id)) & set(row.names)
     ]
+
+
+def decides_place_of_data(command: Simple) -> bool:
+    """Return whether the command must be committed before tasks and standbys can be placed.
+
+    The store refuses such a command if the takeover or the transfer's phase has ended meanwhile.
+    It still carries out the rest of the batch, which would then start tasks without their data.
+    """
+    gives_up_transfer = isinstance(command, AdvanceTransfer) and bool(command.failure)
+    return gives_up_transfer or isinstance(command, SwitchOwner)
 
 
 def tell_transfers(view: View, service: Service, slots: list[int]) -> list[str]:

@@ -10,8 +10,10 @@ from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import span
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.store.handlers.volume_transfers import MAX_ATTEMPTS
+from meshswarm.store.lookups.standby import set_among
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_to_stop, tasks_using, unfinished
 from meshswarm.store.topics.volume_transfers import AdvanceTransfer
+from meshswarm.store.view import View
 
 STALL_MS = 600_000
 """How long a transfer may make no progress. Syncing a slow disk takes minutes."""
@@ -73,6 +75,8 @@ def _failure(state: PassState, row: VolumeTransfer) -> str:
             return f"{name_of(view, node_id)} went down"
     if not row.can_be_undone:
         return ""
+    if clash := _clash_with_set(view, row):
+        return clash
     if row.attempt > MAX_ATTEMPTS:
         return f"it was interrupted {MAX_ATTEMPTS} times"
     patience_ms = BACKUP_LEASE_MS if row.kind is TransferKind.BACKUP else STALL_MS
@@ -82,4 +86,20 @@ def _failure(state: PassState, row: VolumeTransfer) -> str:
     if state.now_ms >= row.advanced_at_ms + patience_ms:
         return f"it made no progress for {span(patience_ms)} while {row.phase.value}"
     state.wake(row.advanced_at_ms + patience_ms)
+    return ""
+
+
+def _clash_with_set(view: View, row: VolumeTransfer) -> str:
+    """Return why a volume set forbids the transfer to begin copying; empty if none does.
+
+    The store refuses such a transfer. But the leader may change the set just after the transfer
+    was committed, in a pass that had not seen it.
+    """
+    for name in row.names if row.phase is not TransferPhase.COPYING else ():
+        if (in_set := set_among(view, (name,), (row.source, row.target))) is None:
+            continue
+        if in_set.takeover is not None:
+            return f"a takeover of {in_set.title} has begun meanwhile"
+        if row.kind is TransferKind.MOVE:
+            return f"{name} has got a standby meanwhile"
     return ""

@@ -21,7 +21,8 @@ class _WithFollowers(SetWorld):
     """A follower gets its task one pass after its anchor, with or without a set."""
 
     def control(self) -> None:
-        self._pass()
+        while self._pass() and self.wake_at_ms == self.now_ms:
+            continue  # the pass was cut short before it placed the anchor
         super().control()
 
 
