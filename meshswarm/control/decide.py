@@ -1,9 +1,10 @@
 """Make one pass of the control loop. The package's docstring gives the order of its steps."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Set
 
-from attrs import evolve, frozen
+from attrs import frozen
 
+from meshswarm.control.attempts import without_stranded
 from meshswarm.control.jobs.fires import fire_jobs
 from meshswarm.control.networks import keep_networks
 from meshswarm.control.nodes.ailments import judge_ailments
@@ -77,31 +78,33 @@ def decide(
     if kept is not None:
         kept.resting.note_changes(view, dirty)
         kept.loads.note_changes(view, dirty)
-    state = PassState(view, now_ms, kept=kept, most=most)
-    decision = _decided(state, dirty, liveness, policy)
-    stranded: set[TaskId] = set()
-    while more := state.stranded():
-        # Decide again and leave these tasks alone; after a second failure, replace none of them.
-        replaceable = set() if stranded else state.replaced - more
-        stranded |= more
-        state = PassState(view, now_ms, kept=kept, most=most, replaceable=replaceable)
-        decision = _decided(state, dirty, liveness, policy)
+    suspects: dict[PassState, tuple[NodeId, ...]] = {}
+
+    def attempt(replaceable: Set[TaskId] | None, spared: Set[ServiceId]) -> PassState:
+        one = PassState(view, now_ms, kept=kept, most=most, replaceable=replaceable, spared=spared)
+        suspects[one] = _run_steps(one, dirty, liveness, policy)
+        return one
+
+    state = without_stranded(attempt)
     if kept is not None:
-        kept.quiet_view = None if decision.commands else view
-    if not (stranded and decision.commands):
-        return decision
-    # Once these commands are carried out, the tasks that stayed may have their turn after all.
-    revisit = decision.revisit | {(Table.TASKS, task_id) for task_id in stranded}
-    return evolve(decision, revisit=revisit, wake_at_ms=now_ms)
+        kept.quiet_view = None if state.commands else view
+    return Decision(
+        commands=tuple(state.commands),
+        cause=cause_of(state),
+        wake_at_ms=state.wake_at_ms,
+        revisit=frozenset(state.revisit),
+        suspects=suspects[state],
+        refused=tuple(state.refused),
+    )
 
 
-def _decided(
+def _run_steps(
     state: PassState,
     dirty: frozenset[Key] | None,
     liveness: Liveness,
     policy: LivenessPolicy,
-) -> Decision:
-    """Make one attempt at the pass: run all its steps in order."""
+) -> tuple[NodeId, ...]:
+    """Make one attempt at the pass: run all its steps in order. Return the suspect nodes."""
     view = state.before
     state.leads_since_ms = state.now_ms - liveness.leading_ms
     record_owners(state, dirty)
@@ -135,14 +138,7 @@ def _decided(
         shape_sets(state)  # again, for the tasks that have just got a node
         choose_standbys(state)
     settle_revisions(state)
-    return Decision(
-        commands=tuple(state.commands),
-        cause=cause_of(state),
-        wake_at_ms=state.wake_at_ms,
-        revisit=frozenset(state.revisit),
-        suspects=judged.suspects,
-        refused=tuple(state.refused),
-    )
+    return judged.suspects
 
 
 def _each(

@@ -71,16 +71,17 @@ class PassState:
         kept: Kept | None = None,
         most: int = MAX_COMMANDS,
         replaceable: Set[TaskId] | None = None,
+        spared: Set[ServiceId] = frozenset(),
     ) -> None:
         self.now_ms = now_ms
         self.commands: list[Simple] = []
         self.refused: list[str] = []
-        self.is_full = self._is_ended = False
+        self.is_full = False
         self.wake_at_ms: int | None = None
         self.revisit: set[Key] = set()
         self.replaced: set[TaskId] = set()
         """Tasks that this pass replaces only because their successors seemed to find a node."""
-        self._replaceable = replaceable
+        self._replaceable, self._spared = replaceable, spared
         self.promised: set[TaskId] = set()
         """Waiting tasks for which others make way."""
         self.disturbed: set[ServiceId] = set()
@@ -209,7 +210,7 @@ class PassState:
 
     def end(self) -> None:
         """Take no more commands, as a full pass does. The next pass comes at once."""
-        self._most, self.is_full, self._is_ended = len(self.commands), True, True
+        self._most, self.is_full = len(self.commands), True
         self.wake(self.now_ms)
 
     def revert(self, command: RevertService) -> None:
@@ -242,28 +243,34 @@ class PassState:
 
         It may not if an earlier attempt at this pass found no node for the successor after all.
         """
-        return self._replaceable is None or task.id in self._replaceable
+        is_replaceable = self._replaceable is None or task.id in self._replaceable
+        return is_replaceable and task.service_id not in self._spared
 
     def stranded(self) -> frozenset[TaskId]:
         """Return the tasks in `replaced` whose successors have no node at the end of the pass.
 
-        A task that was to leave its node is stranded too if its successor is no better off.
+        A task that was to leave its node is stranded too if its successor is no better off. So is
+        a task whose successor a full pass could not create.
         """
-        if self._is_ended:
-            return frozenset(self.replaced)  # no successor was tried
-        if self.is_full:
-            return frozenset()  # the next pass may create and place the successors
         rows = (self.view.tasks[task_id] for task_id in self.replaced if task_id in self.view.tasks)
         return frozenset(row.id for row in rows if self._is_stranded(row))
+
+    def successors_of(self, replaced: Task) -> list[Task]:
+        """Return the other live tasks in the task's numbered slot."""
+        rows = self.slots_of(replaced.service_id).rows_of((replaced.slot,))
+        return [task for task in rows if task.is_live and task.id != replaced.id]
 
     def _is_stranded(self, replaced: Task) -> bool:
         sick = self.sick_nodes
         left = sick if replaced.node_id in sick else {replaced.node_id}
+        successors = self.successors_of(replaced)
+        if not successors:  # those of global tasks are not listed, and need no scheduler
+            return self.is_full and replaced.slot > 0
         return any(
             task.node_id is None
             or (replaced.leaves and task.revision == replaced.revision and task.node_id in left)
-            for task in self.slots_of(replaced.service_id).rows_of((replaced.slot,))
-            if task.is_live and task.id != replaced.id and task.id not in self.promised
+            for task in successors
+            if task.id not in self.promised
         )
 
     @cached_property

@@ -1,0 +1,121 @@
+"""A pass that reaches its limit takes a task away only if its successor has a node."""
+
+from collections import Counter
+
+import pytest
+from attrs import evolve
+
+from meshswarm.control.decide import decide
+from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
+from meshswarm.control.pass_cache import Kept
+from meshswarm.control.pass_state import MAX_COMMANDS
+from meshswarm.model.node import Availability, NodeState
+from meshswarm.model.resources import Resources
+from meshswarm.model.rollout import UpdatePolicy
+from meshswarm.model.service import Mode, RuntimeKind
+from meshswarm.model.task import TaskState
+from meshswarm.store.commands import PutService
+from meshswarm.store.view import Table
+from tests.control.volumes.test_transfers import World
+from tests.support.builders import NOW_MS, node, service, task, view
+from tests.support.deciding import decided
+
+N1 = node("n1", cpus=1_000)
+ONE_CPU = Resources(nano_cpus=10**9)
+
+
+def _settled(source, web, others=(), *, room, is_silent=False):
+    """Let n2 have room for so many tasks of `web`, and count the live ones by node at the end."""
+    world = World()
+    tasks = [task(web, slot, source) for slot in range(1, web.spec.replicas + 1)]
+    nodes = [source, node("n2", cpus=room), node("n3", cpus=0.5)]
+    world.view = view(nodes, [web, *others], tasks)
+    world.silent = {source.name: 900_000} if is_silent else {}
+    world.settle()
+    own = (one for one in world.view.tasks.values() if one.service_id == web.id and one.is_live)
+    return Counter(one.node_id for one in own if one.status.state is not TaskState.LOST)
+
+
+@pytest.mark.parametrize("name", ["before", "yet-later"])
+@pytest.mark.parametrize(("replicas", "room"), [(3, 1), (300, 100)])
+def test_a_silent_node_keeps_what_fits_nowhere_else_beside_a_large_deploy(name, replicas, room):
+    web = service("web", replicas=replicas, reservations=ONE_CPU)
+    large = service(name, replicas=MAX_COMMANDS + 100)
+    places = _settled(N1, web, [large], room=room, is_silent=True)
+    assert {"id-n1": replicas - room, "id-n2": room} == places
+
+
+@pytest.mark.parametrize("name", ["before", "yet-later"])
+@pytest.mark.parametrize("more", [-5, -4, -3, -2, -1, 100])
+def test_a_drained_node_keeps_what_fits_nowhere_else_beside_a_large_deploy(name, more):
+    web = service("web", replicas=4, max_unavailable=3, reservations=ONE_CPU)
+    large = service(name, replicas=MAX_COMMANDS + more)
+    places = _settled(evolve(N1, availability=Availability.DRAIN), web, [large], room=1)
+    assert {"id-n1": 3, "id-n2": 1} == places
+
+
+@pytest.mark.parametrize("room", [100, 400, 600])
+def test_a_drain_that_fills_its_passes_moves_all_that_fits_and_no_more(room):
+    web = service("web", replicas=600, max_unavailable=600, reservations=ONE_CPU)
+    places = _settled(evolve(N1, availability=Availability.DRAIN), web, room=room)
+    assert Counter({"id-n1": 600 - room, "id-n2": room}) == places
+
+
+@pytest.mark.parametrize("priority", [0, 2])
+def test_many_important_tasks_that_fit_nowhere_do_not_hold_up_those_that_fit(priority):
+    large = [service(f"s{i}", replicas=30, priority=1, reservations=ONE_CPU) for i in range(10)]
+    web = service("web", replicas=40, priority=priority)
+    low = service("low", replicas=0)
+    world = World()
+    tasks = [task(one, slot + 1, N1) for one in (*large, web) for slot in range(one.spec.replicas)]
+    nodes = [N1, node("n2", cpus=0.5), node("n3", cpus=0.5)]
+    world.view = view(nodes, [*large, web, low], tasks)
+    world.silent = {"n1": 900_000}
+    world.settle()
+    running = (one for one in world.view.tasks.values() if one.status.state is TaskState.RUNNING)
+    places = Counter((one.service_id == web.id, one.node_id == N1.id) for one in running)
+    assert {(False, True): 300, (True, False): 40} == places
+
+
+def test_important_tasks_that_fit_nowhere_stay_though_the_attempts_share_a_cache():
+    dead = evolve(N1, state=NodeState.DOWN)
+    web, low = service("web", replicas=2, priority=1, reservations=ONE_CPU), service("low")
+    rows = [task(web, 1, dead), task(web, 2, dead), task(low, 1, small := node("n2", cpus=0.5))]
+    liveness = Liveness(silent_ms={dead.id: 900_000, small.id: 0}, observing_ms=1_000_000)
+    before = view([dead, small], [web, low], rows)
+    assert () == decide(before, None, liveness, LivenessPolicy(), NOW_MS, Kept()).commands
+
+
+def test_a_dead_node_that_a_repeated_pass_did_not_reach_is_visited_by_the_next():
+    first, second = evolve(N1, state=NodeState.DOWN), node("n4", state=NodeState.DOWN)
+    web, db = service("web", replicas=260, reservations=ONE_CPU), service("db")
+    large = service("large", replicas=300, reservations=ONE_CPU)
+    tasks = [*(task(web, slot + 1, first) for slot in range(260)), task(db, 1, second)]
+    before = view([first, second, node("n2", cpus=300)], [web, db, large], tasks)
+    decision = decided(before, silent={"n1": 900_000, "n4": 900_000})
+    assert (Table.NODES, second.id) in decision.revisit
+
+
+def test_tasks_whose_followers_would_fill_the_pass_move_as_far_as_they_fit():
+    container = {"runtime": RuntimeKind.DOCKER, "image": "app", "command": (), "replicas": 260}
+    db = service("db", reservations=ONE_CPU, **container)
+    follower = service("agent", network_service="db", **container)
+    anchors = [task(db, slot + 1, N1) for slot in range(260)]
+    beside = [evolve(task(follower, one.slot, N1), network_task=one.id) for one in anchors]
+    world = World()
+    nodes = [N1, node("n2", cpus=100), node("n3", cpus=0.5)]
+    world.view, world.silent = view(nodes, [db, follower], anchors + beside), {"n1": 900_000}
+    world.settle()
+    own = (one for one in world.view.tasks.values() if one.service_id == db.id and one.is_live)
+    places = Counter(one.node_id for one in own if one.status.state is not TaskState.LOST)
+    assert {"id-n1": 160, "id-n2": 100} == places
+
+
+def test_a_global_service_on_many_nodes_is_updated_all_at_once():
+    nodes = [node(f"n{number}") for number in range(MAX_COMMANDS + 1)]
+    agent = service("agent", mode=Mode.GLOBAL, update=UpdatePolicy(parallelism=0))
+    world = World()
+    world.view = view(nodes, [agent], [task(agent, 0, one) for one in nodes])
+    newer = evolve(agent.spec, task=evolve(agent.spec.task, reservations=ONE_CPU))
+    assert "" == world.do(PutService(spec=newer))
+    assert len(nodes) == sum(one.revision == 2 for one in world.view.tasks.values())
