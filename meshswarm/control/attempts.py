@@ -17,13 +17,16 @@ Attempt = Callable[[Set[TaskId] | None, Set[ServiceId]], PassState]
 def without_stranded(attempt: Attempt) -> PassState:
     """Return the attempt whose commands are to be proposed.
 
-    An attempt reaches only a few hundred tasks. If none of them can go and there is nothing else
-    to do, waiting changes nothing. So the services that found no node make way for the others, and
-    tasks that filled the pass before any successor was tried are taken in halves.
+    A replaced task is *stranded* if its successor has no node. A round first replaces any tasks,
+    then only those that were not stranded, and if that fails too, none.
+
+    An attempt reaches only a few hundred tasks, so a round that decides nothing may have missed
+    some that can go. The next round skips the services that found no node. If the pass was full
+    before any successor was tried, the next round takes only every second task.
     """
     replaceable: Set[TaskId] | None = None
     spared: frozenset[ServiceId] = frozenset()
-    left: set[Key] = set()
+    revisit: set[Key] = set()
     while True:
         first = state = attempt(replaceable, spared)
         stranded = first.stranded()
@@ -32,7 +35,7 @@ def without_stranded(attempt: Attempt) -> PassState:
         # Ask now: the attempts share their cache of slots, and the next one rewrites it.
         tasks = (first.view.tasks[task_id] for task_id in stranded)
         hopeless = {task.service_id for task in tasks if first.successors_of(task)}
-        left |= first.revisit | {(Table.TASKS, task_id) for task_id in first.replaced}
+        revisit |= first.revisit | {(Table.TASKS, task_id) for task_id in first.replaced}
         state = attempt(first.replaced - stranded, spared)
         if state.stranded():
             state = attempt(frozenset(), spared)
@@ -43,10 +46,11 @@ def without_stranded(attempt: Attempt) -> PassState:
         elif len(first.replaced) > 1:
             replaceable = frozenset(sorted(first.replaced)[::2])
         else:
-            state = first  # no pass has room for more; the next one creates the successor
+            # One task overfills the pass, with hundreds of followers. Unchecked, it can still move.
+            state = first
             break
-    if left and state.commands:
+    if revisit and state.commands:
         # Once these commands are carried out, the tasks that stayed may have their turn after all.
-        state.revisit |= left
+        state.revisit |= revisit
         state.wake(state.now_ms)
     return state

@@ -241,7 +241,7 @@ class PassState:
     def may_replace(self, task: Task) -> bool:
         """Return whether this pass may replace the task if its successor seems to find a node.
 
-        It may not if an earlier attempt at this pass found no node for the successor after all.
+        After a first attempt at a pass, `attempts` allows fewer tasks, or spares whole services.
         """
         is_replaceable = self._replaceable is None or task.id in self._replaceable
         return is_replaceable and task.service_id not in self._spared
@@ -250,7 +250,7 @@ class PassState:
         """Return the tasks in `replaced` whose successors have no node at the end of the pass.
 
         A task that was to leave its node is stranded too if its successor is no better off. So is
-        a task whose successor a full pass could not create.
+        a task whose successor was not created because the pass is full or has ended early.
         """
         rows = (self.view.tasks[task_id] for task_id in self.replaced if task_id in self.view.tasks)
         return frozenset(row.id for row in rows if self._is_stranded(row))
@@ -264,7 +264,7 @@ class PassState:
         sick = self.sick_nodes
         left = sick if replaced.node_id in sick else {replaced.node_id}
         successors = self.successors_of(replaced)
-        if not successors:  # those of global tasks are not listed, and need no scheduler
+        if not successors:  # a global task (slot 0) is replaced on its own node, so it is safe
             return self.is_full and replaced.slot > 0
         return any(
             task.node_id is None
