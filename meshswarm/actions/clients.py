@@ -62,7 +62,10 @@ async def new_certificate(
 async def end(client: Client, member_id: NodeId, ids: Sequence[str]) -> list[tuple[str, str]]:
     """End these credentials of the member, or else all its sessions and links."""
     command = EndCredentials(member_id=member_id, ids=tuple(ids))
-    effects = await _ask(client, END, codec.unstructure(command))
+    # The call is repeated if its answer is late. With a name, it is still carried out only once.
+    applied = await client.call(Lane.DATA, "applied", None, repeatable=True)
+    name = codec.dumps([secrets.token_hex(16), applied.body])
+    effects = await _ask(client, END, codec.unstructure(command), name)
     done: list[tuple[str, str]] = codec.structure(effects, list[tuple[str, str]])
     return done
 
@@ -76,9 +79,9 @@ async def _put(
     await _ask(client, PUT, codec.unstructure(command))
 
 
-async def _ask(client: Client, method: str, body: object) -> object:
+async def _ask(client: Client, method: str, body: object, *payloads: bytes) -> object:
     try:
-        return (await client.call(Lane.DATA, method, body)).body
+        return (await client.call(Lane.DATA, method, body, payloads=payloads)).body
     except NotFound as error:
         if f"`{method}`" not in error.message:
             raise

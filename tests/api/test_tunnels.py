@@ -16,7 +16,8 @@ from meshswarm.api import app as health
 from meshswarm.api.access import caller_of
 from meshswarm.api.forwarding import Forwarder, listening
 from meshswarm.client import Client, connected
-from meshswarm.errors import Denied, Unavailable
+from meshswarm.cluster.clients.http_access import END
+from meshswarm.errors import Denied, NotFound, OutcomeUnknown, Unavailable
 from meshswarm.mesh import keys
 from meshswarm.mesh.links import Link
 from meshswarm.model.access import Access, AccessRole
@@ -154,6 +155,28 @@ async def test_a_browser_gets_a_page_if_no_manager_answers(tmp_path, monkeypatch
         answer = await http.get("/ui/", headers={"Accept": "text/html,*/*"})
     assert (503, True) == (answer.status_code, "<h1>No manager answers</h1>" in answer.text)
     assert "&lt;n1&gt;: it is silent" in answer.text
+
+
+@pytest.mark.parametrize("is_named", [True, False])
+async def test_a_logout_tells_what_it_ended_though_its_first_answer_is_lost(
+    tmp_path, monkeypatch, is_named
+):
+    call, lost = Link.call, []
+
+    async def losing(link, lane, method, *arguments, **options):
+        reply = await call(link, lane, method, *arguments, **options)
+        if method == END and not lost:
+            lost.append(reply)
+            raise OutcomeUnknown("no answer")
+        return reply
+
+    monkeypatch.setattr(Link, "call", losing)
+    async with managers(tmp_path, count=1) as cluster, viewer_of(cluster) as client:
+        link_id = credential_calls.id_of(await credential_calls.new_link(client))
+        ended = await credential_calls.end(client, client.member_id, [link_id] if is_named else [])
+        assert ([(link_id, "ended")], 1) == (ended, len(lost))
+        with pytest.raises(NotFound, match="anna has no credential"):
+            await credential_calls.end(client, client.member_id, [link_id])
 
 
 async def test_only_admins_change_the_credentials_of_others(tmp_path):

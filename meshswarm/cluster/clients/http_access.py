@@ -13,10 +13,12 @@ from meshswarm.cluster.consensus.proposals import Proposals
 from meshswarm.cluster.keys.secret_encryption import SecretEncryption
 from meshswarm.errors import Invalid, Unavailable
 from meshswarm.formats import codec
+from meshswarm.ids import ClientId, Index, digest_id
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import PeerRole
 from meshswarm.mesh.requests import Reply, Request
 from meshswarm.model.access import AccessRole, Need, check_role
+from meshswarm.store import log_entry
 from meshswarm.store.commands import encode_command
 from meshswarm.store.topics.credentials import EndCredentials, PutCredential
 from meshswarm.store.view import Table
@@ -66,7 +68,8 @@ class HttpAccess:
         elif caller.id not in self._feed.view.members:  # in the first second of a cluster
             self._feed.wake(Table.MEMBERS)  # the leader then adds the clients of its settings file
             raise Unavailable(f"the leader has not added the client {caller.name} to the state yet")
-        outcome = await self._proposals.submit(encode_command(command), None, caller.name)
+        name = _name_of(request)
+        outcome = await self._proposals.submit(encode_command(command), name, caller.name)
         if outcome.error is not None:
             raise outcome.error
         return Reply([list(effect) for effect in outcome.effects])
@@ -82,3 +85,18 @@ class HttpAccess:
                 return Reply([authority.for_client(name, public_key), authority.pem])
             case _:
                 raise Invalid("a certificate needs a name and a public key")
+
+
+def _name_of(request: Request) -> log_entry.Request | None:
+    """Return the name under which the state applies a repeated call once; None if it has none.
+
+    The caller's id is a part of the name, so no client can use the name of another one.
+    """
+    if not request.payloads:
+        return None
+    match codec.loads(request.payloads[0]):
+        case [str() as own, int() as applied] if 0 <= applied < 2**63:
+            client = ClientId(digest_id("credentials", request.peer.id, own))
+            return log_entry.Request(client=client, sequence=1, opened_at=Index(applied))
+        case _:
+            raise Invalid("the name of a call must have a text and a log index")
