@@ -17,7 +17,7 @@ BITES = {
     streams.waits_only_for_the_heir: (1, LACKS),
     streams.forgets_at_a_restart: (2, LACKS),
     streams.takes_any_copy: (8, "takes over without confirmed commits"),
-    streams.discards_while_counted: (23, LACKS),
+    streams.discards_while_counted: (111, LACKS),
     streams.inherits_another_history: (2, LACKS),
 }
 """For each mistake: a seed that has shown it, which is tried first, and the violation."""
