@@ -80,12 +80,12 @@ def decide(
         kept.loads.note_changes(view, dirty)
     suspects: dict[PassState, tuple[NodeId, ...]] = {}
 
-    def attempt(replaceable: Set[TaskId] | None, spared: Set[ServiceId]) -> PassState:
+    def attempt(replaceable: Set[TaskId] | None, spared: Set[ServiceId], most: int) -> PassState:
         one = PassState(view, now_ms, kept=kept, most=most, replaceable=replaceable, spared=spared)
         suspects[one] = _run_steps(one, dirty, liveness, policy)
         return one
 
-    state = without_stranded(attempt)
+    state = without_stranded(attempt, most)
     if kept is not None:
         kept.quiet_view = None if state.commands else view
     return Decision(

@@ -119,3 +119,22 @@ def test_a_global_service_on_many_nodes_is_updated_all_at_once():
     newer = evolve(agent.spec, task=evolve(agent.spec.task, reservations=ONE_CPU))
     assert "" == world.do(PutService(spec=newer))
     assert len(nodes) == sum(one.revision == 2 for one in world.view.tasks.values())
+
+
+@pytest.mark.parametrize(("cpus", "place"), [(0.5, "id-n1"), (1, "id-n1"), (2, "id-n2")])
+def test_a_task_whose_followers_alone_overfill_a_pass_moves_only_if_it_fits(cpus, place):
+    """`cache` is given up after `db`, by the ids of the tasks, but placed first, by its name."""
+    container = {"runtime": RuntimeKind.DOCKER, "image": "app", "command": (), "priority": 1}
+    cache, db = (service(name, reservations=ONE_CPU, **container) for name in ("cache", "db"))
+    agents = [service(f"a{i}", network_service="db", **container) for i in range(MAX_COMMANDS)]
+    anchor, rival = task(db, 1, N1, id="b"), task(cache, 1, N1, id="c")
+    beside = [evolve(task(one, 1, N1), network_task=anchor.id) for one in agents]
+    nodes = [N1, node("n2", cpus=cpus), node("n3", cpus=0.5)]
+    world = World()
+    services = [cache, db, *agents, service("low", replicas=0)]
+    world.view = view(nodes, services, [anchor, rival, *beside])
+    world.silent = {"n1": 900_000}
+    world.settle()
+    live = (one for one in world.view.tasks.values() if one.is_live and one.service_id != cache.id)
+    places = Counter(one.node_id for one in live if one.status.state is not TaskState.LOST)
+    assert {place: 1 + len(agents)} == places
