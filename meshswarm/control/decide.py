@@ -4,7 +4,7 @@ from collections.abc import Callable, Set
 
 from attrs import frozen
 
-from meshswarm.control.attempts import without_stranded
+from meshswarm.control.attempts import successors_first, without_stranded
 from meshswarm.control.jobs.fires import fire_jobs
 from meshswarm.control.networks import keep_networks
 from meshswarm.control.nodes.ailments import judge_ailments
@@ -80,12 +80,13 @@ def decide(
         kept.loads.note_changes(view, dirty)
     suspects: dict[PassState, tuple[NodeId, ...]] = {}
 
-    def attempt(replaceable: Set[TaskId] | None, spared: Set[ServiceId], most: int) -> PassState:
+    def attempt(replaceable: Set[TaskId] | None, spared: Set[ServiceId], wait: bool) -> PassState:
         one = PassState(view, now_ms, kept=kept, most=most, replaceable=replaceable, spared=spared)
+        one.followers_wait = wait
         suspects[one] = _run_steps(one, dirty, liveness, policy)
         return one
 
-    state = without_stranded(attempt, most)
+    state = without_stranded(attempt)
     if kept is not None:
         kept.quiet_view = None if state.commands else view
     return Decision(
@@ -126,7 +127,7 @@ def _run_steps(
     if any(map(decides_place_of_data, state.commands)):
         state.end()
     visited = services_to_visit(state.view, changed)
-    _each(_settle, state, visited)
+    _each(_settle, state, successors_first(state, visited) if state.followers_wait else visited)
     visited = _settle_by_rank(state, visited)
     revisit_replaced(state)
     if state.commands:  # new tasks that fit only a sick node leave it as soon as they can

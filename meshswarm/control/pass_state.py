@@ -62,6 +62,8 @@ class PassState:
 
     leads_since_ms = -ALWAYS_MS
     """When this manager became the leader. `decide` sets it."""
+    followers_wait = False
+    """Whether the followers of replaced tasks wait until the successors are placed (`attempts`)."""
 
     def __init__(
         self,

@@ -18,7 +18,7 @@ from meshswarm.store.commands import PutService
 from meshswarm.store.view import Table
 from tests.control.volumes.test_transfers import World
 from tests.support.builders import NOW_MS, node, service, task, view
-from tests.support.deciding import decided
+from tests.support.deciding import carried_out, decided
 
 N1 = node("n1", cpus=1_000)
 ONE_CPU = Resources(nano_cpus=10**9)
@@ -121,9 +121,9 @@ def test_a_global_service_on_many_nodes_is_updated_all_at_once():
     assert len(nodes) == sum(one.revision == 2 for one in world.view.tasks.values())
 
 
-@pytest.mark.parametrize(("cpus", "place"), [(0.5, "id-n1"), (1, "id-n1"), (2, "id-n2")])
-def test_a_task_whose_followers_alone_overfill_a_pass_moves_only_if_it_fits(cpus, place):
-    """`cache` is given up after `db`, by the ids of the tasks, but placed first, by its name."""
+@pytest.mark.parametrize(("cpus", "moved"), [(0.5, 0), (1, 1), (2, 2)])
+def test_a_task_whose_followers_alone_overfill_a_pass_moves_only_if_it_fits(cpus, moved):
+    """`cache` competes with `db` for the other node."""
     container = {"runtime": RuntimeKind.DOCKER, "image": "app", "command": (), "priority": 1}
     cache, db = (service(name, reservations=ONE_CPU, **container) for name in ("cache", "db"))
     agents = [service(f"a{i}", network_service="db", **container) for i in range(MAX_COMMANDS)]
@@ -135,6 +135,22 @@ def test_a_task_whose_followers_alone_overfill_a_pass_moves_only_if_it_fits(cpus
     world.view = view(nodes, services, [anchor, rival, *beside])
     world.silent = {"n1": 900_000}
     world.settle()
-    live = (one for one in world.view.tasks.values() if one.is_live and one.service_id != cache.id)
-    places = Counter(one.node_id for one in live if one.status.state is not TaskState.LOST)
-    assert {place: 1 + len(agents)} == places
+    live = [one for one in world.view.tasks.values() if one.is_live]
+    place = {one.service_id: one.node_id for one in live}
+    assert Counter({"id-n1": 2 - moved, "id-n2": moved}) == Counter([place[db.id], place[cache.id]])
+    assert {place[db.id]: len(agents)} == Counter(place[one.id] for one in agents)
+
+
+@pytest.mark.parametrize("anchor_id", ["a-first", "z-last"])
+def test_a_task_whose_followers_overfill_a_pass_gets_its_successor_in_that_pass(anchor_id):
+    """Otherwise a command between two passes could take the successor's room."""
+    container = {"runtime": RuntimeKind.DOCKER, "image": "app", "command": ()}
+    dead, db = evolve(N1, state=NodeState.DOWN), service("db", reservations=ONE_CPU, **container)
+    agents = [service(f"a{i}", network_service="db", **container) for i in range(MAX_COMMANDS)]
+    anchor = task(db, 1, dead, id=anchor_id)
+    beside = [evolve(task(one, 1, dead), network_task=anchor.id) for one in agents]
+    before = view([dead, node("n2", cpus=1)], [db, *agents], [anchor, *beside])
+    decision = decided(before, silent={"n1": 900_000})
+    live = (one for one in carried_out(before, decision).tasks.values() if one.is_live)
+    assert ["id-n2"] == [one.node_id for one in live if one.service_id == db.id]
+    assert len(decision.commands) <= MAX_COMMANDS

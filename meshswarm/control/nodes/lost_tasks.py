@@ -42,6 +42,8 @@ def give_up_tasks(
         for task in state.view.tasks_on(node.id):
             if task.status.state.is_terminal or _stays(state.view, task):
                 continue
+            if state.followers_wait and task.network_task in state.replaced:
+                continue
             left_ms = _left_ms(state.view, node, task, silent_ms.get(node.id, 0), liveness, policy)
             if left_ms > 0:
                 state.wake(state.now_ms + left_ms)
