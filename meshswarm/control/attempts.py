@@ -7,14 +7,14 @@ resources, or other commands the room in the pass.
 from collections.abc import Callable, Set
 
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.scheduling.followers import anchors_of
+from meshswarm.control.services.dependencies import dependents_of
 from meshswarm.control.visits import services_promised
 from meshswarm.ids import ServiceId, TaskId
 from meshswarm.store.view import Key, Table
 
 Attempt = Callable[[Set[TaskId] | None, Set[ServiceId], bool], PassState]
-"""Makes the pass. It replaces only these tasks (None: any) and none of these services. With True,
-the followers of replaced tasks wait until the successors are placed."""
+"""Makes the pass. It takes the tasks that may be replaced (None: any), the services whose tasks may
+not, and the value of `PassState.successors_first`."""
 
 
 def without_stranded(attempt: Attempt) -> PassState:
@@ -25,34 +25,33 @@ def without_stranded(attempt: Attempt) -> PassState:
 
     An attempt reaches only a few hundred tasks, so a round that decides nothing may have missed
     some that can go. The next round skips the services that found no node. If the pass was full
-    before any successor was tried, the next round takes only every second task. If a single
-    task is left, its followers have filled the pass, so they wait in the next round.
+    before any successor was tried, the next round takes only every second task. If even a
+    single task fills the pass, through the services that depend on it, its successor goes first.
     """
     replaceable: Set[TaskId] | None = None
     spared: frozenset[ServiceId] = frozenset()
     revisit: set[Key] = set()
-    followers_wait = False
+    successors_first = False
     while True:
-        first = state = attempt(replaceable, spared, followers_wait)
+        first = state = attempt(replaceable, spared, successors_first)
         stranded = first.stranded()
         if not stranded:
             break
         hopeless = _without_nodes(first)
         revisit |= first.revisit | {(Table.TASKS, task_id) for task_id in first.replaced}
-        state = attempt(first.replaced - stranded, spared, followers_wait)
+        state = attempt(first.replaced - stranded, spared, successors_first)
         if state.stranded():
-            state = attempt(frozenset(), spared, followers_wait)
+            state = attempt(frozenset(), spared, successors_first)
         if state.commands:
             break
         if hopeless:
             replaceable, spared = None, spared | hopeless
         elif len(first.replaced) > 1:
             replaceable = frozenset(sorted(first.replaced)[::2])
-        elif not followers_wait:
-            followers_wait = True
+        elif not successors_first:
+            successors_first = True
         else:
-            state = first  # its service had its turn, so a longer pass would decide the same
-            break
+            replaceable, spared = None, spared | _services_of(first, stranded)
     if revisit and state.commands:
         # Once these commands are carried out, the tasks that stayed may have their turn after all.
         state.revisit |= revisit
@@ -60,19 +59,20 @@ def without_stranded(attempt: Attempt) -> PassState:
     return state
 
 
-def successors_first(state: PassState, service_ids: list[ServiceId]) -> list[ServiceId]:
-    """Move the services of replaced tasks to the front of this order.
+def for_successors(state: PassState, service_ids: list[ServiceId]) -> list[ServiceId]:
+    """Reorder the services so that those of replaced tasks come early.
 
-    Services for which others make way go with them, or a successor could take what is kept free.
+    Services for which others make way come early too, so that no successor takes their resources.
+    The exception are those that depend on a replaced task, since they may fill the pass.
     """
     view = state.view
-    replaced = {view.tasks[task_id].service_id for task_id in state.replaced}
-    early = replaced | {
-        service_id
-        for service_id in services_promised(view)
-        if not any(one.id in replaced for one in anchors_of(view, view.services[service_id]))
-    }
+    dependents = dependents_of(view, {view.tasks[one].service_name for one in state.replaced})
+    early = _services_of(state, state.replaced) | (services_promised(view) - dependents)
     return sorted(service_ids, key=lambda service_id: service_id not in early)
+
+
+def _services_of(state: PassState, task_ids: Set[TaskId]) -> set[ServiceId]:
+    return {state.view.tasks[task_id].service_id for task_id in task_ids}
 
 
 def _without_nodes(state: PassState) -> set[ServiceId]:

@@ -4,7 +4,7 @@ from collections.abc import Callable, Set
 
 from attrs import frozen
 
-from meshswarm.control.attempts import successors_first, without_stranded
+from meshswarm.control.attempts import for_successors, without_stranded
 from meshswarm.control.jobs.fires import fire_jobs
 from meshswarm.control.networks import keep_networks
 from meshswarm.control.nodes.ailments import judge_ailments
@@ -80,9 +80,9 @@ def decide(
         kept.loads.note_changes(view, dirty)
     suspects: dict[PassState, tuple[NodeId, ...]] = {}
 
-    def attempt(replaceable: Set[TaskId] | None, spared: Set[ServiceId], wait: bool) -> PassState:
+    def attempt(replaceable: Set[TaskId] | None, spared: Set[ServiceId], first: bool) -> PassState:
         one = PassState(view, now_ms, kept=kept, most=most, replaceable=replaceable, spared=spared)
-        one.followers_wait = wait
+        one.successors_first = first
         suspects[one] = _run_steps(one, dirty, liveness, policy)
         return one
 
@@ -127,7 +127,7 @@ def _run_steps(
     if any(map(decides_place_of_data, state.commands)):
         state.end()
     visited = services_to_visit(state.view, changed)
-    _each(_settle, state, successors_first(state, visited) if state.followers_wait else visited)
+    _each(_settle, state, for_successors(state, visited) if state.successors_first else visited)
     visited = _settle_by_rank(state, visited)
     revisit_replaced(state)
     if state.commands:  # new tasks that fit only a sick node leave it as soon as they can

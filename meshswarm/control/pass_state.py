@@ -62,8 +62,8 @@ class PassState:
 
     leads_since_ms = -ALWAYS_MS
     """When this manager became the leader. `decide` sets it."""
-    followers_wait = False
-    """Whether the followers of replaced tasks wait until the successors are placed (`attempts`)."""
+    successors_first = False
+    """Whether to place successors before handling what depends on the replaced tasks."""
 
     def __init__(
         self,

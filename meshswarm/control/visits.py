@@ -15,7 +15,7 @@ from meshswarm.store.view import Key, Table, View
 
 
 def services_to_visit(view: View, changed: frozenset[Key] | None) -> list[ServiceId]:
-    """Return the services that a change may concern, by priority, then id.
+    """Return the services that a change may concern, in the order of `in_turn`.
 
     `changed` None means all services, removed ones too. Services for which other tasks make way are
     always included: otherwise a less important task could take the freed resources.
@@ -29,8 +29,19 @@ def services_to_visit(view: View, changed: frozenset[Key] | None) -> list[Servic
 
 
 def in_turn(view: View, service_ids: Iterable[ServiceId]) -> list[ServiceId]:
-    """Sort services by priority, the highest first, then by id."""
-    return sorted(service_ids, key=lambda service_id: (-_priority(view, service_id), service_id))
+    """Sort services by priority, the highest first, then followers before others, then by id.
+
+    An earlier pass may have chosen an anchor's node for its followers' needs. Other services must
+    not take those resources.
+    """
+
+    def turn(service_id: ServiceId) -> tuple[int, bool, ServiceId]:
+        service = view.services.get(service_id)
+        if service is None:
+            return 0, True, service_id
+        return -service.spec.priority, service.spec.task.anchor_service is None, service_id
+
+    return sorted(service_ids, key=turn)
 
 
 def _services_touched(view: View, changed: frozenset[Key]) -> set[ServiceId]:
@@ -122,11 +133,6 @@ def _company_of(view: View, service_id: ServiceId) -> set[str]:
     spec = with_followers(view, service.spec.name, service.spec.task)
     rules = spec.placement.affinities
     return {rule.service for rule in rules if rule.is_required and not rule.is_apart}
-
-
-def _priority(view: View, service_id: ServiceId) -> int:
-    service = view.services.get(service_id)
-    return service.spec.priority if service else 0
 
 
 def services_promised(view: View) -> set[ServiceId]:

@@ -9,11 +9,12 @@ from meshswarm.control.decide import decide
 from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
 from meshswarm.control.pass_cache import Kept
 from meshswarm.control.pass_state import MAX_COMMANDS
+from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.node import Availability, NodeState
 from meshswarm.model.resources import Resources
 from meshswarm.model.rollout import UpdatePolicy
 from meshswarm.model.service import Mode, RuntimeKind
-from meshswarm.model.task import TaskState
+from meshswarm.model.task import Health, TaskState
 from meshswarm.store.commands import PutService
 from meshswarm.store.view import Table
 from tests.control.volumes.test_transfers import World
@@ -22,6 +23,15 @@ from tests.support.deciding import carried_out, decided
 
 N1 = node("n1", cpus=1_000)
 ONE_CPU = Resources(nano_cpus=10**9)
+FEW = 20
+"""The length of a pass in tests that need as many services."""
+CONTAINER = {"runtime": RuntimeKind.DOCKER, "image": "app", "command": ()}
+
+
+def _follower(name, **changes):
+    """A service that shares the network of `db`, as a Compose file declares it."""
+    after = (Dependency(service="db", condition=Condition.STARTED),)
+    return service(name, network_service="db", depends_on=after, **CONTAINER, **changes)
 
 
 def _settled(source, web, others=(), *, room, is_silent=False):
@@ -97,9 +107,8 @@ def test_a_dead_node_that_a_repeated_pass_did_not_reach_is_visited_by_the_next()
 
 
 def test_tasks_whose_followers_would_fill_the_pass_move_as_far_as_they_fit():
-    container = {"runtime": RuntimeKind.DOCKER, "image": "app", "command": (), "replicas": 260}
-    db = service("db", reservations=ONE_CPU, **container)
-    follower = service("agent", network_service="db", **container)
+    db = service("db", reservations=ONE_CPU, replicas=260, **CONTAINER)
+    follower = _follower("agent", replicas=260)
     anchors = [task(db, slot + 1, N1) for slot in range(260)]
     beside = [evolve(task(follower, one.slot, N1), network_task=one.id) for one in anchors]
     world = World()
@@ -124,16 +133,16 @@ def test_a_global_service_on_many_nodes_is_updated_all_at_once():
 @pytest.mark.parametrize(("cpus", "moved"), [(0.5, 0), (1, 1), (2, 2)])
 def test_a_task_whose_followers_alone_overfill_a_pass_moves_only_if_it_fits(cpus, moved):
     """`cache` competes with `db` for the other node."""
-    container = {"runtime": RuntimeKind.DOCKER, "image": "app", "command": (), "priority": 1}
-    cache, db = (service(name, reservations=ONE_CPU, **container) for name in ("cache", "db"))
-    agents = [service(f"a{i}", network_service="db", **container) for i in range(MAX_COMMANDS)]
+    needs = {"reservations": ONE_CPU, "priority": 1, **CONTAINER}
+    cache, db = service("cache", **needs), service("db", **needs)
+    agents = [_follower(f"a{i}", priority=1) for i in range(FEW)]
     anchor, rival = task(db, 1, N1, id="b"), task(cache, 1, N1, id="c")
     beside = [evolve(task(one, 1, N1), network_task=anchor.id) for one in agents]
     nodes = [N1, node("n2", cpus=cpus), node("n3", cpus=0.5)]
     world = World()
     services = [cache, db, *agents, service("low", replicas=0)]
     world.view = view(nodes, services, [anchor, rival, *beside])
-    world.silent = {"n1": 900_000}
+    world.silent, world.most = {"n1": 900_000}, FEW
     world.settle()
     live = [one for one in world.view.tasks.values() if one.is_live]
     place = {one.service_id: one.node_id for one in live}
@@ -144,13 +153,38 @@ def test_a_task_whose_followers_alone_overfill_a_pass_moves_only_if_it_fits(cpus
 @pytest.mark.parametrize("anchor_id", ["a-first", "z-last"])
 def test_a_task_whose_followers_overfill_a_pass_gets_its_successor_in_that_pass(anchor_id):
     """Otherwise a command between two passes could take the successor's room."""
-    container = {"runtime": RuntimeKind.DOCKER, "image": "app", "command": ()}
-    dead, db = evolve(N1, state=NodeState.DOWN), service("db", reservations=ONE_CPU, **container)
-    agents = [service(f"a{i}", network_service="db", **container) for i in range(MAX_COMMANDS)]
+    dead, db = evolve(N1, state=NodeState.DOWN), service("db", reservations=ONE_CPU, **CONTAINER)
+    agents = [_follower(f"a{i}") for i in range(FEW)]
     anchor = task(db, 1, dead, id=anchor_id)
     beside = [evolve(task(one, 1, dead), network_task=anchor.id) for one in agents]
     before = view([dead, node("n2", cpus=1)], [db, *agents], [anchor, *beside])
-    decision = decided(before, silent={"n1": 900_000})
+    decision = decided(before, silent={"n1": 900_000}, most=FEW)
     live = (one for one in carried_out(before, decision).tasks.values() if one.is_live)
     assert ["id-n2"] == [one.node_id for one in live if one.service_id == db.id]
-    assert len(decision.commands) <= MAX_COMMANDS
+    assert len(decision.commands) <= FEW
+
+
+def test_a_task_gets_its_successor_before_the_services_that_its_loss_lets_start():
+    dead, db = evolve(N1, state=NodeState.DOWN), service("db", reservations=ONE_CPU)
+    after = (Dependency(service="db", condition=Condition.HEALTHY, is_required=False),)
+    agents = [service(f"a{i}", mode=Mode.GLOBAL, priority=1, depends_on=after) for i in range(10)]
+    nodes = [node(f"x{number}", cpus=1) for number in range(MAX_COMMANDS // 10)]
+    before = view([dead, *nodes], [db, *agents], [task(db, 1, dead, health=Health.STARTING)])
+    tasks = carried_out(before, decided(before, silent={"n1": 900_000})).tasks_of(db.id)
+    (successor,) = (one for one in tasks if one.is_live)
+    assert successor.node_id in {one.id for one in nodes}
+
+
+def test_a_follower_gets_the_resources_that_its_anchor_was_placed_for():
+    """`cache` comes between the pass that places `db` and the pass that places `exporter`."""
+    dead, db = evolve(N1, state=NodeState.DOWN), service("db", **CONTAINER)
+    exporter, large = _follower("exporter", reservations=ONE_CPU), service("deploy", replicas=600)
+    cache = service("cache", reservations=ONE_CPU, replicas=0)
+    anchor = task(db, 1, dead)
+    beside = evolve(task(exporter, 1, dead), network_task=anchor.id)
+    world = World()
+    before = view([dead, node("n2", cpus=1)], [cache, db, exporter, large], [anchor, beside])
+    world.silent = {"n1": 900_000}
+    world.view = carried_out(before, decided(before, silent=world.silent))
+    assert "" == world.do(PutService(spec=evolve(cache.spec, replicas=1)))
+    assert ["id-n2"] == [one.node_id for one in world.view.tasks_of(exporter.id) if one.is_live]

@@ -5,6 +5,7 @@ from typing import TypeVar
 
 from meshswarm.control.decide import Decision, decide
 from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
+from meshswarm.control.pass_state import MAX_COMMANDS
 from meshswarm.store.commands import Batch, Simple
 from meshswarm.store.view import Key, View
 from tests.support.builders import NOW_MS, commit
@@ -20,6 +21,7 @@ def decided(
     silent: Mapping[str, int] | None = None,
     doubted: Set[str] = frozenset(),
     leading_ms: int = 1_000_000,
+    most: int = MAX_COMMANDS,
 ) -> Decision:
     """What a pass decides; nodes were heard this instant, but the `silent` ones (in ms)."""
     ages = {node.id: (silent or {}).get(node.name, 0) for node in view.nodes.values()}
@@ -29,7 +31,7 @@ def decided(
         doubted=frozenset(node.id for node in view.nodes.values() if node.name in doubted),
         leading_ms=leading_ms,
     )
-    return decide(view, dirty, liveness, LivenessPolicy(), now_ms)
+    return decide(view, dirty, liveness, LivenessPolicy(), now_ms, most=most)
 
 
 def carried_out(view: View, decision: Decision, *, now_ms: int | None = None) -> View:

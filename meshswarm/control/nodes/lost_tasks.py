@@ -4,8 +4,8 @@
 up only once that agent must have stopped it. So at most one task of its slot runs, as long as the
 agent works.
 
-*Invariant:* a task is given up only together with a successor that has a node. If no other node
-takes the task, it stays as it is, and continues if its node returns.
+*Invariant:* a task is given up only together with a successor that has a node, or for which others
+make way. Otherwise the task stays as it is, and continues if its node returns.
 """
 
 from collections.abc import Mapping, Set
@@ -42,7 +42,7 @@ def give_up_tasks(
         for task in state.view.tasks_on(node.id):
             if task.status.state.is_terminal or _stays(state.view, task):
                 continue
-            if state.followers_wait and task.network_task in state.replaced:
+            if state.successors_first and task.network_task in state.replaced:
                 continue
             left_ms = _left_ms(state.view, node, task, silent_ms.get(node.id, 0), liveness, policy)
             if left_ms > 0:

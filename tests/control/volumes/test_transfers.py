@@ -7,6 +7,7 @@ from attrs import evolve
 
 from meshswarm.cluster.agents.node_method import NodeCall
 from meshswarm.control.explain.why import why
+from meshswarm.control.pass_state import MAX_COMMANDS
 from meshswarm.control.volumes.transfers import STALL_MS
 from meshswarm.errors import Conflict, Denied, Invalid, NotFound
 from meshswarm.features.volume_transfers.decide import holder_of, is_due, plan_move
@@ -37,6 +38,8 @@ MOVE = BeginTransfer(id="m", kind=TransferKind.MOVE, names=("data",), source=N1.
 class World:
     """Services that run on n1, with controllers and agents that act at once."""
 
+    most = MAX_COMMANDS
+
     def __init__(self, *services: Service, source: Node = N1, nodes: tuple[Node, ...] = (N2, N3)):
         services = services or (database(),)
         tasks = [task(one, 0 if one.spec.mode.is_global else 1, N1) for one in services]
@@ -52,7 +55,7 @@ class World:
     def settle(self) -> None:
         for _ in range(5):
             self.now_ms += 1
-            decision = decided(self.view, now_ms=self.now_ms, silent=self.silent)
+            decision = decided(self.view, now_ms=self.now_ms, silent=self.silent, most=self.most)
             assert () == decision.refused
             rows = carried_out(self.view, decision, now_ms=self.now_ms)
             agents = Transaction(rows, rows.index, rows.term, self.now_ms)
