@@ -29,17 +29,18 @@ def services_to_visit(view: View, changed: frozenset[Key] | None) -> list[Servic
 
 
 def in_turn(view: View, service_ids: Iterable[ServiceId]) -> list[ServiceId]:
-    """Sort services by priority, the highest first, then followers before others, then by id.
+    """Sort services by priority, the highest first, then by id.
 
-    An earlier pass may have chosen an anchor's node for its followers' needs. Other services must
-    not take those resources.
+    Followers and services with a standby lead their priority. An earlier pass may have chosen the
+    node of the anchor or of the data for their needs, so others must not take those resources.
     """
 
     def turn(service_id: ServiceId) -> tuple[int, bool, ServiceId]:
         service = view.services.get(service_id)
         if service is None:
             return 0, True, service_id
-        return -service.spec.priority, service.spec.task.anchor_service is None, service_id
+        spec = service.spec
+        return -spec.priority, spec.task.anchor_service is None and spec.standby is None, service_id
 
     return sorted(service_ids, key=turn)
 

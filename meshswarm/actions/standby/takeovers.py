@@ -34,6 +34,7 @@ from meshswarm.store.lookups.standby import (
     way_back_of,
 )
 from meshswarm.store.lookups.standby_prospects import doubt_of_fence, prospect_of
+from meshswarm.store.lookups.standby_room import lack_of_room
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
 from meshswarm.store.lookups.volumes import refuse_slot
 from meshswarm.store.topics.standby import AcceptLoss, MoveSet, ReturnSet, SeizeSet
@@ -172,7 +173,7 @@ def _check_move(view: View, row: VolumeSet, target: Node, *, force: bool) -> Non
     if target.id == row.owner:
         hint = f"meshswarm volume move {row.names[0]} --cancel"
         raise Conflict(f"{row.title} is being moved away from {target.name}", hint=hint)
-    if against := why_unfit(target, members_of(view, row)):
+    if against := why_unfit(target, members_of(view, row)) or lack_of_room(view, row, target.id):
         raise Conflict(f"{cannot}: {against}")
     if row.policy.streams and target.id != row.stream.sync:
         _check_streaming(view, row, target, cannot)

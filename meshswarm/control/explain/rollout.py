@@ -187,6 +187,8 @@ def _next(state: PassState, service: Service, rollout: Rollout, standing: Standi
         name_of(state.view, one) for one in nodes if one and is_lost(state.view, one)
     ):
         return f"it watches the slots that it can see; no news comes from {', '.join(lost)}"
+    if None in nodes:
+        return "it watches only the slots that have a node"
     if rollout.awaits_answers:
         return "it waits for good answers to requests from the new tasks"
     monitor_s = policy_of(state.view, service).monitor_s

@@ -45,7 +45,8 @@ from meshswarm.model.standby import (
 from meshswarm.model.standby_messages import CopyStatus, Statuses
 from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
 from meshswarm.store.lookups.standby import can_start_sets, sets_by_volume, sorted_sets
-from meshswarm.store.lookups.standby_prospects import doubt_of_fence, prospect_of
+from meshswarm.store.lookups.standby_prospects import doubt_of_fence, prospect_of, without_room
+from meshswarm.store.lookups.standby_room import lack_on_all
 from meshswarm.store.lookups.streams import can_keep
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
 from meshswarm.store.lookups.volumes import owner_of, places_of
@@ -171,6 +172,8 @@ def weaknesses(view: View, row: VolumeSet) -> Iterator[str]:
             f"after a power cut, the takeover of {row.title} may wait for you: a silent host can "
             f"have served for {seconds(LEASE_S)}; set `max_loss` to {seconds(LEAST_LOSS_S)} or more"
         )
+    if lack := lack_on_all(view, row, [one.node_id for one in takers_of(view, row)]):
+        yield f"no standby could start the tasks with {row.title}, since {lack}"
     managers = [one for one in view.sorted_nodes() if one.role is NodeRole.MANAGER]
     # Without a majority, the owner of a streamed set cannot stop waiting for its standby.
     if len(managers) < 3 and (row.policy.streams or all(one.id != row.owner for one in managers)):
@@ -213,6 +216,9 @@ def under_way(view: View, row: VolumeSet, takeover: Takeover) -> SetFinding:
         return SetFinding(volume, text, command, AlertKind.STANDBY_BEHIND, takeover.began_ms)
     said, best = f"{row.title} is on {owner}, which is down", best_offer(view, row)
     waits = AlertKind.TAKEOVER_WAITS
+    if crowded := without_room(view, row):
+        text = f"{said}, and {crowded.text}"
+        return SetFinding(volume, text, crowded.command, waits, takeover.began_ms)
     doubt = doubt_of_fence(view, row)
     if best and not (takeover.is_accepted or doubt) and not is_bearable(row, best[1]):
         limit = (
@@ -240,7 +246,7 @@ def if_silent(view: View, row: VolumeSet) -> str:
     """Return the future of a task whose set is on a silent node."""
     if is_deputised(view, row):
         return "it keeps running while its node is stopped"
-    if is_lost(view, row.owner):
+    if is_lost(view, row.owner) or without_room(view, row):
         return str(prospect_of(view, row))
     if row.policy.streams and not _has_sync(view, row):
         return f"it waits for that node, because no copy of {row.title} that is up is synchronous"

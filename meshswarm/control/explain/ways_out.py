@@ -19,7 +19,7 @@ from meshswarm.model.standby import CopyState
 from meshswarm.store.handlers.restored import GONE
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.standby import set_among
-from meshswarm.store.lookups.standby_prospects import doubt_of_fence, prospect_of
+from meshswarm.store.lookups.standby_prospects import doubt_of_fence, prospect_of, without_room
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 
@@ -54,6 +54,8 @@ def ways_out(view: View, outage: Outage) -> list[Way]:
     forget = forget_command(view, outage.data, (outage.node_id,))
     row = set_among(view, outage.data, (outage.node_id,)) if is_lost(view, outage.node_id) else None
     if row is not None:
+        if crowded := without_room(view, row):
+            return [*ways, Way("wait", "make room for it on its standby", command=crowded.command)]
         if best := best_offer(view, row):  # a backup or an empty start is refused beside a copy
             volume, harm = min(row.volumes), f"it loses {lack_of(row, best[1])}"
             if doubt := doubt_of_fence(view, row):

@@ -21,6 +21,7 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.rollouts.turns import began_ms
 from meshswarm.control.scheduling.beside import next_beside
 from meshswarm.control.scheduling.filters import refusals
+from meshswarm.control.scheduling.followers import tasks_beside, with_followers
 from meshswarm.control.scheduling.loads import load_of
 from meshswarm.control.scheduling.low_disks import tell_low_disks
 from meshswarm.control.scheduling.max_skew import Skew, skew_of
@@ -368,6 +369,7 @@ def _refusals(view: View, service: Service, slot: Slot) -> dict[str, tuple[str, 
         node = view.nodes[slot.node_id]
         return {node.name: _against(view, service, slot, spec, node, None)}
     home = home_of(PassState(view, view.clock_ms), service, slot.number, spec)
+    spec = with_followers(view, service.spec.name, spec)
     if home is not None and home.transfer:
         return {}
     if home is not None and home.is_firm:
@@ -401,7 +403,8 @@ def _against(
     view: View, service: Service, slot: Slot, spec: TaskSpec, node: Node, skew: Skew | None
 ) -> tuple[str, ...]:
     """Return every reason why the node may not take the slot's task."""
-    load = load_of(view, node.id, without=[task.id for task in slot.stopping])
+    own = {task.id for task in slot.tasks}.union(tasks_beside(view, service.spec.name, slot.number))
+    load = load_of(view, node.id, without=own)
     found = [*refusals(node, spec, load, service.spec.name)]
     if skew is not None and (ahead := skew.against(node)) is not None:
         found.append(ahead)

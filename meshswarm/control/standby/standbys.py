@@ -22,6 +22,7 @@ from meshswarm.store.lookups.standby import (
     members_of,
     sorted_sets,
 )
+from meshswarm.store.lookups.standby_room import lack_of_room, needs_room
 from meshswarm.store.lookups.streams import streamed, why_no_sets
 from meshswarm.store.topics.standby import GuideStream, SetStandbys
 from meshswarm.store.view import View
@@ -56,6 +57,8 @@ def choose_standbys(state: PassState) -> None:
             if chosen != before or not all(one in nodes for one in row.dropped):
                 copies.update(chosen - before)
                 state.do(SetStandbys(id=row.id, node_ids=tuple(sorted(chosen))))
+        if state.commands and needs_room(state.view, row):
+            state.wake(state.now_ms)  # a takeover may wait for the room that this pass has freed
         if row.policy.streams and row.id in state.view.volume_sets:
             _guide(state, state.view.volume_sets[row.id], heir)
 
@@ -122,10 +125,12 @@ def _chosen(
         left = [node for node in left if row.standby(node.id)]
     managers = {node.id for node in view.nodes.values() if node.role is NodeRole.MANAGER}
     vital = managers if len(managers) < 3 else set()
+    crowded = {node.id for node in left if lack_of_room(view, row, node.id)}
     best: list[Node] = []
     while left and len(best) < row.policy.copies:
         zones = {node.labels.get(ZONE_LABEL) for node in (view.nodes[row.owner], *best)}
-        best.append(min(left, key=lambda node: _rank(row, node, zones, vital, copies)))
+        roomy = [node for node in left if node.id not in crowded]
+        best.append(min(roomy or left, key=lambda node: _rank(row, node, zones, vital, copies)))
         left.remove(best[-1])
     chosen = {node.id for node in best} | ({row.moves_to} & {node.id for node in able})
     present = [one for one in row.standbys if one.node_id in view.nodes]

@@ -13,13 +13,14 @@ from attrs import evolve
 from meshswarm.control.nodes.liveness import FENCE_SLACK_MS, Liveness, LivenessPolicy
 from meshswarm.control.nodes.lost_tasks import CLOCKS_APART
 from meshswarm.control.pass_state import PassState
+from meshswarm.control.scheduling.loads import more_of
 from meshswarm.control.standby.leaving import cause_to_leave, close_way_back, is_unsuited, users_of
 from meshswarm.control.standby.shapes import stop_tasks
 from meshswarm.control.standby.standbys import ANSWERING, can_own, is_open
 from meshswarm.control.standby.wanted import wishes_in
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import span
-from meshswarm.ids import NodeId
+from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import SICK, Availability, Node
 from meshswarm.model.standby import (
@@ -33,6 +34,8 @@ from meshswarm.model.standby import (
 )
 from meshswarm.store.handlers.standby.takeovers import UNHEARD_MS
 from meshswarm.store.lookups.standby import can_start_sets, gives_no_snapshot, members_of
+from meshswarm.store.lookups.standby_prospects import prospect_of, without_room
+from meshswarm.store.lookups.standby_room import lack_of_room, needs_room
 from meshswarm.store.lookups.streams import archived_by_ms
 from meshswarm.store.lookups.volume_transfers import (
     is_being_restored,
@@ -107,6 +110,21 @@ def drive_takeovers(
             else:
                 _hand_over(state, row, row.takeover)
         close_way_back(state, row)
+        if row.takeover is not None and needs_room(state.view, row):
+            _keep_room(state, row, row.takeover)
+
+
+def _keep_room(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
+    """Keep other tasks off the resources that the set's tasks will need on their next node."""
+    view = state.view
+    takers = (one.node_id for one in takers_of(view, row))
+    target = takeover.target or next((x for x in takers if not lack_of_room(view, row, x)), None)
+    waits_for_user = takeover.target is None and bool(prospect_of(view, row).command)
+    if target is None or waits_for_user:
+        return
+    for spec in members_of(view, row):
+        if not spec.mode.is_job:
+            state.hold(target, TaskId(f"{row.id}/{spec.name}"), more_of(spec.task, spec.name))
 
 
 # --- a lost owner -------------------------------------------------------------------------------
@@ -166,7 +184,7 @@ def _unheard_ms(view: View, row: VolumeSet, policy: LivenessPolicy) -> int:
 
 
 def _switch_to_best(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
-    if (best := best_offer(state.view, row)) is None:
+    if (best := best_offer(state.view, row)) is None or without_room(state.view, row):
         return
     is_awaited, until_ms = _is_awaited(state.view, row), takeover.began_ms + OFFERS_MS
     if is_awaited and takeover.is_accepted and state.now_ms < until_ms:
@@ -182,6 +200,7 @@ def best_offer(view: View, row: VolumeSet) -> tuple[NodeId, Offer] | None:
 
     def worth(node_id: NodeId, offer: Offer) -> tuple[object, ...]:
         has_room = not view.nodes[node_id].description.low_volume_pool
+        has_room &= not lack_of_room(view, row, node_id)
         return order_of(offer.snapshot)[:2], is_bearable(row, offer), has_room, node_id
 
     offers = [(one.node_id, one.offer) for one in row.standbys if one.offer is not None]
@@ -271,6 +290,9 @@ def _plan(state: PassState, row: VolumeSet) -> None:
     if row.moves_to is not None and not can_start_sets(view, row.moves_to):
         state.do(CancelTakeover(id=row.id, takeover=0, message=_dropped_out(view, row.moves_to)))
         return
+    if row.moves_to is not None and (lack := lack_of_room(view, row, row.moves_to)):
+        state.do(CancelTakeover(id=row.id, takeover=0, message=lack))
+        return
     sick_ms = max((one.at_ms for one in owner.events if one.event == SICK), default=0)
     if owner.suffers(AilmentKind.STOPPING) and state.now_ms < sick_ms + TOGETHER_MS:
         state.wake(sick_ms + TOGETHER_MS)
@@ -300,6 +322,8 @@ def _cannot_serve(view: View, row: VolumeSet) -> bool:
 
 def _takes_set(view: View, row: VolumeSet, node: Node) -> bool:
     """Return whether the set may move to the node. A drained one is better than an outage."""
+    if lack_of_room(view, row, node.id):
+        return False
     is_needed = _cannot_serve(view, row)
     return is_open(evolve(node, availability=Availability.ACTIVE) if is_needed else node)
 

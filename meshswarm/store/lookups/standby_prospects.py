@@ -8,6 +8,7 @@ from meshswarm.errors import Conflict
 from meshswarm.formats.wording import count, listed
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability
+from meshswarm.model.rollout import RolloutPhase
 from meshswarm.model.standby import CopyState, VolumeSet
 from meshswarm.store.lookups.standby import (
     can_start_sets,
@@ -16,6 +17,7 @@ from meshswarm.store.lookups.standby import (
     sets_by_volume,
     sorted_sets,
 )
+from meshswarm.store.lookups.standby_room import lack_on_all, moving_with
 from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
@@ -44,6 +46,8 @@ def prospect_of(view: View, row: VolumeSet) -> Prospect:
         return Prospect("its standby takes no tasks", f"meshswarm node activate {nodes[0].name}")
     if all(view.nodes[one].is_sick_for_sets for one in active):
         return Prospect(f"its standby on {_names(view, active)} is sick; see", "meshswarm doctor")
+    if crowded := without_room(view, row):
+        return crowded
     if row.failure:
         again = f"meshswarm volume move {min(row.volumes)} --to {name_of(view, active[0])}"
         return Prospect(f"the last move failed ({row.failure}); to try again", again)
@@ -64,6 +68,8 @@ def _without_owner(view: View, row: VolumeSet) -> Prospect:
     if not any(can_start_sets(view, one) for one in whole):
         text = f"it waits for the copy on {_names(view, whole)}, which is sick; see"
         return Prospect(text, "meshswarm doctor")
+    if crowded := without_room(view, row):
+        return crowded
     if doubt := doubt_of_fence(view, row):
         return Prospect(
             f"{doubt}, and then let the standby take over", f"meshswarm volume takeover {volume}"
@@ -75,6 +81,20 @@ def _without_owner(view: View, row: VolumeSet) -> Prospect:
         text = f"the copy may lack {lack}; to accept that"
         return Prospect(text, f"meshswarm volume takeover {volume}")
     return Prospect(f"the standby on {_names(view, whole)} takes over")
+
+
+def without_room(view: View, row: VolumeSet) -> Prospect | None:
+    """Return what helps if the set waits because its tasks fit on no standby; else None."""
+    copies = _whole_copies(view, row) if row.takeover else [one.node_id for one in row.standbys]
+    nodes = sorted(one for one in copies if can_start_sets(view, one))
+    if (row.takeover and row.takeover.is_accepted) or not (lack := lack_on_all(view, row, nodes)):
+        return None
+    text = f"its standby cannot start the tasks, since {lack}"
+    for service in moving_with(view, row):
+        if (rollout := view.rollouts.get(service.id)) and rollout.phase is RolloutPhase.UPDATING:
+            command = f"meshswarm rollback {service.spec.name}"
+            return Prospect(f"{text}; make room there, or undo the release", command)
+    return Prospect(f"{text}; see", f"meshswarm node ps {name_of(view, nodes[0])}")
 
 
 def doubt_of_fence(view: View, row: VolumeSet) -> str:

@@ -3,9 +3,11 @@
 from attrs import evolve
 
 from meshswarm.control.explain.why import why
+from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.network import Port
 from meshswarm.model.node import NodeState
 from meshswarm.model.placement import Placement
+from meshswarm.model.resources import Resources
 from meshswarm.model.rollout import Rollout, RolloutPhase, UpdateOrder, UpdatePolicy
 from meshswarm.model.service import (
     Comparison,
@@ -13,6 +15,7 @@ from meshswarm.model.service import (
     Mode,
     RestartCondition,
     RestartPolicy,
+    RuntimeKind,
     Service,
 )
 from meshswarm.model.task import DesiredState, Health, Reason, TaskState
@@ -230,3 +233,14 @@ def test_what_has_completed_needs_nothing() -> None:
         "1 of 2 tasks of web completed",
         "1 of 2 tasks of web run and are healthy",
     )
+
+
+def test_each_node_is_judged_with_what_followers_reserve_and_without_the_slot_s_own_tasks():
+    container = {"runtime": RuntimeKind.DOCKER, "image": "app"}
+    vpn, after = service("vpn", **container), Dependency(service="vpn", condition=Condition.STARTED)
+    needs = {"reservations": Resources(nano_cpus=3 * 10**9), "depends_on": (after,)}
+    app = service("app", network_service="vpn", **needs, **container)
+    anchor = task(vpn, 1, DOWN)
+    rows = [anchor, evolve(task(app, 1, DOWN), network_task=anchor.id)]
+    (slot,) = why(view([node("n1", cpus=2), DOWN], [vpn, app], rows), vpn, NOW_MS).slots
+    assert {"n1": ("has fewer than 3 CPUs unreserved",), "n3": ("is down",)} == slot.refusals
