@@ -63,7 +63,7 @@ def for_successors(state: PassState, service_ids: list[ServiceId]) -> list[Servi
     """Reorder the services so that those of replaced tasks come early.
 
     Services for which others make way come early too, so that no successor takes their resources.
-    The exception are those that depend on a replaced task, since they may fill the pass.
+    But those that depend on a replaced task do not, since they may fill the pass.
     """
     view = state.view
     dependents = dependents_of(view, {view.tasks[one].service_name for one in state.replaced})

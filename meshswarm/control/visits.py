@@ -31,8 +31,8 @@ def services_to_visit(view: View, changed: frozenset[Key] | None) -> list[Servic
 def in_turn(view: View, service_ids: Iterable[ServiceId]) -> list[ServiceId]:
     """Sort services by priority, the highest first, then by id.
 
-    Followers and services with a standby lead their priority. An earlier pass may have chosen the
-    node of the anchor or of the data for their needs, so others must not take those resources.
+    Within a priority, followers and services with a standby come first. An earlier pass may have
+    chosen a node for their needs, so others must not take those resources.
     """
 
     def turn(service_id: ServiceId) -> tuple[int, bool, ServiceId]:

@@ -188,7 +188,7 @@ def _next(state: PassState, service: Service, rollout: Rollout, standing: Standi
     ):
         return f"it watches the slots that it can see; no news comes from {', '.join(lost)}"
     if None in nodes:
-        return "it watches only the slots that have a node"
+        return "a slot still waits for a node; the rollout watches the others"
     if rollout.awaits_answers:
         return "it waits for good answers to requests from the new tasks"
     monitor_s = policy_of(state.view, service).monitor_s

@@ -46,7 +46,7 @@ from meshswarm.model.standby_messages import CopyStatus, Statuses
 from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
 from meshswarm.store.lookups.standby import can_start_sets, sets_by_volume, sorted_sets
 from meshswarm.store.lookups.standby_prospects import doubt_of_fence, prospect_of, without_room
-from meshswarm.store.lookups.standby_room import lack_on_all
+from meshswarm.store.lookups.standby_room import lack_everywhere
 from meshswarm.store.lookups.streams import can_keep
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
 from meshswarm.store.lookups.volumes import owner_of, places_of
@@ -157,7 +157,9 @@ def _of_sick_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:
     if not owner.is_sick_for_sets or owner.suffers(AilmentKind.STOPPING):
         return
     said = f"{row.title} is still on {owner.name}, although {owner.sickness}"
-    if takers := _takers(view, row):
+    if crowded := without_room(view, row):
+        yield SetFinding(volume, f"{said}; {crowded.text}", crowded.command)
+    elif takers := _takers(view, row):
         risk = "" if row.stream.sync else ", but may lack writes"
         text = f"{said}; the copy on {takers} can take over{risk}"
         yield SetFinding(volume, text, f"meshswarm volume takeover {volume}")
@@ -172,8 +174,8 @@ def weaknesses(view: View, row: VolumeSet) -> Iterator[str]:
             f"after a power cut, the takeover of {row.title} may wait for you: a silent host can "
             f"have served for {seconds(LEASE_S)}; set `max_loss` to {seconds(LEAST_LOSS_S)} or more"
         )
-    if lack := lack_on_all(view, row, [one.node_id for one in takers_of(view, row)]):
-        yield f"no standby could start the tasks with {row.title}, since {lack}"
+    if lack := lack_everywhere(view, row, [one.node_id for one in takers_of(view, row)]):
+        yield f"the tasks with {row.title} fit on no standby, since {lack}"
     managers = [one for one in view.sorted_nodes() if one.role is NodeRole.MANAGER]
     # Without a majority, the owner of a streamed set cannot stop waiting for its standby.
     if len(managers) < 3 and (row.policy.streams or all(one.id != row.owner for one in managers)):

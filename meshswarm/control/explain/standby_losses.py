@@ -84,6 +84,9 @@ def loss_sentence(view: View, row: VolumeSet, now_ms: int) -> str:
     said = switched(view, row, last)
     if names := users_of(view, row):
         works = working_since_ms(view, row, now_ms) is not None
+        well = {one.service_name for one in view.tasks_on(row.owner) if one.is_healthy}
+        if not works and row.takeover is None:
+            names = [name for name in names if name not in well] or names
         is_cause = last is row.last_switch and not row.takeover and (works or row.way_back)
         verbs = ("works again", "work again") if works else ("is down", "are down")
         link = ":" if is_cause else f"; earlier, at {_time(last.at_ms)},"

@@ -55,7 +55,8 @@ def ways_out(view: View, outage: Outage) -> list[Way]:
     row = set_among(view, outage.data, (outage.node_id,)) if is_lost(view, outage.node_id) else None
     if row is not None:
         if crowded := without_room(view, row):
-            return [*ways, Way("wait", "make room for it on its standby", command=crowded.command)]
+            step = "make room on its standby, or reserve less"
+            return [*ways, Way("wait", step, "the standby then takes over", crowded.command)]
         if best := best_offer(view, row):  # a backup or an empty start is refused beside a copy
             volume, harm = min(row.volumes), f"it loses {lack_of(row, best[1])}"
             if doubt := doubt_of_fence(view, row):

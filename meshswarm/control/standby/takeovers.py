@@ -23,6 +23,7 @@ from meshswarm.formats.wording import span
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import SICK, Availability, Node
+from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.model.standby import (
     CopyState,
     Offer,
@@ -34,8 +35,14 @@ from meshswarm.model.standby import (
 )
 from meshswarm.store.handlers.standby.takeovers import UNHEARD_MS
 from meshswarm.store.lookups.standby import can_start_sets, gives_no_snapshot, members_of
-from meshswarm.store.lookups.standby_prospects import prospect_of, without_room
-from meshswarm.store.lookups.standby_room import lack_of_room, needs_room
+from meshswarm.store.lookups.standby_prospects import without_room
+from meshswarm.store.lookups.standby_room import (
+    NOTHING,
+    lack_for_all,
+    lack_of_room,
+    needs_of,
+    needs_room,
+)
 from meshswarm.store.lookups.streams import archived_by_ms
 from meshswarm.store.lookups.volume_transfers import (
     is_being_restored,
@@ -45,7 +52,7 @@ from meshswarm.store.lookups.volume_transfers import (
 )
 from meshswarm.store.topics.standby import BeginTakeover, CancelTakeover, NoteStopped, SwitchOwner
 from meshswarm.store.versions import WITH_AILMENTS, is_earlier, managers_know
-from meshswarm.store.view import View
+from meshswarm.store.view import Table, View
 
 STALL_MS = 120_000
 """How long a planned takeover may keep tasks stopped, beyond their grace period."""
@@ -115,16 +122,22 @@ def drive_takeovers(
 
 
 def _keep_room(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
-    """Keep other tasks off the resources that the set's tasks will need on their next node."""
-    view = state.view
-    takers = (one.node_id for one in takers_of(view, row))
-    target = takeover.target or next((x for x in takers if not lack_of_room(view, row, x)), None)
-    waits_for_user = takeover.target is None and bool(prospect_of(view, row).command)
-    if target is None or waits_for_user:
+    """Keep other tasks off the resources that the set's tasks will need on their next node.
+
+    This ends if the takeover stalls. It is skipped if more important tasks could want that room.
+    """
+    view, until_ms = state.view, takeover.began_ms + STALL_MS
+    nodes = [takeover.target] if takeover.target else [x.node_id for x in takers_of(view, row)]
+    target = next((x for x in nodes if x == row.owner or not lack_for_all(view, row, x)), None)
+    priority = max(spec.priority for spec in members_of(view, row))
+    above = (one.spec for one in view.services.values() if one.spec.priority > priority)
+    is_outranked = any(spec.task.reservations != NOTHING for spec in above)
+    if target is None or state.now_ms >= until_ms or is_outranked:
         return
-    for spec in members_of(view, row):
-        if not spec.mode.is_job:
-            state.hold(target, TaskId(f"{row.id}/{spec.name}"), more_of(spec.task, spec.name))
+    needs = TaskSpec(runtime=RuntimeKind.DOCKER, image=row.id, reservations=needs_of(view, row))
+    state.hold(target, TaskId(row.id), more_of(needs, row.id))
+    state.wake(until_ms)
+    state.revisit.add((Table.VOLUME_SETS, row.id))
 
 
 # --- a lost owner -------------------------------------------------------------------------------
@@ -321,8 +334,13 @@ def _cannot_serve(view: View, row: VolumeSet) -> bool:
 
 
 def _takes_set(view: View, row: VolumeSet, node: Node) -> bool:
-    """Return whether the set may move to the node. A drained one is better than an outage."""
-    if lack_of_room(view, row, node.id):
+    """Return whether the set may move to the node. A drained one is better than an outage.
+
+    If the owner is about to go off, a node without room is better than a loss of the last writes.
+    """
+    owner = view.nodes[row.owner]
+    goes_off = owner.is_shutting_down or owner.suffers(AilmentKind.STOPPING)
+    if lack_of_room(view, row, node.id) and (row.policy.streams or not goes_off):
         return False
     is_needed = _cannot_serve(view, row)
     return is_open(evolve(node, availability=Availability.ACTIVE) if is_needed else node)

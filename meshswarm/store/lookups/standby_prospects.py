@@ -8,7 +8,7 @@ from meshswarm.errors import Conflict
 from meshswarm.formats.wording import count, listed
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability
-from meshswarm.model.rollout import RolloutPhase
+from meshswarm.model.service import Service
 from meshswarm.model.standby import CopyState, VolumeSet
 from meshswarm.store.lookups.standby import (
     can_start_sets,
@@ -17,7 +17,7 @@ from meshswarm.store.lookups.standby import (
     sets_by_volume,
     sorted_sets,
 )
-from meshswarm.store.lookups.standby_room import lack_on_all, moving_with
+from meshswarm.store.lookups.standby_room import lack_everywhere, moving_with
 from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
@@ -87,14 +87,22 @@ def without_room(view: View, row: VolumeSet) -> Prospect | None:
     """Return what helps if the set waits because its tasks fit on no standby; else None."""
     copies = _whole_copies(view, row) if row.takeover else [one.node_id for one in row.standbys]
     nodes = sorted(one for one in copies if can_start_sets(view, one))
-    if (row.takeover and row.takeover.is_accepted) or not (lack := lack_on_all(view, row, nodes)):
+    lack = lack_everywhere(view, row, nodes)
+    if not lack or (row.takeover and row.takeover.is_accepted):
         return None
     text = f"its standby cannot start the tasks, since {lack}"
     for service in moving_with(view, row):
-        if (rollout := view.rollouts.get(service.id)) and rollout.phase is RolloutPhase.UPDATING:
+        if _has_grown(view, service):
             command = f"meshswarm rollback {service.spec.name}"
             return Prospect(f"{text}; make room there, or undo the release", command)
     return Prospect(f"{text}; see", f"meshswarm node ps {name_of(view, nodes[0])}")
+
+
+def _has_grown(view: View, service: Service) -> bool:
+    """Return whether a release reserves more than a task that it has not replaced yet."""
+    new = service.spec.task.reservations
+    olds = (view.spec_of(one).task.reservations for one in view.tasks_of(service.id) if one.is_live)
+    return any(new.nano_cpus > old.nano_cpus or new.memory_bytes > old.memory_bytes for old in olds)
 
 
 def doubt_of_fence(view: View, row: VolumeSet) -> str:

@@ -12,6 +12,7 @@ from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.node import Availability
 from meshswarm.model.resources import Resources
 from meshswarm.model.service import Comparison, Constraint, RuntimeKind
+from meshswarm.model.task import TaskState
 from meshswarm.store.commands import UpdateNode
 from meshswarm.store.topics.nodes import AnnounceShutdown
 from meshswarm.store.topics.standby import AcceptLoss, MoveSet
@@ -71,7 +72,7 @@ def test_a_node_with_room_gets_the_copy():
 def test_a_copy_without_room_stays_if_no_node_has_any_and_is_no_protection():
     world = _crowded(B, C)
     assert "b" == world.standbys()
-    assert [f"no standby could start the tasks with data, since {LACKS}"] == _found(world)
+    assert [f"the tasks with data fit on no standby, since {LACKS}"] == _found(world)
 
 
 def test_what_a_follower_reserves_counts():
@@ -86,10 +87,7 @@ def test_tasks_that_would_make_way_do_not_count():
     assert {"db.1": "b"} == world.running()
 
 
-@pytest.mark.parametrize(
-    "command",
-    [DRAIN, AnnounceShutdown(node_id=A.id, incarnation=1), symptoms_report(A, AilmentKind.LINK)],
-)
+@pytest.mark.parametrize("command", [DRAIN, symptoms_report(A, AilmentKind.LINK)])
 def test_tasks_are_not_stopped_for_a_standby_without_room(command):
     world = _crowded(B, C)
     world.do(command)
@@ -176,4 +174,39 @@ def test_other_tasks_of_the_owner_do_not_take_the_room_on_the_standby(is_lost):
 def test_a_release_without_a_node_is_not_called_healthy():
     world = _lost_in_a_release_that_fits_nowhere()
     world.do(AcceptLoss(id=world.row.id, takeover=world.row.takeovers))
-    assert "it watches only the slots that have a node" in said(world)
+    assert "a slot still waits for a node" in said(world)
+
+
+def test_a_shutdown_saves_the_last_writes_even_without_room():
+    world = _crowded(B, C)
+    world.do(AnnounceShutdown(node_id=A.id, incarnation=1))
+    world.take_last_snapshot()
+    world.offer(B)
+    assert (B.id, 0) == (world.row.owner, world.row.last_switch.lost_ms)
+
+
+def test_a_crash_on_a_drained_node_does_not_send_the_set_to_a_full_one():
+    world = _crowded(B, C)
+    world.do(DRAIN)
+    (crashing,) = world.view.tasks_of(world.view.find_service("db").id)
+    world.report(crashing, TaskState.FAILED)
+    world.wait(5_000)
+    assert (None, A.id) == (world.row.takeover, world.row.owner)
+
+
+def test_a_lost_set_is_taken_over_if_only_a_service_beside_the_database_does_not_fit():
+    worker = stateful("worker", "data", standby=None, reservations=HALF)
+    world = _crowded(B, C, specs=[worker], reservations=Resources(memory_bytes=1 << 30))
+    _lose_owner(world)
+    assert "b" == world.running()["db.1"]
+    assert _found(world)[0].startswith("worker is down")
+
+
+def test_of_two_sets_only_as_many_leave_a_drained_node_as_fit_their_standby():
+    world = SetWorld(A, B)
+    world.do(UpdateNode(node_id=B.id, availability=Availability.PAUSE))
+    world.deploy(*(stateful(name, f"{name}-data", reservations=HALF) for name in ("one", "two")))
+    world.do(UpdateNode(node_id=B.id, availability=Availability.ACTIVE))
+    world.deploy(evolve(_filler(B), task=evolve(_filler(B).task, reservations=HALF)))
+    world.do(DRAIN)
+    assert 1 == sum(row.takeover is not None for row in world.view.volume_sets.values())
