@@ -237,6 +237,8 @@ async def plan_takeover(client: Client, volume: str) -> PlannedTakeover:
     kept = (
         f"{owner} no longer has them" if row.is_gone else f"if {owner} returns, it keeps them aside"
     )
+    if lack := lack_of_room(view, row, node_id):
+        kept += f"; {lack}, so the tasks stay down until you make room there"
     return PlannedTakeover(
         row=row,
         command=command,

@@ -91,10 +91,10 @@ def without_room(view: View, row: VolumeSet) -> Prospect | None:
     if not lack or (row.takeover and row.takeover.is_accepted):
         return None
     text = f"its standby cannot start the tasks, since {lack}"
-    for service in moving_with(view, row):
-        if _has_grown(view, service):
-            command = f"meshswarm rollback {service.spec.name}"
-            return Prospect(f"{text}; make room there, or undo the release", command)
+    if grown := [one.spec for one in moving_with(view, row) if _has_grown(view, one)]:
+        what = f"-p {grown[0].stack}" if grown[1:] and grown[0].stack else grown[0].name
+        text += "; make room there, or undo the release"
+        return Prospect(text, f"meshswarm rollback {what}")
     return Prospect(f"{text}; see", f"meshswarm node ps {name_of(view, nodes[0])}")
 
 

@@ -1,9 +1,11 @@
 """A set does not go to a node whose unreserved CPUs or memory are too few for its tasks."""
 
+from unittest.mock import AsyncMock
+
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.standby.takeovers import _check_move
+from meshswarm.actions.standby.takeovers import _check_move, plan_takeover
 from meshswarm.control.explain.standby import findings
 from meshswarm.control.nodes.kept_tasks import why_node_stays
 from meshswarm.errors import Conflict
@@ -140,10 +142,12 @@ def test_a_waiting_takeover_goes_on_once_there_is_room():
     assert "b" == world.running()["db.1"]
 
 
-def test_a_user_may_take_a_set_over_to_a_node_without_room():
+async def test_a_user_may_take_a_set_over_to_a_node_without_room_and_is_warned():
     world = _crowded(B, C)
     _lose_owner(world)
-    world.do(AcceptLoss(id=world.row.id, takeover=world.row.takeovers))
+    plan = await plan_takeover(AsyncMock(read=AsyncMock(return_value=world.view)), "data")
+    assert f"{LACKS}, so the tasks stay down until you make room there" in plan.loss
+    world.do(plan.command)
     assert B.id == world.row.owner
 
 
@@ -210,3 +214,13 @@ def test_of_two_sets_only_as_many_leave_a_drained_node_as_fit_their_standby():
     world.deploy(evolve(_filler(B), task=evolve(_filler(B).task, reservations=HALF)))
     world.do(DRAIN)
     assert 1 == sum(row.takeover is not None for row in world.view.volume_sets.values())
+
+
+def test_the_whole_stack_is_to_be_rolled_back_if_several_of_its_services_have_grown():
+    world = SetWorld()
+    specs = [evolve(one, stack="shop") for one in (stateful("db", "data"), _exporter(Resources()))]
+    world.deploy(*specs)
+    too_much = Resources(memory_bytes=9 << 30)
+    world.deploy(*(evolve(one, task=evolve(one.task, reservations=too_much)) for one in specs))
+    _lose_owner(world)
+    assert "meshswarm rollback -p shop" in said(world)
