@@ -10,6 +10,7 @@ from meshswarm.actions.checks.ties import groups_with, names_in
 from meshswarm.actions.events import Tell, note, warn, warning
 from meshswarm.actions.volumes.sights import can_be_asked, sights_of
 from meshswarm.client import Client
+from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.control.ties.finding import Group
 from meshswarm.errors import Conflict, Denied, Invalid, MeshswarmError, Unavailable
@@ -26,7 +27,6 @@ from meshswarm.model.stack import StackSpec
 from meshswarm.store.apply import apply_command
 from meshswarm.store.lookups.disks import held_on
 from meshswarm.store.lookups.standby import members_of, sets_by_volume
-from meshswarm.store.lookups.standby_prospects import prospect_of
 from meshswarm.store.lookups.volume_backups import holders, is_lost
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.topics.volumes import BindPaths

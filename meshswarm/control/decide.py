@@ -173,6 +173,16 @@ def _settle(state: PassState, service_id: ServiceId) -> None:
     while not state.is_full:
         before = len(state.commands)
         place(state, service_id, reconcile(state, service_id))
+        _place_by_rank(state, service_id)
         reap(state, service_id)
         if len(state.commands) == before:
             return
+
+
+def _place_by_rank(state: PassState, service_id: ServiceId) -> None:
+    """Let tasks that fit nowhere else take the room that is kept for a less important set."""
+    service, waiting = state.view.services.get(service_id), state.view.unplaced.get(service_id, ())
+    if service is not None and any(task_id not in state.promised for task_id in waiting):
+        with state.outranking(service.spec.priority) as has_freed:
+            if has_freed:
+                place(state, service_id, ())

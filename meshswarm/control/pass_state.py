@@ -9,15 +9,8 @@ from attrs import evolve
 from meshswarm.control.nodes.liveness import ALWAYS_MS
 from meshswarm.control.pass_cache import Kept
 from meshswarm.control.scheduling.filters import BY_RUNTIME, first_refusal
-from meshswarm.control.scheduling.loads import (
-    Load,
-    More,
-    by_node,
-    followed,
-    load_of,
-    more_of,
-    part_of,
-)
+from meshswarm.control.scheduling.holds import Holds
+from meshswarm.control.scheduling.loads import Load, by_node, followed, load_of, more_of, part_of
 from meshswarm.control.services.idle_slots import GONE, ServiceSlots, drained_nodes
 from meshswarm.control.volumes.home import Home
 from meshswarm.control.volumes.users import VolumeUsers
@@ -52,7 +45,7 @@ MAX_REFUSED = 10
 """How many refusals of the store a pass reports; further ones are usually alike."""
 
 
-class PassState:
+class PassState(Holds):
     """The view as it will be after the pass, and the commands that lead to it.
 
     A full pass takes no more commands and sets `is_full`; the service in progress must then be
@@ -75,6 +68,7 @@ class PassState:
         replaceable: Set[TaskId] | None = None,
         spared: Set[ServiceId] = frozenset(),
     ) -> None:
+        super().__init__()
         self.now_ms = now_ms
         self.commands: list[Simple] = []
         self.refused: list[str] = []
@@ -107,15 +101,12 @@ class PassState:
         self._slots: dict[ServiceId, tuple[ServiceSlots, int]] = {}
         self._drained_in: Map[NodeId, Node] | None = None
         self._drained: frozenset[NodeId] = frozenset()
-        self.loads: dict[NodeId, Load] = {}
-        """Loads of nodes that were computed already; `load_of` computes the others."""
         self._changed_on: dict[NodeId, set[TaskId]] = {}
         """The tasks that this pass has written, by node."""
         self._sorted_in = 0
         """How many of the written rows `_changed_on` covers."""
         self._ready_in: Map[NodeId, Node] | None = None
         self._ready: dict[RuntimeKind, list[Node]] = {}
-        self._held: dict[NodeId, dict[TaskId, More]] = {}
         self._as_stopping: Mapping[TaskId, Task] = {}
 
     @property
@@ -384,23 +375,6 @@ class PassState:
                 if first_refusal(BY_RUNTIME, node, spec, nothing, "") is None
             ]
         return self._ready[spec.runtime]
-
-    def hold(self, node_id: NodeId, task_id: TaskId, more: More) -> None:
-        """Keep resources of the node for a waiting task. They count as taken for the rest of the
-        pass."""
-        self._held.setdefault(node_id, {})[task_id] = more
-        self.loads.pop(node_id, None)
-
-    def held_on(self, node_id: NodeId) -> Collection[More]:
-        """Return the resources that are kept free on the node for waiting tasks."""
-        return self._held.get(node_id, {}).values()
-
-    def release(self, task_ids: Collection[TaskId]) -> None:
-        """Keep no resources for these tasks any more."""
-        for node_id, held in self._held.items():
-            for task_id in held.keys() & set(task_ids):
-                del held[task_id]
-                self.loads.pop(node_id, None)
 
     def _follow_stop(self, before: Task) -> None:
         """Update the load of the task's node after a change of the task's desired state."""

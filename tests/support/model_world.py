@@ -71,6 +71,10 @@ class ModelWorld:
         """One pass over the present view."""
         return decide(self.view, dirty, self.liveness(), self.policy, self.now_ms)
 
+    def change_leader(self) -> None:
+        """Forget everything that only the leader knows."""
+        self.dirty, self.wake_at_ms, self._kept = None, None, Kept()
+
     def liveness(self) -> Liveness:
         """Living nodes were heard this instant, dead ones not since they died."""
         silent: Mapping[NodeId, int] = {

@@ -15,6 +15,8 @@ from meshswarm.client import Client
 from meshswarm.control.explain import standby_losses
 from meshswarm.control.explain.standby import is_deputised
 from meshswarm.control.explain.standby_losses import lack_of, return_in_words, writes_in_words
+from meshswarm.control.standby.prospects import prospect_of
+from meshswarm.control.standby.room import lack_of_room
 from meshswarm.control.standby.standbys import can_own, is_open
 from meshswarm.control.standby.takeovers import best_offer, takers_of
 from meshswarm.control.volumes.host_volumes import is_lost
@@ -33,8 +35,7 @@ from meshswarm.store.lookups.standby import (
     sets_by_volume,
     way_back_of,
 )
-from meshswarm.store.lookups.standby_prospects import doubt_of_fence, prospect_of
-from meshswarm.store.lookups.standby_room import lack_of_room
+from meshswarm.store.lookups.standby_prospects import doubt_of_fence
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
 from meshswarm.store.lookups.volumes import refuse_slot
 from meshswarm.store.topics.standby import AcceptLoss, MoveSet, ReturnSet, SeizeSet
@@ -173,8 +174,14 @@ def _check_move(view: View, row: VolumeSet, target: Node, *, force: bool) -> Non
     if target.id == row.owner:
         hint = f"meshswarm volume move {row.names[0]} --cancel"
         raise Conflict(f"{row.title} is being moved away from {target.name}", hint=hint)
-    if against := why_unfit(target, members_of(view, row)) or lack_of_room(view, row, target.id):
+    _check_target(view, row, target, cannot, force=force)
+
+
+def _check_target(view: View, row: VolumeSet, target: Node, cannot: str, *, force: bool) -> None:
+    if against := why_unfit(target, members_of(view, row)):
         raise Conflict(f"{cannot}: {against}")
+    if lack := lack_of_room(view, row, target.id):
+        raise Conflict(f"{cannot}: {lack}", hint=f"meshswarm node ps {target.name}")
     if row.policy.streams and target.id != row.stream.sync:
         _check_streaming(view, row, target, cannot)
     if not is_open(target):
@@ -238,7 +245,7 @@ async def plan_takeover(client: Client, volume: str) -> PlannedTakeover:
         f"{owner} no longer has them" if row.is_gone else f"if {owner} returns, it keeps them aside"
     )
     if lack := lack_of_room(view, row, node_id):
-        kept += f"; {lack}, so the tasks stay down until you make room there"
+        kept += f"; {lack}, so the tasks wait for room"
     return PlannedTakeover(
         row=row,
         command=command,

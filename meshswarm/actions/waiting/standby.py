@@ -2,12 +2,12 @@
 
 from collections.abc import Collection, Iterator
 
+from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.control.standby.wanted import volumes_in, wishes_in
 from meshswarm.ids import NodeId
 from meshswarm.model.service import Service
 from meshswarm.model.standby import VolumeSet
 from meshswarm.store.lookups.standby import set_of, sets_by_volume, sorted_sets
-from meshswarm.store.lookups.standby_prospects import prospect_of
 from meshswarm.store.lookups.streams import can_keep
 from meshswarm.store.view import View
 

@@ -11,6 +11,7 @@ from meshswarm.control.explain import standby as sets
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.schedule import why_nowhere
 from meshswarm.control.services.slot_steps import slots_wanted
+from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.control.volumes.homes import home_of
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import count, listed
@@ -20,7 +21,6 @@ from meshswarm.model.service import Service
 from meshswarm.model.task import Reason, Task
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.standby import set_among
-from meshswarm.store.lookups.standby_prospects import prospect_of
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import kept_for
 from meshswarm.store.view import Table, View

@@ -17,6 +17,8 @@ from meshswarm.control.explain.standby_losses import (
     way_back,
 )
 from meshswarm.control.nodes.liveness import LivenessPolicy
+from meshswarm.control.standby.prospects import prospect_of, without_room
+from meshswarm.control.standby.room import lack_everywhere, lack_on_owner
 from meshswarm.control.standby.standbys import PATIENCE_MS
 from meshswarm.control.standby.takeovers import (
     best_offer,
@@ -45,8 +47,7 @@ from meshswarm.model.standby import (
 from meshswarm.model.standby_messages import CopyStatus, Statuses
 from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
 from meshswarm.store.lookups.standby import can_start_sets, sets_by_volume, sorted_sets
-from meshswarm.store.lookups.standby_prospects import doubt_of_fence, prospect_of, without_room
-from meshswarm.store.lookups.standby_room import lack_everywhere
+from meshswarm.store.lookups.standby_prospects import doubt_of_fence
 from meshswarm.store.lookups.streams import can_keep
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
 from meshswarm.store.lookups.volumes import owner_of, places_of
@@ -128,6 +129,7 @@ def _of_set(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
         yield under_way(view, row, row.takeover)
     elif not is_lost(view, row.owner):
         yield from _of_sick_owner(view, row)
+        yield from _of_full_owner(view, row)
     if row.obstacle:
         text = f"{owner} cannot set up or copy {row.title}: {row.obstacle}"
         yield SetFinding(volume, text, alert=AlertKind.VOLUME_BLOCKED)
@@ -165,6 +167,16 @@ def _of_sick_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:
         yield SetFinding(volume, text, f"meshswarm volume takeover {volume}")
     else:
         yield SetFinding(volume, f"{said}: no node that could run it has a whole copy")
+
+
+def _of_full_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:
+    """Yield what helps if the set's tasks wait for room on its own node."""
+    if lack := lack_on_owner(view, row):
+        can_move = not row.policy.streams or _has_sync(view, row)
+        where = "there or on a standby" if can_move else "there"
+        text = f"the tasks with {row.title} cannot start, since {lack}; they need room"
+        command = f"meshswarm node ps {name_of(view, row.owner)}"
+        yield SetFinding(min(row.volumes), f"{text} {where}; see", command)
 
 
 def weaknesses(view: View, row: VolumeSet) -> Iterator[str]:

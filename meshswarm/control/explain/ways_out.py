@@ -8,6 +8,7 @@ from attrs import frozen
 
 from meshswarm.control.explain.outages import Outage
 from meshswarm.control.explain.standby_losses import lack_of
+from meshswarm.control.standby.prospects import prospect_of, without_room
 from meshswarm.control.standby.takeovers import best_offer
 from meshswarm.control.volumes.homes import forget_command
 from meshswarm.control.volumes.host_volumes import is_lost
@@ -19,7 +20,7 @@ from meshswarm.model.standby import CopyState
 from meshswarm.store.handlers.restored import GONE
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.standby import set_among
-from meshswarm.store.lookups.standby_prospects import doubt_of_fence, prospect_of, without_room
+from meshswarm.store.lookups.standby_prospects import doubt_of_fence, prospect_of_data
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 
@@ -56,7 +57,10 @@ def ways_out(view: View, outage: Outage) -> list[Way]:
     if row is not None:
         if crowded := without_room(view, row):
             step = "make room on its standby, or reserve less"
-            return [*ways, Way("wait", step, "the standby then takes over", crowded.command)]
+            then = "the standby then takes over"
+            if prospect_of_data(view, row).command:
+                then = "the takeover then still needs your word"
+            return [*ways, Way("wait", step, then, crowded.command)]
         if best := best_offer(view, row):  # a backup or an empty start is refused beside a copy
             volume, harm = min(row.volumes), f"it loses {lack_of(row, best[1])}"
             if doubt := doubt_of_fence(view, row):

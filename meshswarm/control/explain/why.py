@@ -369,7 +369,7 @@ def _refusals(view: View, service: Service, slot: Slot) -> dict[str, tuple[str, 
         node = view.nodes[slot.node_id]
         return {node.name: _against(view, service, slot, spec, node, None)}
     home = home_of(PassState(view, view.clock_ms), service, slot.number, spec)
-    spec = with_followers(view, service.spec.name, spec)
+    spec = with_followers(view, service.spec.name, spec, home)
     if home is not None and home.transfer:
         return {}
     if home is not None and home.is_firm:

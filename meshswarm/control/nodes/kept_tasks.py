@@ -3,6 +3,7 @@
 from meshswarm.control.nodes.drain import goes_by_ms, is_evacuated
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.schedule import home_of_task, why_nowhere
+from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.control.standby.takeovers import target_of
 from meshswarm.control.volumes.homes import forget_command, move_advice
 from meshswarm.control.volumes.host_volumes import held_by, is_lost
@@ -10,7 +11,7 @@ from meshswarm.ids import NodeId
 from meshswarm.model.standby import VolumeSet
 from meshswarm.model.task import Task
 from meshswarm.store.lookups.standby import is_switching, set_among, sorted_sets
-from meshswarm.store.lookups.standby_prospects import prospect_of, sets_keeping
+from meshswarm.store.lookups.standby_prospects import sets_keeping
 from meshswarm.store.lookups.volume_transfers import name_of, transfer_using
 from meshswarm.store.view import View
 
@@ -51,7 +52,8 @@ def why_node_stays(view: View, node_id: NodeId) -> list[str]:
     """Return a sentence for each task or set that keeps the node until a user acts."""
     kept = (task for task in view.tasks_on(node_id) if is_kept(view, task))
     kept = (task for task in kept if not set_among(view, held_by(view, task), (node_id,)))
-    return [str(one) for one in sets_keeping(view, node_id) if one.command][:MOST_NAMED] + [
+    sets = sets_keeping(view, node_id, prospect_of)
+    return [str(one) for one in sets if one.command][:MOST_NAMED] + [
         f"{name_of(view, node_id)} stays as long as {task.service_name}.{task.slot} has its "
         f"volumes there; {way_off(view, task)}"
         for task in sorted(kept, key=lambda one: (one.service_name, one.slot))[:MOST_NAMED]

@@ -14,6 +14,7 @@ from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.followers import is_cut_off
 from meshswarm.control.scheduling.schedule import why_nowhere
+from meshswarm.control.services.fallback_spec import reserves_more
 from meshswarm.control.volumes.host_volumes import held_by
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.node import Node, NodeState
@@ -163,16 +164,24 @@ class _Places:
             return False
         if service.spec.priority > self._least:
             return True  # other tasks may make way
-        key = service.id, task.revision
+        return self._finds_node(service, task.revision)
+
+    def _finds_node(self, service: Service, revision: int) -> bool:
+        key = service.id, revision
         if key not in self._refusals:
-            self._refusals[key] = why_nowhere(self._state, spec, task.service_name)
+            spec = self._state.view.revisions[service.id][revision].task
+            self._refusals[key] = why_nowhere(self._state, spec, service.spec.name)
         return not self._refusals[key]
 
     def _is_outdated(self, service: Service, task: Task) -> bool:
-        """Return whether a rollout replaces the task. The rollout must not wait for a dead node."""
+        """Return whether a rollout replaces the task. The rollout must not wait for a dead node,
+        unless it waits for room anyway."""
         rollout = self._state.view.rollouts.get(service.id)
         is_paused = rollout is not None and rollout.phase.is_paused
-        return task.revision != service.revision and not is_paused
+        if task.revision == service.revision or is_paused:
+            return False
+        has_grown = reserves_more(service.spec.task, self._state.view.spec_of(task).task)
+        return not (task.slot and has_grown) or self._finds_node(service, service.revision)
 
     def _reachable_slots(self, service_id: ServiceId) -> frozenset[int]:
         """Return the numbered slots that have a live task on a node that is not down."""

@@ -14,14 +14,12 @@ from attrs import frozen
 
 from meshswarm.control.nodes.drain import is_leaving, leaves, moves
 from meshswarm.control.pass_state import PassState
+from meshswarm.control.rollouts.held_back import why_held_back, why_no_node
 from meshswarm.control.rollouts.settled_slots import NOTHING, SettledSlots
-from meshswarm.control.scheduling.beside import place_beside
-from meshswarm.control.scheduling.followers import followers_of, tasks_beside
-from meshswarm.control.scheduling.schedule import why_nowhere
+from meshswarm.control.scheduling.followers import followers_of
 from meshswarm.control.services.dependencies import runs_to_its_end, unmet
 from meshswarm.control.services.restart import stays_down
 from meshswarm.control.services.slots import Slot, is_outdated
-from meshswarm.control.volumes.homes import home_of
 from meshswarm.control.volumes.host_volumes import shares_volume
 from meshswarm.model.host_data import data_paths
 from meshswarm.model.node import NodeState
@@ -276,8 +274,8 @@ def obstacle(state: PassState, service: Service, slot: Slot) -> str:
     """Return why the slot's new task would find no node; empty if nothing keeps the slot from its
     turn.
 
-    A slot without a healthy task has nothing to lose, so it may be renewed anyway; but a global
-    service's slot must wait for its node.
+    A slot without a healthy task is renewed anyway, unless its old version has better chances of
+    a node. A global service's slot must wait for its node.
     """
     return _order_and_obstacle(state, service, slot)[1]
 
@@ -303,15 +301,8 @@ def _order_and_obstacle(state: PassState, service: Service, slot: Slot) -> tuple
 def _obstacle(state: PassState, service: Service, slot: Slot, start_first: bool) -> str:
     works = slot.live is not None and slot.live.is_healthy
     if not works and slot.node_id is None:
-        return ""
-    beside = slot.live if start_first else None
-    without = frozenset(task.id for task in slot.tasks if task is not beside)
-    spec, name = service.spec.task, service.spec.name
-    if spec.anchor_service is not None:
-        return place_beside(state, service, slot, spec, without).against
-    without |= frozenset(tasks_beside(state.view, name, slot.number))
-    home = home_of(state, service, slot.number, spec)
-    return why_nowhere(state, spec, name, without, only=slot.node_id, home=home)
+        return why_held_back(state, service, slot)
+    return why_no_node(state, service, slot, service.spec.task, slot.live if start_first else None)
 
 
 def is_out_of_reach(state: PassState, service: Service, slot: Slot) -> bool:

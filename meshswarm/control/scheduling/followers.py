@@ -11,6 +11,8 @@ from functools import reduce
 
 from attrs import evolve
 
+from meshswarm.control.services.fallback_spec import fallback_spec
+from meshswarm.control.volumes.home import Home
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.node import Availability
 from meshswarm.model.placement import Placement
@@ -101,23 +103,27 @@ def _was_restarted_since(anchor: TaskStatus, follower: TaskStatus) -> bool:
     return anchor.started_at_ms > max(anchor.since_ms, follower.started_at_ms)
 
 
-def with_followers(view: View, name: str, spec: TaskSpec) -> TaskSpec:
+def with_followers(view: View, name: str, spec: TaskSpec, home: Home | None = None) -> TaskSpec:
     """Return the spec by which to place the service's task: with all that its followers need.
 
     The task's own devices come first. A global service is placed by its own spec; its followers run
-    on some of its nodes.
+    on some of its nodes. A task with a firm `home` cannot look for a larger node, so it does not
+    wait for a follower's release that reserves more.
     """
     followers = followers_of(view, name)
     anchor = view.service_named(name)
     if not followers or anchor is None or anchor.spec.mode.is_global:
         return spec
     specs = [spec, *(one.spec.task for one in followers)]
+    sizes = specs
+    if home is not None and home.is_firm:
+        sizes = [spec, *(fallback_spec(view, one) for one in followers)]
     together = {name, *(one.spec.name for one in followers)}
     return evolve(
         spec,
         constraints=tuple(dict.fromkeys(rule for one in specs for rule in one.constraints)),
         platform=next((one.platform for one in specs if one.platform), None),
-        reservations=reduce(Resources.plus, (one.reservations for one in specs)),
+        reservations=reduce(Resources.plus, (one.reservations for one in sizes)),
         devices=tuple(device for one in specs for device in one.devices),
         mounts=tuple(mount for one in specs for mount in one.mounts),
         options=joined(one.options for one in specs),

@@ -16,7 +16,7 @@ from attrs import frozen
 
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.filters import filters_by_load, first_refusal, suits
-from meshswarm.control.scheduling.followers import anchors_of
+from meshswarm.control.scheduling.followers import anchors_of, with_followers
 from meshswarm.control.scheduling.loads import more_of
 from meshswarm.control.scheduling.max_skew import Skew, skew_of
 from meshswarm.control.volumes.host_volumes import held_by
@@ -52,21 +52,14 @@ def make_room(
     `only` limits the search to these nodes. A global service has no waiting tasks: an id in
     `waiting` then stands for a slot.
     """
-    outranked = lesser(state.view, service.spec.priority)
-    # A follower's anchors never make way: it could not start without their network.
-    outranked -= {anchor.id for anchor in anchors_of(state.view, service)}
+    outranked = _outranked(state.view, service)
     if not outranked:
         return
     state.promised.difference_update(waiting)
     state.release(waiting)
     preemption = _Preemption(state, service.spec.name, spec, outranked)
-    suited = suits(spec)
     skew = skew_of(state, spec, service.spec.name) if only is None else None
-    nodes = [
-        node
-        for node in state.candidates(spec)
-        if (only is None or node.id in only) and (suited is None or suited(node))
-    ]
+    nodes = _suited_nodes(state, spec, only)
     offers = [offer for node in nodes if (offer := preemption.offer(node)) is not None]
     heapq.heapify(offers)
     for task_id in waiting:
@@ -81,6 +74,31 @@ def make_room(
         further = preemption.offer(state.view.nodes[best.node_id])
         if further is not None:
             heapq.heappush(offers, further)
+
+
+def can_make_room(
+    state: PassState, service: Service, only: Collection[NodeId] | None, without: Collection[TaskId]
+) -> bool:
+    """Return whether `make_room` would find a node for one task, once those in `without` end."""
+    if not (outranked := _outranked(state.view, service)):
+        return False
+    spec = with_followers(state.view, service.spec.name, service.spec.task)
+    preemption = _Preemption(state, service.spec.name, spec, outranked, without)
+    return any(map(preemption.offer, _suited_nodes(state, spec, only)))
+
+
+def _outranked(view: View, service: Service) -> frozenset[ServiceId]:
+    # A follower's anchors never make way: it could not start without their network.
+    return lesser(view, service.spec.priority) - {one.id for one in anchors_of(view, service)}
+
+
+def _suited_nodes(state: PassState, spec: TaskSpec, only: Collection[NodeId] | None) -> list[Node]:
+    suited = suits(spec)
+    return [
+        node
+        for node in state.candidates(spec)
+        if (only is None or node.id in only) and (suited is None or suited(node))
+    ]
 
 
 def _best(
@@ -129,11 +147,16 @@ class _Preemption:
     stopped."""
 
     def __init__(
-        self, state: PassState, name: str, spec: TaskSpec, lesser: Collection[ServiceId]
+        self,
+        state: PassState,
+        name: str,
+        spec: TaskSpec,
+        lesser: Collection[ServiceId],
+        without: Collection[TaskId] = (),
     ) -> None:
         self._state = state
         self._name, self._spec = name, spec
-        self._lesser = lesser
+        self._lesser, self._without = lesser, without
         self._filters = filters_by_load(spec)
         self._more = more_of(spec, name)
         self._budgets: dict[ServiceId, float] = {}
@@ -190,7 +213,7 @@ class _Preemption:
         """Return whether the node takes one more task once the victims, and tasks that leave
         anyway, are gone."""
         gone = {task.id for task in victims} | {task.id for task in tasks if _leaves_room(task)}
-        load = self._state.load_without(node.id, gone)
+        load = self._state.load_without(node.id, gone.union(self._without))
         return first_refusal(self._filters, node, self._spec, load, self._name) is None
 
     def _worth(self, task: Task) -> tuple[int, bool, int, str]:

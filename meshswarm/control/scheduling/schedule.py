@@ -179,7 +179,7 @@ def why_nowhere(
     `only` limits the question to one node. The tasks in `without` count as gone. If `home` is firm,
     no other nodes count.
     """
-    whole = with_followers(state.view, name, spec)
+    whole = with_followers(state.view, name, spec, home)
     why = _why_nowhere(state, whole, name, without, only, home)
     if not why or whole is spec or why == _why_nowhere(state, spec, name, without, only, home):
         return why[:MAX_MESSAGE]
@@ -268,7 +268,7 @@ def _groups(
         Group(
             service=service,
             revision=revision,
-            spec=with_followers(state.view, service.spec.name, revisions[revision].task),
+            spec=with_followers(state.view, service.spec.name, revisions[revision].task, home),
             members=group,
             predecessors=predecessors,
             home=home,

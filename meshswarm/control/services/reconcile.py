@@ -14,6 +14,7 @@ from attrs import evolve
 from meshswarm.control.jobs.runs import reconcile_run
 from meshswarm.control.nodes.drain import goes_by_ms, is_leaving, is_overdue, leaves
 from meshswarm.control.pass_state import PassState
+from meshswarm.control.rollouts.held_back import why_held_back
 from meshswarm.control.rollouts.rollout import carry_on, spend_turns
 from meshswarm.control.rollouts.settled_slots import NOTHING, SettledSlots
 from meshswarm.control.rollouts.turns import (
@@ -92,7 +93,7 @@ def _drafts(
         if len(drafts) > state.room:
             break  # The pass is full once these are placed; the next pass does the rest.
         turn = turns.get(key_of(slot)) if turns else None
-        made = _renew(state, service, turn) if turn else keep(state, service, slot)
+        made = _renew(state, service, turn) if turn else _keep(state, service, slot)
         if made is not None and made.node_id is not None:
             state.do(made)
         elif made is not None:
@@ -238,6 +239,12 @@ def _is_on_trial(state: PassState, service: Service, task: Task) -> bool:
         return False
     state.look_again(service.id, until_ms)
     return True
+
+
+def _keep(state: PassState, service: Service, slot: Slot) -> CreateTask | None:
+    """Continue a slot that does not have its turn."""
+    is_held_back = slot.live is None and bool(why_held_back(state, service, slot))
+    return keep(state, service, slot, is_held_back=is_held_back)
 
 
 def _renew(state: PassState, service: Service, turn: Turn) -> CreateTask | None:

@@ -102,15 +102,20 @@ def remove(state: PassState, slots: Iterable[Slot]) -> None:
     state.do_each(running)
 
 
-def keep(state: PassState, service: Service, slot: Slot) -> CreateTask | None:
-    """Let the slot's task start when it may, or draft the task that replaces it."""
+def keep(
+    state: PassState, service: Service, slot: Slot, *, is_held_back: bool = False
+) -> CreateTask | None:
+    """Let the slot's task start when it may, or draft the task that replaces it.
+
+    With `is_held_back`, a task that was stopped gets a successor of its own revision.
+    """
     live = slot.live
     if live is None:
         rollout = state.view.rollouts.get(service.id)
         is_paused = rollout is not None and rollout.phase.is_paused
         tried = without_trials(slot) if is_paused else slot
         latest, revision = tried.latest, service.revision
-        if is_paused and latest is not None and was_interrupted(latest):
+        if latest is not None and (is_held_back or (is_paused and was_interrupted(latest))):
             revision = latest.revision
         spec = state.view.spec_of(latest).task if latest else service.spec.task
         following = successor(tried, restart_of(service, spec), revision, state.now_ms)

@@ -9,6 +9,7 @@ from meshswarm.control.services.dependencies import runs_to_its_end
 from meshswarm.control.services.restart import is_failure, stays_down
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.services.slots import Slot
+from meshswarm.control.standby.room import lack_on_owner
 from meshswarm.control.standby.standbys import can_own, is_being_replaced, may_have_to_take_over
 from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.ids import NodeId
@@ -22,6 +23,8 @@ from meshswarm.store.versions import WITH_AILMENTS, managers_know
 from meshswarm.store.view import View
 
 FAILING = "a task kept failing there"
+
+CROWDED = "it had no room for the tasks"
 
 FAILURES = 4
 """After this many failures of a task in a row, its set tries another node."""
@@ -40,6 +43,8 @@ def cause_to_leave(view: View, row: VolumeSet, now_ms: int) -> str:
         return owner.sickness
     if owner.state is NodeState.UNSTABLE:
         return "it went down again and again"
+    if lack_on_owner(view, row) and managers_know(view, WITH_AILMENTS):
+        return CROWDED
     was_tried = any(one.cause == FAILING and now_ms < one.at_ms + TRIAL_MS for one in row.history)
     is_due = not was_tried and any(_fails_here(view, row, *one) for one in _slots(view, row))
     return FAILING if is_due and managers_know(view, WITH_AILMENTS) else ""

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.filters import offers_runtime, suits
 from meshswarm.control.scheduling.loads import Load
+from meshswarm.control.standby.room import lack_of_room
 from meshswarm.control.standby.shapes import holders_of
 from meshswarm.ids import NodeId
 from meshswarm.model.addresses import MAX_ADDRESSED_TASKS
@@ -20,9 +21,9 @@ from meshswarm.store.lookups.standby import (
     addresses_in,
     follower_addresses,
     members_of,
+    needs_room,
     sorted_sets,
 )
-from meshswarm.store.lookups.standby_room import lack_of_room, needs_room
 from meshswarm.store.lookups.streams import streamed, why_no_sets
 from meshswarm.store.topics.standby import GuideStream, SetStandbys
 from meshswarm.store.view import View

@@ -15,6 +15,8 @@ from meshswarm.control.nodes.lost_tasks import CLOCKS_APART
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.loads import more_of
 from meshswarm.control.standby.leaving import cause_to_leave, close_way_back, is_unsuited, users_of
+from meshswarm.control.standby.prospects import without_room
+from meshswarm.control.standby.room import demand_on, lack_of_room, lack_on_owner
 from meshswarm.control.standby.shapes import stop_tasks
 from meshswarm.control.standby.standbys import ANSWERING, can_own, is_open
 from meshswarm.control.standby.wanted import wishes_in
@@ -23,7 +25,6 @@ from meshswarm.formats.wording import span
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import SICK, Availability, Node
-from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.model.standby import (
     CopyState,
     Offer,
@@ -34,13 +35,10 @@ from meshswarm.model.standby import (
     order_of,
 )
 from meshswarm.store.handlers.standby.takeovers import UNHEARD_MS
-from meshswarm.store.lookups.standby import can_start_sets, gives_no_snapshot, members_of
-from meshswarm.store.lookups.standby_prospects import without_room
-from meshswarm.store.lookups.standby_room import (
-    NOTHING,
-    lack_for_all,
-    lack_of_room,
-    needs_of,
+from meshswarm.store.lookups.standby import (
+    can_start_sets,
+    gives_no_snapshot,
+    members_of,
     needs_room,
 )
 from meshswarm.store.lookups.streams import archived_by_ms
@@ -124,18 +122,17 @@ def drive_takeovers(
 def _keep_room(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
     """Keep other tasks off the resources that the set's tasks will need on their next node.
 
-    This ends if the takeover stalls. It is skipped if more important tasks could want that room.
+    This ends if the takeover stalls. A more important task may take them if it fits nowhere else.
     """
     view, until_ms = state.view, takeover.began_ms + STALL_MS
-    nodes = [takeover.target] if takeover.target else [x.node_id for x in takers_of(view, row)]
-    target = next((x for x in nodes if x == row.owner or not lack_for_all(view, row, x)), None)
-    priority = max(spec.priority for spec in members_of(view, row))
-    above = (one.spec for one in view.services.values() if one.spec.priority > priority)
-    is_outranked = any(spec.task.reservations != NOTHING for spec in above)
-    if target is None or state.now_ms >= until_ms or is_outranked:
+    takers = sorted((x.node_id for x in takers_of(view, row)), key=lambda x: x != row.stream.sync)
+    nodes = [takeover.target] if takeover.target else takers
+    target = next((x for x in nodes if x == row.owner or not lack_of_room(view, row, x)), None)
+    if target is None or state.now_ms >= until_ms:
         return
-    needs = TaskSpec(runtime=RuntimeKind.DOCKER, image=row.id, reservations=needs_of(view, row))
-    state.hold(target, TaskId(row.id), more_of(needs, row.id))
+    demand = demand_on(view, row, target)
+    for number, (name, spec) in enumerate(demand.tasks):
+        state.hold(target, TaskId(f"{row.id}.{number}"), more_of(spec, name), demand.priority)
     state.wake(until_ms)
     state.revisit.add((Table.VOLUME_SETS, row.id))
 
@@ -330,20 +327,25 @@ def _again_ms(view: View, row: VolumeSet) -> int:
 
 
 def _cannot_serve(view: View, row: VolumeSet) -> bool:
-    return row.is_gone or not can_start_sets(view, row.owner)
+    return row.is_gone or not can_start_sets(view, row.owner) or bool(lack_on_owner(view, row))
 
 
 def _takes_set(view: View, row: VolumeSet, node: Node) -> bool:
-    """Return whether the set may move to the node. A drained one is better than an outage.
+    """Return whether the set may move to the node. A drained one is better than an outage."""
+    is_needed = _cannot_serve(view, row)
+    opened = evolve(node, availability=Availability.ACTIVE) if is_needed else node
+    return is_open(opened) and not _is_too_full(view, row, node.id)
+
+
+def _is_too_full(view: View, row: VolumeSet, node_id: NodeId) -> bool:
+    """Return whether a lack of room keeps the set off the node.
 
     If the owner is about to go off, a node without room is better than a loss of the last writes.
+    The set moves on from there once another node has room. A stream loses nothing by staying.
     """
     owner = view.nodes[row.owner]
     goes_off = owner.is_shutting_down or owner.suffers(AilmentKind.STOPPING)
-    if lack_of_room(view, row, node.id) and (row.policy.streams or not goes_off):
-        return False
-    is_needed = _cannot_serve(view, row)
-    return is_open(evolve(node, availability=Availability.ACTIVE) if is_needed else node)
+    return (row.policy.streams or not goes_off) and bool(lack_of_room(view, row, node_id))
 
 
 def _stream_stays(state: PassState, row: VolumeSet, cause: str) -> bool:
@@ -385,7 +387,7 @@ def target_of(view: View, row: VolumeSet) -> NodeId | None:
     copies = (one for state in states for one in row.standbys if one.state is state)
     nodes = (view.nodes.get(one.node_id) for one in copies)
     able = [node.id for node in nodes if node and _takes_set(view, row, node) and is_able(node)]
-    able.sort(key=lambda one: not is_open(view.nodes[one]))
+    able.sort(key=lambda one: (bool(lack_of_room(view, row, one)), not is_open(view.nodes[one])))
     if row.moves_to in able:
         return row.moves_to
     takes_any = row.moves_to is None or owner.is_sick_for_sets or owner.is_shutting_down
@@ -436,6 +438,10 @@ def _hand_over(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
         if not is_able:
             message = _dropped_out(view, target)
         state.do(CancelTakeover(id=row.id, takeover=takeover.number, message=message))
+        return
+    if is_move and _is_too_full(view, row, target):
+        # Without a message there is no pause, so the set may try another standby at once.
+        state.do(CancelTakeover(id=row.id, takeover=takeover.number))
         return
     state.wake(takeover.began_ms + allowed_ms)
     if tasks := tasks_beside(view, row.owner, row.volumes, with_anchors=target != row.owner):

@@ -16,6 +16,7 @@ from meshswarm.control.scheduling.filters import Refusal, refusal, suits
 from meshswarm.control.scheduling.followers import followers_of
 from meshswarm.control.scheduling.loads import Load, shunned_by
 from meshswarm.control.scheduling.low_disks import waits_for_space
+from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.control.ties.choice import first_node, node_in_use
 from meshswarm.control.ties.finding import Group
 from meshswarm.control.ties.groups import common_nodes, company_in_words, data_of, group_of
@@ -29,7 +30,6 @@ from meshswarm.model.task import DesiredState, Task
 from meshswarm.model.volume import OF_COMPOSE
 from meshswarm.store.lookups.restored import awaits_restore
 from meshswarm.store.lookups.standby import drain_by_ms, set_among, sets_by_volume
-from meshswarm.store.lookups.standby_prospects import prospect_of
 from meshswarm.store.lookups.streams import can_keep
 from meshswarm.store.lookups.volume_transfers import name_of, title_of, transfer_using
 from meshswarm.store.lookups.volumes import owner_of, places_of, slot_of

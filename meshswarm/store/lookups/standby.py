@@ -9,6 +9,7 @@ from meshswarm.ids import NodeId
 from meshswarm.model.addresses import node_address
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import Node, NodeState
+from meshswarm.model.resources import Resources
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.standby import SetPeer, Switch, VolumeSet, order_of
 from meshswarm.model.task import Task
@@ -119,6 +120,16 @@ def members_of(view: View, row: VolumeSet) -> list[ServiceSpec]:
         elif (service := view.service_named(name)) is not None:
             found.append(service.spec)
     return found
+
+
+def needs_room(view: View, row: VolumeSet) -> bool:
+    """Return whether other tasks could keep those of the set off a node."""
+    for spec in (one.task for one in members_of(view, row)):
+        takes_some = spec.reservations != Resources() or spec.devices
+        if takes_some or spec.placement.affinities or any(map(spec.host_port, spec.ports)):
+            return True
+    rules = (rule for one in view.services.values() for rule in one.spec.task.placement.affinities)
+    return any(rule.is_apart and rule.service in row.services for rule in rules)
 
 
 def specs_standing_by(view: View, node_id: NodeId) -> list[TaskSpec]:

@@ -1,6 +1,6 @@
 """Say how a volume set gets off its owner, and which sets keep a node in the cluster."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from attrs import frozen
 
@@ -8,16 +8,15 @@ from meshswarm.errors import Conflict
 from meshswarm.formats.wording import count, listed
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability
-from meshswarm.model.service import Service
 from meshswarm.model.standby import CopyState, VolumeSet
 from meshswarm.store.lookups.standby import (
     can_start_sets,
     is_switching,
     members_of,
+    needs_room,
     sets_by_volume,
     sorted_sets,
 )
-from meshswarm.store.lookups.standby_room import lack_everywhere, moving_with
 from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
@@ -34,8 +33,11 @@ class Prospect:
         return f"{self.text}: {self.command}" if self.command else self.text
 
 
-def prospect_of(view: View, row: VolumeSet) -> Prospect:
-    """Return how the set gets another owner, if its present one is down or has to be emptied."""
+def prospect_of_data(view: View, row: VolumeSet) -> Prospect:
+    """Return how the set gets another owner, assuming that its standbys have room for its tasks.
+
+    Only the controllers can judge that room; see `control.standby.prospects`.
+    """
     if is_lost(view, row.owner):
         return _without_owner(view, row)
     nodes = [view.nodes[one.node_id] for one in row.standbys if not is_lost(view, one.node_id)]
@@ -46,8 +48,6 @@ def prospect_of(view: View, row: VolumeSet) -> Prospect:
         return Prospect("its standby takes no tasks", f"meshswarm node activate {nodes[0].name}")
     if all(view.nodes[one].is_sick_for_sets for one in active):
         return Prospect(f"its standby on {_names(view, active)} is sick; see", "meshswarm doctor")
-    if crowded := without_room(view, row):
-        return crowded
     if row.failure:
         again = f"meshswarm volume move {min(row.volumes)} --to {name_of(view, active[0])}"
         return Prospect(f"the last move failed ({row.failure}); to try again", again)
@@ -58,7 +58,7 @@ def prospect_of(view: View, row: VolumeSet) -> Prospect:
 
 
 def _without_owner(view: View, row: VolumeSet) -> Prospect:
-    whole, volume = _whole_copies(view, row), min(row.volumes)
+    whole, volume = whole_copies(view, row), min(row.volumes)
     offers = [one.offer.lacks_ms for one in row.standbys if one.offer is not None]
     if not whole:
         return Prospect("no standby has a whole copy; to give the data up", _forget(view, row))
@@ -68,8 +68,6 @@ def _without_owner(view: View, row: VolumeSet) -> Prospect:
     if not any(can_start_sets(view, one) for one in whole):
         text = f"it waits for the copy on {_names(view, whole)}, which is sick; see"
         return Prospect(text, "meshswarm doctor")
-    if crowded := without_room(view, row):
-        return crowded
     if doubt := doubt_of_fence(view, row):
         return Prospect(
             f"{doubt}, and then let the standby take over", f"meshswarm volume takeover {volume}"
@@ -83,26 +81,11 @@ def _without_owner(view: View, row: VolumeSet) -> Prospect:
     return Prospect(f"the standby on {_names(view, whole)} takes over")
 
 
-def without_room(view: View, row: VolumeSet) -> Prospect | None:
-    """Return what helps if the set waits because its tasks fit on no standby; else None."""
-    copies = _whole_copies(view, row) if row.takeover else [one.node_id for one in row.standbys]
-    nodes = sorted(one for one in copies if can_start_sets(view, one))
-    lack = lack_everywhere(view, row, nodes)
-    if not lack or (row.takeover and row.takeover.is_accepted):
-        return None
-    text = f"its standby cannot start the tasks, since {lack}"
-    if grown := [one.spec for one in moving_with(view, row) if _has_grown(view, one)]:
-        what = f"-p {grown[0].stack}" if grown[1:] and grown[0].stack else grown[0].name
-        text += "; make room there, or undo the release"
-        return Prospect(text, f"meshswarm rollback {what}")
-    return Prospect(f"{text}; see", f"meshswarm node ps {name_of(view, nodes[0])}")
-
-
-def _has_grown(view: View, service: Service) -> bool:
-    """Return whether a release reserves more than a task that it has not replaced yet."""
-    new = service.spec.task.reservations
-    olds = (view.spec_of(one).task.reservations for one in view.tasks_of(service.id) if one.is_live)
-    return any(new.nano_cpus > old.nano_cpus or new.memory_bytes > old.memory_bytes for old in olds)
+def _with_proviso(view: View, row: VolumeSet) -> Prospect:
+    way = prospect_of_data(view, row)
+    if way.command or not needs_room(view, row):
+        return way
+    return Prospect(f"{way.text}, provided that it has room for the tasks")
 
 
 def doubt_of_fence(view: View, row: VolumeSet) -> str:
@@ -121,21 +104,23 @@ def doubt_of_fence(view: View, row: VolumeSet) -> str:
     return ""
 
 
-def sets_keeping(view: View, node_id: NodeId) -> Iterator[Prospect]:
+def sets_keeping(
+    view: View, node_id: NodeId, prospect_of: Callable[[View, VolumeSet], Prospect] = _with_proviso
+) -> Iterator[Prospect]:
     """Yield a sentence for each set that would lose its data if the node left the cluster now."""
     name = name_of(view, node_id)
     for row in (row for row in sorted_sets(view) if row.names):
         if row.owner == node_id:
             way = prospect_of(view, row)
             yield Prospect(f"{name} has {row.title}, and {way.text}", way.command)
-        elif is_lost(view, row.owner) and _whole_copies(view, row) == [node_id]:
+        elif is_lost(view, row.owner) and whole_copies(view, row) == [node_id]:
             text = f"{name} has the last copy of {row.title}, since {name_of(view, row.owner)} is"
             if is_lost(view, node_id):
                 yield Prospect(f"{text} down; to give it up", f"{_forget(view, row)} --force")
             else:
                 way = prospect_of(view, row)
                 yield Prospect(f"{text} down, and {way.text}", way.command)
-        elif row.is_gone and _whole_copies(view, row) == [node_id]:
+        elif row.is_gone and whole_copies(view, row) == [node_id]:
             text = f"{name} has the last copy of {row.title}, which is gone from its node; see"
             yield Prospect(text, "meshswarm doctor")
 
@@ -147,7 +132,7 @@ def check_restore(view: View, volume: str, node_id: NodeId) -> None:
         said = f"{volume} has a standby, so it is restored only on its node, between takeovers"
         if not is_lost(view, row.owner):
             raise Conflict(said, hint="meshswarm volume ls")
-        way = prospect_of(view, row)
+        way = _with_proviso(view, row)
         details = [f"{name_of(view, row.owner)} is down, and {way.text}"]
         raise Conflict(said, details=details, hint=way.command or "try again then")
 
@@ -159,7 +144,8 @@ def copies_in_words(view: View, row: VolumeSet) -> str:
     return " and ".join(str(part) for part in parts if part)
 
 
-def _whole_copies(view: View, row: VolumeSet) -> list[NodeId]:
+def whole_copies(view: View, row: VolumeSet) -> list[NodeId]:
+    """Return the nodes of the cluster that have a complete copy, even if they are down."""
     whole = (one.node_id for one in row.standbys if one.state is not CopyState.COPYING)
     return [one for one in whole if one in view.nodes]
 

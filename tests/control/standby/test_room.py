@@ -1,4 +1,4 @@
-"""A set does not go to a node whose unreserved CPUs or memory are too few for its tasks."""
+"""A set does not go to a node that has no room for its tasks."""
 
 from unittest.mock import AsyncMock
 
@@ -11,16 +11,29 @@ from meshswarm.control.nodes.kept_tasks import why_node_stays
 from meshswarm.errors import Conflict
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.dependency import Condition, Dependency
+from meshswarm.model.network import Port
 from meshswarm.model.node import Availability
+from meshswarm.model.placement import Affinity, Placement
 from meshswarm.model.resources import Resources
 from meshswarm.model.service import Comparison, Constraint, RuntimeKind
 from meshswarm.model.task import TaskState
-from meshswarm.store.commands import UpdateNode
+from meshswarm.store.commands import RegisterNode, UpdateNode
+from meshswarm.store.lookups.standby_prospects import sets_keeping
 from meshswarm.store.topics.nodes import AnnounceShutdown
 from meshswarm.store.topics.standby import AcceptLoss, MoveSet
 from tests.control.standby.test_findings import said
+from tests.control.standby.test_streams import STREAMS, naming
 from tests.support.builders import service_spec
-from tests.support.set_world import A, B, C, SetWorld, stateful, symptoms_report
+from tests.support.set_world import (
+    TWO_COPIES,
+    A,
+    B,
+    C,
+    SetWorld,
+    standby_report,
+    stateful,
+    symptoms_report,
+)
 
 HALF, MOST = Resources(memory_bytes=4 << 30), Resources(memory_bytes=6 << 30)
 DRAIN = UpdateNode(node_id=A.id, availability=Availability.DRAIN)
@@ -54,11 +67,20 @@ def _lose_owner(world):
     world.wait(60_000)
 
 
-def _lost_in_a_release_that_fits_nowhere():
+def _hand_over(world, target):
+    world.take_last_snapshot()
+    world.offer(target)
+
+
+def _shut_owner_down(world):
+    world.do(AnnounceShutdown(node_id=A.id, incarnation=1))
+    _hand_over(world, B)
+
+
+def _in_a_release_that_fits_nowhere():
     world = _crowded(B, C, reservations=Resources(memory_bytes=1 << 30))
     spec = world.view.find_service("db").spec
     world.deploy(evolve(spec, task=evolve(spec.task, reservations=Resources(memory_bytes=9 << 30))))
-    _lose_owner(world)
     return world
 
 
@@ -110,8 +132,9 @@ def test_a_drain_says_what_keeps_the_set_and_goes_on_once_there_is_room():
 
 def test_a_move_to_a_node_without_room_is_refused():
     world = _crowded(B)
-    with pytest.raises(Conflict, match=f"data cannot move to b: {LACKS}"):
+    with pytest.raises(Conflict, match=f"data cannot move to b: {LACKS}") as refused:
         _check_move(world.view, world.row, world.view.nodes[B.id], force=False)
+    assert "meshswarm node ps b" == refused.value.hint
 
 
 def test_a_move_is_given_up_if_its_target_fills_up():
@@ -146,19 +169,28 @@ async def test_a_user_may_take_a_set_over_to_a_node_without_room_and_is_warned()
     world = _crowded(B, C)
     _lose_owner(world)
     plan = await plan_takeover(AsyncMock(read=AsyncMock(return_value=world.view)), "data")
-    assert f"{LACKS}, so the tasks stay down until you make room there" in plan.loss
+    assert f"{LACKS}, so the tasks wait for room" in plan.loss
     world.do(plan.command)
     assert B.id == world.row.owner
 
 
-def test_the_way_out_of_a_release_that_fits_no_standby_is_a_rollback():
-    world = _lost_in_a_release_that_fits_nowhere()
+def test_the_way_out_of_a_release_that_holds_a_drain_up_is_a_rollback():
+    world = _in_a_release_that_fits_nowhere()
+    world.do(DRAIN)
     assert "meshswarm rollback db" in said(world)
 
 
+def test_a_shutdown_during_such_a_release_starts_the_old_version():
+    world = _in_a_release_that_fits_nowhere()
+    _shut_owner_down(world)
+    assert "b" == world.running()["db.1"]
+
+
+@pytest.mark.parametrize("priority", [0, 1])
 @pytest.mark.parametrize("is_lost", [False, True])
-def test_other_tasks_of_the_owner_do_not_take_the_room_on_the_standby(is_lost):
+def test_other_tasks_of_the_owner_do_not_take_the_room_on_the_standby(is_lost, priority):
     world = SetWorld()
+    world.deploy(_filler(C, replicas=0, priority=priority))
     world.deploy(stateful("db", "data", reservations=HALF))
     pauses = [UpdateNode(node_id=one.id, availability=Availability.PAUSE) for one in (B, C)]
     for pause in pauses:
@@ -176,16 +208,16 @@ def test_other_tasks_of_the_owner_do_not_take_the_room_on_the_standby(is_lost):
 
 
 def test_a_release_without_a_node_is_not_called_healthy():
-    world = _lost_in_a_release_that_fits_nowhere()
+    world = _crowded(B, C)
+    _lose_owner(world)
+    world.deploy(stateful("db", "data", reservations=Resources(memory_bytes=3 << 30)))
     world.do(AcceptLoss(id=world.row.id, takeover=world.row.takeovers))
     assert "a slot still waits for a node" in said(world)
 
 
 def test_a_shutdown_saves_the_last_writes_even_without_room():
     world = _crowded(B, C)
-    world.do(AnnounceShutdown(node_id=A.id, incarnation=1))
-    world.take_last_snapshot()
-    world.offer(B)
+    _shut_owner_down(world)
     assert (B.id, 0) == (world.row.owner, world.row.last_switch.lost_ms)
 
 
@@ -206,12 +238,18 @@ def test_a_lost_set_is_taken_over_if_only_a_service_beside_the_database_does_not
     assert _found(world)[0].startswith("worker is down")
 
 
-def test_of_two_sets_only_as_many_leave_a_drained_node_as_fit_their_standby():
+def _with_two_sets():
+    """Return a world with two sets on a, of which only one fits on b."""
     world = SetWorld(A, B)
     world.do(UpdateNode(node_id=B.id, availability=Availability.PAUSE))
     world.deploy(*(stateful(name, f"{name}-data", reservations=HALF) for name in ("one", "two")))
     world.do(UpdateNode(node_id=B.id, availability=Availability.ACTIVE))
     world.deploy(evolve(_filler(B), task=evolve(_filler(B).task, reservations=HALF)))
+    return world
+
+
+def test_of_two_sets_only_as_many_leave_a_drained_node_as_fit_their_standby():
+    world = _with_two_sets()
     world.do(DRAIN)
     assert 1 == sum(row.takeover is not None for row in world.view.volume_sets.values())
 
@@ -222,5 +260,124 @@ def test_the_whole_stack_is_to_be_rolled_back_if_several_of_its_services_have_gr
     world.deploy(*specs)
     too_much = Resources(memory_bytes=9 << 30)
     world.deploy(*(evolve(one, task=evolve(one.task, reservations=too_much)) for one in specs))
-    _lose_owner(world)
+    world.do(DRAIN)
     assert "meshswarm rollback -p shop" in said(world)
+
+
+def test_a_set_without_room_returns_to_its_node_after_a_reboot():
+    world = _crowded(B, C)
+    _shut_owner_down(world)
+    world.kill(A)
+    world.wait(15_000)
+    assert f"the tasks with data cannot start, since {LACKS}" in said(world)
+    assert "meshswarm node ps b" in said(world)
+    world.revive(A)
+    same = {key: getattr(A, key) for key in ("name", "role", "address", "labels", "description")}
+    world.do(RegisterNode(node_id=A.id, incarnation=2, **same))
+    _hand_over(world, A)
+    assert ("a", 0) == (world.running()["db.1"], world.row.last_switch.lost_ms)
+
+
+def test_the_newest_copy_goes_on_from_a_full_standby_to_one_with_room():
+    world = SetWorld()
+    world.deploy(stateful("db", "data", standby=TWO_COPIES, reservations=HALF))
+    world.deploy(_filler(B))
+    _lose_owner(world)
+    world.offer(C, number=6)
+    _hand_over(world, C)
+    assert "c" == world.running()["db.1"]
+    assert [B.id, C.id] == [one.target for one in world.row.history]
+
+
+def test_a_stream_waits_for_room_beside_its_synchronous_copy():
+    world = _crowded(standby=STREAMS, reservations=HALF)
+    world.do(naming(world, B))
+    world.deploy(_filler(B))
+    _lose_owner(world)
+    world.offer(C)
+    assert A.id == world.row.owner
+    assert LACKS in said(world)
+
+
+@pytest.mark.parametrize("streams", [False, True])
+def test_a_drain_turns_back_if_a_more_important_task_needs_the_target(streams):
+    world = _crowded(C, standby=evolve(STREAMS, streams=streams), reservations=HALF)
+    if streams:
+        world.do(naming(world, B))
+    world.do(DRAIN)
+    world.deploy(_filler(B, priority=1))
+    assert {"db.1": "a", "on-b.1": "b", "on-c.1": "c"} == world.running()
+
+
+def test_a_more_important_task_leaves_the_target_alone_if_it_fits_elsewhere():
+    world = _crowded()
+    world.do(DRAIN)
+    world.deploy(service_spec("app", reservations=MOST, priority=1))
+    _hand_over(world, B)
+    assert {"db.1": "b", "app.1": "c"} == world.running()
+
+
+def test_a_set_that_has_made_way_moves_to_its_standby():
+    world = _crowded()
+    world.deploy(_filler(A, priority=1))
+    _hand_over(world, B)
+    assert {"db.1": "b", "on-a.1": "a"} == world.running()
+
+
+def test_of_two_lost_sets_the_one_without_room_waits_for_its_node():
+    world = _with_two_sets()
+    world.kill(A)
+    world.wait(15_000)
+    for row in world.view.volume_sets.values():
+        offer = {"snapshot": f"{row.revision}-7-0", "age_ms": 15_000, "silent_ms": 15_000}
+        world.propose(standby_report(row, B.id, takeover=1, **offer))
+    world.work()
+    assert {A.id, B.id} == {row.owner for row in world.view.volume_sets.values()}
+
+
+def test_a_new_leader_goes_on_with_a_takeover_that_waits_for_room():
+    world = _crowded(B, C)
+    _lose_owner(world)
+    world.change_leader()
+    world.wait(60_000)
+    assert A.id == world.row.owner
+    world.deploy(_filler(B, replicas=0))
+    assert "b" == world.running()["db.1"]
+
+
+def _apart_from(name):
+    return {"placement": Placement(affinities=(Affinity(service=name, is_apart=True),))}
+
+
+HOST_PORT = {"ports": (Port(target=5432, published=5432),)}
+
+
+@pytest.mark.parametrize(
+    ("own", "other"),
+    [
+        (HOST_PORT, HOST_PORT),
+        (_apart_from("on-b"), {}),
+        ({"priority": 0}, _apart_from("db")),
+        ({"reservations": HALF, "priority": 1}, {"max_unavailable": 0}),
+    ],
+)
+def test_ports_rules_and_budgets_close_a_standby_too(own, other):
+    world = _crowded(**own)
+    world.deploy(_filler(B, **other))
+    assert "c" == world.standbys()
+
+
+def test_room_is_not_said_to_suffice_for_a_copy_that_is_too_old():
+    world = _crowded(B, C)
+    world.kill(A)
+    world.wait(15_000)
+    world.offer(B, age_ms=600_000)
+    assert "then takes over" not in said(world)
+    assert "the takeover then still needs your word" in said(world)
+
+
+def test_the_refused_removal_of_an_owner_promises_no_takeover_without_room():
+    world = _crowded(B, C)
+    _lose_owner(world)
+    (reason,) = sets_keeping(world.view, A.id)
+    assert reason.text.endswith("takes over, provided that it has room for the tasks")

@@ -8,6 +8,7 @@ from meshswarm.actions.hosts.reboot import unrest
 from meshswarm.cluster.members.member_changes import gone
 from meshswarm.control.explain.standby import findings
 from meshswarm.control.nodes.liveness import LivenessPolicy
+from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.alert import AlertKind
 from meshswarm.model.backup import PLAN, BackupPlan
@@ -16,7 +17,7 @@ from meshswarm.model.node import Availability, NodeRole
 from meshswarm.model.standby import DATA_GONE, Archive, CopyState, StandbyPolicy
 from meshswarm.raft.types import ConfState
 from meshswarm.store.commands import RemoveService, UpdateNode
-from meshswarm.store.lookups.standby_prospects import prospect_of, sets_keeping
+from meshswarm.store.lookups.standby_prospects import sets_keeping
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.members import RemoveMember
 from meshswarm.store.topics.standby import (

@@ -4,12 +4,12 @@ import pytest
 
 from meshswarm.cluster.members.recovery import leaving_out
 from meshswarm.control.nodes.kept_tasks import awaited_tasks
+from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.control.standby.takeovers import OFFERS_MS, PAUSE_MS, STALL_MS, patience_ms
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import Availability
 from meshswarm.model.standby import LEASE_S, TakeoverKind
 from meshswarm.store.commands import Command, RegisterNode, UpdateNode
-from meshswarm.store.lookups.standby_prospects import prospect_of
 from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown
 from meshswarm.store.topics.standby import (
     AcceptLoss,

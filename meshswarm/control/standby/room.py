@@ -1,0 +1,170 @@
+"""Find out whether a node has room for the tasks of a volume set.
+
+*Room* is what other tasks can take away: CPUs, memory, devices and ports, and the absence of tasks
+that must run apart. A standby reserves nothing, so its node may fill up. While the owner serves,
+all tasks of the set must fit. Otherwise one service with a standby is enough, since some tasks are
+better than none.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection, Iterator
+from functools import reduce
+
+from attrs import evolve, frozen
+
+from meshswarm.control.scheduling import filters
+from meshswarm.control.scheduling.followers import anchors_of, followers_of
+from meshswarm.control.scheduling.loads import Load, load_of, more_of
+from meshswarm.control.scheduling.preempt import budget_of, lesser
+from meshswarm.control.services.fallback_spec import fallback_spec
+from meshswarm.formats.wording import listed
+from meshswarm.ids import NodeId, ServiceId, TaskId
+from meshswarm.model.node import Node, NodeState
+from meshswarm.model.placement import Placement
+from meshswarm.model.resources import Resources
+from meshswarm.model.service import RestartCondition, Service, TaskSpec
+from meshswarm.model.standby import VolumeSet
+from meshswarm.store.lookups.standby import needs_room, sorted_sets
+from meshswarm.store.lookups.stopped import is_stopped
+from meshswarm.store.lookups.volume_transfers import tasks_beside, tasks_using
+from meshswarm.store.view import View
+
+BY_SUM = (filters.has_cpus, filters.has_memory, filters.has_devices)
+BY_TASK = (filters.has_ports, filters.keeps_company, filters.is_let_in)
+
+
+@frozen
+class Demand:
+    """Tasks of a set that are to start on one node."""
+
+    tasks: tuple[tuple[str, TaskSpec], ...] = ()
+    """The name of each task's service, and the task's spec."""
+    priority: int = 0
+    """Tasks with a smaller priority make way."""
+
+
+def lack_of_room(view: View, row: VolumeSet, node_id: NodeId) -> str:
+    """Return what another node lacks for the set's tasks, as a clause; "" if they fit."""
+    if not needs_room(view, row):
+        return ""
+    others = (x for x in sorted_sets(view) if x.id != row.id and _arrives(view, x, node_id))
+    earlier = [demand_on(view, other, node_id) for other in others]
+    if _owner_serves(view, row) and (lack := _lack(view, row, node_id, _all(view, row), earlier)):
+        return lack
+    return _lack_for_any(view, row, node_id, earlier)
+
+
+def lack_everywhere(view: View, row: VolumeSet, node_ids: Collection[NodeId]) -> str:
+    """Return what each of these nodes lacks for the set's tasks; "" if they fit on any."""
+    lacks = sorted(lack_of_room(view, row, one) for one in node_ids)
+    return listed(lacks) if lacks and all(lacks) else ""
+
+
+def lack_on_owner(view: View, row: VolumeSet) -> str:
+    """Return what the owner lacks, if no service with a standby can start there; else ""."""
+    waits = any(view.service_ids.get(name) in view.unplaced for name in row.services)
+    if not waits or row.owner not in view.nodes:
+        return ""
+    placed = {one.service_id for one in tasks_using(view, row.owner, row.volumes) if one.is_live}
+    if any(one.spec.standby and one.id in placed for one in moving_with(view, row)):
+        return ""
+    return _lack_for_any(view, row, row.owner)
+
+
+def demand_on(view: View, row: VolumeSet, node_id: NodeId) -> Demand:
+    """Return the set's tasks that can start on the node: all, the essential ones, or none."""
+    demands = (_all(view, row), *_essentials(view, row))
+    return next((one for one in demands if not _lack(view, row, node_id, one)), Demand())
+
+
+def moving_with(view: View, row: VolumeSet) -> list[Service]:
+    """Return the services whose tasks start on the set's next owner."""
+
+    def runs(service: Service) -> bool:
+        spec = service.spec
+        is_endless = spec.task.restart.condition is RestartCondition.ANY
+        is_wanted = spec.replicas > 0 and not spec.mode.is_job and not is_stopped(spec)
+        return is_wanted and (is_endless or any(one.is_live for one in view.tasks_of(service.id)))
+
+    return [one for one in map(view.service_named, row.services) if one and runs(one)]
+
+
+def _owner_serves(view: View, row: VolumeSet) -> bool:
+    owner = view.nodes.get(row.owner)
+    if owner is None or owner.state is not NodeState.READY:
+        return False
+    return not (owner.is_sick_for_sets or owner.is_shutting_down or lack_on_owner(view, row))
+
+
+def _arrives(view: View, row: VolumeSet, node_id: NodeId) -> bool:
+    """Return whether the set is on its way to the node, or has not started its tasks there yet."""
+    if row.owner == node_id:
+        return not any(one.is_live for one in tasks_using(view, node_id, row.volumes))
+    return row.takeover is not None and row.takeover.target == node_id
+
+
+def _all(view: View, row: VolumeSet) -> Demand:
+    """Return all tasks of the set, in their wanted versions."""
+    specs = [one.spec for one in moving_with(view, row)]
+    is_per_slot = any("{{" in (mount.source or "") for one in specs for mount in one.task.mounts)
+    slots = (one for one in specs for _ in range(1 if is_per_slot else one.replicas))
+    priority = max((one.priority for one in specs), default=0)
+    return Demand(tuple((one.name, one.task) for one in slots), priority)
+
+
+def _essentials(view: View, row: VolumeSet) -> Iterator[Demand]:
+    """Yield a task of each service with a standby, with those that can only start beside it."""
+    for service in moving_with(view, row):
+        if service.spec.standby is not None:
+            *_, anchor = service, *anchors_of(view, service)
+            together = (anchor, *followers_of(view, anchor.spec.name))
+            tasks = tuple((one.spec.name, fallback_spec(view, one)) for one in together)
+            yield Demand(tasks, anchor.spec.priority)
+
+
+def _lack_for_any(
+    view: View, row: VolumeSet, node_id: NodeId, earlier: Collection[Demand] = ()
+) -> str:
+    lacks = [_lack(view, row, node_id, one, earlier) for one in _essentials(view, row)]
+    return lacks[0] if lacks and all(lacks) else ""
+
+
+def _lack(
+    view: View, row: VolumeSet, node_id: NodeId, demand: Demand, earlier: Collection[Demand] = ()
+) -> str:
+    """Return why the scheduler would refuse the demand, once it has placed the `earlier` ones."""
+    node = view.nodes[node_id]
+    own = {one.id for one in tasks_beside(view, node_id, row.volumes, with_anchors=True)}
+    load = load_of(view, node_id, without=own.union(_making_way(view, node_id, demand.priority)))
+    for name, spec in (task for one in earlier for task in one.tasks):
+        devices = filters.devices_for(node, spec, load)
+        load = load.plus(more_of(spec, name), devices if isinstance(devices, tuple) else ())
+    refusal = next(filter(None, _refusals(node, demand, load)), None)
+    return f"{node.name} {refusal}" if refusal else ""
+
+
+def _refusals(node: Node, demand: Demand, load: Load) -> Iterator[filters.Refusal | None]:
+    if specs := [spec for _, spec in demand.tasks]:
+        reservations = reduce(Resources.plus, (one.reservations for one in specs))
+        devices = tuple(device for one in specs for device in one.devices)
+        total = evolve(specs[0], reservations=reservations, devices=devices)
+        yield filters.first_refusal(BY_SUM, node, total, load, "")
+    for name, spec in demand.tasks:
+        # A task that this one must run beside may be moving there too.
+        apart = Placement(affinities=tuple(x for x in spec.placement.affinities if x.is_apart))
+        yield filters.first_refusal(BY_TASK, node, evolve(spec, placement=apart), load, name)
+
+
+def _making_way(view: View, node_id: NodeId, priority: int) -> Iterator[TaskId]:
+    """Yield the node's tasks that are stopping, or that a task of this priority may preempt."""
+    outranked = lesser(view, priority)
+    victims: defaultdict[ServiceId, list[TaskId]] = defaultdict(list)
+    for task in view.tasks_on(node_id):
+        is_replaced = view.spec_of(task).task.restart.condition is not RestartCondition.NONE
+        if not task.is_live:
+            yield task.id
+        elif task.service_id in outranked and is_replaced:
+            victims[task.service_id].append(task.id)
+    for service_id, task_ids in victims.items():
+        budget = budget_of(view, view.services[service_id])
+        yield from (task_id for spent, task_id in enumerate(task_ids) if spent < budget)

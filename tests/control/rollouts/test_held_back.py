@@ -1,0 +1,107 @@
+"""While a release finds no node, a slot that loses its task starts the old version again."""
+
+import pytest
+from attrs import evolve
+
+from meshswarm.model.dependency import Condition, Dependency
+from meshswarm.model.node import Availability
+from meshswarm.model.resources import Resources
+from meshswarm.model.service import RuntimeKind
+from meshswarm.model.task import Health, TaskState
+from meshswarm.store.commands import UpdateNode
+from tests.control.standby.test_findings import said
+from tests.support.builders import service_spec
+from tests.support.set_world import A, B, SetWorld, stateful
+
+PLAIN = service_spec("db")
+WITH_VOLUME = stateful("db", "data", standby=None)
+WITH_STANDBY = stateful("db", "data")
+EXPORTER = service_spec(
+    "exporter",
+    depends_on=(Dependency(service="db", condition=Condition.STARTED),),
+    runtime=RuntimeKind.DOCKER,
+    image="exporter",
+    network_service="db",
+)
+
+
+def reserving(spec, gibibytes):
+    reservations = Resources(memory_bytes=gibibytes << 30)
+    return evolve(spec, task=evolve(spec.task, reservations=reservations))
+
+
+def _held_up(*specs):
+    """Return a world in which the last of these services has a release that fits nowhere."""
+    world = SetWorld(A, B)
+    world.deploy(*(reserving(one, 1) for one in specs))
+    world.deploy(reserving(specs[-1], 9))
+    assert ["a: 1"] * len(specs) == _serving(world)
+    return world
+
+
+def _serving(world):
+    """Return the node and the revision of each running task."""
+    tasks = sorted(world.view.tasks.values(), key=lambda one: one.service_name)
+    running = (one for one in tasks if one.status.state is TaskState.RUNNING)
+    return [f"{world.view.nodes[one.node_id].name}: {one.revision}" for one in running]
+
+
+def _report(world, state, **details):
+    (task,) = (x for x in world.view.tasks_of(world.view.find_service("db").id) if x.is_live)
+    world.report(task, state, **details)
+    world.work()
+
+
+@pytest.mark.parametrize("specs", [[PLAIN], [WITH_VOLUME], [WITH_STANDBY, EXPORTER]])
+def test_the_old_version_is_restarted_after_each_crash(specs):
+    world = _held_up(*specs)
+    world.do(UpdateNode(node_id=B.id, availability=Availability.PAUSE))
+    for _ in range(3):
+        _report(world, TaskState.FAILED)
+        world.wait(30_000)
+        assert ["a: 1"] * len(specs) == _serving(world)
+
+
+def test_a_task_that_is_not_ready_for_a_moment_is_kept():
+    world = _held_up(PLAIN)
+    _report(world, TaskState.RUNNING, health=Health.NOT_READY)
+    assert ["a: 1"] == _serving(world)
+    assert "the new version cannot start" in said(world)
+
+
+@pytest.mark.parametrize("held_ms", [0, 700_000], ids=["active", "paused"])
+@pytest.mark.parametrize("specs", [[PLAIN], [WITH_STANDBY], [WITH_STANDBY, EXPORTER]])
+def test_the_old_version_takes_over_from_a_lost_node(specs, held_ms):
+    world = _held_up(*specs)
+    world.now_ms += held_ms
+    world.work()
+    world.kill(A)
+    world.wait(15_000)
+    if world.view.volume_sets:
+        world.offer(B)
+    assert ["b: 1"] * len(specs) == _serving(world)
+
+
+def test_a_task_stays_on_its_silent_node_if_neither_version_finds_another():
+    world = _held_up(PLAIN)
+    world.do(UpdateNode(node_id=B.id, availability=Availability.PAUSE))
+    world.kill(A)
+    world.wait(15_000)
+    assert ["a: 1"] == _serving(world)
+
+
+def test_the_release_goes_on_once_there_is_room():
+    world, other = SetWorld(A), reserving(service_spec("other"), 6)
+    world.deploy(reserving(WITH_VOLUME, 1), other)
+    world.deploy(reserving(WITH_VOLUME, 4))
+    _report(world, TaskState.FAILED)
+    world.deploy(evolve(other, replicas=0))
+    assert ["a: 2"] == _serving(world)
+
+
+def test_a_broken_slot_gets_a_new_version_for_which_others_make_way():
+    world, spec = SetWorld(A), evolve(PLAIN, priority=1)
+    world.deploy(reserving(spec, 2), reserving(service_spec("other"), 6))
+    _report(world, TaskState.RUNNING, health=Health.NOT_READY)
+    world.deploy(reserving(spec, 7))
+    assert ["a: 2"] == _serving(world)

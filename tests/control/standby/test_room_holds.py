@@ -1,0 +1,89 @@
+"""Whatever fills the nodes, and whichever of them fails, a database ends up where it has room."""
+
+from random import Random
+
+import pytest
+from attrs import evolve
+
+from meshswarm.model.node import Availability
+from meshswarm.model.service import Comparison, Constraint
+from meshswarm.model.standby import CopyState, StandbyPolicy
+from meshswarm.model.task import TaskState
+from meshswarm.store.commands import UpdateNode
+from meshswarm.store.lookups.volume_transfers import tasks_using
+from meshswarm.store.topics.standby import ReportSync
+from tests.control.rollouts.test_held_back import reserving
+from tests.support.builders import service_spec
+from tests.support.seeds import sampled
+from tests.support.set_world import A, B, C, SetWorld, owner_report, standby_report, stateful
+
+NODES = (A, B, C)
+DATABASES = ("one", "two")
+
+
+class EagerWorld(SetWorld):
+    """Its agents also take last snapshots, make offers, and name synchronous copies."""
+
+    def wait(self, duration_ms):
+        """Let the time pass in a few leaps."""
+        self.work()
+        for _ in range(4):
+            self.now_ms += duration_ms // 4
+            self.work()
+
+    def _reports(self):
+        more = (one for row in self.view.volume_sets.values() for one in self._next_steps(row))
+        return [*super()._reports(), *(one for one in more if one.node_id not in self.dead_since)]
+
+    def _next_steps(self, row):
+        takeover, stream, snapshot = row.takeover, row.stream, f"{row.revision}-7-0"
+        whole = [one for one in row.standbys if one.state is not CopyState.COPYING]
+        if takeover is None:
+            is_due = stream.sync != stream.heir and row.standby(stream.heir) in whole
+            if is_due and tasks_using(self.view, row.owner, row.names):
+                yield ReportSync(id=row.id, node_id=row.owner, round=stream.round, sync=stream.heir)
+        elif row.is_lost or takeover.snapshot:
+            offer = {"takeover": takeover.number, "snapshot": snapshot, "age_ms": 0}
+            yield from (standby_report(row, x.node_id, **offer) for x in whole if not x.offer)
+        elif takeover.is_stopped:
+            yield owner_report(row, takeover=takeover.number, snapshot=snapshot)
+
+
+def _disturb(world, random, priorities):
+    node, database = random.choice(NODES), world.view.find_service(random.choice(DATABASES))
+    match random.choice(("fill", "fill", "release", "crash", "drain", "lose")):
+        case "fill":
+            there = Constraint(key="node.id", comparison=Comparison.EQUAL, value=node.id)
+            app = service_spec(
+                f"app{random.randrange(3)}",
+                replicas=random.randrange(4),
+                priority=random.choice(priorities),
+                constraints=random.choice(((), (there,))),
+            )
+            world.deploy(reserving(app, random.randint(1, 6)))
+        case "release":
+            world.deploy(reserving(database.spec, random.choice((2, 3, 4, 9))))
+        case "crash":
+            for task in world.view.tasks_of(database.id):
+                if task.is_healthy:
+                    world.report(task, TaskState.FAILED)
+        case "drain":
+            drain = UpdateNode(node_id=node.id, availability=Availability.DRAIN)
+            world.do(drain)
+            world.wait(30_000)
+            world.do(evolve(drain, availability=Availability.ACTIVE))
+        case "lose":
+            world.kill(node)
+            world.wait(30_000)
+            world.revive(node)
+    world.wait(random.choice((100_000, 700_000)))
+
+
+@pytest.mark.parametrize("seed", sampled(range(60), in_ci=3))
+@pytest.mark.parametrize("streams", [False, True])
+def test_both_databases_run_whenever_all_nodes_are_back(seed, streams):
+    world, random, policy = EagerWorld(), Random(seed), StandbyPolicy(streams=streams)
+    world.deploy(*(reserving(stateful(name, name, standby=policy), 3) for name in DATABASES))
+    for _ in range(12):
+        _disturb(world, random, (-1, 0))
+        assert {"one.1", "two.1"} <= world.running().keys()
