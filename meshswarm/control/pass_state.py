@@ -78,10 +78,6 @@ class PassState(Holds):
         self.replaced: set[TaskId] = set()
         """Tasks that this pass replaces only because their successors seemed to find a node."""
         self._replaceable, self._spared = replaceable, spared
-        self.promised: set[TaskId] = set()
-        """Waiting tasks for which others make way."""
-        self.disturbed: set[ServiceId] = set()
-        """Services with tasks that make way."""
         self.reverted: set[ServiceId] = set()
         """Services whose spec this pass has changed. Their tasks are left to the next pass."""
         self.leaving: Mapping[str, Collection[ServiceId]] | None = None

@@ -11,6 +11,7 @@ from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.host_data import TOGETHER
 from meshswarm.model.rollout import RolloutReason
 from meshswarm.model.service import Service
+from meshswarm.store.lookups.standby import is_switching
 from meshswarm.store.view import Key, Table, View
 
 
@@ -32,15 +33,19 @@ def in_turn(view: View, service_ids: Iterable[ServiceId]) -> list[ServiceId]:
     """Sort services by priority, the highest first, then by id.
 
     Within a priority, followers and services with a standby come first. An earlier pass may have
-    chosen a node for their needs, so others must not take those resources.
+    chosen a node for their needs, so others must not take those resources. For the same reason, the
+    database of a set that has just got a new owner comes before all priorities.
     """
+    arrived = (row for row in view.volume_sets.values() if is_switching(row) and not row.takeover)
+    names = {name for row in arrived for name in row.services}
 
-    def turn(service_id: ServiceId) -> tuple[int, bool, ServiceId]:
+    def turn(service_id: ServiceId) -> tuple[bool, int, bool, ServiceId]:
         service = view.services.get(service_id)
         if service is None:
-            return 0, True, service_id
+            return True, 0, True, service_id
         spec = service.spec
-        return -spec.priority, spec.task.anchor_service is None and spec.standby is None, service_id
+        has_choice = spec.task.anchor_service is None and spec.standby is None
+        return has_choice or spec.name not in names, -spec.priority, has_choice, service_id
 
     return sorted(service_ids, key=turn)
 

@@ -173,10 +173,10 @@ def _of_full_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:
     """Yield what helps if the set's tasks wait for room on its own node."""
     if lack := lack_on_owner(view, row):
         can_move = not row.policy.streams or _has_sync(view, row)
-        where = "there or on a standby" if can_move else "there"
-        text = f"the tasks with {row.title} cannot start, since {lack}; they need room"
-        command = f"meshswarm node ps {name_of(view, row.owner)}"
-        yield SetFinding(min(row.volumes), f"{text} {where}; see", command)
+        owner = name_of(view, row.owner)
+        where = f"{owner} or on a standby" if can_move else owner
+        text = f"the tasks with {row.title} cannot start, since {lack}; make room on {where}; see"
+        yield SetFinding(min(row.volumes), text, f"meshswarm node ps {owner}")
 
 
 def weaknesses(view: View, row: VolumeSet) -> Iterator[str]:

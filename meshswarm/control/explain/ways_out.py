@@ -56,10 +56,10 @@ def ways_out(view: View, outage: Outage) -> list[Way]:
     row = set_among(view, outage.data, (outage.node_id,)) if is_lost(view, outage.node_id) else None
     if row is not None:
         if crowded := without_room(view, row):
-            step = "make room on its standby, or reserve less"
+            step = "make room on its standby"
             then = "the standby then takes over"
-            if prospect_of_data(view, row).command:
-                then = "the takeover then still needs your word"
+            if command := prospect_of_data(view, row).command:
+                then = f"you must then confirm with `{command}`"
             return [*ways, Way("wait", step, then, crowded.command)]
         if best := best_offer(view, row):  # a backup or an empty start is refused beside a copy
             volume, harm = min(row.volumes), f"it loses {lack_of(row, best[1])}"

@@ -14,7 +14,7 @@ from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.followers import is_cut_off
 from meshswarm.control.scheduling.schedule import why_nowhere
-from meshswarm.control.services.fallback_spec import reserves_more
+from meshswarm.control.services.fallback_spec import needs_more
 from meshswarm.control.volumes.host_volumes import held_by
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.node import Node, NodeState
@@ -180,7 +180,7 @@ class _Places:
         is_paused = rollout is not None and rollout.phase.is_paused
         if task.revision == service.revision or is_paused:
             return False
-        has_grown = reserves_more(service.spec.task, self._state.view.spec_of(task).task)
+        has_grown = needs_more(service.spec.task, self._state.view.spec_of(task).task)
         return not (task.slot and has_grown) or self._finds_node(service, service.revision)
 
     def _reachable_slots(self, service_id: ServiceId) -> frozenset[int]:

@@ -6,7 +6,7 @@ from meshswarm.control.scheduling.followers import anchor_of, tasks_beside
 from meshswarm.control.scheduling.preempt import can_make_room
 from meshswarm.control.scheduling.schedule import why_nowhere
 from meshswarm.control.services.dependencies import runs_to_its_end
-from meshswarm.control.services.fallback_spec import old_spec, reserves_more
+from meshswarm.control.services.fallback_spec import needs_more, old_spec
 from meshswarm.control.services.slots import Slot
 from meshswarm.control.volumes.homes import home_of
 from meshswarm.model.service import Service, TaskSpec
@@ -14,7 +14,7 @@ from meshswarm.model.task import Task
 
 
 def why_held_back(state: PassState, service: Service, slot: Slot) -> str:
-    """Return why the new version finds no node, if the old one has better chances; else ""."""
+    """Return why the new version finds no node, if the old one fits or needs less; else ""."""
     view, new = state.view, service.spec.task
     old = old_spec(view, service, slot)
     if old is None or runs_to_its_end(view, service):
@@ -31,7 +31,7 @@ def why_held_back(state: PassState, service: Service, slot: Slot) -> str:
     own = [*(task.id for task in slot.tasks), *tasks_beside(view, service.spec.name, slot.number)]
     if not is_moving and can_make_room(state, service, only, without=own):
         return ""
-    has_chance = reserves_more(new, old) or not why_no_node(state, service, slot, old)
+    has_chance = needs_more(new, old) or not why_no_node(state, service, slot, old)
     return against if has_chance else ""
 
 

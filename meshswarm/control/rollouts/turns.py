@@ -274,8 +274,8 @@ def obstacle(state: PassState, service: Service, slot: Slot) -> str:
     """Return why the slot's new task would find no node; empty if nothing keeps the slot from its
     turn.
 
-    A slot without a healthy task is renewed anyway, unless its old version has better chances of
-    a node. A global service's slot must wait for its node.
+    A slot without a healthy task is renewed anyway, unless `why_held_back` objects. A global
+    service's slot must wait for its node.
     """
     return _order_and_obstacle(state, service, slot)[1]
 

@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 
 from meshswarm.control.scheduling.loads import Load, More
-from meshswarm.ids import NodeId, TaskId
+from meshswarm.ids import NodeId, ServiceId, TaskId
 
 
 class Holds:
@@ -13,6 +13,12 @@ class Holds:
     def __init__(self) -> None:
         self.loads: dict[NodeId, Load] = {}
         """The loads that were computed already. They include the held resources."""
+        self.promised: set[TaskId] = set()
+        """Waiting tasks for which others make way."""
+        self.disturbed: set[ServiceId] = set()
+        """Services with tasks that make way."""
+        self.without_offer: dict[tuple[ServiceId, int], set[NodeId]] = {}
+        """The nodes on which a service cannot preempt, by the number of commands at that time."""
         self._held: dict[NodeId, dict[TaskId, More]] = {}
         self._held_up_to: dict[tuple[NodeId, TaskId], int] = {}
 
@@ -26,7 +32,7 @@ class Holds:
 
     @contextmanager
     def outranking(self, priority: int) -> Iterator[bool]:
-        """Free the resources that are held only up to a lower priority; yield whether any are."""
+        """Suspend the holds whose `up_to` is below this priority; yield whether there are any."""
         keys = (key for key, up_to in self._held_up_to.items() if up_to < priority)
         freed = [(node_id, task_id, self._held[node_id][task_id]) for node_id, task_id in keys]
         self.release([task_id for _, task_id, _ in freed])

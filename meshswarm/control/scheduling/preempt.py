@@ -84,7 +84,13 @@ def can_make_room(
         return False
     spec = with_followers(state.view, service.spec.name, service.spec.task)
     preemption = _Preemption(state, service.spec.name, spec, outranked, without)
-    return any(map(preemption.offer, _suited_nodes(state, spec, only)))
+    own = {state.view.tasks[task_id].node_id for task_id in without}
+    refused = state.without_offer.setdefault((service.id, len(state.commands)), set())
+    for node in _suited_nodes(state, spec, only):
+        if (node.id in own or node.id not in refused) and preemption.offer(node):
+            return True
+        refused.add(node.id)
+    return False
 
 
 def _outranked(view: View, service: Service) -> frozenset[ServiceId]:

@@ -1,6 +1,6 @@
 """Say how a volume set gets off its owner, given the room that its standbys have for its tasks."""
 
-from meshswarm.control.services.fallback_spec import reserves_more
+from meshswarm.control.services.fallback_spec import needs_more
 from meshswarm.control.standby.room import lack_everywhere, moving_with
 from meshswarm.model.service import Service
 from meshswarm.model.standby import VolumeSet
@@ -35,6 +35,6 @@ def without_room(view: View, row: VolumeSet) -> Prospect | None:
 
 
 def _has_grown(view: View, service: Service) -> bool:
-    """Return whether a release reserves more than a task that it has not replaced yet."""
+    """Return whether a release needs more room than a task that it has not replaced yet."""
     olds = (view.spec_of(one).task for one in view.tasks_of(service.id) if one.is_live)
-    return any(reserves_more(service.spec.task, old) for old in olds)
+    return any(needs_more(service.spec.task, old) for old in olds)

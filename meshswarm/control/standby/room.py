@@ -7,7 +7,7 @@ better than none.
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from functools import reduce
 
 from attrs import evolve, frozen
@@ -17,6 +17,8 @@ from meshswarm.control.scheduling.followers import anchors_of, followers_of
 from meshswarm.control.scheduling.loads import Load, load_of, more_of
 from meshswarm.control.scheduling.preempt import budget_of, lesser
 from meshswarm.control.services.fallback_spec import fallback_spec
+from meshswarm.control.services.restart import stays_down
+from meshswarm.control.services.slots import is_halted, slots_of
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.node import Node, NodeState
@@ -47,11 +49,13 @@ def lack_of_room(view: View, row: VolumeSet, node_id: NodeId) -> str:
     """Return what another node lacks for the set's tasks, as a clause; "" if they fit."""
     if not needs_room(view, row):
         return ""
-    others = (x for x in sorted_sets(view) if x.id != row.id and _arrives(view, x, node_id))
-    earlier = [demand_on(view, other, node_id) for other in others]
-    if _owner_serves(view, row) and (lack := _lack(view, row, node_id, _all(view, row), earlier)):
-        return lack
-    return _lack_for_any(view, row, node_id, earlier)
+    others = [x for x in sorted_sets(view) if x.id != row.id and _arrives(view, x, node_id)]
+    if _must_fit_whole(view, row):
+        earlier = [demand_on(view, other, node_id) for other in others]
+        if lack := _lack(view, row, node_id, _all_tasks(view, row), earlier):
+            return lack
+    earlier = [_first_fitting(view, x, node_id, _essentials(view, x)) for x in others]
+    return _lack_for_essentials(view, row, node_id, earlier)
 
 
 def lack_everywhere(view: View, row: VolumeSet, node_ids: Collection[NodeId]) -> str:
@@ -68,12 +72,17 @@ def lack_on_owner(view: View, row: VolumeSet) -> str:
     placed = {one.service_id for one in tasks_using(view, row.owner, row.volumes) if one.is_live}
     if any(one.spec.standby and one.id in placed for one in moving_with(view, row)):
         return ""
-    return _lack_for_any(view, row, row.owner)
+    return _lack_for_essentials(view, row, row.owner)
 
 
 def demand_on(view: View, row: VolumeSet, node_id: NodeId) -> Demand:
     """Return the set's tasks that can start on the node: all, the essential ones, or none."""
-    demands = (_all(view, row), *_essentials(view, row))
+    return _first_fitting(view, row, node_id, (_all_tasks(view, row), *_essentials(view, row)))
+
+
+def _first_fitting(
+    view: View, row: VolumeSet, node_id: NodeId, demands: Iterable[Demand]
+) -> Demand:
     return next((one for one in demands if not _lack(view, row, node_id, one)), Demand())
 
 
@@ -84,26 +93,44 @@ def moving_with(view: View, row: VolumeSet) -> list[Service]:
         spec = service.spec
         is_endless = spec.task.restart.condition is RestartCondition.ANY
         is_wanted = spec.replicas > 0 and not spec.mode.is_job and not is_stopped(spec)
-        return is_wanted and (is_endless or any(one.is_live for one in view.tasks_of(service.id)))
+        return is_wanted and (is_endless or _restarts(view, service))
 
     return [one for one in map(view.service_named, row.services) if one and runs(one)]
 
 
-def _owner_serves(view: View, row: VolumeSet) -> bool:
+def _restarts(view: View, service: Service) -> bool:
+    """Return whether a slot of the service has a live task, or is about to get its next one."""
+    policy = service.spec.task.restart
+    return any(
+        slot.live or not (is_halted(slot) or stays_down(slot, policy, service.revision))
+        for slot in slots_of(view.tasks_of(service.id))
+    )
+
+
+def _must_fit_whole(view: View, row: VolumeSet) -> bool:
+    """Return whether the set is better off on its owner than on a node for only some tasks."""
     owner = view.nodes.get(row.owner)
     if owner is None or owner.state is not NodeState.READY:
         return False
-    return not (owner.is_sick_for_sets or owner.is_shutting_down or lack_on_owner(view, row))
+    if owner.is_sick_for_sets or owner.is_shutting_down:
+        return False
+    if not lack_on_owner(view, row):
+        return True
+    # More important tasks of the set would take the room first, and the set would move again.
+    highest = _all_tasks(view, row).priority
+    return all(one.priority < highest for one in _essentials(view, row))
 
 
 def _arrives(view: View, row: VolumeSet, node_id: NodeId) -> bool:
-    """Return whether the set is on its way to the node, or has not started its tasks there yet."""
-    if row.owner == node_id:
-        return not any(one.is_live for one in tasks_using(view, node_id, row.volumes))
-    return row.takeover is not None and row.takeover.target == node_id
+    """Return whether the set is on its way to the node, or is about to start its tasks there."""
+    if row.owner != node_id:
+        return row.takeover is not None and row.takeover.target == node_id
+    if any(one.is_live for one in tasks_using(view, node_id, row.volumes)):
+        return False
+    return any(_restarts(view, one) for one in moving_with(view, row))
 
 
-def _all(view: View, row: VolumeSet) -> Demand:
+def _all_tasks(view: View, row: VolumeSet) -> Demand:
     """Return all tasks of the set, in their wanted versions."""
     specs = [one.spec for one in moving_with(view, row)]
     is_per_slot = any("{{" in (mount.source or "") for one in specs for mount in one.task.mounts)
@@ -122,9 +149,10 @@ def _essentials(view: View, row: VolumeSet) -> Iterator[Demand]:
             yield Demand(tasks, anchor.spec.priority)
 
 
-def _lack_for_any(
+def _lack_for_essentials(
     view: View, row: VolumeSet, node_id: NodeId, earlier: Collection[Demand] = ()
 ) -> str:
+    """Return what the node lacks if no service with a standby fits; else ""."""
     lacks = [_lack(view, row, node_id, one, earlier) for one in _essentials(view, row)]
     return lacks[0] if lacks and all(lacks) else ""
 
@@ -133,8 +161,10 @@ def _lack(
     view: View, row: VolumeSet, node_id: NodeId, demand: Demand, earlier: Collection[Demand] = ()
 ) -> str:
     """Return why the scheduler would refuse the demand, once it has placed the `earlier` ones."""
-    node = view.nodes[node_id]
-    own = {one.id for one in tasks_beside(view, node_id, row.volumes, with_anchors=True)}
+    node, names = view.nodes[node_id], {name for name, _ in demand.tasks}
+    is_owner = node_id == row.owner
+    present = tasks_beside(view, node_id, row.volumes, with_anchors=True) if is_owner else ()
+    own = {one.id for one in present if one.service_name in names}
     load = load_of(view, node_id, without=own.union(_making_way(view, node_id, demand.priority)))
     for name, spec in (task for one in earlier for task in one.tasks):
         devices = filters.devices_for(node, spec, load)

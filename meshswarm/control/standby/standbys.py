@@ -126,12 +126,11 @@ def _chosen(
         left = [node for node in left if row.standby(node.id)]
     managers = {node.id for node in view.nodes.values() if node.role is NodeRole.MANAGER}
     vital = managers if len(managers) < 3 else set()
-    crowded = {node.id for node in left if lack_of_room(view, row, node.id)}
     best: list[Node] = []
     while left and len(best) < row.policy.copies:
         zones = {node.labels.get(ZONE_LABEL) for node in (view.nodes[row.owner], *best)}
-        roomy = [node for node in left if node.id not in crowded]
-        best.append(min(roomy or left, key=lambda node: _rank(row, node, zones, vital, copies)))
+        left.sort(key=lambda node: _rank(row, node, zones, vital, copies))
+        best.append(next((node for node in left if not lack_of_room(view, row, node.id)), left[0]))
         left.remove(best[-1])
     chosen = {node.id for node in best} | ({row.moves_to} & {node.id for node in able})
     present = [one for one in row.standbys if one.node_id in view.nodes]

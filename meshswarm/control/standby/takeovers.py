@@ -100,7 +100,7 @@ def drive_takeovers(
     state: PassState, silent_ms: Mapping[NodeId, int], liveness: Liveness, policy: LivenessPolicy
 ) -> None:
     """Take the next steps for each set. `silent_ms` has the nodes that are down."""
-    for set_id in sorted(state.view.volume_sets):
+    for set_id in _by_priority(state.view):
         before = None
         while (row := state.view.volume_sets[set_id]) is not before and not row.is_ended:
             before = row
@@ -117,6 +117,15 @@ def drive_takeovers(
         close_way_back(state, row)
         if row.takeover is not None and needs_room(state.view, row):
             _keep_room(state, row, row.takeover)
+
+
+def _by_priority(view: View) -> list[str]:
+    """Return the ids of all sets. The most important come first, and so get scarce room."""
+
+    def turn(row: VolumeSet) -> tuple[int, str]:
+        return -max((spec.priority for spec in members_of(view, row)), default=0), row.id
+
+    return [row.id for row in sorted(view.volume_sets.values(), key=turn)]
 
 
 def _keep_room(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
@@ -209,9 +218,9 @@ def best_offer(view: View, row: VolumeSet) -> tuple[NodeId, Offer] | None:
     """Return the standby with the newest copy among those that are up and have made an offer."""
 
     def worth(node_id: NodeId, offer: Offer) -> tuple[object, ...]:
-        has_room = not view.nodes[node_id].description.low_volume_pool
-        has_room &= not lack_of_room(view, row, node_id)
-        return order_of(offer.snapshot)[:2], is_bearable(row, offer), has_room, node_id
+        has_space = not view.nodes[node_id].description.low_volume_pool
+        fits = has_space and not lack_of_room(view, row, node_id)
+        return order_of(offer.snapshot)[:2], is_bearable(row, offer), fits, node_id
 
     offers = [(one.node_id, one.offer) for one in row.standbys if one.offer is not None]
     up = [(node_id, offer) for node_id, offer in offers if _is_up(view, node_id)]
@@ -341,7 +350,8 @@ def _is_too_full(view: View, row: VolumeSet, node_id: NodeId) -> bool:
     """Return whether a lack of room keeps the set off the node.
 
     If the owner is about to go off, a node without room is better than a loss of the last writes.
-    The set moves on from there once another node has room. A stream loses nothing by staying.
+    The set moves on from there once another node has room. A streamed set stays, since its
+    synchronous copy has the last writes already.
     """
     owner = view.nodes[row.owner]
     goes_off = owner.is_shutting_down or owner.suffers(AilmentKind.STOPPING)

@@ -81,7 +81,7 @@ def _without_owner(view: View, row: VolumeSet) -> Prospect:
     return Prospect(f"the standby on {_names(view, whole)} takes over")
 
 
-def _with_proviso(view: View, row: VolumeSet) -> Prospect:
+def _prospect_if_room(view: View, row: VolumeSet) -> Prospect:
     way = prospect_of_data(view, row)
     if way.command or not needs_room(view, row):
         return way
@@ -105,7 +105,9 @@ def doubt_of_fence(view: View, row: VolumeSet) -> str:
 
 
 def sets_keeping(
-    view: View, node_id: NodeId, prospect_of: Callable[[View, VolumeSet], Prospect] = _with_proviso
+    view: View,
+    node_id: NodeId,
+    prospect_of: Callable[[View, VolumeSet], Prospect] = _prospect_if_room,
 ) -> Iterator[Prospect]:
     """Yield a sentence for each set that would lose its data if the node left the cluster now."""
     name = name_of(view, node_id)
@@ -132,7 +134,7 @@ def check_restore(view: View, volume: str, node_id: NodeId) -> None:
         said = f"{volume} has a standby, so it is restored only on its node, between takeovers"
         if not is_lost(view, row.owner):
             raise Conflict(said, hint="meshswarm volume ls")
-        way = _with_proviso(view, row)
+        way = _prospect_if_room(view, row)
         details = [f"{name_of(view, row.owner)} is down, and {way.text}"]
         raise Conflict(said, details=details, hint=way.command or "try again then")
 

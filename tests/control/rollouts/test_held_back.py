@@ -56,9 +56,10 @@ def _report(world, state, **details):
 def test_the_old_version_is_restarted_after_each_crash(specs):
     world = _held_up(*specs)
     world.do(UpdateNode(node_id=B.id, availability=Availability.PAUSE))
-    for _ in range(3):
+    for _ in range(8):
         _report(world, TaskState.FAILED)
-        world.wait(30_000)
+        world.now_ms += 60_000
+        world.work()
         assert ["a: 1"] * len(specs) == _serving(world)
 
 

@@ -373,7 +373,7 @@ def test_room_is_not_said_to_suffice_for_a_copy_that_is_too_old():
     world.wait(15_000)
     world.offer(B, age_ms=600_000)
     assert "then takes over" not in said(world)
-    assert "the takeover then still needs your word" in said(world)
+    assert "you must then confirm with `meshswarm volume takeover data`" in said(world)
 
 
 def test_the_refused_removal_of_an_owner_promises_no_takeover_without_room():

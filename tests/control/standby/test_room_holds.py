@@ -6,13 +6,14 @@ import pytest
 from attrs import evolve
 
 from meshswarm.model.node import Availability
-from meshswarm.model.service import Comparison, Constraint
+from meshswarm.model.service import Comparison, Constraint, RestartPolicy
 from meshswarm.model.standby import CopyState, StandbyPolicy
 from meshswarm.model.task import TaskState
 from meshswarm.store.commands import UpdateNode
 from meshswarm.store.lookups.volume_transfers import tasks_using
 from meshswarm.store.topics.standby import ReportSync
 from tests.control.rollouts.test_held_back import reserving
+from tests.control.standby.test_room import DRAIN, HOST_PORT
 from tests.support.builders import service_spec
 from tests.support.seeds import sampled
 from tests.support.set_world import A, B, C, SetWorld, owner_report, standby_report, stateful
@@ -87,3 +88,73 @@ def test_both_databases_run_whenever_all_nodes_are_back(seed, streams):
     for _ in range(12):
         _disturb(world, random, (-1, 0))
         assert {"one.1", "two.1"} <= world.running().keys()
+
+
+def _two_nodes(on_a, on_b):
+    """Return a world in which these services have started on a and on b."""
+    world = EagerWorld(A, B)
+    for other, specs in ((B, on_a), (A, on_b)):
+        world.do(UpdateNode(node_id=other.id, availability=Availability.PAUSE))
+        world.deploy(*specs)
+        world.do(UpdateNode(node_id=other.id, availability=Availability.ACTIVE))
+    return world
+
+
+def _database(name, gibibytes, **fields):
+    return reserving(stateful(name, name, **fields), gibibytes)
+
+
+def _app(gibibytes, name="app", **fields):
+    return reserving(service_spec(name, **fields), gibibytes)
+
+
+def _on_b_without_a(world):
+    world.kill(A)
+    world.wait(30_000)
+    return {name for name, node in world.running().items() if node == "b"}
+
+
+def test_a_database_that_has_given_up_claims_no_room():
+    failing = _database("two", 5, restart=RestartPolicy(max_attempts=1))
+    world = _two_nodes([_database("one", 5)], [failing])
+    for _ in range(2):
+        world.report(*world.healthy(world.view.find_service("two")), TaskState.FAILED)
+        world.work()
+    assert {"one.1"} == _on_b_without_a(world)
+
+
+def test_a_second_database_comes_before_the_worker_of_the_first():
+    worker = reserving(stateful("worker", "one", standby=None), 3)
+    world = _two_nodes([_database("one", 2), _database("two", 2), worker], [_app(3)])
+    assert {"one.1", "two.1", "app.1"} == _on_b_without_a(world)
+
+
+@pytest.mark.parametrize("first", DATABASES)
+def test_the_more_important_of_two_lost_databases_gets_the_room(first):
+    databases = [_database(name, 4, priority=int(name == first)) for name in DATABASES]
+    world = _two_nodes(databases, [_app(4, priority=1)])
+    assert {f"{first}.1", "app.1"} == _on_b_without_a(world)
+    assert {A.id, B.id} == {row.owner for row in world.view.volume_sets.values()}
+
+
+def test_a_release_that_waits_for_a_port_does_not_hold_a_takeover_up():
+    world = _two_nodes([_database("one", 1), _app(1, "x", **HOST_PORT)], [_app(1, **HOST_PORT)])
+    world.deploy(_database("one", 1, **HOST_PORT))
+    assert {"one.1", "app.1"} == _on_b_without_a(world)
+
+
+def test_a_displaced_database_takes_its_more_important_worker_along():
+    worker = reserving(stateful("worker", "one", standby=None, priority=1), 2)
+    world = _two_nodes([_database("one", 3), worker], [])
+    on_a = Constraint(key="node.id", comparison=Comparison.EQUAL, value=A.id)
+    world.deploy(_app(4, priority=1, constraints=(on_a,)))
+    assert {"one.1": "b", "worker.1": "b", "app.1": "a"} == world.running()
+
+
+@pytest.mark.parametrize("streams", [False, True])
+def test_a_more_important_task_of_the_drained_node_does_not_take_the_room_at_the_switch(streams):
+    database = _database("one", 4, standby=StandbyPolicy(streams=streams))
+    world = _two_nodes([database, _app(4, "vip", priority=1)], [_app(4, priority=1)])
+    world.do(DRAIN)
+    world.wait(60_000)
+    assert {"one.1": "b", "vip.1": "a", "app.1": "b"} == world.running()
