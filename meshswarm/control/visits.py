@@ -11,7 +11,7 @@ from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.host_data import TOGETHER
 from meshswarm.model.rollout import RolloutReason
 from meshswarm.model.service import Service
-from meshswarm.store.lookups.standby import is_switching
+from meshswarm.store.lookups.standby import just_arrived
 from meshswarm.store.view import Key, Table, View
 
 
@@ -36,8 +36,7 @@ def in_turn(view: View, service_ids: Iterable[ServiceId]) -> list[ServiceId]:
     chosen a node for their needs, so others must not take those resources. For the same reason, the
     database of a set that has just got a new owner comes before all priorities.
     """
-    arrived = (row for row in view.volume_sets.values() if is_switching(row) and not row.takeover)
-    names = {name for row in arrived for name in row.services}
+    names = {name for row in just_arrived(view) for name in row.services}
 
     def turn(service_id: ServiceId) -> tuple[bool, int, bool, ServiceId]:
         service = view.services.get(service_id)

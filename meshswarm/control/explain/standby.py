@@ -46,8 +46,8 @@ from meshswarm.model.standby import (
 )
 from meshswarm.model.standby_messages import CopyStatus, Statuses
 from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
-from meshswarm.store.lookups.standby import can_start_sets, sets_by_volume, sorted_sets
-from meshswarm.store.lookups.standby_prospects import doubt_of_fence
+from meshswarm.store.lookups.standby import can_start_sets, needs_room, sets_by_volume, sorted_sets
+from meshswarm.store.lookups.standby_prospects import IF_ROOM, doubt_of_fence
 from meshswarm.store.lookups.streams import can_keep
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
 from meshswarm.store.lookups.volumes import owner_of, places_of
@@ -253,7 +253,7 @@ def under_way(view: View, row: VolumeSet, takeover: Takeover) -> SetFinding:
         f"{said}; {takers} takes over once it has offered its copy and the old tasks are surely "
         f"cut off, by default after about {silence} of silence"
     )
-    return SetFinding(volume, text)
+    return SetFinding(volume, f"{text}, {IF_ROOM}" if needs_room(view, row) else text)
 
 
 def if_silent(view: View, row: VolumeSet) -> str:

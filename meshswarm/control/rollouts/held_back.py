@@ -10,7 +10,11 @@ from meshswarm.control.services.fallback_spec import needs_more, old_spec
 from meshswarm.control.services.slots import Slot
 from meshswarm.control.volumes.homes import home_of
 from meshswarm.model.service import Service, TaskSpec
+from meshswarm.model.standby import VolumeSet
 from meshswarm.model.task import Task
+from meshswarm.store.lookups.standby import just_arrived
+from meshswarm.store.lookups.volume_transfers import tasks_using
+from meshswarm.store.view import View
 
 
 def why_held_back(state: PassState, service: Service, slot: Slot) -> str:
@@ -19,6 +23,8 @@ def why_held_back(state: PassState, service: Service, slot: Slot) -> str:
     old = old_spec(view, service, slot)
     if old is None or runs_to_its_end(view, service):
         return ""
+    if needs_more(new, old) and (other := _arriving_beside(view, service)):
+        return f"the tasks with {other.title} have yet to get their room on the same node"
     if not (against := why_no_node(state, service, slot, new)):
         return ""
     home = home_of(state, service, slot.number, new)
@@ -33,6 +39,17 @@ def why_held_back(state: PassState, service: Service, slot: Slot) -> str:
         return ""
     has_chance = needs_more(new, old) or not why_no_node(state, service, slot, old)
     return against if has_chance else ""
+
+
+def _arriving_beside(view: View, service: Service) -> VolumeSet | None:
+    """Return a set that has reached a node together with the service's, and has no task there.
+
+    The takeovers have counted on the room that the old versions need.
+    """
+    arrived, name = just_arrived(view), service.spec.name
+    nodes = {row.owner for row in arrived if name in row.services}
+    others = (row for row in arrived if row.owner in nodes and name not in row.services)
+    return next((row for row in others if not tasks_using(view, row.owner, row.volumes)), None)
 
 
 def why_no_node(

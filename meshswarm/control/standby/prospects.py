@@ -1,18 +1,18 @@
 """Say how a volume set gets off its owner, given the room that its standbys have for its tasks."""
 
-from meshswarm.control.services.fallback_spec import needs_more
+from meshswarm.control.services.fallback_spec import fallback_spec, needs_more
 from meshswarm.control.standby.room import lack_everywhere, moving_with
 from meshswarm.model.service import Service
 from meshswarm.model.standby import VolumeSet
 from meshswarm.store.lookups.standby import can_start_sets
-from meshswarm.store.lookups.standby_prospects import Prospect, prospect_of_data, whole_copies
+from meshswarm.store.lookups.standby_prospects import Prospect, prospect_if_room, whole_copies
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 
 
 def prospect_of(view: View, row: VolumeSet) -> Prospect:
     """Return how the set gets another owner, if its present one is down or has to be emptied."""
-    return without_room(view, row) or prospect_of_data(view, row)
+    return without_room(view, row) or prospect_if_room(view, row)
 
 
 def without_room(view: View, row: VolumeSet) -> Prospect | None:
@@ -26,8 +26,10 @@ def without_room(view: View, row: VolumeSet) -> Prospect | None:
     if not lack or (row.takeover and row.takeover.is_accepted):
         return None
     text = f"its standby cannot start the tasks, since {lack}"
-    grown = [one.spec for one in moving_with(view, row) if _has_grown(view, one)]
-    if grown and not row.is_lost:  # a takeover falls back to the old versions by itself
+    services = moving_with(view, row)
+    if row.is_lost:  # a rollback does not help those that fall back by themselves
+        services = [one for one in services if fallback_spec(view, one) == one.spec.task]
+    if grown := [one.spec for one in services if _has_grown(view, one)]:
         what = f"-p {grown[0].stack}" if grown[1:] and grown[0].stack else grown[0].name
         text += "; make room there, or undo the release"
         return Prospect(text, f"meshswarm rollback {what}")

@@ -19,6 +19,7 @@ from meshswarm.control.scheduling.preempt import budget_of, lesser
 from meshswarm.control.services.fallback_spec import fallback_spec
 from meshswarm.control.services.restart import stays_down
 from meshswarm.control.services.slots import is_halted, slots_of
+from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.node import Node, NodeState
@@ -144,9 +145,12 @@ def _essentials(view: View, row: VolumeSet) -> Iterator[Demand]:
     for service in moving_with(view, row):
         if service.spec.standby is not None:
             *_, anchor = service, *anchors_of(view, service)
-            together = (anchor, *followers_of(view, anchor.spec.name))
-            tasks = tuple((one.spec.name, fallback_spec(view, one)) for one in together)
-            yield Demand(tasks, anchor.spec.priority)
+            numbers = {task.slot for task in view.tasks_of(service.id)}
+            own = [x for x in numbers if not row.volumes.isdisjoint(volumes_in(service.spec, x))]
+            first = anchor.spec.name, fallback_spec(view, anchor, own)
+            followers = followers_of(view, anchor.spec.name)
+            others = ((one.spec.name, fallback_spec(view, one)) for one in followers)
+            yield Demand((first, *others), anchor.spec.priority)
 
 
 def _lack_for_essentials(

@@ -21,6 +21,9 @@ from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 
+IF_ROOM = "provided that it has room for the tasks"
+"""Qualifies the promise of a takeover. A limited key may not see the tasks that fill a node."""
+
 
 @frozen
 class Prospect:
@@ -81,11 +84,12 @@ def _without_owner(view: View, row: VolumeSet) -> Prospect:
     return Prospect(f"the standby on {_names(view, whole)} takes over")
 
 
-def _prospect_if_room(view: View, row: VolumeSet) -> Prospect:
+def prospect_if_room(view: View, row: VolumeSet) -> Prospect:
+    """Return the prospect of the data, and name room as a condition if it could be lacking."""
     way = prospect_of_data(view, row)
     if way.command or not needs_room(view, row):
         return way
-    return Prospect(f"{way.text}, provided that it has room for the tasks")
+    return Prospect(f"{way.text}, {IF_ROOM}")
 
 
 def doubt_of_fence(view: View, row: VolumeSet) -> str:
@@ -107,7 +111,7 @@ def doubt_of_fence(view: View, row: VolumeSet) -> str:
 def sets_keeping(
     view: View,
     node_id: NodeId,
-    prospect_of: Callable[[View, VolumeSet], Prospect] = _prospect_if_room,
+    prospect_of: Callable[[View, VolumeSet], Prospect] = prospect_if_room,
 ) -> Iterator[Prospect]:
     """Yield a sentence for each set that would lose its data if the node left the cluster now."""
     name = name_of(view, node_id)
@@ -134,7 +138,7 @@ def check_restore(view: View, volume: str, node_id: NodeId) -> None:
         said = f"{volume} has a standby, so it is restored only on its node, between takeovers"
         if not is_lost(view, row.owner):
             raise Conflict(said, hint="meshswarm volume ls")
-        way = _prospect_if_room(view, row)
+        way = prospect_if_room(view, row)
         details = [f"{name_of(view, row.owner)} is down, and {way.text}"]
         raise Conflict(said, details=details, hint=way.command or "try again then")
 

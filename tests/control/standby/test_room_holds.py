@@ -6,12 +6,12 @@ import pytest
 from attrs import evolve
 
 from meshswarm.model.node import Availability
-from meshswarm.model.service import Comparison, Constraint, RestartPolicy
+from meshswarm.model.service import Comparison, Constraint, RestartCondition, RestartPolicy
 from meshswarm.model.standby import CopyState, StandbyPolicy
 from meshswarm.model.task import TaskState
-from meshswarm.store.commands import UpdateNode
+from meshswarm.store.commands import RollBackService, UpdateNode
 from meshswarm.store.lookups.volume_transfers import tasks_using
-from meshswarm.store.topics.standby import ReportSync
+from meshswarm.store.topics.standby import KeepSnapshot, ReportSync, RestoreSnapshot
 from tests.control.rollouts.test_held_back import reserving
 from tests.control.standby.test_room import DRAIN, HOST_PORT
 from tests.support.builders import service_spec
@@ -50,16 +50,19 @@ class EagerWorld(SetWorld):
             yield owner_report(row, takeover=takeover.number, snapshot=snapshot)
 
 
-def _disturb(world, random, priorities):
+def _only_on(node):
+    return (Constraint(key="node.id", comparison=Comparison.EQUAL, value=node.id),)
+
+
+def _disturb(world, random):
     node, database = random.choice(NODES), world.view.find_service(random.choice(DATABASES))
     match random.choice(("fill", "fill", "release", "crash", "drain", "lose")):
         case "fill":
-            there = Constraint(key="node.id", comparison=Comparison.EQUAL, value=node.id)
             app = service_spec(
                 f"app{random.randrange(3)}",
                 replicas=random.randrange(4),
-                priority=random.choice(priorities),
-                constraints=random.choice(((), (there,))),
+                priority=random.choice((-1, 0)),
+                constraints=random.choice(((), _only_on(node))),
             )
             world.deploy(reserving(app, random.randint(1, 6)))
         case "release":
@@ -86,7 +89,7 @@ def test_both_databases_run_whenever_all_nodes_are_back(seed, streams):
     world, random, policy = EagerWorld(), Random(seed), StandbyPolicy(streams=streams)
     world.deploy(*(reserving(stateful(name, name, standby=policy), 3) for name in DATABASES))
     for _ in range(12):
-        _disturb(world, random, (-1, 0))
+        _disturb(world, random)
         assert {"one.1", "two.1"} <= world.running().keys()
 
 
@@ -146,8 +149,7 @@ def test_a_release_that_waits_for_a_port_does_not_hold_a_takeover_up():
 def test_a_displaced_database_takes_its_more_important_worker_along():
     worker = reserving(stateful("worker", "one", standby=None, priority=1), 2)
     world = _two_nodes([_database("one", 3), worker], [])
-    on_a = Constraint(key="node.id", comparison=Comparison.EQUAL, value=A.id)
-    world.deploy(_app(4, priority=1, constraints=(on_a,)))
+    world.deploy(_app(4, priority=1, constraints=_only_on(A)))
     assert {"one.1": "b", "worker.1": "b", "app.1": "a"} == world.running()
 
 
@@ -158,3 +160,34 @@ def test_a_more_important_task_of_the_drained_node_does_not_take_the_room_at_the
     world.do(DRAIN)
     world.wait(60_000)
     assert {"one.1": "b", "vip.1": "a", "app.1": "b"} == world.running()
+
+
+def test_the_release_of_one_database_does_not_take_the_room_of_another_in_a_takeover():
+    old = [_database(name, 2) for name in DATABASES]
+    world = _two_nodes(
+        [*old, _app(4, "x", restart=RestartPolicy(condition=RestartCondition.NONE))], [_app(2)]
+    )
+    world.deploy(*(reserving(one, 5) for one in old))
+    assert {"one.1", "two.1", "app.1"} == _on_b_without_a(world)
+
+
+def test_a_rejected_version_does_not_start_on_restored_data():
+    world = _two_nodes([_database("one", 4)], [])
+    world.do(KeepSnapshot(id=world.row.id))
+    world.deploy(_database("one", 2))
+    world.wait(60_000)
+    world.deploy(_app(5, constraints=_only_on(A)))
+    service_id = world.view.find_service("one").id
+    world.propose(RollBackService(service_id=service_id))
+    world.do(RestoreSnapshot(id=world.row.id, name=world.row.kept[0].name))
+    assert [B.id] == [task.node_id for task in world.healthy(world.view.services[service_id])]
+    assert 1 == sum(task.revision == 2 for task in world.view.tasks_of(service_id))
+
+
+def test_the_slot_that_a_release_has_not_reached_is_taken_over_with_its_old_size():
+    world, spec = EagerWorld(A, B), stateful("one", "data{{.Task.Slot}}", replicas=2)
+    world.deploy(reserving(spec, 2))
+    world.deploy(_app(5, constraints=_only_on(A)))
+    world.deploy(reserving(spec, 5))
+    world.wait(60_000)
+    assert {"one.1", "one.2"} == _on_b_without_a(world)
