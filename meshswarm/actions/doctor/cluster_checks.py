@@ -105,7 +105,7 @@ def check_standbys(facts: ClusterFacts) -> Iterator[Finding]:
     found = [one for one in findings(view, facts.now_ms) if one.is_trouble]
     for one in found:
         is_stopped = one.alert in (AlertKind.TAKEOVER_WAITS, AlertKind.VOLUME_BLOCKED)
-        finding = (error if is_stopped else warning)("standby", one.text, hint=one.command)
+        finding = (error if is_stopped else warning)("standby", one.statement, hint=one.command)
         yield evolve(finding, is_first=one.is_loss)
     troubled = {one.volume for one in found if one.alert is not AlertKind.WRITES_LOST}
     for row in (row for row in sorted_sets(view) if row.names):

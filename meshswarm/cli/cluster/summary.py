@@ -114,7 +114,7 @@ def _troubles(
     told = {one.subject for one in alerts if not one.cause}
     lost = {one.subject for one in alerts if one.kind is AlertKind.NODE_LOST}
     yield from (one.what for one in check_services(view, told))
-    yield from (one.text for one in findings(view, at_ms) if one.is_trouble and not one.alert)
+    yield from (one.statement for one in findings(view, at_ms) if one.is_trouble and not one.alert)
     for one in (one for one in view.sorted_services() if one.spec.name not in told):
         is_lasting = not one.spec.mode.is_job and not is_down(view, one)
         slots = why(view, one, at_ms).slots if is_lasting else ()

@@ -39,7 +39,9 @@ def ls(
     # A stale read may reach a manager of a release without transfers.
     tables = [one for one in TABLES if not stale or one is not Table.VOLUME_TRANSFERS]
     options = options_of(ctx, output, stale=stale)
-    show_list(options, tables, Lister(size_timeout), filters=filters, watch=watch)
+    show_list(
+        options, [*tables, Table.ROLLOUTS], Lister(size_timeout), filters=filters, watch=watch
+    )
 
 
 defer(app, "inspect", "meshswarm.cli.disks.commands:inspect_volumes")

@@ -18,7 +18,7 @@ from meshswarm.control.explain.standby_losses import (
 )
 from meshswarm.control.nodes.liveness import LivenessPolicy
 from meshswarm.control.standby.prospects import prospect_of, without_room
-from meshswarm.control.standby.room import lack_everywhere, lack_on_owner
+from meshswarm.control.standby.room import any_lack, lack_everywhere, lack_on_owner
 from meshswarm.control.standby.standbys import PATIENCE_MS
 from meshswarm.control.standby.takeovers import (
     best_offer,
@@ -92,6 +92,11 @@ class SetFinding:
     """False if the cluster is doing its usual work."""
     is_loss: bool = False
     """Whether it is about lost writes. Every report begins with such a finding."""
+
+    @property
+    def statement(self) -> str:
+        """Return the text for a place where the command does not follow it directly."""
+        return self.text.removesuffix("; see")
 
     def __str__(self) -> str:
         return f"{self.text}: {self.command}" if self.command else self.text
@@ -172,9 +177,11 @@ def _of_sick_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:
 def _of_full_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:
     """Yield what helps if the set's tasks wait for room on its own node."""
     if lack := lack_on_owner(view, row):
-        can_move = not row.policy.streams or _has_sync(view, row)
-        owner = name_of(view, row.owner)
-        where = f"{owner} or on a standby" if can_move else owner
+        where = owner = name_of(view, row.owner)
+        if not row.policy.streams:
+            where += " or on a standby"
+        elif row.stream.sync and _has_sync(view, row):
+            where += f" or {name_of(view, row.stream.sync)}"
         text = f"the tasks with {row.title} cannot start, since {lack}; make room on {where}; see"
         yield SetFinding(min(row.volumes), text, f"meshswarm node ps {owner}")
 
@@ -186,7 +193,7 @@ def weaknesses(view: View, row: VolumeSet) -> Iterator[str]:
             f"after a power cut, the takeover of {row.title} may wait for you: a silent host can "
             f"have served for {seconds(LEASE_S)}; set `max_loss` to {seconds(LEAST_LOSS_S)} or more"
         )
-    if lack := lack_everywhere(view, row, [one.node_id for one in takers_of(view, row)]):
+    if lack := lack_everywhere(any_lack(view, row, x.node_id) for x in takers_of(view, row)):
         yield f"the tasks with {row.title} fit on no standby, since {lack}"
     managers = [one for one in view.sorted_nodes() if one.role is NodeRole.MANAGER]
     # Without a majority, the owner of a streamed set cannot stop waiting for its standby.
@@ -345,6 +352,8 @@ def _copy(view: View, row: VolumeSet, one: Standby) -> str:
         state = f"is stuck: {one.obstacle}"
     elif one.state is not CopyState.COPYING:
         state = f"is {row.state_in_words(one)}"
+    elif row.policy.streams and lack_on_owner(view, row):
+        state = "cannot be made until PostgreSQL runs again"
     return f"the copy of {row.title} on {name_of(view, one.node_id)} {state}"
 
 

@@ -56,7 +56,7 @@ def ways_out(view: View, outage: Outage) -> list[Way]:
     row = set_among(view, outage.data, (outage.node_id,)) if is_lost(view, outage.node_id) else None
     if row is not None:
         if crowded := without_room(view, row):
-            step = "make room on its standby"
+            step = "make room on its standby, or let the service ask for less"
             then = "the standby then takes over"
             if command := prospect_of_data(view, row).command:
                 then = f"you must then confirm with `{command}`"

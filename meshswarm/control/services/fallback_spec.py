@@ -4,7 +4,7 @@ from collections.abc import Collection
 
 from meshswarm.control.scheduling.loads import needed_ports, shunned_by
 from meshswarm.control.services.restart import stays_down
-from meshswarm.control.services.slots import Slot, is_halted, slots_of
+from meshswarm.control.services.slots import Slot, is_halted, slots_of, without_trials
 from meshswarm.model.service import Service, TaskSpec
 from meshswarm.store.view import View
 
@@ -14,6 +14,8 @@ def old_spec(view: View, service: Service, slot: Slot) -> TaskSpec | None:
 
     A version that is being rolled back is no fallback: it could spoil the data that was restored.
     """
+    if slot.live is None:
+        slot = without_trials(slot)  # such as a new task that was fetching when its node was lost
     task = slot.live or slot.latest
     if task is None or task.revision == service.revision or service.spec.mode.is_job:
         return None

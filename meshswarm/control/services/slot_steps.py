@@ -107,13 +107,13 @@ def keep(
 ) -> CreateTask | None:
     """Let the slot's task start when it may, or draft the task that replaces it.
 
-    With `is_held_back`, a task that was stopped gets a successor of its own revision.
+    With `is_held_back`, the slot continues with its old revision.
     """
     live = slot.live
     if live is None:
         rollout = state.view.rollouts.get(service.id)
         is_paused = rollout is not None and rollout.phase.is_paused
-        tried = without_trials(slot) if is_paused else slot
+        tried = without_trials(slot) if is_paused or is_held_back else slot
         latest, revision = tried.latest, service.revision
         if latest is not None and (is_held_back or (is_paused and was_interrupted(latest))):
             revision = latest.revision

@@ -85,7 +85,7 @@ def without_trials(slot: Slot) -> Slot:
     """Return the slot without the tasks of another revision that its last working task outlived.
 
     They were tried beside that task, and failed. So the slot continues with the revision that
-    worked, if the task crashes or is interrupted while the rollout is paused.
+    worked, if the task crashes or is interrupted while the rollout is paused or finds no node.
     """
     latest = slot.latest
     if latest is None or len(slot.tasks) == 1 or not latest.status.state.is_terminal:
@@ -94,7 +94,10 @@ def without_trials(slot: Slot) -> Slot:
         task = slot.tasks[count - 1]
         if task.revision != latest.revision:
             has_ended = task.desired is DesiredState.RUNNING and task.status.state.is_terminal
-            has_outlived = task.status.started_at_ms is not None and task.version > latest.version
+            # A takeover gives up both tasks in one entry, also one that was only fetching.
+            is_tie = task.version == latest.version and latest.status.started_at_ms is None
+            is_later = task.version > latest.version or is_tie
+            has_outlived = task.status.started_at_ms is not None and is_later
             if has_outlived and (has_ended or was_interrupted(task)):
                 return evolve(slot, tasks=slot.tasks[:count])
     return slot

@@ -27,7 +27,7 @@ from meshswarm.model.placement import Placement
 from meshswarm.model.resources import Resources
 from meshswarm.model.service import RestartCondition, Service, TaskSpec
 from meshswarm.model.standby import VolumeSet
-from meshswarm.store.lookups.standby import needs_room, sorted_sets
+from meshswarm.store.lookups.standby import members_of, needs_room, sorted_sets
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.lookups.volume_transfers import tasks_beside, tasks_using
 from meshswarm.store.view import View
@@ -59,9 +59,34 @@ def lack_of_room(view: View, row: VolumeSet, node_id: NodeId) -> str:
     return _lack_for_essentials(view, row, node_id, earlier)
 
 
-def lack_everywhere(view: View, row: VolumeSet, node_ids: Collection[NodeId]) -> str:
-    """Return what each of these nodes lacks for the set's tasks; "" if they fit on any."""
-    lacks = sorted(lack_of_room(view, row, one) for one in node_ids)
+def lack_after_loss(view: View, row: VolumeSet, node_id: NodeId) -> str:
+    """Return what the node would lack for a takeover if the owner were lost; "" if nothing.
+
+    The owner's other sets would be lost too. Those that come first and have no other standby count.
+    """
+    if not needs_room(view, row):
+        return ""
+    rows = (x for x in sorted_sets(view) if x.owner == row.owner and x.standby(node_id))
+    rivals = [x for x in rows if x.policy.copies == 1 and turn_of(view, x) < turn_of(view, row)]
+    earlier = [_first_fitting(view, x, node_id, _essentials(view, x)) for x in rivals]
+    lack = _lack_for_essentials(view, row, node_id, earlier)
+    others = [x.title for x, demand in zip(rivals, earlier, strict=True) if demand.tasks]
+    return f"{lack} once it has taken over {listed(others, most=3)}" if lack and others else lack
+
+
+def any_lack(view: View, row: VolumeSet, node_id: NodeId) -> str:
+    """Return what the node lacks for a move now, or for a takeover later; "" if nothing."""
+    return lack_of_room(view, row, node_id) or lack_after_loss(view, row, node_id)
+
+
+def turn_of(view: View, row: VolumeSet) -> tuple[int, str]:
+    """Sort sets in the order in which they get scarce room: the most important first."""
+    return -max((spec.priority for spec in members_of(view, row)), default=0), row.id
+
+
+def lack_everywhere(found: Iterable[str]) -> str:
+    """Join what each of some nodes lacks; return "" if any lacks nothing."""
+    lacks = sorted(found)
     return listed(lacks) if lacks and all(lacks) else ""
 
 
@@ -132,12 +157,21 @@ def _arrives(view: View, row: VolumeSet, node_id: NodeId) -> bool:
 
 
 def _all_tasks(view: View, row: VolumeSet) -> Demand:
-    """Return all tasks of the set, in their wanted versions."""
-    specs = [one.spec for one in moving_with(view, row)]
-    is_per_slot = any("{{" in (mount.source or "") for one in specs for mount in one.task.mounts)
-    slots = (one for one in specs for _ in range(1 if is_per_slot else one.replicas))
-    priority = max((one.priority for one in specs), default=0)
-    return Demand(tuple((one.name, one.task) for one in slots), priority)
+    """Return all tasks of the set."""
+    services = moving_with(view, row)
+    mounts = (mount for one in services for mount in one.spec.task.mounts)
+    is_per_slot = any("{{" in (mount.source or "") for mount in mounts)
+    tasks: list[tuple[str, TaskSpec]] = []
+    for one in services:
+        tasks += [_next_task(view, row, one)] * (1 if is_per_slot else one.spec.replicas)
+    return Demand(tuple(tasks), max((one.spec.priority for one in services), default=0))
+
+
+def _next_task(view: View, row: VolumeSet, service: Service) -> tuple[str, TaskSpec]:
+    """Return the service's name, and the spec with which it can start on the set's next owner."""
+    numbers = {task.slot for task in view.tasks_of(service.id)}
+    own = [one for one in numbers if not row.volumes.isdisjoint(volumes_in(service.spec, one))]
+    return service.spec.name, fallback_spec(view, service, own)
 
 
 def _essentials(view: View, row: VolumeSet) -> Iterator[Demand]:
@@ -145,12 +179,8 @@ def _essentials(view: View, row: VolumeSet) -> Iterator[Demand]:
     for service in moving_with(view, row):
         if service.spec.standby is not None:
             *_, anchor = service, *anchors_of(view, service)
-            numbers = {task.slot for task in view.tasks_of(service.id)}
-            own = [x for x in numbers if not row.volumes.isdisjoint(volumes_in(service.spec, x))]
-            first = anchor.spec.name, fallback_spec(view, anchor, own)
-            followers = followers_of(view, anchor.spec.name)
-            others = ((one.spec.name, fallback_spec(view, one)) for one in followers)
-            yield Demand((first, *others), anchor.spec.priority)
+            together = (anchor, *followers_of(view, anchor.spec.name))
+            yield Demand(tuple(_next_task(view, row, x) for x in together), anchor.spec.priority)
 
 
 def _lack_for_essentials(

@@ -5,11 +5,12 @@
 
 from collections import Counter
 from collections.abc import Callable
+from itertools import chain
 
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.filters import offers_runtime, suits
 from meshswarm.control.scheduling.loads import Load
-from meshswarm.control.standby.room import lack_of_room
+from meshswarm.control.standby.room import any_lack, lack_after_loss
 from meshswarm.control.standby.shapes import holders_of
 from meshswarm.ids import NodeId
 from meshswarm.model.addresses import MAX_ADDRESSED_TASKS
@@ -130,7 +131,9 @@ def _chosen(
     while left and len(best) < row.policy.copies:
         zones = {node.labels.get(ZONE_LABEL) for node in (view.nodes[row.owner], *best)}
         left.sort(key=lambda node: _rank(row, node, zones, vital, copies))
-        best.append(next((node for node in left if not lack_of_room(view, row, node.id)), left[0]))
+        roomy = (node for node in left if not any_lack(view, row, node.id))
+        tight = (node for node in left if not lack_after_loss(view, row, node.id))
+        best.append(next(chain(roomy, tight, left)))
         left.remove(best[-1])
     chosen = {node.id for node in best} | ({row.moves_to} & {node.id for node in able})
     present = [one for one in row.standbys if one.node_id in view.nodes]

@@ -7,6 +7,7 @@ reported that it has let its leases run out.
 """
 
 from collections.abc import Mapping
+from functools import partial
 
 from attrs import evolve
 
@@ -16,7 +17,7 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.loads import more_of
 from meshswarm.control.standby.leaving import cause_to_leave, close_way_back, is_unsuited, users_of
 from meshswarm.control.standby.prospects import without_room
-from meshswarm.control.standby.room import demand_on, lack_of_room, lack_on_owner
+from meshswarm.control.standby.room import demand_on, lack_of_room, lack_on_owner, turn_of
 from meshswarm.control.standby.shapes import stop_tasks
 from meshswarm.control.standby.standbys import ANSWERING, can_own, is_open
 from meshswarm.control.standby.wanted import wishes_in
@@ -100,7 +101,8 @@ def drive_takeovers(
     state: PassState, silent_ms: Mapping[NodeId, int], liveness: Liveness, policy: LivenessPolicy
 ) -> None:
     """Take the next steps for each set. `silent_ms` has the nodes that are down."""
-    for set_id in _by_priority(state.view):
+    rows = sorted(state.view.volume_sets.values(), key=partial(turn_of, state.view))
+    for set_id in (one.id for one in rows):
         before = None
         while (row := state.view.volume_sets[set_id]) is not before and not row.is_ended:
             before = row
@@ -117,15 +119,6 @@ def drive_takeovers(
         close_way_back(state, row)
         if row.takeover is not None and needs_room(state.view, row):
             _keep_room(state, row, row.takeover)
-
-
-def _by_priority(view: View) -> list[str]:
-    """Return the ids of all sets. The most important come first, and so get scarce room."""
-
-    def turn(row: VolumeSet) -> tuple[int, str]:
-        return -max((spec.priority for spec in members_of(view, row)), default=0), row.id
-
-    return [row.id for row in sorted(view.volume_sets.values(), key=turn)]
 
 
 def _keep_room(state: PassState, row: VolumeSet, takeover: Takeover) -> None:

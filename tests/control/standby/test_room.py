@@ -174,10 +174,18 @@ async def test_a_user_may_take_a_set_over_to_a_node_without_room_and_is_warned()
     assert B.id == world.row.owner
 
 
-def test_the_way_out_of_a_release_that_holds_a_drain_up_is_a_rollback():
+def test_a_release_that_fits_nowhere_holds_no_drain_up():
     world = _in_a_release_that_fits_nowhere()
+    assert [] == _found(world)
     world.do(DRAIN)
-    assert "meshswarm rollback db" in said(world)
+    _hand_over(world, B)
+    assert "b" == world.running()["db.1"]
+
+
+def test_the_copy_leaves_a_full_node_during_such_a_release():
+    world = _crowded()
+    world.deploy(stateful("db", "data", reservations=Resources(memory_bytes=9 << 30)), _filler(B))
+    assert "c" == world.standbys()
 
 
 def test_a_shutdown_during_such_a_release_starts_the_old_version():
@@ -254,14 +262,34 @@ def test_of_two_sets_only_as_many_leave_a_drained_node_as_fit_their_standby():
     assert 1 == sum(row.takeover is not None for row in world.view.volume_sets.values())
 
 
-def test_the_whole_stack_is_to_be_rolled_back_if_several_of_its_services_have_grown():
-    world = SetWorld()
-    specs = [evolve(one, stack="shop") for one in (stateful("db", "data"), _exporter(Resources()))]
-    world.deploy(*specs)
-    too_much = Resources(memory_bytes=9 << 30)
-    world.deploy(*(evolve(one, task=evolve(one.task, reservations=too_much)) for one in specs))
-    world.do(DRAIN)
-    assert "meshswarm rollback -p shop" in said(world)
+def test_the_old_version_takes_over_if_the_owner_is_lost_while_it_fetches_a_larger_one():
+    world = _crowded(B, C, reservations=Resources())
+    world.kill(A)
+    world.deploy(stateful("db", "data", reservations=HALF))
+    _lose_owner(world)
+    assert "b" == world.running()["db.1"]
+
+
+def test_a_standby_with_room_for_only_one_of_two_sets_is_no_protection_for_the_other():
+    (warning,) = _found(_with_two_sets())
+    assert f"fit on no standby, since {LACKS} once it has taken over" in warning
+
+
+def test_two_sets_that_do_not_fit_one_standby_get_different_ones():
+    world = _with_two_sets()
+    same = {key: getattr(C, key) for key in ("name", "role", "address", "labels", "description")}
+    world.do(RegisterNode(node_id=C.id, incarnation=1, **same))
+    standbys = [one.node_id for row in world.view.volume_sets.values() for one in row.standbys]
+    assert ([B.id, C.id], []) == (sorted(standbys), _found(world))
+
+
+def test_no_copy_is_promised_of_a_stream_that_cannot_start():
+    world = _crowded(B, C, standby=STREAMS, reservations=HALF)
+    world.do(naming(world, B))
+    world.slow = {C.id}
+    world.deploy(_filler(A, priority=1), _filler(C, replicas=0))
+    assert "the copy of data on c cannot be made until PostgreSQL runs again" in said(world)
+    assert next(findings(world.view, world.now_ms)).statement.endswith("make room on a or b")
 
 
 def test_a_set_without_room_returns_to_its_node_after_a_reboot():

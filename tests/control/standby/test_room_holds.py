@@ -78,6 +78,8 @@ def _disturb(world, random):
             world.do(evolve(drain, availability=Availability.ACTIVE))
         case "lose":
             world.kill(node)
+            if random.random() < 0.5:  # the leader does not know of the loss yet
+                world.deploy(reserving(database.spec, random.choice((2, 4, 6))))
             world.wait(30_000)
             world.revive(node)
     world.wait(random.choice((100_000, 700_000)))

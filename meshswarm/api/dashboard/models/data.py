@@ -95,7 +95,7 @@ def _risks(view: View, now_ms: int, volumes: Sequence[str]) -> Iterator[Sentence
     past = {switched(view, row, one) for row in view.volume_sets.values() for one in row.history}
     for one in (one for one in findings(view, now_ms) if one.text not in past):
         yield said(
-            Tone.WARN if one.is_trouble and not one.is_loss else Tone.OK, one.text, one.command
+            Tone.WARN if one.is_trouble and not one.is_loss else Tone.OK, one.statement, one.command
         )
     for finding in check_backups(view, now_ms):
         if finding.level is not Level.OK:
