@@ -35,6 +35,7 @@ from meshswarm.actions.standby.snapshots import (
 from meshswarm.actions.standby.takeovers import follow, switched
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
 from meshswarm.client import Client
+from meshswarm.control.standby.room import lack_for_stack
 from meshswarm.errors import Conflict, Denied, NotFound
 from meshswarm.formats.wording import listed
 from meshswarm.model.stack import StackSpec
@@ -82,6 +83,17 @@ def _changed_by_hand(view: View, revision: StackRevision) -> list[str]:
     ]
 
 
+def _check_room(view: View, rows: list[VolumeSet], spec: StackSpec) -> None:
+    """Raise `Conflict` if the tasks that a restore of these sets stops could not start again."""
+    for row in (row for row in rows if row.owner in view.nodes):
+        if lack := lack_for_stack(view, rows, spec, row.owner):
+            raise Conflict(
+                f"the earlier version could not start with {row.title}, since {lack}",
+                hint="nothing was changed; make room there, or first move the data: "
+                f"meshswarm volume move {min(row.volumes)} --to NODE",
+            )
+
+
 async def plan_rollback(
     client: Client,
     stack: str,
@@ -119,6 +131,7 @@ async def plan_rollback(
     spec = restored_spec(view, target, with_data=with_data)
     async with rights_first(client, command):
         data = snapshots_for(view, spec, target.number) if with_data else []
+        _check_room(view, [row for row, _ in data], spec)
         before.check_stack(view, spec, tell)
     said = f" ({target.note.message})" if target.note.message and not target.restores else ""
     tell(info(f"rolling {stack} back from stack revision {latest} to {target.number}{said}"))

@@ -16,7 +16,7 @@ from meshswarm.control.explain import standby_losses
 from meshswarm.control.explain.standby import is_deputised
 from meshswarm.control.explain.standby_losses import lack_of, return_in_words, writes_in_words
 from meshswarm.control.standby.prospects import prospect_of
-from meshswarm.control.standby.room import lack_of_room
+from meshswarm.control.standby.room import lack_of_room, lack_on_owner
 from meshswarm.control.standby.standbys import can_own, is_open
 from meshswarm.control.standby.takeovers import best_offer, takers_of
 from meshswarm.control.volumes.host_volumes import is_lost
@@ -200,7 +200,9 @@ def _check_streaming(view: View, row: VolumeSet, target: Node, cannot: str) -> N
     if not can_own(view, row)(target):
         raise Conflict(f"{cannot}, which has another architecture or is outside the overlay")
     if not tasks_using(view, row.owner, row.names):
-        raise Conflict(f"{cannot}: only a running PostgreSQL can be copied", hint="start it first")
+        lack = lack_on_owner(view, row)
+        hint = f"make room for it first: {lack}" if lack else "start it first"
+        raise Conflict(f"{cannot}: only a running PostgreSQL can be copied", hint=hint)
 
 
 async def cancel_move(client: Client, row: VolumeSet, tell: Tell = ignore) -> None:

@@ -15,6 +15,7 @@ from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Output, options_of
 from meshswarm.cli.terminal.output import is_terminal
 from meshswarm.client import Client
+from meshswarm.control.explain.rollout import why_rollout_waits
 from meshswarm.control.explain.standby import findings
 from meshswarm.control.explain.why import is_down, why
 from meshswarm.errors import Unavailable
@@ -121,6 +122,8 @@ def _troubles(
         # A node's alert explains the missing replica of a global service there.
         if any(x.state is not TaskState.COMPLETE and (x.slot or x.node not in lost) for x in slots):
             yield f"not all replicas of {one.spec.name} are well"
+        if waits := why_rollout_waits(view, one, at_ms):
+            yield f"{one.spec.name}: {waits}"
         if one.id in requests and requests[one.id].trouble:
             yield f"{one.spec.name} {requests[one.id].trouble}"
     silent = {one.name for one in answers if one.status is None}

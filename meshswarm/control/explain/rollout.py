@@ -16,6 +16,7 @@ from meshswarm.control.rollouts.turns import (
 from meshswarm.control.scheduling.loads import fixed_ports, needed_ports
 from meshswarm.control.scheduling.schedule import why_nowhere
 from meshswarm.control.services.dependencies import held_since_ms, runs_to_its_end, unmet
+from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.services.slots import Slot
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import count, span
@@ -66,6 +67,15 @@ def after_rejection(view: View, service: Service) -> str:
     new, name = live.count(service.revision), service.spec.name
     state = f"still runs in {new} of {count(len(live), 'task')}" if new else "runs in no task"
     return f"the new version {state}; `meshswarm rollback {name}` reverts the release"
+
+
+def why_rollout_waits(view: View, service: Service, now_ms: int) -> str:
+    """Return why the service's active rollout finds no node; "" if it does, or there is none."""
+    rollout = view.rollouts.get(service.id)
+    if rollout is None or not rollout.phase.is_active:
+        return ""
+    state = PassState(view, now_ms)
+    return held_up(state, service, standing_of(state, service, slots_wanted(view, service)))
 
 
 def held_up(state: PassState, service: Service, standing: Standing) -> str:

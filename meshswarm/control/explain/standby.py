@@ -367,6 +367,8 @@ def _line(view: View, row: VolumeSet, one: Standby, status: CopyStatus | None) -
     more = "lag unknown"
     if one.node_id in view.nodes and (sickness := view.nodes[one.node_id].sickness):
         return f"{name_of(view, one.node_id)} sick: {sickness}"
+    if one.state is CopyState.COPYING and row.policy.streams and lack_on_owner(view, row):
+        return f"{name_of(view, one.node_id)} waits until PostgreSQL runs"
     if status is None:
         more = "node is down" if is_lost(view, one.node_id) else "no answer"
     elif one.state is CopyState.COPYING:

@@ -16,7 +16,7 @@ from meshswarm.formats.wording import listed
 from meshswarm.model.backup import Backup
 from meshswarm.model.file import FileForm
 from meshswarm.model.job import RunPhase
-from meshswarm.model.standby import CopyState
+from meshswarm.model.standby import CopyState, VolumeSet
 from meshswarm.store.handlers.restored import GONE
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.standby import set_among
@@ -57,10 +57,7 @@ def ways_out(view: View, outage: Outage) -> list[Way]:
     if row is not None:
         if crowded := without_room(view, row):
             step = "make room on its standby, or let the service ask for less"
-            then = "the standby then takes over"
-            if command := prospect_of_data(view, row).command:
-                then = f"you must then confirm with `{command}`"
-            return [*ways, Way("wait", step, then, crowded.command)]
+            return [*ways, Way("wait", step, _once_there_is_room(view, row), crowded.command)]
         if best := best_offer(view, row):  # a backup or an empty start is refused beside a copy
             volume, harm = min(row.volumes), f"it loses {lack_of(row, best[1])}"
             if doubt := doubt_of_fence(view, row):
@@ -78,6 +75,13 @@ def ways_out(view: View, outage: Outage) -> list[Way]:
     harm = f"this gives up {listed(outage.data, most=3)}"
     harm += "" if restores or row else ", and no backup is known"
     return [*ways, *restores, Way("empty", _new_start(view, outage), harm, forget)]
+
+
+def _once_there_is_room(view: View, row: VolumeSet) -> str:
+    if command := prospect_of_data(view, row).command:
+        return f"you must then confirm with `{command}`"
+    best = best_offer(view, row)
+    return "the standby then takes over" + (f", and loses {lack_of(row, best[1])}" if best else "")
 
 
 def _new_start(view: View, outage: Outage) -> str:

@@ -26,6 +26,7 @@ from meshswarm.model.node import Node, NodeState
 from meshswarm.model.placement import Placement
 from meshswarm.model.resources import Resources
 from meshswarm.model.service import RestartCondition, Service, TaskSpec
+from meshswarm.model.stack import StackSpec
 from meshswarm.model.standby import VolumeSet
 from meshswarm.store.lookups.standby import members_of, needs_room, sorted_sets
 from meshswarm.store.lookups.stopped import is_stopped
@@ -99,6 +100,23 @@ def lack_on_owner(view: View, row: VolumeSet) -> str:
     if any(one.spec.standby and one.id in placed for one in moving_with(view, row)):
         return ""
     return _lack_for_essentials(view, row, row.owner)
+
+
+def lack_for_stack(
+    view: View, rows: Collection[VolumeSet], stack: StackSpec, node_id: NodeId
+) -> str:
+    """Return what the node lacks to restart the tasks of its sets with this stack's specs."""
+    volumes = {name for row in rows if row.owner == node_id for name in row.volumes}
+    specs = {spec.name: spec for spec in stack.services}
+    present = tasks_beside(view, node_id, volumes, with_anchors=False)
+    renewed = {
+        x.id: specs[x.service_name] for x in present if x.is_live and x.service_name in specs
+    }
+    removed = {one.id for one in view.services_of(stack.name) if one.spec.name not in specs}
+    gone = {*renewed, *(one.id for one in view.tasks_on(node_id) if one.service_id in removed)}
+    priority = min((spec.priority for spec in renewed.values() if spec.standby), default=0)
+    demand = Demand(tuple((spec.name, spec.task) for spec in renewed.values()), priority)
+    return _lack_without(view, node_id, gone, demand)
 
 
 def demand_on(view: View, row: VolumeSet, node_id: NodeId) -> Demand:
@@ -195,11 +213,18 @@ def _lack(
     view: View, row: VolumeSet, node_id: NodeId, demand: Demand, earlier: Collection[Demand] = ()
 ) -> str:
     """Return why the scheduler would refuse the demand, once it has placed the `earlier` ones."""
-    node, names = view.nodes[node_id], {name for name, _ in demand.tasks}
+    names = {name for name, _ in demand.tasks}
     is_owner = node_id == row.owner
     present = tasks_beside(view, node_id, row.volumes, with_anchors=True) if is_owner else ()
     own = {one.id for one in present if one.service_name in names}
-    load = load_of(view, node_id, without=own.union(_making_way(view, node_id, demand.priority)))
+    return _lack_without(view, node_id, own, demand, earlier)
+
+
+def _lack_without(
+    view: View, node_id: NodeId, gone: set[TaskId], demand: Demand, earlier: Collection[Demand] = ()
+) -> str:
+    node = view.nodes[node_id]
+    load = load_of(view, node_id, without=gone.union(_making_way(view, node_id, demand.priority)))
     for name, spec in (task for one in earlier for task in one.tasks):
         devices = filters.devices_for(node, spec, load)
         load = load.plus(more_of(spec, name), devices if isinstance(devices, tuple) else ())

@@ -5,8 +5,10 @@ from unittest.mock import AsyncMock
 import pytest
 from attrs import evolve
 
+from meshswarm.actions.stacks.rollback import _check_room
 from meshswarm.actions.standby.takeovers import _check_move, plan_takeover
-from meshswarm.control.explain.standby import findings
+from meshswarm.cli.cluster.summary import _troubles
+from meshswarm.control.explain.standby import copies_in_lines, findings
 from meshswarm.control.nodes.kept_tasks import why_node_stays
 from meshswarm.errors import Conflict
 from meshswarm.model.ailment import AilmentKind
@@ -16,6 +18,7 @@ from meshswarm.model.node import Availability
 from meshswarm.model.placement import Affinity, Placement
 from meshswarm.model.resources import Resources
 from meshswarm.model.service import Comparison, Constraint, RuntimeKind
+from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import TaskState
 from meshswarm.store.commands import RegisterNode, UpdateNode
 from meshswarm.store.lookups.standby_prospects import sets_keeping
@@ -152,6 +155,7 @@ def test_a_lost_owner_keeps_a_set_that_its_standby_cannot_run():
     assert A.id == world.row.owner
     assert "db is down until you act" in said(world)
     assert LACKS in said(world)
+    assert "then takes over, and loses at most 13 s of writes" in said(world)
     assert "volume takeover" not in said(world)
     world.revive(A)
     world.wait(10_000)
@@ -290,6 +294,27 @@ def test_no_copy_is_promised_of_a_stream_that_cannot_start():
     world.deploy(_filler(A, priority=1), _filler(C, replicas=0))
     assert "the copy of data on c cannot be made until PostgreSQL runs again" in said(world)
     assert next(findings(world.view, world.now_ms)).statement.endswith("make room on a or b")
+    assert "c waits until PostgreSQL runs" in copies_in_lines(world.view, world.row, {})
+
+
+def test_status_names_a_release_that_fits_nowhere():
+    world = _in_a_release_that_fits_nowhere()
+    (trouble,) = _troubles(world.view, (), world.now_ms, {})
+    assert trouble.startswith("db: the new version cannot start: its volume data is on a, which")
+
+
+def test_a_rollback_with_data_needs_room_for_all_sets_of_the_node():
+    world = _with_two_sets()
+
+    def check(*amounts):
+        pairs = zip(("one", "two"), amounts, strict=True)
+        specs = (stateful(x, f"{x}-data", stack="shop", reservations=size) for x, size in pairs)
+        stack = StackSpec(name="shop", services=tuple(specs))
+        _check_room(world.view, list(world.view.volume_sets.values()), stack)
+
+    check(MOST, Resources())
+    with pytest.raises(Conflict, match="since a has less than 10 GiB of memory unreserved"):
+        check(MOST, HALF)
 
 
 def test_a_set_without_room_returns_to_its_node_after_a_reboot():
