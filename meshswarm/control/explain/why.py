@@ -21,11 +21,11 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.rollouts.turns import began_ms
 from meshswarm.control.scheduling.beside import next_beside
 from meshswarm.control.scheduling.filters import refusals
-from meshswarm.control.scheduling.followers import tasks_beside, with_followers
+from meshswarm.control.scheduling.followers import tasks_beside
 from meshswarm.control.scheduling.loads import load_of
 from meshswarm.control.scheduling.low_disks import tell_low_disks
 from meshswarm.control.scheduling.max_skew import Skew, skew_of
-from meshswarm.control.scheduling.schedule import why_nowhere
+from meshswarm.control.scheduling.schedule import spec_to_place, why_nowhere
 from meshswarm.control.services.crash_loops import failures, is_stable
 from meshswarm.control.services.dependencies import unmet
 from meshswarm.control.services.restart import restart_of, stays_down
@@ -368,8 +368,9 @@ def _refusals(view: View, service: Service, slot: Slot) -> dict[str, tuple[str, 
     if slot.node_id is not None:
         node = view.nodes[slot.node_id]
         return {node.name: _against(view, service, slot, spec, node, None)}
-    home = home_of(PassState(view, view.clock_ms), service, slot.number, spec)
-    spec = with_followers(view, service.spec.name, spec, home)
+    state, name = PassState(view, view.clock_ms), service.spec.name
+    home = home_of(state, service, slot.number, spec)
+    spec = spec_to_place(state, spec, name, tasks_beside(view, name, slot.number), home)
     if home is not None and home.transfer:
         return {}
     if home is not None and home.is_firm:
@@ -379,14 +380,14 @@ def _refusals(view: View, service: Service, slot: Slot) -> dict[str, tuple[str, 
             if names
             else f"is not the node of its group: it {home.company}",
         )
-        as_home = partial(opened, home, now_ms=view.clock_ms, view=view, name=service.spec.name)
+        as_home = partial(opened, home, now_ms=view.clock_ms, view=view, name=name)
         return {
             node.name: _against(view, service, slot, spec, as_home(node), None)
             if node.id in home.nodes
             else lacks
             for node in view.sorted_nodes()
         }
-    skew = skew_of(PassState(view, view.clock_ms), spec, service.spec.name)
+    skew = skew_of(state, spec, name)
     return {
         node.name: _against(view, service, slot, spec, node, skew) for node in view.sorted_nodes()
     }

@@ -12,7 +12,6 @@ from functools import reduce
 from attrs import evolve
 
 from meshswarm.control.services.fallback_spec import fallback_spec
-from meshswarm.control.volumes.home import Home
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.node import Availability
 from meshswarm.model.placement import Placement
@@ -103,21 +102,19 @@ def _was_restarted_since(anchor: TaskStatus, follower: TaskStatus) -> bool:
     return anchor.started_at_ms > max(anchor.since_ms, follower.started_at_ms)
 
 
-def with_followers(view: View, name: str, spec: TaskSpec, home: Home | None = None) -> TaskSpec:
+def with_followers(view: View, name: str, spec: TaskSpec, *, at_least: bool = False) -> TaskSpec:
     """Return the spec by which to place the service's task: with all that its followers need.
 
     The task's own devices come first. A global service is placed by its own spec; its followers run
-    on some of its nodes. A task with a firm `home` cannot look for a larger node, so it does not
-    wait for a follower's release that reserves more.
+    on some of its nodes. With `at_least`, a follower counts with the reservations of the old
+    version that it may fall back to.
     """
     followers = followers_of(view, name)
     anchor = view.service_named(name)
     if not followers or anchor is None or anchor.spec.mode.is_global:
         return spec
     specs = [spec, *(one.spec.task for one in followers)]
-    sizes = specs
-    if home is not None and home.is_firm:
-        sizes = [spec, *(fallback_spec(view, one) for one in followers)]
+    sizes = [spec, *(fallback_spec(view, one) for one in followers)] if at_least else specs
     together = {name, *(one.spec.name for one in followers)}
     return evolve(
         spec,

@@ -179,13 +179,23 @@ def why_nowhere(
     `only` limits the question to one node. The tasks in `without` count as gone. If `home` is firm,
     no other nodes count.
     """
-    whole = with_followers(state.view, name, spec, home)
+    whole = spec_to_place(state, spec, name, without, home)
     why = _why_nowhere(state, whole, name, without, only, home)
     if not why or whole is spec or why == _why_nowhere(state, spec, name, without, only, home):
         return why[:MAX_MESSAGE]
     others = ", ".join(one.spec.name for one in followers_of(state.view, name))
     beside = f" (a node must suit {others} too: they run beside it)"
     return why[: MAX_MESSAGE - len(beside)] + beside
+
+
+def spec_to_place(
+    state: PassState, spec: TaskSpec, name: str, without: Collection[TaskId], home: Home | None
+) -> TaskSpec:
+    """Return the spec `with_followers`. A follower's release that fits nowhere does not count."""
+    whole = with_followers(state.view, name, spec)
+    if whole is spec or (least := with_followers(state.view, name, spec, at_least=True)) == whole:
+        return whole
+    return least if _why_nowhere(state, whole, name, without, None, home) else whole
 
 
 def _why_nowhere(
@@ -268,7 +278,9 @@ def _groups(
         Group(
             service=service,
             revision=revision,
-            spec=with_followers(state.view, service.spec.name, revisions[revision].task, home),
+            spec=spec_to_place(
+                state, revisions[revision].task, service.spec.name, predecessors, home
+            ),
             members=group,
             predecessors=predecessors,
             home=home,

@@ -9,7 +9,7 @@ from meshswarm.control.services.dependencies import runs_to_its_end
 from meshswarm.control.services.restart import is_failure, stays_down
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.services.slots import Slot
-from meshswarm.control.standby.room import lack_on_owner
+from meshswarm.control.standby.room import CROWDED, lack_on_owner
 from meshswarm.control.standby.standbys import can_own, is_being_replaced, may_have_to_take_over
 from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.ids import NodeId
@@ -23,8 +23,6 @@ from meshswarm.store.versions import WITH_AILMENTS, managers_know
 from meshswarm.store.view import View
 
 FAILING = "a task kept failing there"
-
-CROWDED = "it had no room for the tasks"
 
 FAILURES = 4
 """After this many failures of a task in a row, its set tries another node."""

@@ -16,7 +16,7 @@ from meshswarm.control.scheduling import filters
 from meshswarm.control.scheduling.followers import anchors_of, followers_of
 from meshswarm.control.scheduling.loads import Load, load_of, more_of
 from meshswarm.control.scheduling.preempt import budget_of, lesser
-from meshswarm.control.services.fallback_spec import fallback_spec
+from meshswarm.control.services.fallback_spec import fallback_spec, needs_more
 from meshswarm.control.services.restart import stays_down
 from meshswarm.control.services.slots import is_halted, slots_of
 from meshswarm.control.standby.wanted import volumes_in
@@ -28,10 +28,15 @@ from meshswarm.model.resources import Resources
 from meshswarm.model.service import RestartCondition, Service, TaskSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.standby import VolumeSet
+from meshswarm.model.task import Task
 from meshswarm.store.lookups.standby import members_of, needs_room, sorted_sets
 from meshswarm.store.lookups.stopped import is_stopped
+from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.lookups.volume_transfers import tasks_beside, tasks_using
 from meshswarm.store.view import View
+
+CROWDED = "it had no room for the tasks"
+"""The cause of a move away from a full owner."""
 
 BY_SUM = (filters.has_cpus, filters.has_memory, filters.has_devices)
 BY_TASK = (filters.has_ports, filters.keeps_company, filters.is_let_in)
@@ -67,12 +72,14 @@ def lack_after_loss(view: View, row: VolumeSet, node_id: NodeId) -> str:
     """
     if not needs_room(view, row):
         return ""
+    if owner := view.nodes.get(row.owner):
+        view = evolve(view, nodes=view.nodes.set(owner.id, evolve(owner, state=NodeState.DOWN)))
     rows = (x for x in sorted_sets(view) if x.owner == row.owner and x.standby(node_id))
     rivals = [x for x in rows if x.policy.copies == 1 and turn_of(view, x) < turn_of(view, row)]
     earlier = [_first_fitting(view, x, node_id, _essentials(view, x)) for x in rivals]
     lack = _lack_for_essentials(view, row, node_id, earlier)
     others = [x.title for x, demand in zip(rivals, earlier, strict=True) if demand.tasks]
-    return f"{lack} once it has taken over {listed(others, most=3)}" if lack and others else lack
+    return f"{lack} after a takeover of {listed(others, most=3)}" if lack and others else lack
 
 
 def any_lack(view: View, row: VolumeSet, node_id: NodeId) -> str:
@@ -94,12 +101,15 @@ def lack_everywhere(found: Iterable[str]) -> str:
 def lack_on_owner(view: View, row: VolumeSet) -> str:
     """Return what the owner lacks, if no service with a standby can start there; else ""."""
     waits = any(view.service_ids.get(name) in view.unplaced for name in row.services)
-    if not waits or row.owner not in view.nodes:
-        return ""
-    placed = {one.service_id for one in tasks_using(view, row.owner, row.volumes) if one.is_live}
-    if any(one.spec.standby and one.id in placed for one in moving_with(view, row)):
+    if not waits or row.owner not in view.nodes or _is_served(view, row):
         return ""
     return _lack_for_essentials(view, row, row.owner)
+
+
+def _is_served(view: View, row: VolumeSet) -> bool:
+    """Return whether a service with a standby has a live task on the set's owner."""
+    placed = {one.service_id for one in tasks_using(view, row.owner, row.volumes) if one.is_live}
+    return any(one.spec.standby and one.id in placed for one in moving_with(view, row))
 
 
 def lack_for_stack(
@@ -112,11 +122,21 @@ def lack_for_stack(
     renewed = {
         x.id: specs[x.service_name] for x in present if x.is_live and x.service_name in specs
     }
+
+    def shrinks(task: Task) -> bool:
+        spec, old = specs.get(task.service_name), view.spec_of(task).task
+        # A service with dependencies may be renewed only after the database has started.
+        if spec is None or spec.depends_on or task.id in renewed or not task.is_live:
+            return False
+        return needs_more(old, spec.task) and not needs_more(spec.task, old)
+
     removed = {one.id for one in view.services_of(stack.name) if one.spec.name not in specs}
     gone = {*renewed, *(one.id for one in view.tasks_on(node_id) if one.service_id in removed)}
+    shrunk = {x.id: specs[x.service_name] for x in view.tasks_on(node_id) if shrinks(x)}
+    rest = Demand(tuple((spec.name, spec.task) for spec in shrunk.values()))
     priority = min((spec.priority for spec in renewed.values() if spec.standby), default=0)
     demand = Demand(tuple((spec.name, spec.task) for spec in renewed.values()), priority)
-    return _lack_without(view, node_id, gone, demand)
+    return _lack_without(view, node_id, gone.union(shrunk), demand, [rest])
 
 
 def demand_on(view: View, row: VolumeSet, node_id: NodeId) -> Demand:
@@ -158,7 +178,9 @@ def _must_fit_whole(view: View, row: VolumeSet) -> bool:
         return False
     if owner.is_sick_for_sets or owner.is_shutting_down:
         return False
-    if not lack_on_owner(view, row):
+    # A move stops the set's other tasks, so the owner seems to have room until they start again.
+    is_crowded = row.takeover is not None and row.takeover.cause == CROWDED
+    if not is_crowded and not lack_on_owner(view, row):
         return True
     # More important tasks of the set would take the room first, and the set would move again.
     highest = _all_tasks(view, row).priority
@@ -169,9 +191,7 @@ def _arrives(view: View, row: VolumeSet, node_id: NodeId) -> bool:
     """Return whether the set is on its way to the node, or is about to start its tasks there."""
     if row.owner != node_id:
         return row.takeover is not None and row.takeover.target == node_id
-    if any(one.is_live for one in tasks_using(view, node_id, row.volumes)):
-        return False
-    return any(_restarts(view, one) for one in moving_with(view, row))
+    return not _is_served(view, row) and any(_restarts(view, x) for x in moving_with(view, row))
 
 
 def _all_tasks(view: View, row: VolumeSet) -> Demand:
@@ -255,5 +275,7 @@ def _making_way(view: View, node_id: NodeId, priority: int) -> Iterator[TaskId]:
         elif task.service_id in outranked and is_replaced:
             victims[task.service_id].append(task.id)
     for service_id, task_ids in victims.items():
-        budget = budget_of(view, view.services[service_id])
+        working = (x.node_id for x in view.tasks_of(service_id) if x.is_live and x.is_healthy)
+        lost = sum(is_lost(view, one) for one in working if one)  # these are missing soon
+        budget = budget_of(view, view.services[service_id]) - lost
         yield from (task_id for spent, task_id in enumerate(task_ids) if spent < budget)

@@ -443,8 +443,9 @@ def _hand_over(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
         state.do(CancelTakeover(id=row.id, takeover=takeover.number, message=message))
         return
     if is_move and _is_too_full(view, row, target):
-        # Without a message there is no pause, so the set may try another standby at once.
-        state.do(CancelTakeover(id=row.id, takeover=takeover.number))
+        # Without a message there is no pause, so the set may go to another standby at once.
+        message = "" if target_of(view, row) else lack_of_room(view, row, target)
+        state.do(CancelTakeover(id=row.id, takeover=takeover.number, message=message))
         return
     state.wake(takeover.began_ms + allowed_ms)
     if tasks := tasks_beside(view, row.owner, row.volumes, with_anchors=target != row.owner):

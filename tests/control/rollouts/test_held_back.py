@@ -14,6 +14,8 @@ from tests.support.builders import service_spec
 from tests.support.set_world import A, B, SetWorld, stateful
 
 PLAIN = service_spec("db")
+CONTAINER = service_spec("db", runtime=RuntimeKind.DOCKER, image="db", priority=1)
+"""Its priority lets a pass visit it before its follower, so that one pass settles both."""
 WITH_VOLUME = stateful("db", "data", standby=None)
 WITH_STANDBY = stateful("db", "data")
 EXPORTER = service_spec(
@@ -52,7 +54,9 @@ def _report(world, state, **details):
     world.work()
 
 
-@pytest.mark.parametrize("specs", [[PLAIN], [WITH_VOLUME], [WITH_STANDBY, EXPORTER]])
+@pytest.mark.parametrize(
+    "specs", [[PLAIN], [WITH_VOLUME], [CONTAINER, EXPORTER], [WITH_STANDBY, EXPORTER]]
+)
 def test_the_old_version_is_restarted_after_each_crash(specs):
     world = _held_up(*specs)
     world.do(UpdateNode(node_id=B.id, availability=Availability.PAUSE))
@@ -71,7 +75,9 @@ def test_a_task_that_is_not_ready_for_a_moment_is_kept():
 
 
 @pytest.mark.parametrize("held_ms", [0, 700_000], ids=["active", "paused"])
-@pytest.mark.parametrize("specs", [[PLAIN], [WITH_STANDBY], [WITH_STANDBY, EXPORTER]])
+@pytest.mark.parametrize(
+    "specs", [[PLAIN], [WITH_STANDBY], [CONTAINER, EXPORTER], [WITH_STANDBY, EXPORTER]]
+)
 def test_the_old_version_takes_over_from_a_lost_node(specs, held_ms):
     world = _held_up(*specs)
     world.now_ms += held_ms
@@ -106,3 +112,15 @@ def test_a_broken_slot_gets_a_new_version_for_which_others_make_way():
     _report(world, TaskState.RUNNING, health=Health.NOT_READY)
     world.deploy(reserving(spec, 7))
     assert ["a: 2"] == _serving(world)
+
+
+def test_a_crashed_task_still_goes_where_the_new_version_of_its_follower_fits():
+    world, pause = SetWorld(A, B), UpdateNode(node_id=B.id, availability=Availability.PAUSE)
+    world.do(pause)
+    other = service_spec("other", priority=1)
+    world.deploy(reserving(CONTAINER, 1), reserving(EXPORTER, 1), reserving(other, 4))
+    world.do(evolve(pause, availability=Availability.ACTIVE))
+    world.deploy(reserving(EXPORTER, 5))
+    _report(world, TaskState.FAILED)
+    world.wait(15_000)
+    assert ["b: 1", "b: 2", "a: 1"] == _serving(world)

@@ -276,7 +276,7 @@ def test_the_old_version_takes_over_if_the_owner_is_lost_while_it_fetches_a_larg
 
 def test_a_standby_with_room_for_only_one_of_two_sets_is_no_protection_for_the_other():
     (warning,) = _found(_with_two_sets())
-    assert f"fit on no standby, since {LACKS} once it has taken over" in warning
+    assert f"fit on no standby, since {LACKS} after a takeover of" in warning
 
 
 def test_two_sets_that_do_not_fit_one_standby_get_different_ones():

@@ -5,10 +5,15 @@ from random import Random
 import pytest
 from attrs import evolve
 
+from meshswarm.control.explain.standby import findings
+from meshswarm.control.standby.room import lack_for_stack
+from meshswarm.control.standby.takeovers import PAUSE_MS
+from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.node import Availability
 from meshswarm.model.service import Comparison, Constraint, RestartCondition, RestartPolicy
+from meshswarm.model.stack import StackSpec
 from meshswarm.model.standby import CopyState, StandbyPolicy
-from meshswarm.model.task import TaskState
+from meshswarm.model.task import Health, TaskState
 from meshswarm.store.commands import RollBackService, UpdateNode
 from meshswarm.store.lookups.volume_transfers import tasks_using
 from meshswarm.store.topics.standby import KeepSnapshot, ReportSync, RestoreSnapshot
@@ -193,3 +198,53 @@ def test_the_slot_that_a_release_has_not_reached_is_taken_over_with_its_old_size
     world.deploy(reserving(spec, 5))
     world.wait(60_000)
     assert {"one.1", "one.2"} == _on_b_without_a(world)
+
+
+def test_a_displaced_database_leaves_its_worker_behind_if_only_one_of_them_fits():
+    worker = reserving(stateful("worker", "one", standby=None), 2)
+    world = _two_nodes([_database("one", 3), worker], [_app(4, constraints=_only_on(B))])
+    world.deploy(_app(4, "vip", priority=1, constraints=_only_on(A)))
+    assert ("b", 1) == (world.running()["one.1"], world.row.takeovers)
+
+
+def test_a_crash_does_not_give_the_room_of_a_database_with_a_worker_to_a_waiting_takeover():
+    worker = reserving(stateful("worker", "two", standby=None), 1)
+    world = _two_nodes([_database("one", 4)], [_database("two", 5), worker])
+    assert {"two.1", "worker.1"} == _on_b_without_a(world)
+    world.report(*world.healthy(world.view.find_service("two")), TaskState.FAILED)
+    assert {"two.1", "worker.1"} == _on_b_without_a(world)
+
+
+def test_a_replica_that_is_lost_with_the_owner_lets_no_other_make_way():
+    world = _two_nodes([_database("one", 4, priority=1)], [])
+    world.deploy(_app(3, replicas=3, max_unavailable=1))
+    assert ["a", "a", "b", "b"] == sorted(world.running().values())
+    assert "fit on no standby" in str(list(findings(world.view, world.now_ms)))
+    _on_b_without_a(world)
+    assert A.id == world.row.owner
+
+
+def test_a_drain_that_has_turned_back_pauses_before_it_stops_the_database_again():
+    world = SetWorld(A, B)
+    world.deploy(_database("one", 4, priority=1))
+    world.deploy(_app(3, replicas=2, max_unavailable=1, constraints=_only_on(B)))
+    world.do(DRAIN)
+    replica = world.healthy(world.view.find_service("app"))[0]
+    for health in (Health.NOT_READY, replica.status.health):
+        world.report(world.view.tasks[replica.id], TaskState.RUNNING, health=health)
+        world.work()
+        assert ("a", None) == (world.running()["one.1"], world.row.takeover)
+    world.now_ms += PAUSE_MS
+    world.work()
+    assert B.id == world.row.takeover.target
+
+
+@pytest.mark.parametrize("depends", [False, True])
+def test_a_rollback_with_data_counts_on_the_room_that_the_rest_of_the_stack_gives_up(depends):
+    def stack(db, web):
+        after = (Dependency(service="s_db", condition=Condition.STARTED),) if depends else ()
+        app = _app(web, "s_web", stack="s", constraints=_only_on(A), depends_on=after)
+        return StackSpec(name="s", services=(_database("s_db", db, stack="s"), app))
+
+    world = _two_nodes(stack(2, 5).services, [])
+    assert depends == bool(lack_for_stack(world.view, [world.row], stack(6, 1), A.id))
