@@ -22,7 +22,7 @@ from meshswarm.control.services.reconcile import reconcile
 from meshswarm.control.stack_revisions import settle_revisions
 from meshswarm.control.standby.shapes import shape_sets
 from meshswarm.control.standby.standbys import choose_standbys
-from meshswarm.control.standby.takeovers import drive_takeovers, sets_rest
+from meshswarm.control.standby.takeovers import drive_takeovers, room_for_arrivals, sets_rest
 from meshswarm.control.visits import in_turn, services_promised, services_to_visit, services_waiting
 from meshswarm.control.volumes.host_volumes import note_volumes, tasks_of_forgotten
 from meshswarm.control.volumes.transfer_locks import decides_place_of_data
@@ -116,7 +116,8 @@ def _run_steps(
     if not sets_rest(state):
         drive_takeovers(state, judged.silent_ms, liveness, policy)
         shape_sets(state)
-    give_up_tasks(state, dirty, judged.silent_ms, liveness, policy)
+    with room_for_arrivals(state):
+        give_up_tasks(state, dirty, judged.silent_ms, liveness, policy)
     changed = None if dirty is None else dirty | state.changed
     move_misfits(state, changed)
     drive_transfers(state)

@@ -13,6 +13,7 @@ from attrs import Factory, evolve, field, frozen
 from attrs.validators import gt
 
 from meshswarm.control.explain.outages import outage_of
+from meshswarm.control.explain.rollout import why_held_up
 from meshswarm.control.explain.standby import tell_sets
 from meshswarm.control.explain.ways_out import tell_outage
 from meshswarm.control.explain.why import why
@@ -285,7 +286,8 @@ class _Model:
         """Compare the service with its state `before`."""
         now = self._service_now(service_id)
         was = before.get(service_id) or evolve(now, wanted=0, serving=0, places={})
-        service = self.ideal.view.services.get(service_id)
+        view = self.ideal.view
+        service = view.services.get(service_id)
         return ServiceForecast(
             name=now.name,
             wanted_before=was.wanted,
@@ -299,12 +301,13 @@ class _Model:
             moved=_moves(was, now),
             down=() if service is None else tuple(self._down(service, was, now)),
             summary=() if service is None else self._summary(service),
-            endpoints=tuple(endpoint_reports(self.ideal.view, service_id)),
+            endpoints=tuple(endpoint_reports(view, service_id)),
             needed=max(now.wanted, now.meter.needed),
             longest_too_few_ms=now.meter.too_few.longest_ms,
             is_too_few=now.meter.too_few.since_ms is not None,
             too_few_reason=now.meter.reason,
             standby=tuple(self._sets.outcomes(now.name, now.meter)),
+            held_up=why_held_up(view, service, self.ideal.log_time_ms()) if service else "",
         )
 
     def _summary(self, service: Service) -> tuple[str, ...]:

@@ -66,6 +66,8 @@ class ServiceForecast:
     """Why an autoscaled service has too few tasks in the end, or else had so for the most time."""
     standby: tuple[str, ...] = ()
     """The takeovers of its volume sets with their losses, or what they wait for, in sentences."""
+    held_up: str = ""
+    """Why its new version finds no node in the end; empty if nothing holds it up."""
 
 
 @frozen(kw_only=True)

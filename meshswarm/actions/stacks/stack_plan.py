@@ -38,6 +38,7 @@ class PlannedTask:
     """A task that would start on another node than before, or that no node takes yet."""
 
     slot: str
+    """The slot's name, or the service's if its whole release waits."""
     node: str | None
     """None if no node takes the task."""
     message: str = ""
@@ -177,4 +178,6 @@ def _tasks(forecast: ServiceForecast) -> tuple[PlannedTask, ...]:
         for one in forecast.down
         if not one.was_down or not forecast.wanted_before
     ]
+    if forecast.held_up and not waiting:
+        waiting = [PlannedTask(slot=forecast.name, node=None, message=forecast.held_up)]
     return (*moved, *waiting)

@@ -72,8 +72,11 @@ def after_rejection(view: View, service: Service) -> str:
 def why_rollout_waits(view: View, service: Service, now_ms: int) -> str:
     """Return why the service's active rollout finds no node; "" if it does, or there is none."""
     rollout = view.rollouts.get(service.id)
-    if rollout is None or not rollout.phase.is_active:
-        return ""
+    return why_held_up(view, service, now_ms) if rollout and rollout.phase.is_active else ""
+
+
+def why_held_up(view: View, service: Service, now_ms: int) -> str:
+    """Return why the service's outdated slots find no node for its current revision; else ""."""
     state = PassState(view, now_ms)
     return held_up(state, service, standing_of(state, service, slots_wanted(view, service)))
 

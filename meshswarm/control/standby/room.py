@@ -6,7 +6,7 @@ all tasks of the set must fit. Otherwise one service with a standby is enough, s
 better than none.
 """
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from functools import reduce
 
@@ -29,9 +29,8 @@ from meshswarm.model.service import RestartCondition, Service, TaskSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.standby import VolumeSet
 from meshswarm.model.task import Task
-from meshswarm.store.lookups.standby import members_of, needs_room, sorted_sets
+from meshswarm.store.lookups.standby import just_arrived, members_of, needs_room, sorted_sets
 from meshswarm.store.lookups.stopped import is_stopped
-from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.lookups.volume_transfers import tasks_beside, tasks_using
 from meshswarm.store.view import View
 
@@ -58,11 +57,11 @@ def lack_of_room(view: View, row: VolumeSet, node_id: NodeId) -> str:
         return ""
     others = [x for x in sorted_sets(view) if x.id != row.id and _arrives(view, x, node_id)]
     if _must_fit_whole(view, row):
-        earlier = [demand_on(view, other, node_id) for other in others]
+        earlier = [_unplaced(view, node_id, demand_on(view, x, node_id)) for x in others]
         if lack := _lack(view, row, node_id, _all_tasks(view, row), earlier):
             return lack
-    earlier = [_first_fitting(view, x, node_id, _essentials(view, x)) for x in others]
-    return _lack_for_essentials(view, row, node_id, earlier)
+    least = (_first_fitting(view, x, node_id, _essentials(view, x)) for x in others)
+    return _lack_for_essentials(view, row, node_id, [_unplaced(view, node_id, x) for x in least])
 
 
 def lack_after_loss(view: View, row: VolumeSet, node_id: NodeId) -> str:
@@ -72,8 +71,6 @@ def lack_after_loss(view: View, row: VolumeSet, node_id: NodeId) -> str:
     """
     if not needs_room(view, row):
         return ""
-    if owner := view.nodes.get(row.owner):
-        view = evolve(view, nodes=view.nodes.set(owner.id, evolve(owner, state=NodeState.DOWN)))
     rows = (x for x in sorted_sets(view) if x.owner == row.owner and x.standby(node_id))
     rivals = [x for x in rows if x.policy.copies == 1 and turn_of(view, x) < turn_of(view, row)]
     earlier = [_first_fitting(view, x, node_id, _essentials(view, x)) for x in rivals]
@@ -122,11 +119,13 @@ def lack_for_stack(
     renewed = {
         x.id: specs[x.service_name] for x in present if x.is_live and x.service_name in specs
     }
+    priority = min((spec.priority for spec in renewed.values() if spec.standby), default=0)
+    leaving = {*renewed, *_making_way(view, node_id, priority)}
 
     def shrinks(task: Task) -> bool:
         spec, old = specs.get(task.service_name), view.spec_of(task).task
         # A service with dependencies may be renewed only after the database has started.
-        if spec is None or spec.depends_on or task.id in renewed or not task.is_live:
+        if spec is None or spec.depends_on or task.id in leaving:
             return False
         return needs_more(old, spec.task) and not needs_more(spec.task, old)
 
@@ -134,7 +133,6 @@ def lack_for_stack(
     gone = {*renewed, *(one.id for one in view.tasks_on(node_id) if one.service_id in removed)}
     shrunk = {x.id: specs[x.service_name] for x in view.tasks_on(node_id) if shrinks(x)}
     rest = Demand(tuple((spec.name, spec.task) for spec in shrunk.values()))
-    priority = min((spec.priority for spec in renewed.values() if spec.standby), default=0)
     demand = Demand(tuple((spec.name, spec.task) for spec in renewed.values()), priority)
     return _lack_without(view, node_id, gone.union(shrunk), demand, [rest])
 
@@ -142,6 +140,24 @@ def lack_for_stack(
 def demand_on(view: View, row: VolumeSet, node_id: NodeId) -> Demand:
     """Return the set's tasks that can start on the node: all, the essential ones, or none."""
     return _first_fitting(view, row, node_id, (_all_tasks(view, row), *_essentials(view, row)))
+
+
+def demands_of_arrivals(view: View) -> Iterator[tuple[VolumeSet, Demand]]:
+    """Yield the sets that have just got a new owner, with the tasks that have yet to get it too."""
+    for row in just_arrived(view):
+        if row.owner in view.nodes and needs_room(view, row) and not _is_served(view, row):
+            yield row, _unplaced(view, row.owner, demand_on(view, row, row.owner))
+
+
+def _unplaced(view: View, node_id: NodeId, demand: Demand) -> Demand:
+    """Return the demand without the tasks that the node has already."""
+    present = Counter(task.service_name for task in view.tasks_on(node_id) if task.is_live)
+    left = []
+    for name, spec in demand.tasks:
+        present[name] -= 1
+        if present[name] < 0:
+            left.append((name, spec))
+    return evolve(demand, tasks=tuple(left))
 
 
 def _first_fitting(
@@ -275,7 +291,5 @@ def _making_way(view: View, node_id: NodeId, priority: int) -> Iterator[TaskId]:
         elif task.service_id in outranked and is_replaced:
             victims[task.service_id].append(task.id)
     for service_id, task_ids in victims.items():
-        working = (x.node_id for x in view.tasks_of(service_id) if x.is_live and x.is_healthy)
-        lost = sum(is_lost(view, one) for one in working if one)  # these are missing soon
-        budget = budget_of(view, view.services[service_id]) - lost
+        budget = budget_of(view, view.services[service_id])
         yield from (task_id for spent, task_id in enumerate(task_ids) if spent < budget)

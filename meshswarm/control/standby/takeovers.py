@@ -6,7 +6,8 @@ it would not have made its offer. An owner that is heard but sick is replaced on
 reported that it has let its leases run out.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from functools import partial
 
 from attrs import evolve
@@ -17,7 +18,14 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.loads import more_of
 from meshswarm.control.standby.leaving import cause_to_leave, close_way_back, is_unsuited, users_of
 from meshswarm.control.standby.prospects import without_room
-from meshswarm.control.standby.room import demand_on, lack_of_room, lack_on_owner, turn_of
+from meshswarm.control.standby.room import (
+    Demand,
+    demand_on,
+    demands_of_arrivals,
+    lack_of_room,
+    lack_on_owner,
+    turn_of,
+)
 from meshswarm.control.standby.shapes import stop_tasks
 from meshswarm.control.standby.standbys import ANSWERING, can_own, is_open
 from meshswarm.control.standby.wanted import wishes_in
@@ -133,10 +141,31 @@ def _keep_room(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
     if target is None or state.now_ms >= until_ms:
         return
     demand = demand_on(view, row, target)
-    for number, (name, spec) in enumerate(demand.tasks):
-        state.hold(target, TaskId(f"{row.id}.{number}"), more_of(spec, name), demand.priority)
+    _hold(state, row, target, demand, up_to=demand.priority)
     state.wake(until_ms)
     state.revisit.add((Table.VOLUME_SETS, row.id))
+
+
+@contextmanager
+def room_for_arrivals(state: PassState) -> Iterator[None]:
+    """Count the room as taken that a set needs on its new owner, before its tasks are placed.
+
+    A lost task that is given up for that room would use up its service's `max_unavailable`. No
+    other task of that service could then make way for the set.
+    """
+    arrivals = demands_of_arrivals(state.view)
+    held = [one for row, demand in arrivals for one in _hold(state, row, row.owner, demand)]
+    yield
+    state.release(held)
+
+
+def _hold(
+    state: PassState, row: VolumeSet, node_id: NodeId, demand: Demand, up_to: int | None = None
+) -> list[TaskId]:
+    keys = [TaskId(f"{row.id}.{number}") for number in range(len(demand.tasks))]
+    for key, (name, spec) in zip(keys, demand.tasks, strict=True):
+        state.hold(node_id, key, more_of(spec, name), up_to)
+    return keys
 
 
 # --- a lost owner -------------------------------------------------------------------------------

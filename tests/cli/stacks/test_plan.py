@@ -148,6 +148,13 @@ services:
     assert "  shop_web.1 waits: " in capsys.readouterr().out
 
 
+def test_a_release_that_no_node_takes_says_why(project, capsys):
+    project.deploy(WEB % ("a", 1))
+    large = "deploy: {resources: {reservations: {memory: 900G}}}, scale"
+    assert project.run("plan", (WEB % ("a", 1)).replace("scale", large)) == 0
+    assert "  shop_web waits: the new version cannot start: " in capsys.readouterr().out
+
+
 def test_another_project_of_the_same_name_is_refused_as_by_deploy(project):
     project.deploy(WEB % ("a", 1))
     assert project.run("plan", (WEB % ("a", 1)).replace("web:", "api:")) == 6

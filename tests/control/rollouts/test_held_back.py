@@ -28,7 +28,7 @@ EXPORTER = service_spec(
 
 
 def reserving(spec, gibibytes):
-    reservations = Resources(memory_bytes=gibibytes << 30)
+    reservations = Resources(memory_bytes=int(gibibytes * 2**30))
     return evolve(spec, task=evolve(spec.task, reservations=reservations))
 
 

@@ -5,7 +5,6 @@ from random import Random
 import pytest
 from attrs import evolve
 
-from meshswarm.control.explain.standby import findings
 from meshswarm.control.standby.room import lack_for_stack
 from meshswarm.control.standby.takeovers import PAUSE_MS
 from meshswarm.model.dependency import Condition, Dependency
@@ -215,13 +214,20 @@ def test_a_crash_does_not_give_the_room_of_a_database_with_a_worker_to_a_waiting
     assert {"two.1", "worker.1"} == _on_b_without_a(world)
 
 
-def test_a_replica_that_is_lost_with_the_owner_lets_no_other_make_way():
+@pytest.mark.parametrize("gibibytes", [2.5, 3], ids=["fits beside the others", "fits nowhere"])
+def test_a_replica_that_is_lost_with_the_owner_keeps_no_other_from_making_way(gibibytes):
     world = _two_nodes([_database("one", 4, priority=1)], [])
-    world.deploy(_app(3, replicas=3, max_unavailable=1))
+    world.deploy(_app(gibibytes, replicas=3, max_unavailable=1))
     assert ["a", "a", "b", "b"] == sorted(world.running().values())
-    assert "fit on no standby" in str(list(findings(world.view, world.now_ms)))
-    _on_b_without_a(world)
-    assert A.id == world.row.owner
+    assert "one.1" in _on_b_without_a(world)
+
+
+def test_the_worker_of_a_stopped_database_takes_its_room_only_once():
+    worker = reserving(stateful("worker", "two", standby=None), 3)
+    world = _two_nodes([_database("one", 3)], [_database("two", 1), worker])
+    world.deploy(_database("two", 1, replicas=0))
+    world.do(DRAIN)
+    assert {"one.1": "b", "worker.1": "b"} == world.running()
 
 
 def test_a_drain_that_has_turned_back_pauses_before_it_stops_the_database_again():
@@ -248,3 +254,12 @@ def test_a_rollback_with_data_counts_on_the_room_that_the_rest_of_the_stack_give
 
     world = _two_nodes(stack(2, 5).services, [])
     assert depends == bool(lack_for_stack(world.view, [world.row], stack(6, 1), A.id))
+
+
+def test_a_rollback_with_data_counts_on_a_lesser_task_to_make_way_even_if_it_shrinks():
+    def stack(db, web):
+        services = _database("s_db", db, stack="s", priority=1), _app(web, "s_web", stack="s")
+        return StackSpec(name="s", services=services)
+
+    world = _two_nodes(stack(2, 5).services, [])
+    assert "" == lack_for_stack(world.view, [world.row], stack(6, 3), A.id)
