@@ -9,7 +9,7 @@ from attrs import evolve, frozen
 
 from meshswarm.control.explain import standby as sets
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.scheduling.schedule import why_nowhere
+from meshswarm.control.scheduling.nowhere import why_nowhere
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.control.volumes.homes import home_of

@@ -14,7 +14,7 @@ from meshswarm.control.rollouts.turns import (
     starts_first,
 )
 from meshswarm.control.scheduling.loads import fixed_ports, needed_ports
-from meshswarm.control.scheduling.schedule import why_nowhere
+from meshswarm.control.scheduling.nowhere import why_nowhere
 from meshswarm.control.services.dependencies import held_since_ms, runs_to_its_end, unmet
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.services.slots import Slot

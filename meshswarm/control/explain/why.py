@@ -25,7 +25,7 @@ from meshswarm.control.scheduling.followers import tasks_beside
 from meshswarm.control.scheduling.loads import load_of
 from meshswarm.control.scheduling.low_disks import tell_low_disks
 from meshswarm.control.scheduling.max_skew import Skew, skew_of
-from meshswarm.control.scheduling.schedule import spec_to_place, why_nowhere
+from meshswarm.control.scheduling.nowhere import spec_to_place, why_nowhere
 from meshswarm.control.services.crash_loops import failures, is_stable
 from meshswarm.control.services.dependencies import unmet
 from meshswarm.control.services.restart import restart_of, stays_down

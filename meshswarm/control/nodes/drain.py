@@ -26,8 +26,9 @@ from meshswarm.control.scheduling.filters import (
 )
 from meshswarm.control.scheduling.followers import with_followers
 from meshswarm.control.scheduling.max_skew import skew_of
+from meshswarm.control.scheduling.nowhere import why_nowhere
 from meshswarm.control.scheduling.preempt import budget_of
-from meshswarm.control.scheduling.schedule import home_of_task, why_nowhere
+from meshswarm.control.scheduling.schedule import home_of_task
 from meshswarm.control.scheduling.score import shunned
 from meshswarm.control.services.slots import Slot
 from meshswarm.control.ties.groups import is_apart

@@ -3,8 +3,8 @@
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.beside import place_beside
 from meshswarm.control.scheduling.followers import anchor_of, tasks_beside
+from meshswarm.control.scheduling.nowhere import why_nowhere
 from meshswarm.control.scheduling.preempt import can_make_room
-from meshswarm.control.scheduling.schedule import why_nowhere
 from meshswarm.control.services.dependencies import runs_to_its_end
 from meshswarm.control.services.fallback_spec import needs_more, old_spec
 from meshswarm.control.services.slots import Slot

@@ -1,4 +1,4 @@
-"""Place each task on a node, where it stays for life, or say why no node takes it.
+"""Place each task on a node, where it stays for life, or record why it waits.
 
 Identical tasks are placed as one group. Every node is judged once and kept in a heap, so k tasks on
 n nodes cost n + k log n.
@@ -13,28 +13,26 @@ from attrs import evolve, frozen
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.filters import (
     BY_RUNTIME,
-    Refusal,
     filters_by_load,
     filters_by_more,
     first_refusal,
     gets_image,
     granted,
-    in_one_sentence,
     is_let_in,
-    refusal,
     suits,
     value_of,
 )
-from meshswarm.control.scheduling.followers import followers_of, tasks_beside, with_followers
+from meshswarm.control.scheduling.followers import followers_of, tasks_beside
 from meshswarm.control.scheduling.loads import Load, more_of
 from meshswarm.control.scheduling.max_skew import skew_of
+from meshswarm.control.scheduling.nowhere import load_but_for, nodes_of, spec_to_place, why_nowhere
 from meshswarm.control.scheduling.outgoing import about_to_stop, outgoing
 from meshswarm.control.scheduling.preempt import lesser, make_room
 from meshswarm.control.scheduling.score import Score, Standing, recent_failures
 from meshswarm.control.scheduling.spread_tree import Path, branches
 from meshswarm.control.ties.groups import group_of
 from meshswarm.control.volumes.home import Home
-from meshswarm.control.volumes.homes import home_of, is_being_left, opened, why_not_home
+from meshswarm.control.volumes.homes import home_of, is_being_left, opened
 from meshswarm.control.volumes.transfer_locks import UNLOCKED, locked_nodes
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.node import Node
@@ -43,9 +41,6 @@ from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.store.commands import AssignTask, CreateTask, ExplainTask
 from meshswarm.store.view import View, task_order
-
-MAX_MESSAGE = 1_000
-"""How many characters an explanation may have (the limit of `TaskStatus.message`)."""
 
 WAITS_FOR_ROOM = "less important tasks are stopping to make room for it"
 """The message of a task for which others make way."""
@@ -166,64 +161,6 @@ def _unexplained(state: PassState, service_id: ServiceId) -> list[Task]:
     return sorted(rows, key=task_order)
 
 
-def why_nowhere(
-    state: PassState,
-    spec: TaskSpec,
-    name: str,
-    without: Collection[TaskId] = (),
-    only: NodeId | None = None,
-    home: Home | None = None,
-) -> str:
-    """Return why no node takes a task of the named service; empty if one does.
-
-    `only` limits the question to one node. The tasks in `without` count as gone. If `home` is firm,
-    no other nodes count.
-    """
-    whole = spec_to_place(state, spec, name, without, home)
-    why = _why_nowhere(state, whole, name, without, only, home)
-    if not why or whole is spec or why == _why_nowhere(state, spec, name, without, only, home):
-        return why[:MAX_MESSAGE]
-    others = ", ".join(one.spec.name for one in followers_of(state.view, name))
-    beside = f" (a node must suit {others} too: they run beside it)"
-    return why[: MAX_MESSAGE - len(beside)] + beside
-
-
-def spec_to_place(
-    state: PassState, spec: TaskSpec, name: str, without: Collection[TaskId], home: Home | None
-) -> TaskSpec:
-    """Return the spec `with_followers`. A follower's release that fits nowhere does not count."""
-    whole = with_followers(state.view, name, spec)
-    if whole is spec or (least := with_followers(state.view, name, spec, at_least=True)) == whole:
-        return whole
-    return least if _why_nowhere(state, whole, name, without, None, home) else whole
-
-
-def _why_nowhere(
-    state: PassState,
-    spec: TaskSpec,
-    name: str,
-    without: Collection[TaskId],
-    only: NodeId | None,
-    home: Home | None,
-) -> str:
-    if home is not None and home.is_firm:
-        aside = _nodes_of(state, without)
-        loads = {node_id: _load(state, node_id, without, aside) for node_id in home.nodes}
-        return why_not_home(state.view, home, spec, name, loads, state.now_ms)
-    nodes = state.view.sorted_nodes() if only is None else [state.view.nodes[only]]
-    aside = _nodes_of(state, without)
-    skew = skew_of(state, spec, name, without) if only is None else None
-    found: list[Refusal] = []
-    for node in nodes:
-        against = refusal(node, spec, _load(state, node.id, without, aside), name)
-        if against is None and skew is not None:
-            against = skew.against(node)
-        if against is None:
-            return ""
-        found.append(against)
-    return in_one_sentence(found)
-
-
 def home_of_task(state: PassState, task: Task) -> Home | None:
     """Return the nodes that have the volumes of the task's slot; None if it may start anywhere."""
     service, spec = state.view.services.get(task.service_id), state.view.spec_of(task).task
@@ -322,7 +259,7 @@ def _place_group(state: PassState, group: Group, failures: Counter[NodeId]) -> S
     """
     spec, name = group.spec, group.name
     standing = Standing(spec, name, failures)
-    aside = _nodes_of(state, group.predecessors)
+    aside = nodes_of(state, group.predecessors)
     suited, by_load = suits(spec), filters_by_load(spec)
     follow = _Following(state, group, standing, aside)
     skew = skew_of(state, spec, name) if group.home is None else None
@@ -338,7 +275,7 @@ def _place_group(state: PassState, group: Group, failures: Counter[NodeId]) -> S
             continue
         load = known.get(node.id)
         if load is None or aside:
-            load = _load(state, node.id, group.predecessors, aside)
+            load = load_but_for(state, node.id, group.predecessors, aside)
         is_let_in_by_all = asks_only_to_be_let_in and not (
             load.shunned or node.description.low_disk
         )
@@ -423,7 +360,7 @@ class _Following:
         return self._score(node, load)
 
     def _load(self, node_id: NodeId) -> Load:
-        return _load(self._state, node_id, self._group.predecessors, self._aside)
+        return load_but_for(self._state, node_id, self._group.predecessors, self._aside)
 
 
 def _counts(state: PassState, group: Group) -> list[Mapping[Path, int]]:
@@ -480,19 +417,3 @@ def _leave_waiting(state: PassState, group: Group, left: Sequence[Waiting]) -> N
 
 def _id_of(one: Waiting) -> TaskId:
     return one.id if isinstance(one, Task) else one.task_id
-
-
-def _nodes_of(state: PassState, task_ids: Collection[TaskId]) -> Collection[NodeId | None]:
-    return {state.view.tasks[task_id].node_id for task_id in task_ids}
-
-
-def _load(
-    state: PassState,
-    node_id: NodeId,
-    without: Collection[TaskId],
-    aside: Collection[NodeId | None],
-) -> Load:
-    """Return the node's load without some tasks. `aside` are the nodes of these tasks."""
-    if aside and node_id in aside:
-        return state.load_without(node_id, without)
-    return state.load_of(node_id)
