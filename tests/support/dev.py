@@ -137,7 +137,7 @@ def is_alive(pid: int | str) -> bool:
     """Whether the process runs (a zombie does not)."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text(encoding="ascii")
-    except FileNotFoundError:
+    except (FileNotFoundError, ProcessLookupError):  # the latter if it ends while being read
         return False
     return stat.rsplit(")", 1)[1].split()[0] != "Z"
 
