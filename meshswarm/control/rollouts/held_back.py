@@ -1,14 +1,21 @@
 """Keep a slot without a healthy task at its old version, if the new one would only wait."""
 
+from collections.abc import Collection, Iterator, Set
+
+from attrs import evolve
+
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.beside import place_beside
 from meshswarm.control.scheduling.followers import anchor_of, tasks_beside
+from meshswarm.control.scheduling.loads import needed_ports
 from meshswarm.control.scheduling.nowhere import why_nowhere
 from meshswarm.control.scheduling.preempt import can_make_room
 from meshswarm.control.services.dependencies import runs_to_its_end
 from meshswarm.control.services.fallback_spec import needs_more, old_spec
 from meshswarm.control.services.slots import Slot
 from meshswarm.control.volumes.homes import home_of
+from meshswarm.ids import TaskId
+from meshswarm.model.network import Protocol
 from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.standby import VolumeSet
 from meshswarm.model.task import Task
@@ -26,6 +33,9 @@ def why_held_back(state: PassState, service: Service, slot: Slot) -> str:
     if needs_more(new, old) and (other := _arriving_beside(view, service)):
         return f"the tasks with {other.title} have yet to get their room on the same node"
     if not (against := why_no_node(state, service, slot, new)):
+        return ""
+    swapping = _swapping_ports(view, service, old)
+    if swapping and not why_no_node(state, service, slot, new, gone=swapping):
         return ""
     home = home_of(state, service, slot.number, new)
     only = home.nodes if home is not None and home.is_firm else None
@@ -52,14 +62,55 @@ def _arriving_beside(view: View, service: Service) -> VolumeSet | None:
     return next((row for row in others if not tasks_using(view, row.owner, row.volumes)), None)
 
 
+def _swapping_ports(view: View, service: Service, old: TaskSpec) -> list[TaskId]:
+    """Return other services' tasks whose release waits only for the ports that `old` gives up.
+
+    Those tasks give up ports too, for which further releases may wait.
+    """
+    freed, found = _freed_ports(old, service.spec.task), list[TaskId]()
+    active = (key for key, one in view.rollouts.items() if freed and one.phase.is_active)
+    rest = [view.services[key] for key in active if key != service.id]
+    while nexts := [(one, x) for one in rest for x in _waiting_for(view, one, freed)]:
+        for other, task in nexts:
+            freed |= _freed_ports(view.spec_of(task).task, other.spec.task)
+            found.append(task.id)
+        rest = [one for one in rest if all(one is not other for other, _ in nexts)]
+    return found
+
+
+def _freed_ports(old: TaskSpec, new: TaskSpec) -> frozenset[tuple[int, Protocol]]:
+    """Return the ports that a release gives up; none if it needs more than other ports."""
+    return frozenset() if _grows(old, new) else needed_ports(old) - needed_ports(new)
+
+
+def _grows(old: TaskSpec, new: TaskSpec) -> bool:
+    return needs_more(evolve(new, ports=()), old)
+
+
+def _waiting_for(view: View, service: Service, ports: Set[tuple[int, Protocol]]) -> Iterator[Task]:
+    """Yield the service's tasks whose next version needs some of these ports, and nothing else."""
+    new = service.spec.task
+    for task in view.tasks_of(service.id) if needed_ports(new) & ports else ():
+        old = view.spec_of(task).task
+        wanted = needed_ports(new) - needed_ports(old)
+        if wanted and wanted <= ports and not _grows(old, new):
+            yield task
+
+
 def why_no_node(
-    state: PassState, service: Service, slot: Slot, spec: TaskSpec, beside: Task | None = None
+    state: PassState,
+    service: Service,
+    slot: Slot,
+    spec: TaskSpec,
+    beside: Task | None = None,
+    gone: Collection[TaskId] = (),
 ) -> str:
     """Return why no node takes the slot's next task with this spec; "" if one does.
 
-    The slot's present tasks count as gone, except for `beside`.
+    The slot's present tasks count as `gone` too, except for `beside`.
     """
-    without, name = frozenset(x.id for x in slot.tasks if x is not beside), service.spec.name
+    name = service.spec.name
+    without = frozenset(x.id for x in slot.tasks if x is not beside).union(gone)
     if spec.anchor_service is not None:
         return place_beside(state, service, slot, spec, without).against
     without |= frozenset(tasks_beside(state.view, name, slot.number))

@@ -4,6 +4,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.model.dependency import Condition, Dependency
+from meshswarm.model.network import Port
 from meshswarm.model.node import Availability
 from meshswarm.model.resources import Resources
 from meshswarm.model.service import RuntimeKind
@@ -124,3 +125,39 @@ def test_a_crashed_task_still_goes_where_the_new_version_of_its_follower_fits():
     _report(world, TaskState.FAILED)
     world.wait(15_000)
     assert ["b: 1", "b: 2", "a: 1"] == _serving(world)
+
+
+def _on_port(name, number, gibibytes=1):
+    return reserving(service_spec(name, ports=(Port(target=80, published=number),)), gibibytes)
+
+
+def _on_ports(names, numbers):
+    """Return a world with a service on each port. The task of `db` is not healthy."""
+    world = SetWorld(A)
+    world.deploy(*map(_on_port, names, numbers))
+    _report(world, TaskState.RUNNING, health=Health.NOT_READY)
+    return world
+
+
+@pytest.mark.parametrize("names", [["db", "web"], ["api", "db"], ["db", "api", "web"]])
+def test_a_broken_slot_gives_its_port_up_to_services_that_swap_ports_with_it(names):
+    numbers = list(range(8000, 8000 + len(names)))
+    world = _on_ports(names, numbers)
+    world.deploy(*map(_on_port, names, [*numbers[1:], numbers[0]]))
+    world.wait(15_000)
+    assert ["a: 2"] * len(names) == _serving(world)
+
+
+@pytest.mark.parametrize(("own", "other"), [(9, 1), (1, 9), (5, 5)])
+def test_no_ports_are_swapped_if_the_new_versions_may_lack_more_than_ports(own, other):
+    world = _on_ports(["db", "web"], [8000, 8001])
+    world.deploy(_on_port("db", 8001, own), _on_port("web", 8000, other))
+    world.wait(15_000)
+    assert ["a: 1", "a: 1"] == _serving(world)
+
+
+def test_a_broken_slot_keeps_its_port_if_the_other_service_waits_for_a_third():
+    world = _on_ports(["db", "web", "api"], [8000, 8001, 8002])
+    world.deploy(_on_port("db", 8001), _on_port("web", 8002))
+    world.wait(15_000)
+    assert ["a: 1"] * 3 == _serving(world)
