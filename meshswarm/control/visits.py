@@ -3,6 +3,7 @@
 from collections.abc import Collection, Iterable
 
 from meshswarm.control.scheduling.followers import with_followers
+from meshswarm.control.scheduling.preempt import immovable
 from meshswarm.control.services.dependencies import dependents_of
 from meshswarm.control.services.idle_slots import drained_nodes
 from meshswarm.control.ties.groups import groups_in
@@ -34,9 +35,11 @@ def in_turn(view: View, service_ids: Iterable[ServiceId]) -> list[ServiceId]:
 
     Within a priority, followers and services with a standby come first. An earlier pass may have
     chosen a node for their needs, so others must not take those resources. For the same reason, the
-    database of a set that has just got a new owner comes before all priorities.
+    database of a set that has just got a new owner comes before all priorities. So does an
+    `immovable` one, which would otherwise lose its room in a restart.
     """
     names = {name for row in just_arrived(view) for name in row.services}
+    first = frozenset(immovable(view))
 
     def turn(service_id: ServiceId) -> tuple[bool, int, bool, ServiceId]:
         service = view.services.get(service_id)
@@ -44,7 +47,8 @@ def in_turn(view: View, service_ids: Iterable[ServiceId]) -> list[ServiceId]:
             return True, 0, True, service_id
         spec = service.spec
         has_choice = spec.task.anchor_service is None and spec.standby is None
-        return has_choice or spec.name not in names, -spec.priority, has_choice, service_id
+        is_first = service_id in first or (spec.name in names and not has_choice)
+        return not is_first, -spec.priority, has_choice, service_id
 
     return sorted(service_ids, key=turn)
 

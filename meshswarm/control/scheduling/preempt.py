@@ -1,8 +1,8 @@
 """Preempt: stop less important tasks when a more important one finds no node.
 
 This happens only if nothing else helps. As few tasks as possible are stopped, the least important
-first. No service loses more tasks than its budget allows, and a task that nothing would replace is
-never stopped.
+first. No service loses more tasks than its budget allows. A task that nothing would replace is
+never stopped, and neither is a streamed database without a synchronous copy.
 
 The freed resources are kept for the waiting task. Tasks that are being preempted or removed count
 as gone, so that no second task is stopped for the same waiting one. The successor of a preempted
@@ -10,7 +10,7 @@ task has no claim on the old place.
 """
 
 import heapq
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from attrs import frozen
 
@@ -144,8 +144,19 @@ def _next_best(
 
 
 def lesser(view: View, priority: int) -> frozenset[ServiceId]:
-    """Return the services with a smaller priority."""
-    return frozenset(s.id for s in view.services.values() if s.spec.priority < priority)
+    """Return the services that make way for this priority."""
+    found = frozenset(s.id for s in view.services.values() if s.spec.priority < priority)
+    return found and found.difference(immovable(view))
+
+
+def immovable(view: View) -> Iterator[ServiceId]:
+    """Yield the streamed databases that could not move if they made way, and their anchors.
+
+    A stream moves only to a synchronous copy, and gets one only while its server runs.
+    """
+    for row in view.volume_sets.values():
+        if not row.stream.sync and (service := view.service_named(row.stream.service)):
+            yield from (one.id for one in (service, *anchors_of(view, service)))
 
 
 class _Preemption:

@@ -29,6 +29,8 @@ DATABASES = ("one", "two")
 class EagerWorld(SetWorld):
     """Its agents also take last snapshots, make offers, and name synchronous copies."""
 
+    names_copies = True
+
     def wait(self, duration_ms):
         """Let the time pass in a few leaps."""
         self.work()
@@ -45,7 +47,7 @@ class EagerWorld(SetWorld):
         whole = [one for one in row.standbys if one.state is not CopyState.COPYING]
         if takeover is None:
             is_due = stream.sync != stream.heir and row.standby(stream.heir) in whole
-            if is_due and tasks_using(self.view, row.owner, row.names):
+            if is_due and self.names_copies and tasks_using(self.view, row.owner, row.names):
                 yield ReportSync(id=row.id, node_id=row.owner, round=stream.round, sync=stream.heir)
         elif row.is_lost or takeover.snapshot:
             offer = {"takeover": takeover.number, "snapshot": snapshot, "age_ms": 0}
@@ -263,3 +265,35 @@ def test_a_rollback_with_data_counts_on_a_lesser_task_to_make_way_even_if_it_shr
 
     world = _two_nodes(stack(2, 5).services, [])
     assert "" == lack_for_stack(world.view, [world.row], stack(6, 3), A.id)
+
+
+def _without_synchronous_copy():
+    """Return a world whose stream fills a, and in which a more important task waits for a."""
+    world = EagerWorld(A, B)
+    world.names_copies = False
+    world.do(pause := UpdateNode(node_id=B.id, availability=Availability.PAUSE))
+    world.deploy(_database("one", 5, standby=StandbyPolicy(streams=True)))
+    world.do(evolve(pause, availability=Availability.ACTIVE))
+    world.deploy(_app(5, priority=1, constraints=_only_on(A)))
+    return world
+
+
+def test_a_stream_makes_way_only_once_it_can_move():
+    world = _without_synchronous_copy()
+    assert {"one.1": "a"} == world.running()
+    world.names_copies = True
+    world.work()
+    assert {"one.1": "b", "app.1": "a"} == world.running()
+
+
+@pytest.mark.parametrize("event", ["crash", "release"])
+def test_a_stream_that_cannot_move_keeps_its_room_while_it_restarts(event):
+    world = _without_synchronous_copy()
+    database = world.view.find_service("one")
+    for number in range(4):
+        if event == "crash":
+            world.report(*world.healthy(database), TaskState.FAILED)
+        else:
+            world.deploy(reserving(database.spec, 4 + number % 2))
+        world.wait(20_000)
+        assert {"one.1": "a"} == world.running()
