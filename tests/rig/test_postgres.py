@@ -292,16 +292,27 @@ def test_any_second_is_opened_and_restored_across_takeovers(db):
     db.protected()
 
 
+@contextmanager
+def repository_away(db):
+    config = db.hosts.folder / "repository" / "config"
+    away = config.rename(db.hosts.folder / "away")  # a running restic would recreate the folder
+    try:
+        yield
+    finally:
+        away.rename(config)
+
+
 def test_a_rollback_with_data_returns_to_the_point_before_the_release(db):
     db.based()
     db.note("good")
     assert "took a snapshot" in db.up(release=2, command="-c max_connections=150")
-    db.note("bad")
     line = db.row().stream.archive.line
-    db.must("volume", "move", VOLUME, "--to", db.protected()[2])  # this node lacks the earlier WAL
-    db.rows()
+    with repository_away(db):  # so the new owner must archive WAL from before its copy
+        bad = db.note("bad")
+        db.must("volume", "move", VOLUME, "--to", db.protected()[2])
+        db.rows()
     db.must("backup", "run")
-    assert line == db.row().stream.archive.line
+    assert (line, "bad") == (db.row().stream.archive.line, db.notes("--at", bad)[-1])
 
     db.must("rollback", "-p", "t", "--with-data", "--yes")
 
@@ -368,15 +379,14 @@ def test_a_setting_that_breaks_the_promise_ends_it_aloud(db):
 
 
 def test_an_absent_repository_costs_the_archive_and_then_gets_a_new_base(db):
-    first, config = db.based(), db.hosts.folder / "repository" / "config"
+    first = db.based()
     db.sql("alter system set wal_keep_size = 0")  # as if the disk had no more room
     db.sql("select pg_reload_conf()")
-    away = config.rename(db.hosts.folder / "away")  # a running restic would recreate the folder
-    for statement in ("select pg_switch_wal()", "checkpoint") * 3:
-        db.sql(statement)
-    db.sql("alter system reset all")
-    db.sql("select pg_reload_conf()")
-    away.rename(config)
+    with repository_away(db):
+        for statement in ("select pg_switch_wal()", "checkpoint") * 3:
+            db.sql(statement)
+        db.sql("alter system reset all")
+        db.sql("select pg_reload_conf()")
     db.must("backup", "run")
 
     assert first.recovery.line != db.based().recovery.line

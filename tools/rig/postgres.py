@@ -42,6 +42,7 @@ PROGRAMS = (
     "bin/pg_dumpall",
     "bin/pg_isready",
     "bin/pg_basebackup",
+    "bin/pg_receivewal",
     "bin/pg_waldump",
     "lib/libpqwalreceiver.so",
     "lib/plpgsql.so",

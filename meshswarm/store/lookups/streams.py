@@ -47,7 +47,7 @@ def is_archiving(view: View) -> bool:
 def archived_by_ms(view: View, row: VolumeSet) -> int:
     """Return until when a move waits for the archive; 0 if it need not wait.
 
-    A new copy lacks the WAL from before its start. As the owner, it could never archive that.
+    A new copy may lack the WAL from before its start. As the owner, it could never archive that.
     """
     archive, sync = row.stream.archive, row.standby(row.stream.sync)
     if sync is None or not archive.line or archive.failure or not is_archiving(view):

@@ -16,7 +16,7 @@ from meshswarm.agent.volumes import folders
 from meshswarm.errors import Conflict, Corrupt, NotFound, Unavailable
 from meshswarm.features.standby.agent.postgres import containers as own
 from meshswarm.features.standby.agent.postgres import statements
-from meshswarm.features.standby.agent.postgres.data_folder import DataFolder, position_of
+from meshswarm.features.standby.agent.postgres.data_folder import DataFolder, lsn_of, position_of
 from meshswarm.features.standby.agent.postgres.follower import finish_recovery
 from meshswarm.features.standby.agent.postgres.servers import PostgresServers
 from meshswarm.model.postgres import HELP, Goal, Mark, Recovery, Server
@@ -148,7 +148,7 @@ class PostgresDatabases:
         position = goal.position
         if goal.at_ms and not position:
             position = await self._position_at(wal, recovery, goal.at_ms, end)
-        target = {"recovery_target_lsn": _lsn(position), "recovery_target_inclusive": "off"}
+        target = {"recovery_target_lsn": lsn_of(position), "recovery_target_inclusive": "off"}
         await self._recover(data, wal, recovery.server, target if position else {})
         # A full batch ends at a segment boundary, which may lie within a record.
         least = end if end % (size := await self._do(data.segment_bytes)) else end - size
@@ -166,7 +166,7 @@ class PostgresDatabases:
         if end <= recovery.position:
             return recovery.position
         at, server = datetime.fromtimestamp(at_ms // 1_000, UTC), recovery.server
-        limits = _lsn(recovery.position), _lsn(end), f"{at:%F %T}.{at_ms % 1_000:03}999"
+        limits = lsn_of(recovery.position), lsn_of(end), f"{at:%F %T}.{at_ms % 1_000:03}999"
         argv, containers = ("sh", "-c", _LAST_COMMIT, WAL, *limits), self._containers
         config = await containers.config(server.image, server.user, argv, {WAL: wal})
         async with containers.passing(config) as name:
@@ -197,10 +197,6 @@ class PostgresDatabases:
         await self._do(new.create_volume, own_name, labels, server)
         await self._do(folders.copy, volume, new.path / "volumes" / own_name)
         await self._do(new.move, target)
-
-
-def _lsn(position: int) -> str:
-    return "{:X}/{:X}".format(*divmod(position, 1 << 32))
 
 
 def copy_wal(data: DataFolder, batch: Path, start: int, mark: Mark) -> int:

@@ -55,6 +55,16 @@ def position_of(text: str) -> int:
     return int(high, 16) << 32 | int(low, 16)
 
 
+def lsn_of(position: int) -> str:
+    """Return a position in the WAL as PostgreSQL writes it."""
+    return "{:X}/{:X}".format(*divmod(position, 1 << 32))
+
+
+def start_of(segment: str, segment_bytes: int) -> int:
+    """Return the position at which the file of the WAL with this name begins."""
+    return (int(segment[8:16], 16) << 32) + int(segment[16:], 16) * segment_bytes
+
+
 def digest_of(files: Mapping[str, bytes]) -> str:
     """Return the digest of configuration files."""
     return hashlib.sha256(codec.encode(dict(files), dict[str, bytes])).hexdigest()[:20]

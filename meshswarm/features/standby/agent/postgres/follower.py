@@ -4,6 +4,7 @@ import asyncio
 import logging
 import re
 import time
+from collections.abc import Sequence
 
 from attrs import evolve
 
@@ -11,6 +12,7 @@ from meshswarm.agent.volumes import folders
 from meshswarm.agent.volumes.data import translated
 from meshswarm.errors import Conflict, Corrupt, Unavailable
 from meshswarm.features.standby.agent.postgres import containers as own
+from meshswarm.features.standby.agent.postgres import earlier_wal
 from meshswarm.features.standby.agent.postgres.containers import (
     LASTING,
     SETTINGS,
@@ -129,20 +131,39 @@ class CopyServer:
             try:
                 await self._do(incoming.create_volume, row.names[0], source.labels, server)
                 await self._make_room(server)
-                mounts = {VOLUME: incoming.path / "volumes" / row.names[0]}
-                config = await containers.config(server.image, server.user, argv, mounts)
-                config["Env"] = [f"PGPASSWORD={source.password}"]
-                async with containers.passing(config, self._place(row, source)) as name:
-                    while await containers.running(name):
-                        await self._make_room(server)
-                        await asyncio.sleep(5 * own.LOOK_S)
-                    await containers.ended(name)
+                await self._fetch(row, source, argv)
+                await self._add_earlier_wal(row, source, address)
                 await self._do(lambda: incoming.save_files(incoming.data().configuration()))
                 await self._do(incoming.save, "name", copy_name(row).encode())
                 await self._pool.give_up(self._copy, server.system, successor=incoming)
             finally:
                 await self._pool.discard(incoming.path)
         self._crashes = 0
+
+    async def _fetch(self, row: VolumeSet, source: Source, argv: Sequence[str]) -> None:
+        """Run a client of the primary that writes to the new copy."""
+        server, containers = source.server, self._containers
+        mounts = {VOLUME: self._incoming.path / "volumes" / row.names[0]}
+        config = await containers.config(server.image, server.user, argv, mounts)
+        config["Env"] = [f"PGPASSWORD={source.password}"]
+        async with containers.passing(config, self._place(row, source)) as name:
+            while await containers.running(name):
+                await self._make_room(server)
+                await asyncio.sleep(5 * own.LOOK_S)
+            await containers.ended(name)
+
+    async def _add_earlier_wal(self, row: VolumeSet, source: Source, address: str) -> None:
+        """Fetch the WAL that the archive lacks. The new copy is whole without it."""
+        data, room_bytes = await self._do(lambda: (self._incoming.data(), self._pool.room_bytes()))
+        lacking = await self._do(earlier_wal.lacking, data, row.stream.archive, source)
+        if not 0 < len(lacking) <= min(earlier_wal.MOST_BYTES, room_bytes // 4):
+            return
+        argv = await self._do(earlier_wal.command, data, row.stream.archive, lacking, address)
+        try:
+            await self._fetch(row, source, argv)
+        except Conflict as error:  # after a long copy, that WAL is archived and deleted
+            log.info("set=%s gets no WAL from before its copy: %s", row.id, error.message)
+        await self._do(data.remove, f"pg_wal/{earlier_wal.FOLDER}")
 
     async def _make_room(self, server: Server) -> None:
         if await self._do(self._pool.room_bytes) < 0:
