@@ -267,9 +267,19 @@ def is_answer_to(query: bytes, data: bytes) -> bool:
         return False
 
 
+def marked(query: bytes) -> bytes:
+    """Return the query with a mark that tells it from a task's query with the same id and name.
+
+    The mark is the flag RA. It has a meaning only in responses (RFC 1035 section 4.1.1), so clients
+    do not set it and servers ignore it.
+    """
+    return query[:2] + (_flags(query) | dns.flags.RA).to_bytes(2) + query[4:]
+
+
 def signature_of(query: bytes) -> bytes:
-    """Return the id and the name of a query. Both stay the same if an engine passes it on."""
-    return query[:2] + query[HEADER_BYTES:].partition(b"\0")[0]
+    """Return the id, the mark and the name of a query. An engine passes them on unchanged."""
+    mark = (_flags(query) & dns.flags.RA).to_bytes(2)
+    return query[:2] + mark + query[HEADER_BYTES:].partition(b"\0")[0]
 
 
 def is_failure(response: bytes) -> bool:

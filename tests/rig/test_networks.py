@@ -30,7 +30,11 @@ LOOK_UP = """
 #include <stdio.h>
 int main(int count, char **names) {
     struct addrinfo wanted = {.ai_socktype = SOCK_STREAM}, *found;
-    if (getaddrinfo(names[1], 0, &wanted, &found)) return 1;
+    int error = getaddrinfo(names[1], 0, &wanted, &found);
+    if (error) {
+        fputs(gai_strerror(error), stderr);
+        return 1;
+    }
     for (; found; found = found->ai_next)
         puts(inet_ntoa(((struct sockaddr_in *) found->ai_addr)->sin_addr));
 }

@@ -10,7 +10,8 @@ from attrs import evolve
 from meshswarm.agent.network.netserver import resolver
 from meshswarm.model.network import Protocol, about_closed_port
 from meshswarm.network.served import Asker, OpenNamespace
-from tests.agent.network.netserving import HERE, bound, dial, read, serving
+from tests.agent.network.netserving import HERE, bound, dial, read, replying, serving
+from tests.agent.network.test_netserver_resolver import answering
 from tests.support.names import SHOP, query, said
 from tests.support.patience import PATIENCE_S
 from tests.support.ports import free_port
@@ -46,6 +47,24 @@ async def test_a_query_that_the_engine_passes_back_goes_no_further(engine):
             onward.send(asked)
             engine.sendto(await read(onward), source)
             assert "NXDOMAIN" == said(await read(client))
+
+
+@pytest.mark.parametrize("open_kind", ["A", "AAAA"])
+async def test_a_query_with_the_id_of_an_open_one_is_not_denied(outpost, monkeypatch, open_kind):
+    """musl sends four queries for a name at once, and any of them may have the id that we chose."""
+    asked = asyncio.Queue()
+    monkeypatch.setattr(resolver, "TIMEOUT_S", PATIENCE_S)
+    with replying(lambda data: asked.put_nowait(data) or []) as slow:
+        monkeypatch.setattr(resolver, "ENGINE", slow.getsockname())
+        async with serving(WALLED, port := free_port()):
+            with await dial(port, SOCK_DGRAM) as client, replying(answering("172.30.0.2")) as quick:
+                client.send(query("cache", open_kind))
+                same_id = (await asked.get())[:2]
+                monkeypatch.setattr(resolver, "ENGINE", quick.getsockname())
+                client.send(same_id + query("cache")[2:])
+                response = await read(client)
+                assert same_id == response[:2]
+                assert "172.30.0.2" == said(query("cache")[:2] + response[2:])
 
 
 async def test_an_engine_that_hangs_costs_only_its_own_names(engine, monkeypatch):

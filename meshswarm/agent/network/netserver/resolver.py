@@ -247,7 +247,7 @@ class Resolver:
             return decision.unknown
         if (outpost := self._outposts.get(decision.container)) is None:
             return decision.failure
-        ours = os.urandom(2) + query[2:]
+        ours = dns.marked(os.urandom(2) + query[2:])
         self._at_engines.add(signature := dns.signature_of(ours))
         try:
             with outpost.link(socket.SOCK_STREAM if is_tcp else socket.SOCK_DGRAM) as link:
