@@ -36,7 +36,7 @@ def in_turn(view: View, service_ids: Iterable[ServiceId]) -> list[ServiceId]:
     Within a priority, followers and services with a standby come first. An earlier pass may have
     chosen a node for their needs, so others must not take those resources. For the same reason, the
     database of a set that has just got a new owner comes before all priorities. So does an
-    `immovable` one, which would otherwise lose its room in a restart.
+    `immovable` database, which would otherwise lose its room in a restart.
     """
     names = {name for row in just_arrived(view) for name in row.services}
     first = frozenset(immovable(view))

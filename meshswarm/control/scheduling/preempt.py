@@ -2,7 +2,7 @@
 
 This happens only if nothing else helps. As few tasks as possible are stopped, the least important
 first. No service loses more tasks than its budget allows. A task that nothing would replace is
-never stopped, and neither is a streamed database without a synchronous copy.
+never stopped, and neither is a streamed database that is about to get a synchronous copy.
 
 The freed resources are kept for the waiting task. Tasks that are being preempted or removed count
 as gone, so that no second task is stopped for the same waiting one. The successor of a preempted
@@ -25,6 +25,7 @@ from meshswarm.model.node import Node
 from meshswarm.model.service import Mode, RestartCondition, Service, ServiceSpec, TaskSpec
 from meshswarm.model.task import DesiredState, Reason, Task
 from meshswarm.store.commands import SetDesired
+from meshswarm.store.lookups.standby import can_start_sets
 from meshswarm.store.view import View
 
 
@@ -150,12 +151,15 @@ def lesser(view: View, priority: int) -> frozenset[ServiceId]:
 
 
 def immovable(view: View) -> Iterator[ServiceId]:
-    """Yield the streamed databases that could not move if they made way, and their anchors.
+    """Yield the streamed databases that are about to get a synchronous copy, and their anchors.
 
     A stream moves only to a synchronous copy, and gets one only while its server runs.
     """
     for row in view.volume_sets.values():
-        if not row.stream.sync and (service := view.service_named(row.stream.service)):
+        if row.stream.sync or row.obstacle:
+            continue
+        has_heir = any(can_start_sets(view, x.node_id) and not x.obstacle for x in row.standbys)
+        if has_heir and (service := view.service_named(row.stream.service)):
             yield from (one.id for one in (service, *anchors_of(view, service)))
 
 

@@ -7,7 +7,8 @@ from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.network import Port
 from meshswarm.model.node import Availability
 from meshswarm.model.resources import Resources
-from meshswarm.model.service import RuntimeKind
+from meshswarm.model.rollout import UpdateOrder, UpdatePolicy
+from meshswarm.model.service import Comparison, Constraint, RuntimeKind
 from meshswarm.model.task import Health, TaskState
 from meshswarm.store.commands import UpdateNode
 from tests.control.standby.test_findings import said
@@ -127,37 +128,50 @@ def test_a_crashed_task_still_goes_where_the_new_version_of_its_follower_fits():
     assert ["b: 1", "b: 2", "a: 1"] == _serving(world)
 
 
-def _on_port(name, number, gibibytes=1):
-    return reserving(service_spec(name, ports=(Port(target=80, published=number),)), gibibytes)
+def _on_port(name, *numbers, gibibytes=1, **fields):
+    ports = tuple(Port(target=one, published=one) for one in numbers)
+    return reserving(service_spec(name, ports=ports, **fields), gibibytes)
 
 
-def _on_ports(names, numbers):
-    """Return a world with a service on each port. The task of `db` is not healthy."""
+def _after_crashes(times, names, release):
+    """Return what serves after a release of services on the ports 8000 and up, if `db` crashes."""
     world = SetWorld(A)
-    world.deploy(*map(_on_port, names, numbers))
-    _report(world, TaskState.RUNNING, health=Health.NOT_READY)
-    return world
+    world.deploy(*(_on_port(name, number) for number, name in enumerate(names, 8000)))
+    world.deploy(*release)
+    for _ in range(times):
+        _report(world, TaskState.FAILED)
+        world.wait(5_000)
+    return _serving(world)
 
 
-@pytest.mark.parametrize("names", [["db", "web"], ["api", "db"], ["db", "api", "web"]])
-def test_a_broken_slot_gives_its_port_up_to_services_that_swap_ports_with_it(names):
-    numbers = list(range(8000, 8000 + len(names)))
-    world = _on_ports(names, numbers)
-    world.deploy(*map(_on_port, names, [*numbers[1:], numbers[0]]))
-    world.wait(15_000)
-    assert ["a: 2"] * len(names) == _serving(world)
+@pytest.mark.parametrize("names", [["db", "web"], ["api", "db"], ["db", "web", "www"]])
+def test_a_slot_that_keeps_failing_gives_its_port_up_for_a_swap(names):
+    release = [_on_port(name, 8000 + at % len(names)) for at, name in enumerate(names, 1)]
+    assert ["a: 2"] * len(names) == _after_crashes(3, names, release)
 
 
-@pytest.mark.parametrize(("own", "other"), [(9, 1), (1, 9), (5, 5)])
-def test_no_ports_are_swapped_if_the_new_versions_may_lack_more_than_ports(own, other):
-    world = _on_ports(["db", "web"], [8000, 8001])
-    world.deploy(_on_port("db", 8001, own), _on_port("web", 8000, other))
-    world.wait(15_000)
-    assert ["a: 1", "a: 1"] == _serving(world)
+def test_a_slot_that_has_failed_only_twice_does_not_begin_a_swap():
+    release = [_on_port("db", 8001), _on_port("web", 8000)]
+    assert ["a: 1"] * 2 == _after_crashes(2, ["db", "web"], release)
 
 
-def test_a_broken_slot_keeps_its_port_if_the_other_service_waits_for_a_third():
-    world = _on_ports(["db", "web", "api"], [8000, 8001, 8002])
-    world.deploy(_on_port("db", 8001), _on_port("web", 8002))
-    world.wait(15_000)
-    assert ["a: 1"] * 3 == _serving(world)
+NOWHERE = (Constraint(key="node.id", comparison=Comparison.EQUAL, value="none"),)
+START_FIRST = UpdatePolicy(order=UpdateOrder.START_FIRST)
+
+
+@pytest.mark.parametrize(
+    ("own", "web"),
+    [
+        (9, _on_port("web", 8000)),
+        (1, _on_port("web", 8000, gibibytes=9)),
+        (5, _on_port("web", 8000, gibibytes=5)),
+        (1, _on_port("web", 8002)),
+        (1, _on_port("web", 8000, 8001)),
+        (1, _on_port("web", 8000, constraints=NOWHERE)),
+        (1, _on_port("web", 8000, depends_on=EXPORTER.depends_on)),
+        (1, _on_port("web", 8000, update=START_FIRST)),
+    ],
+)
+def test_a_slot_keeps_its_port_if_the_swap_may_wait_for_more(own, web):
+    release = [_on_port("db", 8001, gibibytes=own), web]
+    assert ["a: 1"] * 3 == _after_crashes(4, ["db", "web", "api"], release)

@@ -6,7 +6,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.control.standby.room import lack_for_stack
-from meshswarm.control.standby.takeovers import PAUSE_MS
+from meshswarm.control.standby.takeovers import PAUSE_MS, STALL_MS
 from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.node import Availability
 from meshswarm.model.service import Comparison, Constraint, RestartCondition, RestartPolicy
@@ -14,6 +14,7 @@ from meshswarm.model.stack import StackSpec
 from meshswarm.model.standby import CopyState, StandbyPolicy
 from meshswarm.model.task import Health, TaskState
 from meshswarm.store.commands import RollBackService, UpdateNode
+from meshswarm.store.lookups.standby import just_arrived
 from meshswarm.store.lookups.volume_transfers import tasks_using
 from meshswarm.store.topics.standby import KeepSnapshot, ReportSync, RestoreSnapshot
 from tests.control.rollouts.test_held_back import reserving
@@ -54,6 +55,14 @@ class EagerWorld(SetWorld):
             yield from (standby_report(row, x.node_id, **offer) for x in whole if not x.offer)
         elif takeover.is_stopped:
             yield owner_report(row, takeover=takeover.number, snapshot=snapshot)
+
+
+class RestlessWorld(EagerWorld):
+    """Each pass has a new leader."""
+
+    def _pass(self):
+        self.change_leader()
+        return super()._pass()
 
 
 def _only_on(node):
@@ -101,9 +110,9 @@ def test_both_databases_run_whenever_all_nodes_are_back(seed, streams):
         assert {"one.1", "two.1"} <= world.running().keys()
 
 
-def _two_nodes(on_a, on_b):
+def _two_nodes(on_a, on_b, kind=EagerWorld):
     """Return a world in which these services have started on a and on b."""
-    world = EagerWorld(A, B)
+    world = kind(A, B)
     for other, specs in ((B, on_a), (A, on_b)):
         world.do(UpdateNode(node_id=other.id, availability=Availability.PAUSE))
         world.deploy(*specs)
@@ -162,9 +171,10 @@ def test_a_displaced_database_takes_its_more_important_worker_along():
 
 
 @pytest.mark.parametrize("streams", [False, True])
-def test_a_more_important_task_of_the_drained_node_does_not_take_the_room_at_the_switch(streams):
+@pytest.mark.parametrize("kind", [EagerWorld, RestlessWorld])
+def test_a_more_important_task_of_a_drained_node_takes_no_room_at_the_switch(kind, streams):
     database = _database("one", 4, standby=StandbyPolicy(streams=streams))
-    world = _two_nodes([database, _app(4, "vip", priority=1)], [_app(4, priority=1)])
+    world = _two_nodes([database, _app(4, "vip", priority=1)], [_app(4, priority=1)], kind)
     world.do(DRAIN)
     world.wait(60_000)
     assert {"one.1": "b", "vip.1": "a", "app.1": "b"} == world.running()
@@ -297,3 +307,24 @@ def test_a_stream_that_cannot_move_keeps_its_room_while_it_restarts(event):
             world.deploy(reserving(database.spec, 4 + number % 2))
         world.wait(20_000)
         assert {"one.1": "a"} == world.running()
+
+
+def test_a_stream_without_a_working_standby_makes_way_for_a_more_important_one():
+    streams = StandbyPolicy(streams=True)
+    important = _database("one", 5, standby=streams, priority=1)
+    world = _two_nodes([important], [_database("two", 5, standby=streams)])
+    world.kill(A)
+    world.names_copies = False
+    (row,) = (one for one in world.view.volume_sets.values() if one.owner == B.id)
+    world.do(ReportSync(id=row.id, node_id=B.id, round=row.stream.round, sync=None))
+    assert {"one.1"} == _on_b_without_a(world)
+
+
+def test_an_owner_that_never_sets_its_set_up_counts_its_room_only_once():
+    world = _two_nodes([_database("one", 4), _app(3, lost_after_s=120)], [_app(1, "x")])
+    world.slow.add(B.id)
+    world.kill(A)
+    world.wait(30_000)
+    world.wait(10 * STALL_MS)
+    assert [B.id] == [row.owner for row in just_arrived(world.view)]
+    assert {"one", "app", "x"} == {x.service_name for x in world.view.tasks_on(B.id) if x.is_live}

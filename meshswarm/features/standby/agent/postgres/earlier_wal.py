@@ -9,7 +9,7 @@ from meshswarm.model.postgres import Source
 from meshswarm.model.standby import Archive
 
 MOST_BYTES = 1 << 30
-"""More WAL is not fetched, since the database has no synchronous copy meanwhile."""
+"""If more WAL is lacking, none is fetched: the database has no synchronous copy meanwhile."""
 
 FOLDER = "earlier"
 """The folder in `pg_wal` in which the segments arrive."""

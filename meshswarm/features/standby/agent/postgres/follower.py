@@ -10,7 +10,7 @@ from attrs import evolve
 
 from meshswarm.agent.volumes import folders
 from meshswarm.agent.volumes.data import translated
-from meshswarm.errors import Conflict, Corrupt, Unavailable
+from meshswarm.errors import Conflict, Corrupt, MeshswarmError, Unavailable
 from meshswarm.features.standby.agent.postgres import containers as own
 from meshswarm.features.standby.agent.postgres import earlier_wal
 from meshswarm.features.standby.agent.postgres.containers import (
@@ -161,7 +161,7 @@ class CopyServer:
         argv = await self._do(earlier_wal.command, data, row.stream.archive, lacking, address)
         try:
             await self._fetch(row, source, argv)
-        except Conflict as error:  # after a long copy, that WAL is archived and deleted
+        except MeshswarmError as error:  # as after a long copy, when that WAL is archived and gone
             log.info("set=%s gets no WAL from before its copy: %s", row.id, error.message)
         await self._do(data.remove, f"pg_wal/{earlier_wal.FOLDER}")
 
