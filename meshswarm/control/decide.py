@@ -23,7 +23,13 @@ from meshswarm.control.stack_revisions import settle_revisions
 from meshswarm.control.standby.shapes import shape_sets
 from meshswarm.control.standby.standbys import choose_standbys
 from meshswarm.control.standby.takeovers import drive_takeovers, room_for_arrivals, sets_rest
-from meshswarm.control.visits import in_turn, services_promised, services_to_visit, services_waiting
+from meshswarm.control.visits import (
+    in_turn,
+    services_promised,
+    services_to_visit,
+    services_waiting,
+    with_restarts_first,
+)
 from meshswarm.control.volumes.host_volumes import note_volumes, tasks_of_forgotten
 from meshswarm.control.volumes.transfer_locks import decides_place_of_data
 from meshswarm.control.volumes.transfers import drive_transfers
@@ -127,7 +133,7 @@ def _run_steps(
     keep_networks(state, changed)
     if any(map(decides_place_of_data, state.commands)):
         state.end()
-    visited = services_to_visit(state.view, changed)
+    visited = with_restarts_first(state, services_to_visit(state.view, changed))
     _each(_settle, state, for_successors(state, visited) if state.successors_first else visited)
     visited = _settle_by_rank(state, visited)
     revisit_replaced(state)

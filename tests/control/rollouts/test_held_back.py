@@ -1,5 +1,7 @@
 """While a release finds no node, a slot that loses its task starts the old version again."""
 
+from itertools import permutations
+
 import pytest
 from attrs import evolve
 
@@ -175,3 +177,17 @@ START_FIRST = UpdatePolicy(order=UpdateOrder.START_FIRST)
 def test_a_slot_keeps_its_port_if_the_swap_may_wait_for_more(own, web):
     release = [_on_port("db", 8001, gibibytes=own), web]
     assert ["a: 1"] * 3 == _after_crashes(4, ["db", "web", "api"], release)
+
+
+@pytest.mark.parametrize("names", list(permutations(["db", "web", "other"])), ids="-".join)
+@pytest.mark.parametrize("replicas", [0, 1], ids=["task", "release"])
+def test_a_crash_does_not_give_the_room_to_another_service_that_waits(names, replicas):
+    world = SetWorld(A)
+    specs = {"db": reserving(PLAIN, 5), "web": service_spec("web", replicas=replicas)}
+    world.deploy(*(specs.get(name, service_spec(name)) for name in names))
+    world.deploy(reserving(service_spec("web"), 5))
+    for _ in range(5):
+        world.change_leader()
+        _report(world, TaskState.FAILED)
+        world.wait(20_000)
+        assert "db.1" in world.running()
