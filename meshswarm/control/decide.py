@@ -1,6 +1,6 @@
 """Make one pass of the control loop. The package's docstring gives the order of its steps."""
 
-from collections.abc import Callable, Set
+from collections.abc import Callable, Iterable, Set
 
 from attrs import frozen
 
@@ -16,6 +16,7 @@ from meshswarm.control.owners import record_owners
 from meshswarm.control.pass_cache import Kept
 from meshswarm.control.pass_cause import cause_of
 from meshswarm.control.pass_state import MAX_COMMANDS, PassState
+from meshswarm.control.restarts import just_ended, keeping_room
 from meshswarm.control.scheduling.schedule import explain_waiting, place
 from meshswarm.control.services.reaper import reap
 from meshswarm.control.services.reconcile import reconcile
@@ -23,13 +24,7 @@ from meshswarm.control.stack_revisions import settle_revisions
 from meshswarm.control.standby.shapes import shape_sets
 from meshswarm.control.standby.standbys import choose_standbys
 from meshswarm.control.standby.takeovers import drive_takeovers, room_for_arrivals, sets_rest
-from meshswarm.control.visits import (
-    in_turn,
-    services_promised,
-    services_to_visit,
-    services_waiting,
-    with_restarts_first,
-)
+from meshswarm.control.visits import in_turn, services_promised, services_to_visit, services_waiting
 from meshswarm.control.volumes.host_volumes import note_volumes, tasks_of_forgotten
 from meshswarm.control.volumes.transfer_locks import decides_place_of_data
 from meshswarm.control.volumes.transfers import drive_transfers
@@ -133,8 +128,11 @@ def _run_steps(
     keep_networks(state, changed)
     if any(map(decides_place_of_data, state.commands)):
         state.end()
-    visited = with_restarts_first(state, services_to_visit(state.view, changed))
-    _each(_settle, state, for_successors(state, visited) if state.successors_first else visited)
+    visited = services_to_visit(state.view, changed)
+    if ended := just_ended(state, visited):
+        visited = in_turn(state.view, visited, ended)
+    order = for_successors(state, visited) if state.successors_first else visited
+    _each(_settle, state, keeping_room(state, order, ended) if ended else order)
     visited = _settle_by_rank(state, visited)
     revisit_replaced(state)
     if state.commands:  # new tasks that fit only a sick node leave it as soon as they can
@@ -150,7 +148,7 @@ def _run_steps(
 
 
 def _each(
-    step: Callable[[PassState, ServiceId], None], state: PassState, service_ids: list[ServiceId]
+    step: Callable[[PassState, ServiceId], None], state: PassState, service_ids: Iterable[ServiceId]
 ) -> None:
     """Call `step` for each service. Once the pass is full, leave the rest to the next pass."""
     for service_id in service_ids:

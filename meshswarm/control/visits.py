@@ -2,9 +2,7 @@
 
 from collections.abc import Collection, Iterable
 
-from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.followers import with_followers
-from meshswarm.control.scheduling.preempt import immovable
 from meshswarm.control.services.dependencies import dependents_of
 from meshswarm.control.services.idle_slots import drained_nodes
 from meshswarm.control.ties.groups import groups_in
@@ -13,12 +11,8 @@ from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.host_data import TOGETHER
 from meshswarm.model.rollout import RolloutReason
 from meshswarm.model.service import Service
-from meshswarm.model.task import DesiredState
 from meshswarm.store.lookups.standby import just_arrived
 from meshswarm.store.view import Key, Table, View
-
-RESTLESS = 100
-"""How many restless slots of a service are searched for a task that has just ended."""
 
 
 def services_to_visit(view: View, changed: frozenset[Key] | None) -> list[ServiceId]:
@@ -35,32 +29,17 @@ def services_to_visit(view: View, changed: frozenset[Key] | None) -> list[Servic
     return in_turn(view, found)
 
 
-def with_restarts_first(state: PassState, service_ids: list[ServiceId]) -> list[ServiceId]:
-    """Reorder the services so that no waiting task or release takes the room of a crashed task."""
-    view = state.view
-    if not view.unplaced and not any(one.is_under_way for one in view.rollouts.values()):
-        return service_ids
-
-    def restarts(service_id: ServiceId) -> bool:
-        idle = (x.latest for x in state.slots_of(service_id).first_others(RESTLESS) if not x.live)
-        return any(task and task.desired is DesiredState.RUNNING for task in idle)
-
-    return in_turn(view, service_ids, frozenset(filter(restarts, service_ids)))
-
-
 def in_turn(
     view: View, service_ids: Iterable[ServiceId], restarting: Collection[ServiceId] = ()
 ) -> list[ServiceId]:
     """Sort services by priority, the highest first, then by id.
 
-    Within a priority, followers and services with a standby come first. An earlier pass may have
-    chosen a node for their needs, so others must not take those resources. For the same reason, the
-    database of a set that has just got a new owner comes before all priorities. So does an
-    `immovable` database, which would otherwise lose its room in a restart. Among the other
-    services, the `restarting` ones come first.
+    Within a priority, the `restarting` services come first, to get their own room back. Followers
+    and services with a standby are next. An earlier pass may have chosen a node for their needs, so
+    others must not take those resources. For the same reason, the database of a set that has just
+    got a new owner comes before all priorities.
     """
     names = {name for row in just_arrived(view) for name in row.services}
-    first = frozenset(immovable(view))
 
     def turn(service_id: ServiceId) -> tuple[bool, int, bool, bool, ServiceId]:
         service = view.services.get(service_id)
@@ -68,8 +47,8 @@ def in_turn(
             return True, 0, True, True, service_id
         spec = service.spec
         has_choice = spec.task.anchor_service is None and spec.standby is None
-        is_first = service_id in first or (spec.name in names and not has_choice)
-        return not is_first, -spec.priority, has_choice, service_id not in restarting, service_id
+        is_later = has_choice or spec.name not in names
+        return is_later, -spec.priority, service_id not in restarting, has_choice, service_id
 
     return sorted(service_ids, key=turn)
 

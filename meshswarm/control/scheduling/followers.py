@@ -6,7 +6,7 @@ ends with its anchor, because a container's namespaces end with the container. S
 must suit both; this module joins what they need of it.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from functools import reduce
 
 from attrs import evolve
@@ -107,12 +107,14 @@ def with_followers(view: View, name: str, spec: TaskSpec, *, at_least: bool = Fa
 
     The task's own devices come first. A global service is placed by its own spec; its followers run
     on some of its nodes. With `at_least`, a follower counts with the reservations of the old
-    version that it may fall back to.
+    version that it may fall back to. It does not count if the task's spec has only run without it.
     """
     followers = followers_of(view, name)
     anchor = view.service_named(name)
     if not followers or anchor is None or anchor.spec.mode.is_global:
         return spec
+    if at_least and any(view.spec_of(one).task == spec for one in _placed(view, anchor)):
+        followers = tuple(one for one in followers if any(_placed(view, one)))
     specs = [spec, *(one.spec.task for one in followers)]
     sizes = [spec, *(fallback_spec(view, one) for one in followers)] if at_least else specs
     together = {name, *(one.spec.name for one in followers)}
@@ -126,6 +128,12 @@ def with_followers(view: View, name: str, spec: TaskSpec, *, at_least: bool = Fa
         options=joined(one.options for one in specs),
         placement=_joined_placement(specs, together),
     )
+
+
+def _placed(view: View, service: Service) -> Iterator[Task]:
+    """Yield the service's tasks that have or had a node."""
+    rows = (view.tasks[task_id] for task_id in view.tasks_by_service.get(service.id, ()))
+    return (task for task in rows if task.node_id is not None)
 
 
 def _joined_placement(specs: Sequence[TaskSpec], together: Collection[str]) -> Placement:

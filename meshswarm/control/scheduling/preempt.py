@@ -25,7 +25,7 @@ from meshswarm.model.node import Node
 from meshswarm.model.service import Mode, RestartCondition, Service, ServiceSpec, TaskSpec
 from meshswarm.model.task import DesiredState, Reason, Task
 from meshswarm.store.commands import SetDesired
-from meshswarm.store.lookups.standby import can_start_sets
+from meshswarm.store.lookups.standby import can_start_sets, is_switching
 from meshswarm.store.view import View
 
 
@@ -156,7 +156,7 @@ def immovable(view: View) -> Iterator[ServiceId]:
     A stream moves only to a synchronous copy, and gets one only while its server runs.
     """
     for row in view.volume_sets.values():
-        if row.stream.sync or row.obstacle:
+        if row.stream.sync or row.obstacle or not (row.stream.heir or is_switching(row)):
             continue
         has_heir = any(can_start_sets(view, x.node_id) and not x.obstacle for x in row.standbys)
         if has_heir and (service := view.service_named(row.stream.service)):

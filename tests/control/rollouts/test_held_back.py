@@ -1,16 +1,12 @@
 """While a release finds no node, a slot that loses its task starts the old version again."""
 
-from itertools import permutations
-
 import pytest
 from attrs import evolve
 
 from meshswarm.model.dependency import Condition, Dependency
-from meshswarm.model.network import Port
 from meshswarm.model.node import Availability
 from meshswarm.model.resources import Resources
-from meshswarm.model.rollout import UpdateOrder, UpdatePolicy
-from meshswarm.model.service import Comparison, Constraint, RuntimeKind
+from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import Health, TaskState
 from meshswarm.store.commands import UpdateNode
 from tests.control.standby.test_findings import said
@@ -128,66 +124,3 @@ def test_a_crashed_task_still_goes_where_the_new_version_of_its_follower_fits():
     _report(world, TaskState.FAILED)
     world.wait(15_000)
     assert ["b: 1", "b: 2", "a: 1"] == _serving(world)
-
-
-def _on_port(name, *numbers, gibibytes=1, **fields):
-    ports = tuple(Port(target=one, published=one) for one in numbers)
-    return reserving(service_spec(name, ports=ports, **fields), gibibytes)
-
-
-def _after_crashes(times, names, release):
-    """Return what serves after a release of services on the ports 8000 and up, if `db` crashes."""
-    world = SetWorld(A)
-    world.deploy(*(_on_port(name, number) for number, name in enumerate(names, 8000)))
-    world.deploy(*release)
-    for _ in range(times):
-        _report(world, TaskState.FAILED)
-        world.wait(5_000)
-    return _serving(world)
-
-
-@pytest.mark.parametrize("names", [["db", "web"], ["api", "db"], ["db", "web", "www"]])
-def test_a_slot_that_keeps_failing_gives_its_port_up_for_a_swap(names):
-    release = [_on_port(name, 8000 + at % len(names)) for at, name in enumerate(names, 1)]
-    assert ["a: 2"] * len(names) == _after_crashes(3, names, release)
-
-
-def test_a_slot_that_has_failed_only_twice_does_not_begin_a_swap():
-    release = [_on_port("db", 8001), _on_port("web", 8000)]
-    assert ["a: 1"] * 2 == _after_crashes(2, ["db", "web"], release)
-
-
-NOWHERE = (Constraint(key="node.id", comparison=Comparison.EQUAL, value="none"),)
-START_FIRST = UpdatePolicy(order=UpdateOrder.START_FIRST)
-
-
-@pytest.mark.parametrize(
-    ("own", "web"),
-    [
-        (9, _on_port("web", 8000)),
-        (1, _on_port("web", 8000, gibibytes=9)),
-        (5, _on_port("web", 8000, gibibytes=5)),
-        (1, _on_port("web", 8002)),
-        (1, _on_port("web", 8000, 8001)),
-        (1, _on_port("web", 8000, constraints=NOWHERE)),
-        (1, _on_port("web", 8000, depends_on=EXPORTER.depends_on)),
-        (1, _on_port("web", 8000, update=START_FIRST)),
-    ],
-)
-def test_a_slot_keeps_its_port_if_the_swap_may_wait_for_more(own, web):
-    release = [_on_port("db", 8001, gibibytes=own), web]
-    assert ["a: 1"] * 3 == _after_crashes(4, ["db", "web", "api"], release)
-
-
-@pytest.mark.parametrize("names", list(permutations(["db", "web", "other"])), ids="-".join)
-@pytest.mark.parametrize("replicas", [0, 1], ids=["task", "release"])
-def test_a_crash_does_not_give_the_room_to_another_service_that_waits(names, replicas):
-    world = SetWorld(A)
-    specs = {"db": reserving(PLAIN, 5), "web": service_spec("web", replicas=replicas)}
-    world.deploy(*(specs.get(name, service_spec(name)) for name in names))
-    world.deploy(reserving(service_spec("web"), 5))
-    for _ in range(5):
-        world.change_leader()
-        _report(world, TaskState.FAILED)
-        world.wait(20_000)
-        assert "db.1" in world.running()

@@ -328,3 +328,10 @@ def test_an_owner_that_never_sets_its_set_up_counts_its_room_only_once():
     world.wait(10 * STALL_MS)
     assert [B.id] == [row.owner for row in just_arrived(world.view)]
     assert {"one", "app", "x"} == {x.service_name for x in world.view.tasks_on(B.id) if x.is_live}
+
+
+def test_a_stream_whose_standby_is_drained_makes_way():
+    world = _without_synchronous_copy()
+    world.do(UpdateNode(node_id=B.id, availability=Availability.DRAIN))
+    world.wait(60_000)
+    assert {"app.1": "a"} == world.running()

@@ -1,0 +1,86 @@
+"""Keep the room of tasks that have just ended for their successors.
+
+An ended task no longer counts as load. So another service's waiting task or release could take its
+room, and a crash or a reboot would keep an app down.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import groupby
+
+from meshswarm.control.pass_state import PassState
+from meshswarm.control.scheduling.followers import anchors_of
+from meshswarm.control.scheduling.loads import more_of
+from meshswarm.control.scheduling.preempt import immovable
+from meshswarm.control.services.restart import stays_down
+from meshswarm.ids import ServiceId
+from meshswarm.model.node import NodeState
+from meshswarm.model.service import Service
+from meshswarm.model.task import DesiredState, Task
+
+RESTLESS = 100
+"""How many restless slots of a service are searched for tasks that have just ended."""
+
+Ended = Mapping[ServiceId, Sequence[Task]]
+
+
+def just_ended(state: PassState, service_ids: Sequence[ServiceId]) -> Ended:
+    """Return the tasks of these services that have ended by themselves, and await a successor.
+
+    A follower's task belongs to its anchor if that has ended too, since the anchor is placed with
+    room for both.
+    """
+    view, found = state.view, defaultdict[ServiceId, list[Task]](list)
+    services = (x for x in map(view.services.get, service_ids) if x and not x.spec.mode.is_job)
+    own = {one.id: tasks for one in services if (tasks := list(_ended_of(state, one)))}
+    for service_id, tasks in own.items():
+        anchors = (one.id for one in anchors_of(view, view.services[service_id]) if one.id in own)
+        *_, first = service_id, *anchors
+        found[first] += tasks
+    return found
+
+
+def _ended_of(state: PassState, service: Service) -> Iterator[Task]:
+    view = state.view
+    for slot in state.slots_of(service.id).first_others(RESTLESS):
+        task = slot.latest
+        if slot.live or task is None or task.desired is not DesiredState.RUNNING:
+            continue
+        node = view.nodes.get(task.node_id) if task.node_id else None
+        is_over = stays_down(slot, view.spec_of(task).task.restart, service.revision)
+        if node is not None and node.state is not NodeState.DOWN and not is_over:
+            yield task
+
+
+def keeping_room(
+    state: PassState, service_ids: Iterable[ServiceId], ended: Ended
+) -> Iterator[ServiceId]:
+    """Yield the services for their visits. Until its visit, a service keeps its ended tasks' room.
+
+    That holds within a priority, which is enough if those services come first in it. An `immovable`
+    database keeps its room against all priorities. A service that was visited while others kept
+    room is visited again, since they may not have used it.
+    """
+
+    def rank(service_id: ServiceId) -> int | None:
+        return state.view.services[service_id].spec.priority if service_id in ended else None
+
+    kept, again = set[ServiceId](), list[ServiceId]()
+
+    def keep(more: Iterable[ServiceId]) -> None:
+        for service_id in ended.keys() & more:
+            kept.add(service_id)
+            for task in ended[service_id]:
+                assert task.node_id is not None, "only a task with a node counts as just ended"
+                spec = state.view.spec_of(task).task
+                state.hold(task.node_id, task.id, more_of(spec, task.service_name))
+
+    keep(immovable(state.view))
+    for group in [list(same) for _, same in groupby(service_ids, rank)]:
+        keep(group)
+        for service_id in group:
+            kept.discard(service_id)
+            state.release([task.id for task in ended.get(service_id, ())])
+            again += [service_id] if kept else []
+            yield service_id
+    yield from again
