@@ -17,6 +17,7 @@ from meshswarm.ids import ServiceId
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import Service
 from meshswarm.model.task import DesiredState, Task
+from meshswarm.store.view import View
 
 RESTLESS = 100
 """How many restless slots of a service are searched for tasks that have just ended."""
@@ -65,22 +66,51 @@ def keeping_room(
     def rank(service_id: ServiceId) -> int | None:
         return state.view.services[service_id].spec.priority if service_id in ended else None
 
-    kept, again = set[ServiceId](), list[ServiceId]()
-
-    def keep(more: Iterable[ServiceId]) -> None:
-        for service_id in ended.keys() & more:
-            kept.add(service_id)
-            for task in ended[service_id]:
-                assert task.node_id is not None, "only a task with a node counts as just ended"
-                spec = state.view.spec_of(task).task
-                state.hold(task.node_id, task.id, more_of(spec, task.service_name))
-
-    keep(immovable(state.view))
+    kept, again = _Kept(state, ended), list[ServiceId]()
+    kept.add(immovable(state.view))
     for group in [list(same) for _, same in groupby(service_ids, rank)]:
-        keep(group)
+        kept.add(group)
         for service_id in group:
-            kept.discard(service_id)
-            state.release([task.id for task in ended.get(service_id, ())])
-            again += [service_id] if kept else []
+            kept.remove([service_id])
             yield service_id
+            if service_id in ended and _is_database_without_node(state.view, service_id):
+                lent = kept.remove(x for x in group if not _has_standby(state.view, x))
+                yield service_id
+                kept.add(lent)
+            followers = sorted({x.service_id for x in ended.get(service_id, ())} - {service_id})
+            yield from followers
+            again += [service_id, *followers] if kept.service_ids else []
     yield from again
+
+
+def _has_standby(view: View, service_id: ServiceId) -> bool:
+    return view.services[service_id].spec.standby is not None
+
+
+def _is_database_without_node(view: View, service_id: ServiceId) -> bool:
+    """Return whether the service has lost its room, as to a takeover. Others then give theirs."""
+    return service_id in view.unplaced and _has_standby(view, service_id)
+
+
+class _Kept:
+    """The services whose ended tasks hold their room."""
+
+    def __init__(self, state: PassState, ended: Ended) -> None:
+        self._state, self._ended = state, ended
+        self.service_ids: set[ServiceId] = set()
+
+    def add(self, service_ids: Iterable[ServiceId]) -> None:
+        """Hold the room of these services."""
+        for service_id in self._ended.keys() & service_ids:
+            self.service_ids.add(service_id)
+            for task in self._ended[service_id]:
+                assert task.node_id is not None, "only a task with a node counts as just ended"
+                more = more_of(self._state.view.spec_of(task).task, task.service_name)
+                self._state.hold(task.node_id, task.id, more.only_room())
+
+    def remove(self, service_ids: Iterable[ServiceId]) -> set[ServiceId]:
+        """Free the room of these services, and return those that held any."""
+        found = self.service_ids.intersection(service_ids)
+        self.service_ids -= found
+        self._state.release([task.id for one in found for task in self._ended[one]])
+        return found

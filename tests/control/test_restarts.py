@@ -3,11 +3,15 @@
 import pytest
 from attrs import evolve
 
+from meshswarm.model.node import Availability
+from meshswarm.model.placement import Affinity, Placement
 from meshswarm.model.service import Mode, RestartCondition, RestartPolicy
 from meshswarm.model.task import TaskState
+from meshswarm.store.commands import UpdateNode
 from tests.control.rollouts.test_held_back import CONTAINER, EXPORTER, reserving
+from tests.control.standby.test_room_holds import _only_on, _two_nodes
 from tests.support.builders import service_spec
-from tests.support.set_world import A, SetWorld, stateful
+from tests.support.set_world import A, B, SetWorld, stateful
 
 ANCHOR = evolve(CONTAINER, priority=0)
 WEB = evolve(ANCHOR, name="web")
@@ -23,6 +27,7 @@ RUNNING = {
     "global": [reserving(service_spec("db", mode=Mode.GLOBAL), 5)],
     "standby": [reserving(stateful("db", "data"), 5)],
     "anchor": [reserving(ANCHOR, 5), EXPORTER],
+    "follower": [reserving(ANCHOR, 1), reserving(EXPORTER, 4)],
 }
 
 WAITING = {
@@ -62,3 +67,44 @@ def test_the_room_of_a_task_that_stays_down_is_free_at_once():
     world.deploy(reserving(WEB, 5))
     assert {"web"} == _end(world, "db", "web")
     assert {2} == {task.revision for task in world.view.tasks.values() if task.is_live}
+
+
+@pytest.mark.parametrize("ending", [["db", "exporter"], ["db", "exporter", "web"]])
+def test_an_anchor_whose_release_fits_nowhere_restarts_on_a_full_node(ending):
+    world = SetWorld(A)
+    world.deploy(reserving(ANCHOR, 3), reserving(EXPORTER, 2), reserving(WEB, 2))
+    elsewhere = evolve(ANCHOR, task=evolve(ANCHOR.task, constraints=_only_on(B)))
+    world.deploy(reserving(elsewhere, 3))
+    assert {"db", "exporter", "web"} == _end(world, *ending)
+
+
+def test_a_replica_restarts_if_only_another_replica_has_room_for_the_new_follower():
+    filler = reserving(service_spec("filler"), 5)
+    world = _two_nodes([filler], [])
+    world.deploy(evolve(reserving(ANCHOR, 2), replicas=2))
+    world.deploy(evolve(reserving(EXPORTER, 5), replicas=2))
+    before = world.running()
+    _end(world, "db")
+    assert (4, before.keys()) == (len(before), world.running().keys())
+
+
+@pytest.mark.parametrize("step", [1, -1])
+def test_held_room_does_not_part_services_that_must_run_together(step):
+    beside = Placement(affinities=(Affinity(service="db"),))
+    web = stateful("web", "data", standby=None, placement=beside)
+    world = SetWorld(A, B)
+    world.do(pause := UpdateNode(node_id=B.id, availability=Availability.PAUSE))
+    world.deploy(*[evolve(web, replicas=0), service_spec("db")][::step])
+    world.deploy(web)
+    world.do(evolve(pause, availability=Availability.ACTIVE))
+    _end(world, "db", "web")
+    assert {"db.1": "a", "web.1": "a"} == world.running()
+
+
+def test_a_database_comes_before_another_task_if_a_takeover_has_taken_the_room_of_one():
+    own = [reserving(stateful("db", "data"), 3), reserving(WEB, 3)]
+    world = _two_nodes([reserving(stateful("other", "other"), 4)], own)
+    world.kill(A)
+    world.wait(30_000)
+    assert "a" == world.running()["other.1"]
+    assert {"db", "other"} == _end(world, "db", "web")

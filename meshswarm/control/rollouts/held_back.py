@@ -37,7 +37,9 @@ def why_held_back(state: PassState, service: Service, slot: Slot) -> str:
     own = [*(task.id for task in slot.tasks), *tasks_beside(view, service.spec.name, slot.number)]
     if not is_moving and can_make_room(state, service, only, without=own):
         return ""
-    has_chance = needs_more(new, old) or not why_no_node(state, service, slot, old)
+    # In the pass that places a task, its node's load also has the room for its followers.
+    is_fresh = bool(slot.live and slot.live.node_id and slot.live.id not in state.before.tasks)
+    has_chance = is_fresh or needs_more(new, old) or not why_no_node(state, service, slot, old)
     return against if has_chance else ""
 
 

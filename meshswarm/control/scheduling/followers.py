@@ -107,14 +107,16 @@ def with_followers(view: View, name: str, spec: TaskSpec, *, at_least: bool = Fa
 
     The task's own devices come first. A global service is placed by its own spec; its followers run
     on some of its nodes. With `at_least`, a follower counts with the reservations of the old
-    version that it may fall back to. It does not count if the task's spec has only run without it.
+    version that it may fall back to. A follower that some slot never had does not count for a
+    spec that has run before.
     """
     followers = followers_of(view, name)
     anchor = view.service_named(name)
     if not followers or anchor is None or anchor.spec.mode.is_global:
         return spec
     if at_least and any(view.spec_of(one).task == spec for one in _placed(view, anchor)):
-        followers = tuple(one for one in followers if any(_placed(view, one)))
+        slots = {task.slot for task in _placed(view, anchor)}
+        followers = tuple(x for x in followers if slots <= {t.slot for t in _placed(view, x)})
     specs = [spec, *(one.spec.task for one in followers)]
     sizes = [spec, *(fallback_spec(view, one) for one in followers)] if at_least else specs
     together = {name, *(one.spec.name for one in followers)}

@@ -58,7 +58,7 @@ class Load:
         """Return the load with `times` more tasks of this kind."""
         name = more.name
         return Load(
-            tasks=self.tasks + times,
+            tasks=self.tasks + times * more.tasks,
             nano_cpus=self.nano_cpus + times * more.nano_cpus,
             memory_bytes=self.memory_bytes + times * more.memory_bytes,
             weighed_nano_cpus=self.weighed_nano_cpus + times * more.weighed_nano_cpus,
@@ -148,6 +148,11 @@ class More:
     ports: tuple[Port, ...]
     ingress: Map[SharedPort, int]
     shunned: frozenset[str]
+    tasks: int = 1
+
+    def only_room(self) -> "More":
+        """Return the same reservations and ports, as no task that a score or an affinity counts."""
+        return evolve(self, name="", tasks=0, weighed_nano_cpus=0, weighed_memory_bytes=0)
 
 
 def more_of(spec: TaskSpec, name: str) -> More:
