@@ -3,6 +3,7 @@
 import pytest
 from attrs import evolve
 
+from meshswarm.control.explain.why import why
 from meshswarm.model.node import Availability
 from meshswarm.model.placement import Affinity, Placement
 from meshswarm.model.service import Mode, RestartCondition, RestartPolicy
@@ -108,3 +109,16 @@ def test_a_database_comes_before_another_task_if_a_takeover_has_taken_the_room_o
     world.wait(30_000)
     assert "a" == world.running()["other.1"]
     assert {"db", "other"} == _end(world, "db", "web")
+
+
+def test_why_tells_what_a_new_follower_without_a_task_waits_for():
+    def said():
+        report = why(world.view, world.view.find_service("beside"), world.now_ms)
+        return "\n".join([*report.summary, *(slot.message for slot in report.slots)])
+
+    world = SetWorld(A)
+    world.deploy(WEB)
+    world.deploy(reserving(WEB, 9), reserving(BESIDE_WEB, 8))
+    assert "0 of 1 slots so far, in the version that is being rolled out" in said()
+    world.deploy(reserving(WEB, 1), reserving(BESIDE_WEB, 9))
+    assert "a slot has no healthy task" in said()

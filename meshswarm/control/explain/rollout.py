@@ -195,6 +195,11 @@ def _next(state: PassState, service: Service, rollout: Rollout, standing: Standi
         return f"it {held.message}"
     if standing.outdated:
         return "the next slot has its turn now"
+    return _watch(state, service, rollout, standing)
+
+
+def _watch(state: PassState, service: Service, rollout: Rollout, standing: Standing) -> str:
+    """Return what a rollout waits for that has no slot left to renew."""
     nodes = {task.node_id for task in state.view.tasks_of(service.id) if task.is_live}
     if lost := sorted(
         name_of(state.view, one) for one in nodes if one and is_lost(state.view, one)
@@ -204,6 +209,8 @@ def _next(state: PassState, service: Service, rollout: Rollout, standing: Standi
         return "a slot still waits for a node; the rollout watches the others"
     if rollout.awaits_answers:
         return "it waits for good answers to requests from the new tasks"
+    if standing.all_well < len(slots_wanted(state.view, service)):
+        return "a slot has no healthy task; the rollout watches the others"
     monitor_s = policy_of(state.view, service).monitor_s
     return f"every slot is healthy, and is watched until it has run for {span(monitor_s * 1_000)}"
 

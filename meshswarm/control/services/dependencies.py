@@ -140,11 +140,12 @@ def _unmet(view: View, dependency: Dependency, for_rollout: bool) -> Unmet | Non
     if not dependency.is_required and any(_is_failing(view, other, slot) for slot in missing):
         return None
     rollout = view.rollouts.get(other.id)
-    is_paused = for_rollout and rollout is not None and rollout.phase.is_paused
-    is_paused &= any(is_outdated(slot, other) for slot in missing)
-    paused = f"; its rollout is paused: `meshswarm service resume {name}`" if is_paused else ""
+    phase = rollout.phase if rollout and any(is_outdated(x, other) for x in missing) else None
+    is_paused = for_rollout and phase is not None and phase.is_paused
+    remark = f"; its rollout is paused: `meshswarm service resume {name}`" if is_paused else ""
+    remark += ", in the version that is being rolled out" if phase and phase.is_active else ""
     return Unmet(
-        message=f"{until}: {len(slots) - len(missing)} of {len(slots)} slots so far{paused}",
+        message=f"{until}: {len(slots) - len(missing)} of {len(slots)} slots so far{remark}",
         needs_user=is_paused or any(_ended_for_good(view, other, slot) for slot in missing),
     )
 
