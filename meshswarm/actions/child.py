@@ -1,7 +1,7 @@
 """Work as the child process of a manager. `cluster.outbound.children` is the other side.
 
 Standard input has the order as a JSON object. Each line of output is a JSON pair of a kind and a
-value: `error` for a refusal, or a result.
+value: `error` for a refusal, `waiting` for a receipt, or a result.
 """
 
 import json
@@ -53,6 +53,12 @@ def serve(results: Callable[[Order], Iterable[tuple[str, object]]]) -> None:
 def send(kind: str, value: object) -> None:
     """Send one result to the manager."""
     print(json.dumps([kind, value]), file=_OUT, flush=True)
+
+
+def wait_until_taken(order: Order) -> None:
+    """Block until the manager has dealt with all results so far. If it cannot, it ends us."""
+    send("waiting", None)
+    os.read(order["receipts"], 1)
 
 
 @asynccontextmanager

@@ -6,7 +6,7 @@ The imports come late, so that each kind of work loads only its own modules.
 from collections.abc import Iterator
 from pathlib import Path
 
-from meshswarm.actions.child import Order, connected, send, serve
+from meshswarm.actions.child import Order, connected, send, serve, wait_until_taken
 from meshswarm.formats import codec
 from meshswarm.formats.generated_code import cached_methods
 from meshswarm.model.git import Folder
@@ -27,7 +27,7 @@ def _results(order: Order) -> Iterator[tuple[str, object]]:
 
 
 async def _deploy(order: Order, root: Path, folder: Folder) -> None:
-    from meshswarm.actions.events import Building, Event, Level, Notice
+    from meshswarm.actions.events import Building, Event, Level, Notice, Proposing
     from meshswarm.actions.git.deploying import deploy_folder
 
     def tell(event: Event) -> None:
@@ -35,6 +35,9 @@ async def _deploy(order: Order, root: Path, folder: Folder) -> None:
             send("warning", event.text)
         elif isinstance(event, Building):
             send("step", event.text)
+        elif isinstance(event, Proposing):
+            send("proposing", "")
+            wait_until_taken(order)
 
     async with connected(order) as client:
         await deploy_folder(client, root, folder, order["attempt"], order["identity"], tell)

@@ -8,7 +8,8 @@ from pathlib import Path
 from attrs import evolve
 
 from meshswarm.actions.checks import effect
-from meshswarm.actions.events import Applied, Event, Notice, Tell, warn
+from meshswarm.actions.checks.after import warn_of_names
+from meshswarm.actions.events import Event, Notice, Tell, warn
 from meshswarm.actions.git.builds import with_current_images
 from meshswarm.actions.git.checkout import load_folder
 from meshswarm.actions.stacks.changes import removed_by, spec_changes
@@ -23,12 +24,15 @@ from meshswarm.compose.load import Loaded
 from meshswarm.errors import Conflict, Invalid, Unavailable, WaitTimedOut
 from meshswarm.features.git.decide.polls import is_behind_another
 from meshswarm.formats.wording import listed
+from meshswarm.ids import Index
 from meshswarm.model.git import LEAVES_DATA, Folder, GitStack
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.model.volume import MountKind
 from meshswarm.reports.git import force_command
+from meshswarm.store.apply import apply_command
+from meshswarm.store.commands import PutStack
 from meshswarm.store.lookups import git
 from meshswarm.store.lookups.stack_revisions import find_revision
 from meshswarm.store.view import Table, View
@@ -63,6 +67,7 @@ async def deploy_folder(
     loaded = await with_current_images(client, loaded, node, tell)
     choices = Choices(
         git_attempt=attempt,
+        foresee=partial(_warn_ahead, client, row, tell),
         rollback_on_failure=True,
         rebuild=False,
         resolve=Resolve.CHANGED,
@@ -71,8 +76,6 @@ async def deploy_folder(
     )
 
     def told(event: Event) -> None:
-        if isinstance(event, Applied) and not row.baseline:
-            warn(tell, _changes_by_takeover(event, row.name))
         if not (isinstance(event, Notice) and event.text in left):
             tell(event)
 
@@ -80,6 +83,16 @@ async def deploy_folder(
         await deploy(client, loaded, choices, wait_s=None, tell=told)
     except (NoSnapshot, WaitTimedOut) as error:  # their hints name options of `deploy`
         raise Unavailable(error.message, details=error.details) from error
+
+
+async def _warn_ahead(client: Client, row: GitStack, tell: Tell, stack: StackSpec) -> None:
+    """Warn of the state that the stack will lead to. Afterwards, this leader may be gone."""
+    before = await client.read()
+    trial = apply_command(evolve(before, index=Index(before.index + 1)), PutStack(spec=stack))
+    if trial.outcome.error is None:  # otherwise the deploy reports the refusal
+        if not row.baseline:
+            warn(tell, _changes_by_takeover(before, trial.view, row.name))
+        warn_of_names(trial.view, row.name, tell=tell)
 
 
 def _check_shared(view: View, stack: StackSpec) -> None:
@@ -122,9 +135,9 @@ def _check_takeover(view: View, loaded: Loaded, row: GitStack) -> None:
                 )
 
 
-def _changes_by_takeover(event: Applied, stack: str) -> Iterator[str]:
-    for new in event.after.services_of(stack):
-        old = event.before.service_named(new.spec.name)
+def _changes_by_takeover(before: View, after: View, stack: str) -> Iterator[str]:
+    for new in after.services_of(stack):
+        old = before.service_named(new.spec.name)
         if old and (words := spec_changes(old.spec, new.spec, {})):
             yield f"{new.spec.name} was deployed by hand, and the repository changes it: {words}"
 

@@ -154,6 +154,8 @@ async def submit(
     if managers_know(before, WITH_COMPOSE_HABITS):
         recreated = (one.name for one in part.services if one.name in choices.recreated)
         put = evolve(put, recreated=tuple(recreated))
+    warn(tell, sorted(set(left_behind(before, spec.name, versions))))
+    await choices.foresee(spec)
     tell(Proposing())
     effects = (await client.propose(put)).effects
     with change_accepted():
@@ -170,7 +172,6 @@ async def submit(
         tell(Applied(before=before, after=after))
         for line in (*secret_changes(before, after, spec.name), *_renewals(before, part, versions)):
             tell(info(line))
-        warn(tell, sorted(set(left_behind(before, spec.name, versions))))
         unchanged = {name for name, effect in effects if effect == "unchanged"}
         same = with_same_tasks(before, part.services, unchanged)
         for name in dependencies_first(after, same & ({*choices.recreated} - {*put.recreated})):

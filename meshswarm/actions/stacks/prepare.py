@@ -3,7 +3,7 @@
 A deploy, a dry run, a plan and a simulation all come through `checked_stack`.
 """
 
-from collections.abc import Collection
+from collections.abc import Awaitable, Callable, Collection
 
 from attrs import evolve, frozen
 
@@ -34,6 +34,10 @@ from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.commands import Command, PutStack
 from meshswarm.store.lookups.volumes import second_writers
 from meshswarm.store.view import Table, View
+
+
+async def _do_nothing(_: StackSpec) -> None:
+    pass
 
 
 @frozen(kw_only=True)
@@ -73,6 +77,8 @@ class Choices:
     """Whether `moving_in` stops the project's containers of Compose, and binds their data."""
     git_attempt: int = 0
     """If a git source deploys, the attempt that must still be due when the stack changes."""
+    foresee: Callable[[StackSpec], Awaitable[None]] = _do_nothing
+    """Gets the prepared stack just before it is proposed, when its configs and secrets exist."""
 
 
 USUAL = Choices()

@@ -79,14 +79,16 @@ async def run_work(
     Raises the child's refusal, `ChildDied`, or `TimeoutError` after the work's time limit.
     """
     ours, theirs = socket.socketpair()
+    receipts, their_receipts = socket.socketpair()
+    passed = {"socket": theirs.fileno(), "receipts": their_receipts.fileno()}
     limits = {"seconds": work.seconds, "bytes": MAX_MEMORY_BYTES}
-    frame = {"work": work.name, "socket": theirs.fileno(), **(acting.order if acting else {})}
+    frame = {"work": work.name, **passed, **(acting.order if acting else {})}
     kept = {name: os.environ[name] for name in _KEPT_VARIABLES if name in os.environ}
     kept |= {"PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path)), "HOME": os.devnull}
-    options: dict[str, Any] = {"env": kept, "cwd": "/", "pass_fds": (theirs.fileno(),)}
+    options: dict[str, Any] = {"env": kept, "cwd": "/", "pass_fds": tuple(passed.values())}
     given = json.dumps({**order, **limits, **frame}).encode()
     start = running(program, given, None, stdout=PIPE, limit=MAX_OUTPUT_BYTES, **options)
-    with ours, theirs:
+    with ours, theirs, receipts, their_receipts:
         async with AsyncExitStack() as stack:
             try:
                 child = await stack.enter_async_context(start)
@@ -97,11 +99,13 @@ async def run_work(
             theirs.close()
             link = acting.endpoint.link_over(ours, acting.client) if acting else nullcontext()
             async with asyncio.timeout(work.seconds), link:
-                await _read(child, work, take)
+                await _read(child, work, take, receipts)
 
 
-async def _read(child: asyncio.subprocess.Process, work: Work, take: Take) -> None:
-    """Read the child's results until it ends."""
+async def _read(
+    child: asyncio.subprocess.Process, work: Work, take: Take, receipts: socket.socket
+) -> None:
+    """Read the child's results until it ends. A child that waits for them gets a receipt."""
     assert child.stdout is not None, "its output is a pipe"
     left, stray = MAX_OUTPUT_BYTES, b""
     while True:
@@ -119,7 +123,10 @@ async def _read(child: asyncio.subprocess.Process, work: Work, take: Take) -> No
         kind, value = json.loads(line)
         if kind == "error":
             raise from_wire(value)
-        await take(kind, value)
+        if kind == "waiting":
+            receipts.send(b".")
+        else:
+            await take(kind, value)
         await asyncio.sleep(0)  # lines that are there already would not let the loop turn
     if code := await child.wait():
         log.error("a %s failed code=%s output=%r", work.noun, code, stray)

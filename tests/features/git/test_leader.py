@@ -13,6 +13,7 @@ from meshswarm.features.git.decide import polls
 from meshswarm.features.git.leader import children
 from meshswarm.features.git.leader.children import Children
 from meshswarm.features.git.leader.keys import AGE
+from meshswarm.features.git.leader.poller import Poller
 from meshswarm.formats.age_keys import recipient_of
 from meshswarm.model.access import Access
 from meshswarm.model.git import SyncOutcome
@@ -120,12 +121,56 @@ async def test_warnings_and_changes_of_files_by_hand_are_seen(tmp_path, capsys):
         git.server.commit(stack(1))
         await git.add("shop")
         await git.push(stack(2))
-        await until(lambda: git.row().warnings)
         assert "so the service gets an empty volume" in await output("git", "ls")
         events = await output("events", "--since", "1h")
         assert (events.count("put config"), events.count("put secret")) == (1, 1)
         said = await output("config", "update", "shop_page", "--literal", "y", "-d")
         assert "stack shop follows git source repo" in said
+
+
+async def test_warnings_outlast_a_leader_that_stops_once_the_stack_is_accepted(
+    tmp_path, monkeypatch
+):
+    deploy = Children.deploy
+
+    async def without_a_last_report(self, source, root, folder, attempt, take):
+        async def slowly(*result):
+            await asyncio.sleep(0.2)  # a child that did not wait would be ahead
+            if git.row().outcome is SyncOutcome.PENDING:
+                await take(*result)
+
+        await deploy(self, source, root, folder, attempt, slowly)
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(Children, "deploy", without_a_last_report)
+    async with following(tmp_path) as git:
+        await git.manager.propose(PutStack(spec=stack_of(web="scale: 0")))
+        web = idle_stack(1, "volumes: ['./data:/data'], ports: ['80:80'], networks: [own]")
+        git.server.commit({SHOP: web + "networks: {own: {internal: true}}"})
+        await git.add("shop")
+        assert image(git) == "app:1"
+        assert "shop_web publishes no port" in str(git.row().warnings)
+        assert "so the service gets an empty volume" in str(git.row().warnings)
+        assert "the repository changes it: image app -> app:1" in str(git.row().warnings)
+
+
+async def test_a_deploy_whose_warnings_were_not_recorded_is_tried_again(tmp_path, monkeypatch):
+    propose, present = Poller._propose, []
+
+    async def failing_once(self, command):
+        if getattr(command, "warnings", ()) and len(present) < 2:
+            present.append("shop" in git.view.stacks)
+            if len(present) == 1:
+                return False
+        return await propose(self, command)
+
+    monkeypatch.setattr(Poller, "_propose", failing_once)
+    monkeypatch.setattr(polls, "FIRST_RETRY_S", 0.01)
+    async with following(tmp_path) as git:
+        git.server.commit({SHOP: idle_stack(1, "volumes: ['./data:/data']")})
+        await git.add("shop")
+        assert (present, image(git), git.row().reason) == ([False, False], "app:1", "")
+        assert "so the service gets an empty volume" in str(git.row().warnings)
 
 
 async def test_a_commit_leaves_data_behind_only_if_a_user_names_its_stack(tmp_path):

@@ -79,7 +79,8 @@ class Children:
     ) -> None:
         """Deploy a stack with the source's rights, until the cluster has accepted it.
 
-        `take` gets each `warning`, and each `step` that may take long.
+        `take` gets each `warning`, each `step` that may take long, and `proposing`. The stack is
+        proposed only once `take` has returned from that.
         """
         client = Peer(
             name=source.client,

@@ -224,7 +224,8 @@ class Poller:
         """Try once to deploy the stack.
 
         An error refuses the commit, unless it is temporary, comes from a concurrent change, or may
-        end once an earlier stack is deployed.
+        end once an earlier stack is deployed. The warnings reach the log before the stack does,
+        since no later leader repeats an attempt that was accepted.
         """
         name, warnings, reason, is_refused = folder.stack, list[str](), "", False
         report, before = partial(ReportAttempt, stack=name, attempt=attempt), self._view
@@ -232,8 +233,12 @@ class Poller:
         async def take(kind: str, text: str) -> None:
             if kind == "step":
                 await self._propose(report(step=text))
-            else:
+            elif kind == "warning":
                 warnings.append(text)
+            elif warnings:
+                early = report(reason=self._row(name).reason, warnings=_kept(warnings))
+                if not await self._propose(early):
+                    raise Unavailable("the leader could not record the warnings of this commit")
 
         try:
             with self._checkouts.newest() as root:
@@ -248,9 +253,13 @@ class Poller:
         row = self._row(name)
         if row.outcome is not SyncOutcome.PENDING and reason:  # the cluster had accepted the stack
             warnings.insert(0, reason)
-        kept = tuple(one[:MAX_TEXT] for one in dict.fromkeys(warnings))[:MAX_WARNINGS]
+        kept = _kept(warnings)
         if is_refused or kept != row.warnings or not polls.is_same_reason(reason, row.reason):
             await self._propose(report(reason=reason, is_refused=is_refused, warnings=kept))
+
+
+def _kept(warnings: list[str]) -> tuple[str, ...]:
+    return tuple(one[:MAX_TEXT] for one in dict.fromkeys(warnings))[:MAX_WARNINGS]
 
 
 class Checkouts:
