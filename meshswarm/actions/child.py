@@ -1,7 +1,7 @@
 """Work as the child process of a manager. `cluster.outbound.children` is the other side.
 
 Standard input has the order as a JSON object. Each line of output is a JSON pair of a kind and a
-value: `error` for a refusal, `waiting` for a receipt, or a result.
+value: `error` for a refusal, `waiting` to ask for a receipt, or a result.
 """
 
 import json

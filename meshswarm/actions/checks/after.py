@@ -1,4 +1,4 @@
-"""Warn of what an accepted change means for volumes, ports, names and settings. Pure."""
+"""Warn of what the state after a change means for volumes, ports, names and settings. Pure."""
 
 from collections.abc import Collection, Iterable, Sequence
 

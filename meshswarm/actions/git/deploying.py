@@ -86,8 +86,11 @@ async def deploy_folder(
 
 
 async def _warn_ahead(client: Client, row: GitStack, tell: Tell, stack: StackSpec) -> None:
-    """Warn of the state that the stack will lead to. Afterwards, this leader may be gone."""
-    before = await client.read()
+    """Warn of the state that the stack will lead to. Afterwards, this leader may be gone.
+
+    The present tasks are left out, since they say nothing about those that will replace them.
+    """
+    before = await client.read(*(table for table in Table if table is not Table.TASKS))
     trial = apply_command(evolve(before, index=Index(before.index + 1)), PutStack(spec=stack))
     if trial.outcome.error is None:  # otherwise the deploy reports the refusal
         if not row.baseline:

@@ -108,7 +108,7 @@ def left_behind(before: View, stack: str, versions: Mapping[str, Version]) -> It
         for use in service.spec.task.files if service.spec.stack != stack else ():
             if pin_key(use.kind, use.source) in new:
                 yield (
-                    f"{service.spec.name} keeps the earlier content of {use.kind.value} "
+                    f"{service.spec.name} keeps its present content of {use.kind.value} "
                     f"{use.source} until its own stack is deployed again"
                 )
 

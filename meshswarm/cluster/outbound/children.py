@@ -105,7 +105,7 @@ async def run_work(
 async def _read(
     child: asyncio.subprocess.Process, work: Work, take: Take, receipts: socket.socket
 ) -> None:
-    """Read the child's results until it ends. A child that waits for them gets a receipt."""
+    """Read the child's results to its end. `waiting` gets a receipt once all before it is taken."""
     assert child.stdout is not None, "its output is a pipe"
     left, stray = MAX_OUTPUT_BYTES, b""
     while True:

@@ -284,7 +284,7 @@ async def test_a_stack_waits_for_the_one_before_it_and_says_why(tmp_path, monkey
         await git.add("shop", "blog", "wiki")
         assert {row.outcome for row in git.view.git_stacks.values()} == {SyncOutcome.SUCCEEDED}
         await git.push({SHOP: file + "{content: y}"})
-        await until(lambda: "blog_web keeps the earlier content" in str(git.row().warnings))
+        await until(lambda: "blog_web keeps its present content" in str(git.row().warnings))
 
 
 async def test_a_stack_that_waits_long_keeps_its_place_in_the_queue(monkeypatch):

@@ -235,7 +235,7 @@ class Poller:
                 await self._propose(report(step=text))
             elif kind == "warning":
                 warnings.append(text)
-            elif warnings:
+            elif kind == "proposing" and warnings:
                 early = report(reason=self._row(name).reason, warnings=_kept(warnings))
                 if not await self._propose(early):
                     raise Unavailable("the leader could not record the warnings of this commit")
