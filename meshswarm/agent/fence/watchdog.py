@@ -76,6 +76,8 @@ class Watched:
     obstacle: str = ""
     is_cut: bool = False
     is_signalled: bool = False
+    is_late: bool = False
+    """Whether it began after its deadline. The first kill may hit only the runtime's helpers."""
 
     def take(self, order: Order) -> None:
         """Note a later order. A task that must be cut is renewed only while that is possible."""
@@ -121,7 +123,8 @@ class Watched:
         if not self.is_cut and (marks or order.is_starting or order.must_be_cut):
             self._cut()
         if marks:
-            self._end(marks, now_ms, is_late=order.is_starting and not was_seen)
+            self.is_late = self.is_late or (order.is_starting and not was_seen)
+            self._end(marks, now_ms)
         return bool(marks) or (order.is_starting and now_ms < self.until_ms + LATE_START_MS)
 
     def _enter(self, marks: list[Mark], now_ms: int) -> None:
@@ -172,11 +175,11 @@ class Watched:
             except OSError as error:
                 log.warning("cannot reset its connections: %s", error)
 
-    def _end(self, marks: list[Mark], now_ms: int, *, is_late: bool) -> None:
+    def _end(self, marks: list[Mark], now_ms: int) -> None:
         order, over_ms = self.order, now_ms - self.until_ms
         is_open = order.must_be_cut and (self.fence is None or bool(self.obstacle))
         try:
-            if is_late or is_open or over_ms >= order.grace_ms:
+            if self.is_late or is_open or over_ms >= order.grace_ms:
                 for mark in marks:
                     procfs.send(mark, signal.SIGKILL)
             elif not self.is_signalled and over_ms >= min(AGENT_FIRST_MS, order.grace_ms // 2):
@@ -209,6 +212,8 @@ class Watchdog:
         now_ms = boot_ms()
         due = {key: task for key, task in self.tasks.items() if task.needs_look(now_ms)}
         containers = {task.order.container for task in due.values()} - {""}
+        if any(task.misses for task in due.values()):
+            self._finder = processes.Finder()  # it may have seen a process before it had its group
         found = self._finder.find(containers, now_ms) if containers else {}
         for task in due.values():  # first, since the resets of each task take time
             task.halt_if_urgent(found.get(task.order.container, []), now_ms)
