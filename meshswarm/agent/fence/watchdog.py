@@ -78,12 +78,15 @@ class Watched:
     is_signalled: bool = False
     is_late: bool = False
     """Whether it began after its deadline. The first kill may hit only the runtime's helpers."""
+    may_start_again: bool = False
+    """Whether the agent has announced a start since the last process that was seen has ended."""
 
     def take(self, order: Order) -> None:
         """Note a later order. A task that must be cut is renewed only while that is possible."""
         if self.order.is_starting != order.is_starting:
             self.look_at_ms = 0
         self.order = order
+        self.may_start_again = bool(order.is_starting and self.first and not self.first.is_alive)
         is_stuck = self.is_cut or (order.must_be_cut and self.obstacle and not order.is_starting)
         self.until_ms = min(self.until_ms, order.until_ms) if is_stuck else order.until_ms
 
@@ -112,6 +115,7 @@ class Watched:
             self.look_at_ms = now_ms + STARTING_MS
             return self.misses < 3
         before, self.first = self.first, marks[0] if marks else None
+        self.may_start_again = False
         # A container whose start is repeated gets another namespace.
         if order.can_be_cut and (self.fence is None or (self.first != before and not self.is_cut)):
             self._enter(marks, now_ms)
@@ -222,6 +226,9 @@ class Watchdog:
             marks = found.get(task.order.container) or [one for one in marks if one.is_alive]
             if not task.look(marks, boot_ms()):
                 self.tasks.pop(key).close()
+                if task.may_start_again:
+                    again = Watched(order=task.order, marker=task.marker, until_ms=task.until_ms)
+                    self.tasks[key] = again
         times = [now_ms + RETRY_MS]
         for task in self.tasks.values():
             task.renew()

@@ -77,3 +77,26 @@ def test_a_program_that_was_first_seen_outside_its_control_group_is_still_watche
         start.step(watchdog.STARTING_MS)
     start.step(5_000)
     assert -signal.SIGKILL == program.wait(10)
+
+
+def test_a_start_that_is_repeated_is_watched_although_the_first_has_left_no_process(start):
+    runtime = start.spawn()
+    start.expect(until_ms=start.now_ms + 5_000, grace_ms=0)
+    runtime.kill()
+    runtime.wait()
+    start.expect(until_ms=start.now_ms + 5_000, grace_ms=0)
+    for _ in range(5):
+        start.step(watchdog.STARTING_MS)
+    program = start.spawn()
+    start.step(5_000)
+    assert -signal.SIGKILL == program.wait(10)
+
+
+def test_a_container_that_has_ended_by_itself_is_not_cut_off_later(start, tmp_path):
+    program = start.spawn()
+    start.expect(until_ms=start.now_ms + 5_000, grace_ms=0)
+    program.kill()
+    program.wait()
+    for after_ms in [watchdog.STARTING_MS] * 5 + [5_000]:
+        start.step(after_ms)
+    assert ({}, []) == (start.watchdog.tasks, list(tmp_path.iterdir()))
