@@ -11,8 +11,8 @@ from meshswarm.control.services.slots import Slot
 from meshswarm.control.volumes.homes import home_of
 from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.standby import VolumeSet
-from meshswarm.model.task import Task
-from meshswarm.store.lookups.standby import just_arrived
+from meshswarm.model.task import Reason, Task
+from meshswarm.store.lookups.standby import just_arrived, sorted_sets
 from meshswarm.store.lookups.volume_transfers import tasks_using
 from meshswarm.store.view import View
 
@@ -44,14 +44,22 @@ def why_held_back(state: PassState, service: Service, slot: Slot) -> str:
 
 
 def _arriving_beside(view: View, service: Service) -> VolumeSet | None:
-    """Return a set that has reached a node together with the service's, and has no task there.
+    """Return a set that has reached the node of the service's set, and has no task there yet.
 
-    The takeovers have counted on the room that the old versions need.
+    Its takeover has counted on the room that the old versions leave.
     """
-    arrived, name = just_arrived(view), service.spec.name
-    nodes = {row.owner for row in arrived if name in row.services}
-    others = (row for row in arrived if row.owner in nodes and name not in row.services)
-    return next((row for row in others if not tasks_using(view, row.owner, row.volumes)), None)
+    rows, name = sorted_sets(view), service.spec.name
+    nodes = {row.owner for row in rows if name in row.services}
+    arrived = {row.id for row in just_arrived(view)}
+    others = (row for row in rows if row.owner in nodes and name not in row.services)
+    due = (row for row in others if row.id in arrived or _is_made_way_for(view, row))
+    return next((row for row in due if not tasks_using(view, row.owner, row.volumes)), None)
+
+
+def _is_made_way_for(view: View, row: VolumeSet) -> bool:
+    services = filter(None, map(view.service_named, row.services))
+    waiting = (view.tasks[task_id] for one in services for task_id in view.unplaced.get(one.id, ()))
+    return any(task.status.reason is Reason.WAITS_FOR_ROOM for task in waiting)
 
 
 def why_no_node(
