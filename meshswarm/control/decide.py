@@ -17,6 +17,7 @@ from meshswarm.control.pass_cache import Kept
 from meshswarm.control.pass_cause import cause_of
 from meshswarm.control.pass_state import MAX_COMMANDS, PassState
 from meshswarm.control.restarts import just_ended, keeping_room
+from meshswarm.control.scheduling.priorities import priority_of
 from meshswarm.control.scheduling.schedule import explain_waiting, place
 from meshswarm.control.services.reaper import reap
 from meshswarm.control.services.reconcile import reconcile
@@ -188,6 +189,6 @@ def _place_by_rank(state: PassState, service_id: ServiceId) -> None:
     """Let tasks that fit nowhere else take the room that is kept for a less important set."""
     service, waiting = state.view.services.get(service_id), state.view.unplaced.get(service_id, ())
     if service is not None and any(task_id not in state.promised for task_id in waiting):
-        with state.outranking(service.spec.priority) as has_freed:
+        with state.outranking(priority_of(state.view, service)) as has_freed:
             if has_freed:
                 place(state, service_id, ())

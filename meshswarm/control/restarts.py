@@ -12,6 +12,7 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.followers import anchors_of
 from meshswarm.control.scheduling.loads import more_of
 from meshswarm.control.scheduling.preempt import immovable
+from meshswarm.control.scheduling.priorities import priority_of
 from meshswarm.control.services.restart import stays_down
 from meshswarm.ids import ServiceId
 from meshswarm.model.node import NodeState
@@ -64,7 +65,8 @@ def keeping_room(
     """
 
     def rank(service_id: ServiceId) -> int | None:
-        return state.view.services[service_id].spec.priority if service_id in ended else None
+        view = state.view
+        return priority_of(view, view.services[service_id]) if service_id in ended else None
 
     kept, again = _Kept(state, ended), list[ServiceId]()
     kept.add(immovable(state.view))

@@ -3,6 +3,7 @@
 from collections.abc import Collection, Iterable
 
 from meshswarm.control.scheduling.followers import with_followers
+from meshswarm.control.scheduling.priorities import priority_of
 from meshswarm.control.services.dependencies import dependents_of
 from meshswarm.control.services.idle_slots import drained_nodes
 from meshswarm.control.ties.groups import groups_in
@@ -48,7 +49,8 @@ def in_turn(
         spec = service.spec
         has_choice = spec.task.anchor_service is None and spec.standby is None
         is_later = has_choice or spec.name not in names
-        return is_later, -spec.priority, service_id not in restarting, has_choice, service_id
+        priority = priority_of(view, service)
+        return is_later, -priority, service_id not in restarting, has_choice, service_id
 
     return sorted(service_ids, key=turn)
 
@@ -157,9 +159,9 @@ def services_promised(view: View) -> set[ServiceId]:
 
 def _ranking(view: View) -> set[ServiceId]:
     """Return the services that outrank another one."""
-    services = view.services.values()
-    least = min((service.spec.priority for service in services), default=0)
-    return {service.id for service in services if service.spec.priority > least}
+    priorities = {service.id: priority_of(view, service) for service in view.services.values()}
+    least = min(priorities.values(), default=0)
+    return {service_id for service_id, priority in priorities.items() if priority > least}
 
 
 def services_waiting(view: View) -> set[ServiceId]:

@@ -14,6 +14,7 @@ from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.followers import is_cut_off
 from meshswarm.control.scheduling.nowhere import why_nowhere
+from meshswarm.control.scheduling.priorities import priority_of
 from meshswarm.control.services.fallback_spec import needs_more
 from meshswarm.control.volumes.host_volumes import held_by
 from meshswarm.ids import NodeId, ServiceId, TaskId
@@ -139,7 +140,7 @@ class _Places:
         self._reachable: dict[ServiceId, frozenset[int]] = {}
         self._refusals: dict[tuple[ServiceId, int], str] = {}
         services = state.view.services.values()
-        self._least = min((service.spec.priority for service in services), default=0)
+        self._least = min((priority_of(state.view, one) for one in services), default=0)
 
     def must_go(self, task: Task) -> bool:
         """Return whether to give up the task even if nothing replaces it."""
@@ -162,7 +163,7 @@ class _Places:
             return False  # it moves only with its anchor
         if task.slot == 0 or is_once or not self._state.may_replace(task):
             return False
-        if service.spec.priority > self._least:
+        if priority_of(self._state.view, service) > self._least:
             return True  # other tasks may make way
         return self._finds_node(service, task.revision)
 

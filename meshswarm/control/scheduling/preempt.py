@@ -1,8 +1,9 @@
 """Preempt: stop less important tasks when a more important one finds no node.
 
-This happens only if nothing else helps. As few tasks as possible are stopped, the least important
-first. No service loses more tasks than its budget allows. A task that nothing would replace is
-never stopped, and neither is a streamed database that is about to get a synchronous copy.
+This happens only if nothing else helps. The least important tasks are stopped first, then those
+without data, and as few as possible. No service loses more tasks than its budget allows. A task
+that nothing would replace is never stopped, and neither is a streamed database that is about to get
+a synchronous copy.
 
 The freed resources are kept for the waiting task. Tasks that are being preempted or removed count
 as gone, so that no second task is stopped for the same waiting one. The successor of a preempted
@@ -19,6 +20,7 @@ from meshswarm.control.scheduling.filters import filters_by_load, first_refusal,
 from meshswarm.control.scheduling.followers import anchors_of, with_followers
 from meshswarm.control.scheduling.loads import more_of
 from meshswarm.control.scheduling.max_skew import Skew, skew_of
+from meshswarm.control.scheduling.priorities import priority_of
 from meshswarm.control.volumes.host_volumes import held_by
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.node import Node
@@ -35,6 +37,8 @@ class _Offer:
 
     highest: int
     """Priority of the most important victim."""
+    held: int
+    """How many of the victims cannot simply start elsewhere, since their data is on this node."""
     number: int
     node: str
     victims: tuple[TaskId, ...]
@@ -96,7 +100,8 @@ def can_make_room(
 
 def _outranked(view: View, service: Service) -> frozenset[ServiceId]:
     # A follower's anchors never make way: it could not start without their network.
-    return lesser(view, service.spec.priority) - {one.id for one in anchors_of(view, service)}
+    anchors = {one.id for one in anchors_of(view, service)}
+    return lesser(view, priority_of(view, service)) - anchors
 
 
 def _suited_nodes(state: PassState, spec: TaskSpec, only: Collection[NodeId] | None) -> list[Node]:
@@ -146,7 +151,7 @@ def _next_best(
 
 def lesser(view: View, priority: int) -> frozenset[ServiceId]:
     """Return the services that make way for this priority."""
-    found = frozenset(s.id for s in view.services.values() if s.spec.priority < priority)
+    found = frozenset(s.id for s in view.services.values() if priority_of(view, s) < priority)
     return found and found.difference(immovable(view))
 
 
@@ -198,6 +203,7 @@ class _Preemption:
                 victims = spared
         return _Offer(
             highest=max((self._priority(one) for one in victims), default=-(1 << 62)),
+            held=sum(bool(held_by(self._state.view, one)) for one in victims),
             number=len(victims),
             node=node.name,
             victims=tuple(one.id for one in victims),
@@ -247,7 +253,7 @@ class _Preemption:
 
     def _priority(self, task: Task) -> int:
         service = self._state.view.services.get(task.service_id)
-        return service.spec.priority if service else 0
+        return priority_of(self._state.view, service) if service else 0
 
     def _budget(self, service_id: ServiceId) -> float:
         """Return how many more of the service's tasks may be missing."""

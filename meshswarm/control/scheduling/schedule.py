@@ -28,6 +28,7 @@ from meshswarm.control.scheduling.max_skew import skew_of
 from meshswarm.control.scheduling.nowhere import load_but_for, nodes_of, spec_to_place, why_nowhere
 from meshswarm.control.scheduling.outgoing import about_to_stop, outgoing
 from meshswarm.control.scheduling.preempt import lesser, make_room
+from meshswarm.control.scheduling.priorities import priority_of
 from meshswarm.control.scheduling.score import Score, Standing, recent_failures
 from meshswarm.control.scheduling.spread_tree import Path, branches
 from meshswarm.control.ties.groups import group_of
@@ -110,7 +111,7 @@ def _wanting(state: PassState, service: Service, drafts: Sequence[CreateTask]) -
     """
     slots = state.slots_of(service.id)  # slots at rest need nothing
     most = state.room + 1
-    is_long = slots.waiting > most and not lesser(state.view, service.spec.priority)
+    is_long = slots.waiting > most and not lesser(state.view, priority_of(state.view, service))
     is_long &= _are_alike(state.view, service)
     most = most if is_long else slots.waiting
     waiting = [row for one in slots.waiting_revisions for row in slots.waiting_rows(one, most)]

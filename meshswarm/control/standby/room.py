@@ -16,6 +16,7 @@ from meshswarm.control.scheduling import filters
 from meshswarm.control.scheduling.followers import anchors_of, followers_of
 from meshswarm.control.scheduling.loads import Load, load_of, more_of
 from meshswarm.control.scheduling.preempt import budget_of, lesser
+from meshswarm.control.scheduling.priorities import inherited, priority_of
 from meshswarm.control.services.fallback_spec import fallback_spec, needs_more
 from meshswarm.control.services.restart import stays_down
 from meshswarm.control.services.slots import is_halted, slots_of
@@ -84,9 +85,11 @@ def any_lack(view: View, row: VolumeSet, node_id: NodeId) -> str:
     return lack_of_room(view, row, node_id) or lack_after_loss(view, row, node_id)
 
 
-def turn_of(view: View, row: VolumeSet) -> tuple[int, str]:
+def turn_of(view: View, row: VolumeSet) -> tuple[int, int, str]:
     """Sort sets in the order in which they get scarce room: the most important first."""
-    return -max((spec.priority for spec in members_of(view, row)), default=0), row.id
+    own = max((spec.priority for spec in members_of(view, row)), default=0)
+    services = filter(None, map(view.service_named, row.services))
+    return -max([own, *(priority_of(view, one) for one in services)]), -own, row.id
 
 
 def lack_everywhere(found: Iterable[str]) -> str:
@@ -119,7 +122,9 @@ def lack_for_stack(
     renewed = {
         x.id: specs[x.service_name] for x in present if x.is_live and x.service_name in specs
     }
-    priority = min((spec.priority for spec in renewed.values() if spec.standby), default=0)
+    raised = inherited(stack.services)
+    databases = (spec for spec in renewed.values() if spec.standby)
+    priority = min((raised.get(spec.name, spec.priority) for spec in databases), default=0)
     leaving = {*renewed, *_making_way(view, node_id, priority)}
 
     def shrinks(task: Task) -> bool:
@@ -149,9 +154,19 @@ def demands_of_arrivals(view: View) -> Iterator[tuple[VolumeSet, Demand]]:
             yield row, _unplaced(view, row.owner, demand_on(view, row, row.owner))
 
 
+def demand_for_return(view: View, row: VolumeSet) -> Demand:
+    """Return the tasks that a move has ended, and that start on the owner again if it fails."""
+    present = tasks_beside(view, row.owner, row.volumes, with_anchors=True)
+    return _without(demand_on(view, row, row.owner), present)
+
+
 def _unplaced(view: View, node_id: NodeId, demand: Demand) -> Demand:
     """Return the demand without the tasks that the node has already."""
-    present = Counter(task.service_name for task in view.tasks_on(node_id) if task.is_live)
+    return _without(demand, (task for task in view.tasks_on(node_id) if task.is_live))
+
+
+def _without(demand: Demand, tasks: Iterable[Task]) -> Demand:
+    present = Counter(task.service_name for task in tasks)
     left = []
     for name, spec in demand.tasks:
         present[name] -= 1
@@ -218,7 +233,7 @@ def _all_tasks(view: View, row: VolumeSet) -> Demand:
     tasks: list[tuple[str, TaskSpec]] = []
     for one in services:
         tasks += [_next_task(view, row, one)] * (1 if is_per_slot else one.spec.replicas)
-    return Demand(tuple(tasks), max((one.spec.priority for one in services), default=0))
+    return Demand(tuple(tasks), max((priority_of(view, one) for one in services), default=0))
 
 
 def _next_task(view: View, row: VolumeSet, service: Service) -> tuple[str, TaskSpec]:
@@ -234,7 +249,8 @@ def _essentials(view: View, row: VolumeSet) -> Iterator[Demand]:
         if service.spec.standby is not None:
             *_, anchor = service, *anchors_of(view, service)
             together = (anchor, *followers_of(view, anchor.spec.name))
-            yield Demand(tuple(_next_task(view, row, x) for x in together), anchor.spec.priority)
+            tasks = tuple(_next_task(view, row, one) for one in together)
+            yield Demand(tasks, priority_of(view, anchor))
 
 
 def _lack_for_essentials(

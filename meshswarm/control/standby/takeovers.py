@@ -20,6 +20,7 @@ from meshswarm.control.standby.leaving import cause_to_leave, close_way_back, is
 from meshswarm.control.standby.prospects import without_room
 from meshswarm.control.standby.room import (
     Demand,
+    demand_for_return,
     demand_on,
     demands_of_arrivals,
     lack_of_room,
@@ -127,6 +128,7 @@ def drive_takeovers(
         close_way_back(state, row)
         if row.takeover is not None and needs_room(state.view, row):
             _keep_room(state, row, row.takeover)
+            _keep_way_back(state, row, row.takeover)
 
 
 def _keep_room(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
@@ -146,6 +148,13 @@ def _keep_room(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
     state.revisit.add((Table.VOLUME_SETS, row.id))
 
 
+def _keep_way_back(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
+    """Keep the room that the stopped tasks had on their owner, since the move may be called off."""
+    if takeover.target != row.owner and not is_lost(state.view, row.owner):
+        demand = demand_for_return(state.view, row)
+        _hold(state, row, row.owner, demand, up_to=demand.priority)
+
+
 @contextmanager
 def room_for_arrivals(state: PassState) -> Iterator[None]:
     """Count the room as taken that a set needs on its new owner, before its tasks are placed.
@@ -162,7 +171,7 @@ def room_for_arrivals(state: PassState) -> Iterator[None]:
 def _hold(
     state: PassState, row: VolumeSet, node_id: NodeId, demand: Demand, up_to: int | None = None
 ) -> list[TaskId]:
-    keys = [TaskId(f"{row.id}.{number}") for number in range(len(demand.tasks))]
+    keys = [TaskId(f"{row.id}.{node_id}.{number}") for number in range(len(demand.tasks))]
     for key, (name, spec) in zip(keys, demand.tasks, strict=True):
         state.hold(node_id, key, more_of(spec, name), up_to)
     return keys

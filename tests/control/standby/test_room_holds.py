@@ -69,14 +69,15 @@ def _only_on(node):
     return (Constraint(key="node.id", comparison=Comparison.EQUAL, value=node.id),)
 
 
-def _disturb(world, random):
-    node, database = random.choice(NODES), world.view.find_service(random.choice(DATABASES))
+def _disturb(world, random, priorities):
+    node, database = random.choice(NODES), world.view.find_service(f"s_{random.choice(DATABASES)}")
     match random.choice(("fill", "fill", "release", "crash", "drain", "lose")):
         case "fill":
             app = service_spec(
-                f"app{random.randrange(3)}",
+                f"s_app{random.randrange(3)}",
                 replicas=random.randrange(4),
-                priority=random.choice((-1, 0)),
+                priority=random.choice(priorities),
+                stack="s",
                 constraints=random.choice(((), _only_on(node))),
             )
             world.deploy(reserving(app, random.randint(1, 6)))
@@ -102,12 +103,13 @@ def _disturb(world, random):
 
 @pytest.mark.parametrize("seed", sampled(range(60), in_ci=3))
 @pytest.mark.parametrize("streams", [False, True])
-def test_both_databases_run_whenever_all_nodes_are_back(seed, streams):
+@pytest.mark.parametrize("priorities", [(-1, 0), (-1, 0, 5, 10)], ids=["lesser", "any"])
+def test_both_databases_run_whenever_all_nodes_are_back(seed, streams, priorities):
     world, random, policy = EagerWorld(), Random(seed), StandbyPolicy(streams=streams)
-    world.deploy(*(reserving(stateful(name, name, standby=policy), 3) for name in DATABASES))
+    world.deploy(*(_database(f"s_{name}", 3, stack="s", standby=policy) for name in DATABASES))
     for _ in range(12):
-        _disturb(world, random)
-        assert {"one.1", "two.1"} <= world.running().keys()
+        _disturb(world, random, priorities)
+        assert {"s_one.1", "s_two.1"} <= world.running().keys()
 
 
 def _two_nodes(on_a, on_b, kind=EagerWorld):
@@ -187,6 +189,17 @@ def test_the_release_of_one_database_does_not_take_the_room_of_another_in_a_take
     )
     world.deploy(*(reserving(one, 5) for one in old))
     assert {"one.1", "two.1", "app.1"} == _on_b_without_a(world)
+
+
+@pytest.mark.parametrize("growing", DATABASES)
+def test_a_release_does_not_take_the_room_that_a_lesser_task_makes_for_another_database(growing):
+    on_b = [_app(2), _app(6, "spare", priority=-1)]
+    once = _app(2, "x", restart=RestartPolicy(condition=RestartCondition.NONE))
+    world = _two_nodes([*(_database(name, 3) for name in DATABASES), once], on_b)
+    world.deploy(_database(growing, 4))
+    world.do(DRAIN)
+    world.wait(60_000)
+    assert {"one.1": "b", "two.1": "b"}.items() <= world.running().items()
 
 
 def test_a_rejected_version_does_not_start_on_restored_data():

@@ -1,0 +1,129 @@
+"""A database is as important as the app that needs it."""
+
+import pytest
+from attrs import evolve
+
+from meshswarm.model.dependency import Condition, Dependency
+from meshswarm.model.node import Availability
+from meshswarm.model.standby import StandbyPolicy
+from meshswarm.model.task import TaskState
+from meshswarm.store.commands import UpdateNode
+from meshswarm.store.topics.standby import MoveSet
+from tests.control.standby.test_room_holds import (
+    EagerWorld,
+    RestlessWorld,
+    _app,
+    _database,
+    _on_b_without_a,
+    _only_on,
+    _two_nodes,
+)
+from tests.support.set_world import A, B
+
+STANDBYS = pytest.mark.parametrize(
+    "standby", [StandbyPolicy(), StandbyPolicy(streams=True)], ids=["files", "postgres"]
+)
+
+
+def _web(gibibytes, **fields):
+    return _app(gibibytes, "s_web", **{"stack": "s", "priority": 10, **fields})
+
+
+def _after(name):
+    return (Dependency(service=name, condition=Condition.STARTED),)
+
+
+@STANDBYS
+@pytest.mark.parametrize("b_is", ["full", "drained", "lost"])
+def test_a_database_does_not_make_way_for_its_own_stack(standby, b_is):
+    world = _two_nodes([_database("s_db", 5, stack="s", standby=standby)], [_app(5, priority=10)])
+    if b_is == "drained":
+        world.do(UpdateNode(node_id=B.id, availability=Availability.DRAIN))
+    elif b_is == "lost":
+        world.deploy(_app(5, replicas=0))
+        world.kill(B)
+    world.deploy(_app(5, priority=10, constraints=_only_on(B)), _web(5))
+    world.wait(60_000)
+    assert "a" == world.running()["s_db.1"]
+    assert "s_web.1" not in world.running()
+
+
+@STANDBYS
+def test_a_crash_does_not_give_the_room_of_a_database_to_its_own_stack(standby):
+    world = _two_nodes([_database("s_db", 5, stack="s", standby=standby)], [_app(5, priority=10)])
+    world.deploy(_web(5))
+    world.report(*world.healthy(world.view.find_service("s_db")), TaskState.FAILED)
+    world.wait(60_000)
+    assert {"s_db.1": "a", "app.1": "b"} == world.running()
+
+
+@STANDBYS
+def test_a_database_that_is_lost_with_its_app_gets_the_room_first(standby):
+    database = _database("s_db", 4, stack="s", standby=standby)
+    world = _two_nodes([database, _web(3)], [_app(3, priority=10)])
+    assert {"s_db.1", "app.1"} == _on_b_without_a(world)
+
+
+def test_others_make_way_for_a_database_as_they_would_for_its_app():
+    world = _two_nodes([_database("s_db", 4, stack="s"), _web(1)], [_app(7)])
+    assert {"s_db.1", "s_web.1"} == _on_b_without_a(world)
+
+
+@pytest.mark.parametrize("first", ["s_one", "s_two"])
+def test_the_own_priorities_decide_between_two_databases_of_a_stack(first):
+    databases = [_database(x, 4, stack="s", priority=int(x == first)) for x in ("s_one", "s_two")]
+    world = _two_nodes(databases, [_web(4)])
+    assert {f"{first}.1", "s_web.1"} == _on_b_without_a(world)
+
+
+def test_a_database_without_a_standby_does_not_make_way_for_what_depends_on_it():
+    world = EagerWorld(A)
+    world.deploy(_database("db", 5, standby=None), _app(0.5, "pool", depends_on=_after("db")))
+    world.deploy(_app(5, priority=10, depends_on=_after("pool")))
+    assert {"db.1", "pool.1"} == world.running().keys()
+
+
+@pytest.mark.parametrize("own", [0, 10])
+def test_the_service_whose_network_a_database_shares_does_not_make_way_either(own):
+    database = _database("s_db", 1, stack="s", priority=own, depends_on=_after("s_vpn"))
+    database = evolve(database, task=evolve(database.task, network_service="s_vpn"))
+    world = _two_nodes([_app(4, "s_vpn", stack="s"), database], [_app(5, priority=10)])
+    world.deploy(_web(5))
+    assert {"s_vpn.1": "a", "s_db.1": "a", "app.1": "b"} == world.running()
+
+
+@pytest.mark.parametrize(("stack", "priority"), [("s", -1), ("other", 0)])
+def test_a_negative_priority_and_that_of_another_stack_stand(stack, priority):
+    world = EagerWorld(A)
+    world.deploy(_database(f"{stack}_db", 5, stack=stack, priority=priority))
+    world.deploy(_web(5))
+    assert {"s_web.1"} == world.running().keys()
+
+
+def test_a_task_that_can_start_elsewhere_makes_way_before_a_database():
+    world = _two_nodes([_database("db", 5)], [_app(5)])
+    world.deploy(_web(5))
+    assert {"db.1": "a", "s_web.1": "b"} == world.running()
+
+
+class _World(RestlessWorld):
+    is_stuck = False
+
+    def _next_steps(self, row):
+        return () if self.is_stuck else super()._next_steps(row)
+
+
+@STANDBYS
+@pytest.mark.parametrize("priority", [0, 10])
+@pytest.mark.parametrize("target", ["works", "hangs", "is lost"])
+def test_a_database_keeps_its_old_room_until_its_move_has_ended(standby, priority, target):
+    world = _two_nodes([_database("s_db", 5, stack="s", standby=standby)], [], _World)
+    world.deploy(_web(5, constraints=_only_on(A), priority=priority))
+    world.is_stuck = target != "works"
+    world.do(MoveSet(id=world.row.id, node_id=B.id))
+    if target == "is lost":
+        assert world.row.takeover.is_stopped
+        world.kill(B)
+    world.wait(200_000)
+    moved = {"s_db.1": "b", "s_web.1": "a"}
+    assert (moved if target == "works" else {"s_db.1": "a"}) == world.running()
