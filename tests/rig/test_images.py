@@ -207,7 +207,12 @@ def test_a_layer_that_decayed_on_both_keepers_comes_from_an_engine(user):
     user.run("image push rot:1 --from a")
     assert user.having("rot:1") == "abc"
     assert data == user.file("c", data).read_bytes()
-    eventually(lambda: DAMAGED in [one.event for one in view(user.hosts).find_node("c").events])
+
+    def events():
+        return [x.event for host in "bc" for x in view(user.hosts).find_node(host).events]
+
+    # If c asks late, b has mended its copy already. Then only b has got damaged bytes, from a.
+    eventually(lambda: DAMAGED in events())
 
 
 @pytest.mark.parametrize("host", ["a", "b"], ids=["upload", "fetch"])
