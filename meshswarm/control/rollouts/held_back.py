@@ -50,9 +50,10 @@ def _arriving_beside(view: View, service: Service) -> VolumeSet | None:
     """
     rows, name = sorted_sets(view), service.spec.name
     nodes = {row.owner for row in rows if name in row.services}
-    arrived = {row.id for row in just_arrived(view)}
-    others = (row for row in rows if row.owner in nodes and name not in row.services)
-    due = (row for row in others if row.id in arrived or _is_made_way_for(view, row))
+    others = [row for row in rows if row.owner in nodes and name not in row.services]
+    arrived = {row.id: row for row in just_arrived(view)}
+    together = arrived if any(name in row.services for row in arrived.values()) else {}
+    due = (row for row in others if row.id in together or _is_made_way_for(view, row))
     return next((row for row in due if not tasks_using(view, row.owner, row.volumes)), None)
 
 

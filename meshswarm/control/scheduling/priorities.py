@@ -1,16 +1,19 @@
 """Find the priority with which a service is scheduled: a database inherits that of its app.
 
 Otherwise an important app would displace the data without which it cannot work. A negative
-priority marks a service as dispensable, so such a service inherits none.
+priority marks a service as dispensable, so such a service inherits none. Only the specs count, not
+what runs: a priority that changed during a takeover could take away the room that it counted on.
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.model.host_data import data_paths
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.store.view import View
+
+Links = Mapping[str, Sequence[str]]
 
 _recent: tuple[object, Mapping[str, int]] = (None, {})
 """The last table of services, with its inherited priorities. A pass asks for them very often."""
@@ -32,33 +35,61 @@ def inherited(specs: Collection[ServiceSpec]) -> dict[str, int]:
     if not important:
         return {}
     named = {one.name: one for one in specs}
-    needed = _needs(important, named)
-    heirs: set[str] = set()
-    waiting = [name for name in needed if _keeps_data(named[name])]
-    while waiting:
-        if (name := waiting.pop()) in needed and name not in heirs:
-            heirs.add(name)
-            waiting.append(named[name].task.anchor_service or "")  # a task ends with its anchor
-    return {name: needed[name] for name in heirs if 0 <= named[name].priority < needed[name]}
-
-
-def _needs(important: list[ServiceSpec], named: Mapping[str, ServiceSpec]) -> dict[str, int]:
-    """Return for each needed service the priority of the first important one that needs it.
-
-    A service needs those that it depends on, also through others, and its stack's with a standby.
-    """
-    databases: defaultdict[str, list[str]] = defaultdict(list)
-    for one in named.values():
-        if one.stack and one.standby:
-            databases[one.stack].append(one.name)
-    found: dict[str, int] = {}
+    uses = {one.name: [rule.service for rule in one.depends_on] for one in specs}
+    databases, beside = _first_databases(specs), _companions(specs)
+    needed, reached, found = set[str](), set[str](), dict[str, int]()
     for user in important:
-        waiting = [user.name, *databases.pop(user.stack or "", ())]
-        while waiting:
-            if (name := waiting.pop()) in named and name not in found:
-                found[name] = user.priority
-                waiting += (one.service for one in named[name].depends_on)
+        first = [user.name, *databases.get(user.stack or "", ())]
+        keepers = [name for name in _reach(first, uses, needed) if _keeps_data(named[name])]
+        heirs = (named[name] for name in _reach(keepers, beside, reached))
+        found |= {one.name: user.priority for one in heirs if 0 <= one.priority < user.priority}
     return found
+
+
+def _reach(first: Iterable[str], links: Links, seen: set[str]) -> Iterator[str]:
+    """Yield these services and all to which links lead, unless they were `seen`. Add them to it."""
+    waiting = list(first)
+    while waiting:
+        if (name := waiting.pop()) in links and name not in seen:
+            seen.add(name)
+            waiting += links[name]
+            yield name
+
+
+def _first_databases(specs: Iterable[ServiceSpec]) -> Links:
+    """Return each stack's services with a standby, without those that the user has ranked lower.
+
+    PostgreSQL is only compared with its own kind, since the other service may well be its app.
+    """
+    stacks: defaultdict[str, list[ServiceSpec]] = defaultdict(list)
+    for one in specs:
+        if one.stack and one.standby:
+            stacks[one.stack].append(one)
+
+    def is_first(one: ServiceSpec, others: list[ServiceSpec]) -> bool:
+        return all(x.priority <= one.priority for x in others if _streams(x) or not _streams(one))
+
+    return {stack: [x.name for x in found if is_first(x, found)] for stack, found in stacks.items()}
+
+
+def _companions(specs: Collection[ServiceSpec]) -> Links:
+    """Return for each service those that move with it: by a shared namespace, or a volume set."""
+    found: dict[str, list[str]] = {one.name: [] for one in specs}
+    users: defaultdict[str, list[str]] = defaultdict(list)
+    for one in specs:
+        if (anchor := one.task.anchor_service or "") in found:
+            found[one.name].append(anchor)
+            found[anchor].append(one.name)
+        for volume in volumes_of(one.task):
+            users[volume].append(one.name)
+    for one in specs:
+        if one.standby:
+            found[one.name] += (name for volume in volumes_of(one.task) for name in users[volume])
+    return found
+
+
+def _streams(spec: ServiceSpec) -> bool:
+    return spec.standby is not None and spec.standby.streams
 
 
 def _keeps_data(spec: ServiceSpec) -> bool:

@@ -50,6 +50,8 @@ class Demand:
     """The name of each task's service, and the task's spec."""
     priority: int = 0
     """Tasks with a smaller priority make way."""
+    spared: frozenset[str] = frozenset()
+    """The names of services that do not, since their priority is about to rise."""
 
 
 def lack_of_room(view: View, row: VolumeSet, node_id: NodeId) -> str:
@@ -123,9 +125,11 @@ def lack_for_stack(
         x.id: specs[x.service_name] for x in present if x.is_live and x.service_name in specs
     }
     raised = inherited(stack.services)
-    databases = (spec for spec in renewed.values() if spec.standby)
-    priority = min((raised.get(spec.name, spec.priority) for spec in databases), default=0)
-    leaving = {*renewed, *_making_way(view, node_id, priority)}
+    ranks = {name: raised.get(name, spec.priority) for name, spec in specs.items()}
+    priority = min((ranks[spec.name] for spec in renewed.values() if spec.standby), default=0)
+    spared = frozenset(name for name, rank in ranks.items() if rank >= priority)
+    demand = Demand(tuple((spec.name, spec.task) for spec in renewed.values()), priority, spared)
+    leaving = {*renewed, *_making_way(view, node_id, demand)}
 
     def shrinks(task: Task) -> bool:
         spec, old = specs.get(task.service_name), view.spec_of(task).task
@@ -138,7 +142,6 @@ def lack_for_stack(
     gone = {*renewed, *(one.id for one in view.tasks_on(node_id) if one.service_id in removed)}
     shrunk = {x.id: specs[x.service_name] for x in view.tasks_on(node_id) if shrinks(x)}
     rest = Demand(tuple((spec.name, spec.task) for spec in shrunk.values()))
-    demand = Demand(tuple((spec.name, spec.task) for spec in renewed.values()), priority)
     return _lack_without(view, node_id, gone.union(shrunk), demand, [rest])
 
 
@@ -276,7 +279,7 @@ def _lack_without(
     view: View, node_id: NodeId, gone: set[TaskId], demand: Demand, earlier: Collection[Demand] = ()
 ) -> str:
     node = view.nodes[node_id]
-    load = load_of(view, node_id, without=gone.union(_making_way(view, node_id, demand.priority)))
+    load = load_of(view, node_id, without=gone.union(_making_way(view, node_id, demand)))
     for name, spec in (task for one in earlier for task in one.tasks):
         devices = filters.devices_for(node, spec, load)
         load = load.plus(more_of(spec, name), devices if isinstance(devices, tuple) else ())
@@ -296,9 +299,9 @@ def _refusals(node: Node, demand: Demand, load: Load) -> Iterator[filters.Refusa
         yield filters.first_refusal(BY_TASK, node, evolve(spec, placement=apart), load, name)
 
 
-def _making_way(view: View, node_id: NodeId, priority: int) -> Iterator[TaskId]:
-    """Yield the node's tasks that are stopping, or that a task of this priority may preempt."""
-    outranked = lesser(view, priority)
+def _making_way(view: View, node_id: NodeId, demand: Demand) -> Iterator[TaskId]:
+    """Yield the node's tasks that are stopping, or that the demand's tasks may preempt."""
+    outranked = lesser(view, demand.priority).difference(map(view.service_ids.get, demand.spared))
     victims: defaultdict[ServiceId, list[TaskId]] = defaultdict(list)
     for task in view.tasks_on(node_id):
         is_replaced = view.spec_of(task).task.restart.condition is not RestartCondition.NONE

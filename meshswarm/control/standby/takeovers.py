@@ -15,7 +15,7 @@ from attrs import evolve
 from meshswarm.control.nodes.liveness import FENCE_SLACK_MS, Liveness, LivenessPolicy
 from meshswarm.control.nodes.lost_tasks import CLOCKS_APART
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.scheduling.loads import more_of
+from meshswarm.control.scheduling.loads import more_of, shunned_by
 from meshswarm.control.standby.leaving import cause_to_leave, close_way_back, is_unsuited, users_of
 from meshswarm.control.standby.prospects import without_room
 from meshswarm.control.standby.room import (
@@ -150,9 +150,16 @@ def _keep_room(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
 
 def _keep_way_back(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
     """Keep the room that the stopped tasks had on their owner, since the move may be called off."""
-    if takeover.target != row.owner and not is_lost(state.view, row.owner):
-        demand = demand_for_return(state.view, row)
-        _hold(state, row, row.owner, demand, up_to=demand.priority)
+    view = state.view
+    if takeover.target == row.owner or is_lost(view, row.owner):
+        return
+    demand = demand_for_return(view, row)
+    shunned = {name for one in view.services.values() for name in shunned_by(one.spec.task)}
+    for number, (name, spec) in enumerate(demand.tasks):
+        more = more_of(spec, name)
+        # The room must not attract tasks that run beside these, but must keep off the others.
+        key = TaskId(f"{row.id}.back.{number}")
+        state.hold(row.owner, key, more if name in shunned else more.only_room(), demand.priority)
 
 
 @contextmanager
@@ -171,7 +178,7 @@ def room_for_arrivals(state: PassState) -> Iterator[None]:
 def _hold(
     state: PassState, row: VolumeSet, node_id: NodeId, demand: Demand, up_to: int | None = None
 ) -> list[TaskId]:
-    keys = [TaskId(f"{row.id}.{node_id}.{number}") for number in range(len(demand.tasks))]
+    keys = [TaskId(f"{row.id}.{number}") for number in range(len(demand.tasks))]
     for key, (name, spec) in zip(keys, demand.tasks, strict=True):
         state.hold(node_id, key, more_of(spec, name), up_to)
     return keys

@@ -3,12 +3,17 @@
 import pytest
 from attrs import evolve
 
+from meshswarm.control.standby.room import lack_for_stack
 from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.node import Availability
+from meshswarm.model.placement import Affinity, Placement
+from meshswarm.model.stack import StackSpec
 from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.task import TaskState
 from meshswarm.store.commands import UpdateNode
 from meshswarm.store.topics.standby import MoveSet
+from tests.control.rollouts.test_held_back import reserving
+from tests.control.standby.test_room import DRAIN
 from tests.control.standby.test_room_holds import (
     EagerWorld,
     RestlessWorld,
@@ -18,7 +23,7 @@ from tests.control.standby.test_room_holds import (
     _only_on,
     _two_nodes,
 )
-from tests.support.set_world import A, B
+from tests.support.set_world import A, B, stateful
 
 STANDBYS = pytest.mark.parametrize(
     "standby", [StandbyPolicy(), StandbyPolicy(streams=True)], ids=["files", "postgres"]
@@ -92,6 +97,51 @@ def test_the_service_whose_network_a_database_shares_does_not_make_way_either(ow
     assert {"s_vpn.1": "a", "s_db.1": "a", "app.1": "b"} == world.running()
 
 
+def test_a_sidecar_without_which_a_database_finds_no_node_does_not_make_way():
+    exporter = _app(2, "s_exporter", stack="s", depends_on=_after("s_db"))
+    exporter = evolve(exporter, task=evolve(exporter.task, network_service="s_db"))
+    world = _two_nodes([_database("s_db", 3, stack="s"), exporter], [_app(7, priority=10)])
+    world.deploy(_web(4))
+    world.report(*world.healthy(world.view.find_service("s_db")), TaskState.FAILED)
+    world.wait(60_000)
+    assert {"s_db.1": "a", "s_exporter.1": "a", "app.1": "b"} == world.running()
+
+
+@pytest.mark.parametrize(("own", "of_web"), [(0, 10), (10, 0)])
+def test_the_worker_that_moves_with_a_database_gets_its_room_as_the_database_does(own, of_web):
+    worker = reserving(stateful("s_worker", "s_db", standby=None, stack="s"), 3)
+    database = _database("s_db", 2, stack="s", priority=own)
+    on_b = [_app(5, constraints=_only_on(B)), _web(0.5, priority=of_web)]
+    world = _two_nodes([database, worker], on_b)
+    world.do(DRAIN)
+    world.wait(60_000)
+    assert {"s_db.1": "b", "s_worker.1": "b", "s_web.1": "b"} == world.running()
+
+
+@STANDBYS
+@pytest.mark.parametrize("of_web", [0, 10])
+def test_a_database_makes_way_for_one_of_its_stack_that_is_ranked_above_it(standby, of_web):
+    main = _database("s_main", 5, stack="s", standby=standby, priority=1)
+    on_b = [_database("s_stats", 5, stack="s"), _web(1, priority=of_web)]
+    assert {"s_main.1", "s_web.1"} == _on_b_without_a(_two_nodes([main], on_b))
+
+
+def test_postgres_does_not_make_way_for_an_app_whose_files_have_a_standby():
+    database = _database("s_db", 5, stack="s", standby=StandbyPolicy(streams=True))
+    world = _two_nodes([database], [_app(5, priority=10)])
+    world.deploy(_database("s_web", 5, stack="s", priority=10))
+    assert {"s_db.1": "a", "app.1": "b"} == world.running()
+
+
+def test_a_rollback_with_data_judges_who_makes_way_by_the_priorities_that_it_brings_back():
+    def stack(db, web, priority):
+        app = _web(web, priority=priority, constraints=_only_on(A), depends_on=_after("s_db"))
+        return StackSpec(name="s", services=(_database("s_db", db, stack="s"), app))
+
+    world = _two_nodes(stack(2, 5, 0).services, [])
+    assert "memory" in lack_for_stack(world.view, [world.row], stack(6, 1, 10), A.id)
+
+
 @pytest.mark.parametrize(("stack", "priority"), [("s", -1), ("other", 0)])
 def test_a_negative_priority_and_that_of_another_stack_stand(stack, priority):
     world = EagerWorld(A)
@@ -127,3 +177,13 @@ def test_a_database_keeps_its_old_room_until_its_move_has_ended(standby, priorit
     world.wait(200_000)
     moved = {"s_db.1": "b", "s_web.1": "a"}
     assert (moved if target == "works" else {"s_db.1": "a"}) == world.running()
+
+
+@pytest.mark.parametrize("is_apart", [False, True])
+def test_the_old_room_attracts_no_task_but_keeps_off_those_that_must_run_apart(is_apart):
+    world = _two_nodes([_database("db", 2)], [_app(1, "x")], _World)
+    world.is_stuck = True
+    world.do(MoveSet(id=world.row.id, node_id=B.id))
+    rule = Affinity(service="db", is_apart=is_apart)
+    world.deploy(_app(1, placement=Placement(affinities=(rule,))))
+    assert "a" != world.running().get("app.1")

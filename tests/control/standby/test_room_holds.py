@@ -16,7 +16,7 @@ from meshswarm.model.task import Health, TaskState
 from meshswarm.store.commands import RollBackService, UpdateNode
 from meshswarm.store.lookups.standby import just_arrived
 from meshswarm.store.lookups.volume_transfers import tasks_using
-from meshswarm.store.topics.standby import KeepSnapshot, ReportSync, RestoreSnapshot
+from meshswarm.store.topics.standby import KeepSnapshot, MoveSet, ReportSync, RestoreSnapshot
 from tests.control.rollouts.test_held_back import reserving
 from tests.control.standby.test_room import DRAIN, HOST_PORT
 from tests.support.builders import service_spec
@@ -200,6 +200,23 @@ def test_a_release_does_not_take_the_room_that_a_lesser_task_makes_for_another_d
     world.do(DRAIN)
     world.wait(60_000)
     assert {"one.1": "b", "two.1": "b"}.items() <= world.running().items()
+
+
+def test_a_set_that_is_never_set_up_does_not_hold_back_the_release_of_one_that_was_there():
+    world = _two_nodes([_database("one", 1)], [_database("two", 1)])
+    world.deploy(_database("one", 1, replicas=0))
+    (row,) = (one for one in world.view.volume_sets.values() if one.owner == A.id)
+    world.propose(MoveSet(id=row.id, node_id=B.id))
+    while not just_arrived(world.view):
+        for report in world._reports():
+            world.propose(report)
+        world.control()
+    world.slow.add(B.id)
+    two = world.view.find_service("two")
+    world.report(*world.healthy(two), TaskState.RUNNING, health=Health.NOT_READY)
+    world.deploy(_database("two", 2))
+    world.wait(60_000)
+    assert [2] == [task.revision for task in world.healthy(world.view.services[two.id])]
 
 
 def test_a_rejected_version_does_not_start_on_restored_data():
