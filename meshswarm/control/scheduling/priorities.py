@@ -11,36 +11,37 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.model.host_data import data_paths
 from meshswarm.model.service import Service, ServiceSpec
+from meshswarm.model.standby import VolumeSet
 from meshswarm.store.view import View
 
 Links = Mapping[str, Sequence[str]]
 
-_recent: tuple[object, Mapping[str, int]] = (None, {})
-"""The last table of services, with its inherited priorities. A pass asks for them very often."""
+_recent: tuple[object, object, Mapping[str, int]] = (None, None, {})
+"""The last tables of services and sets, with the inherited priorities. A pass asks often."""
 
 
 def priority_of(view: View, service: Service) -> int:
     """Return the service's own priority, or the greater one that it inherits."""
     global _recent
-    services, found = _recent
-    if services is not view.services:
-        found = inherited([one.spec for one in view.services.values()])
-        _recent = view.services, found
+    services, sets, found = _recent
+    if services is not view.services or sets is not view.volume_sets:
+        found = inherited([one.spec for one in view.services.values()], view.volume_sets.values())
+        _recent = view.services, view.volume_sets, found
     return found.get(service.spec.name, service.spec.priority)
 
 
-def inherited(specs: Collection[ServiceSpec]) -> dict[str, int]:
+def inherited(specs: Collection[ServiceSpec], sets: Iterable[VolumeSet]) -> dict[str, int]:
     """Return the priorities that exceed a service's own, by the service's name."""
     important = sorted((one for one in specs if one.priority > 0), key=lambda one: -one.priority)
     if not important:
         return {}
     named = {one.name: one for one in specs}
     uses = {one.name: [rule.service for rule in one.depends_on] for one in specs}
-    databases, beside = _first_databases(specs), _companions(specs)
+    databases, beside = _first_databases(specs), _companions(specs, sets)
     needed, reached, found = set[str](), set[str](), dict[str, int]()
     for user in important:
         first = [user.name, *databases.get(user.stack or "", ())]
-        keepers = [name for name in _reach(first, uses, needed) if _keeps_data(named[name])]
+        keepers = [name for name in _reach(first, uses, needed) if _is_heir(named[name])]
         heirs = (named[name] for name in _reach(keepers, beside, reached))
         found |= {one.name: user.priority for one in heirs if 0 <= one.priority < user.priority}
     return found
@@ -72,19 +73,17 @@ def _first_databases(specs: Iterable[ServiceSpec]) -> Links:
     return {stack: [x.name for x in found if is_first(x, found)] for stack, found in stacks.items()}
 
 
-def _companions(specs: Collection[ServiceSpec]) -> Links:
+def _companions(specs: Collection[ServiceSpec], sets: Iterable[VolumeSet]) -> Links:
     """Return for each service those that move with it: by a shared namespace, or a volume set."""
     found: dict[str, list[str]] = {one.name: [] for one in specs}
-    users: defaultdict[str, list[str]] = defaultdict(list)
     for one in specs:
         if (anchor := one.task.anchor_service or "") in found:
             found[one.name].append(anchor)
             found[anchor].append(one.name)
-        for volume in volumes_of(one.task):
-            users[volume].append(one.name)
-    for one in specs:
-        if one.standby:
-            found[one.name] += (name for volume in volumes_of(one.task) for name in users[volume])
+    databases = {one.name for one in specs if one.standby and one.priority >= 0}
+    for row in sets:
+        for name in databases.intersection(row.services):
+            found[name] += row.services
     return found
 
 
@@ -92,5 +91,6 @@ def _streams(spec: ServiceSpec) -> bool:
     return spec.standby is not None and spec.standby.streams
 
 
-def _keeps_data(spec: ServiceSpec) -> bool:
-    return bool(spec.standby or volumes_of(spec.task) or data_paths(spec))
+def _is_heir(spec: ServiceSpec) -> bool:
+    """Return whether the service keeps data, and is not dispensable."""
+    return spec.priority >= 0 and bool(spec.standby or volumes_of(spec.task) or data_paths(spec))

@@ -124,7 +124,7 @@ def lack_for_stack(
     renewed = {
         x.id: specs[x.service_name] for x in present if x.is_live and x.service_name in specs
     }
-    raised = inherited(stack.services)
+    raised = inherited(stack.services, rows)
     ranks = {name: raised.get(name, spec.priority) for name, spec in specs.items()}
     priority = min((ranks[spec.name] for spec in renewed.values() if spec.standby), default=0)
     spared = frozenset(name for name, rank in ranks.items() if rank >= priority)

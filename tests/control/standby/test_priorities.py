@@ -3,6 +3,7 @@
 import pytest
 from attrs import evolve
 
+from meshswarm.control.scheduling.priorities import priority_of
 from meshswarm.control.standby.room import lack_for_stack
 from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.node import Availability
@@ -116,6 +117,26 @@ def test_the_worker_that_moves_with_a_database_gets_its_room_as_the_database_doe
     world.do(DRAIN)
     world.wait(60_000)
     assert {"s_db.1": "b", "s_worker.1": "b", "s_web.1": "b"} == world.running()
+
+
+def _priorities(*specs):
+    world = EagerWorld(A, B)
+    world.deploy(*specs)
+    return {one.spec.name: priority_of(world.view, one) for one in world.view.services.values()}
+
+
+@pytest.mark.parametrize(("own", "of_set"), [(0, 10), (-1, 0)])
+def test_all_of_a_set_inherit_unless_its_database_is_dispensable(own, of_set):
+    worker = stateful("s_worker", "s_db", "s_media", standby=None, stack="s")
+    thumbs = stateful("s_thumbs", "s_media", standby=None, stack="s")
+    found = _priorities(_database("s_db", 1, stack="s", priority=own), worker, thumbs, _web(1))
+    assert {"s_db": own or 10, "s_worker": of_set, "s_thumbs": of_set, "s_web": 10} == found
+
+
+def test_the_same_template_for_a_volume_passes_no_priority_to_another_stack():
+    template = "{{.Service.Name}}-data"
+    first = stateful("s_db", template, stack="s", priority=10)
+    assert {"s_db": 10, "t_db": 0} == _priorities(first, stateful("t_db", template, stack="t"))
 
 
 @STANDBYS
