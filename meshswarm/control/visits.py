@@ -3,6 +3,7 @@
 from collections.abc import Collection, Iterable
 
 from meshswarm.control.scheduling.followers import with_followers
+from meshswarm.control.scheduling.preempt import is_made_way_for
 from meshswarm.control.scheduling.priorities import priority_of
 from meshswarm.control.services.dependencies import dependents_of
 from meshswarm.control.services.idle_slots import drained_nodes
@@ -36,21 +37,23 @@ def in_turn(
     """Sort services by priority, the highest first, then by id.
 
     Within a priority, the `restarting` services come first, to get their own room back. Followers
-    and services with a standby are next. An earlier pass may have chosen a node for their needs, so
-    others must not take those resources. For the same reason, the database of a set that has just
-    got a new owner comes before all priorities.
+    and services with a standby are next, starting with databases for which others make way. An
+    earlier pass may have chosen a node for their needs, so others must not take those resources.
+    For the same reason, the database of a set that has just got a new owner comes before all
+    priorities.
     """
     names = {name for row in just_arrived(view) for name in row.services}
 
-    def turn(service_id: ServiceId) -> tuple[bool, int, bool, bool, ServiceId]:
+    def turn(service_id: ServiceId) -> tuple[bool, int, bool, bool, bool, ServiceId]:
         service = view.services.get(service_id)
         if service is None:
-            return True, 0, True, True, service_id
+            return True, 0, True, True, True, service_id
         spec = service.spec
         has_choice = spec.task.anchor_service is None and spec.standby is None
         is_later = has_choice or spec.name not in names
-        priority = priority_of(view, service)
-        return is_later, -priority, service_id not in restarting, has_choice, service_id
+        has_claim = spec.standby is not None and is_made_way_for(view, service)
+        rank = -priority_of(view, service)
+        return is_later, rank, service_id not in restarting, has_choice, not has_claim, service_id
 
     return sorted(service_ids, key=turn)
 

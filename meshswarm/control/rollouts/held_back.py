@@ -4,14 +4,14 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.beside import place_beside
 from meshswarm.control.scheduling.followers import anchor_of, tasks_beside
 from meshswarm.control.scheduling.nowhere import why_nowhere
-from meshswarm.control.scheduling.preempt import can_make_room
+from meshswarm.control.scheduling.preempt import can_make_room, is_made_way_for
 from meshswarm.control.services.dependencies import runs_to_its_end
 from meshswarm.control.services.fallback_spec import needs_more, old_spec
 from meshswarm.control.services.slots import Slot
 from meshswarm.control.volumes.homes import home_of
 from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.standby import VolumeSet
-from meshswarm.model.task import Reason, Task
+from meshswarm.model.task import Task
 from meshswarm.store.lookups.standby import just_arrived, sorted_sets
 from meshswarm.store.lookups.volume_transfers import tasks_using
 from meshswarm.store.view import View
@@ -59,8 +59,7 @@ def _arriving_beside(view: View, service: Service) -> VolumeSet | None:
 
 def _is_made_way_for(view: View, row: VolumeSet) -> bool:
     services = filter(None, map(view.service_named, row.services))
-    waiting = (view.tasks[task_id] for one in services for task_id in view.unplaced.get(one.id, ()))
-    return any(task.status.reason is Reason.WAITS_FOR_ROOM for task in waiting)
+    return any(is_made_way_for(view, one) for one in services)
 
 
 def why_no_node(

@@ -98,6 +98,12 @@ def can_make_room(
     return False
 
 
+def is_made_way_for(view: View, service: Service) -> bool:
+    """Return whether an earlier pass has stopped other tasks for one that still waits."""
+    waiting = (view.tasks[task_id] for task_id in view.unplaced.get(service.id, ()))
+    return any(task.status.reason is Reason.WAITS_FOR_ROOM for task in waiting)
+
+
 def _outranked(view: View, service: Service) -> frozenset[ServiceId]:
     # A follower's anchors never make way: it could not start without their network.
     anchors = {one.id for one in anchors_of(view, service)}

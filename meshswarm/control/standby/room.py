@@ -51,7 +51,7 @@ class Demand:
     priority: int = 0
     """Tasks with a smaller priority make way."""
     spared: frozenset[str] = frozenset()
-    """The names of services that do not, since their priority is about to rise."""
+    """The names of services that make no way, whatever their present priority."""
 
 
 def lack_of_room(view: View, row: VolumeSet, node_id: NodeId) -> str:
@@ -61,7 +61,10 @@ def lack_of_room(view: View, row: VolumeSet, node_id: NodeId) -> str:
     others = [x for x in sorted_sets(view) if x.id != row.id and _arrives(view, x, node_id)]
     if _must_fit_whole(view, row):
         earlier = [_unplaced(view, node_id, demand_on(view, x, node_id)) for x in others]
-        if lack := _lack(view, row, node_id, _all_tasks(view, row), earlier):
+        whole = _all_tasks(view, row)
+        if _leaves_tasks_running(view, row):
+            whole = evolve(whole, spared=frozenset(view.service_ids))
+        if lack := _lack(view, row, node_id, whole, earlier):
             return lack
     least = (_first_fitting(view, x, node_id, _essentials(view, x)) for x in others)
     return _lack_for_essentials(view, row, node_id, [_unplaced(view, node_id, x) for x in least])
@@ -219,6 +222,14 @@ def _must_fit_whole(view: View, row: VolumeSet) -> bool:
     # More important tasks of the set would take the room first, and the set would move again.
     highest = _all_tasks(view, row).priority
     return all(one.priority < highest for one in _essentials(view, row))
+
+
+def _leaves_tasks_running(view: View, row: VolumeSet) -> bool:
+    """Return whether tied tasks would follow a move only later. Healthy tasks displace none."""
+    stopped = {one.id for one in tasks_beside(view, row.owner, row.volumes, with_anchors=True)}
+    moving = {one.id for one in moving_with(view, row)}
+    others = (one for one in view.tasks_on(row.owner) if one.id not in stopped)
+    return any(one.is_live and one.service_id in moving for one in others)
 
 
 def _arrives(view: View, row: VolumeSet, node_id: NodeId) -> bool:

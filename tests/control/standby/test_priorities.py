@@ -6,6 +6,7 @@ from attrs import evolve
 from meshswarm.control.scheduling.priorities import priority_of
 from meshswarm.control.standby.room import lack_for_stack
 from meshswarm.model.dependency import Condition, Dependency
+from meshswarm.model.network import NetworkUse
 from meshswarm.model.node import Availability
 from meshswarm.model.placement import Affinity, Placement
 from meshswarm.model.stack import StackSpec
@@ -115,6 +116,20 @@ def test_the_worker_that_moves_with_a_database_gets_its_room_as_the_database_doe
     on_b = [_app(5, constraints=_only_on(B)), _web(0.5, priority=of_web)]
     world = _two_nodes([database, worker], on_b)
     world.do(DRAIN)
+    world.wait(60_000)
+    assert {"s_db.1": "b", "s_worker.1": "b", "s_web.1": "b"} == world.running()
+
+
+@pytest.mark.parametrize(("own", "of_web"), [(0, 10), (10, 0)])
+def test_a_drain_waits_for_free_room_for_a_tied_task_since_that_displaces_none(own, of_web):
+    on_host = {"stack": "s", "networks": (NetworkUse(name="host", external=True),)}
+    worker = reserving(stateful("s_worker", standby=None, **on_host), 4)
+    on_b = [_app(5, constraints=_only_on(B)), _web(0.5, priority=of_web)]
+    world = _two_nodes([_database("s_db", 1, priority=own, **on_host), worker], on_b)
+    world.do(DRAIN)
+    world.wait(60_000)
+    assert {"s_db.1": "a", "s_worker.1": "a", "s_web.1": "b", "app.1": "b"} == world.running()
+    world.deploy(_app(5, replicas=0))
     world.wait(60_000)
     assert {"s_db.1": "b", "s_worker.1": "b", "s_web.1": "b"} == world.running()
 

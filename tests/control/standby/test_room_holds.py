@@ -202,6 +202,21 @@ def test_a_release_does_not_take_the_room_that_a_lesser_task_makes_for_another_d
     assert {"one.1": "b", "two.1": "b"}.items() <= world.running().items()
 
 
+@pytest.mark.parametrize(("arriving", "growing"), [DATABASES, DATABASES[::-1]])
+def test_a_paused_release_does_not_take_the_room_that_is_made_for_a_database(arriving, growing):
+    world = EagerWorld(A, B)
+    world.deploy(*(_database(name, 0) for name in DATABASES))
+    owner, other = (A, B) if world.running()[f"{arriving}.1"] == "a" else (B, A)
+    world.deploy(_database(arriving, 3), _database(growing, 3))
+    world.deploy(_app(2, constraints=_only_on(other)))
+    world.deploy(_app(3, "spare", priority=-1, constraints=_only_on(other)))
+    world.deploy(_database(growing, 4))
+    world.wait(700_000)
+    world.do(UpdateNode(node_id=owner.id, availability=Availability.DRAIN))
+    world.wait(60_000)
+    assert dict.fromkeys(["one.1", "two.1", "app.1"], other.name) == world.running()
+
+
 def test_a_set_that_is_never_set_up_does_not_hold_back_the_release_of_one_that_was_there():
     world = _two_nodes([_database("one", 1)], [_database("two", 1)])
     world.deploy(_database("one", 1, replicas=0))
