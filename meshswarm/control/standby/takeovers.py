@@ -6,8 +6,7 @@ it would not have made its offer. An owner that is heard but sick is replaced on
 reported that it has let its leases run out.
 """
 
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from functools import partial
 
 from attrs import evolve
@@ -15,14 +14,10 @@ from attrs import evolve
 from meshswarm.control.nodes.liveness import FENCE_SLACK_MS, Liveness, LivenessPolicy
 from meshswarm.control.nodes.lost_tasks import CLOCKS_APART
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.scheduling.loads import more_of, shunned_by
+from meshswarm.control.standby.kept_room import keep_next_room, keep_old_room
 from meshswarm.control.standby.leaving import cause_to_leave, close_way_back, is_unsuited, users_of
 from meshswarm.control.standby.prospects import without_room
 from meshswarm.control.standby.room import (
-    Demand,
-    demand_for_return,
-    demand_on,
-    demands_of_arrivals,
     lack_of_room,
     lack_on_owner,
     turn_of,
@@ -32,7 +27,7 @@ from meshswarm.control.standby.standbys import ANSWERING, can_own, is_open
 from meshswarm.control.standby.wanted import wishes_in
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import span
-from meshswarm.ids import NodeId, TaskId
+from meshswarm.ids import NodeId
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import SICK, Availability, Node
 from meshswarm.model.standby import (
@@ -60,7 +55,7 @@ from meshswarm.store.lookups.volume_transfers import (
 )
 from meshswarm.store.topics.standby import BeginTakeover, CancelTakeover, NoteStopped, SwitchOwner
 from meshswarm.store.versions import WITH_AILMENTS, is_earlier, managers_know
-from meshswarm.store.view import Table, View
+from meshswarm.store.view import View
 
 STALL_MS = 120_000
 """How long a planned takeover may keep tasks stopped, beyond their grace period."""
@@ -127,61 +122,9 @@ def drive_takeovers(
                 _hand_over(state, row, row.takeover)
         close_way_back(state, row)
         if row.takeover is not None and needs_room(state.view, row):
-            _keep_room(state, row, row.takeover)
-            _keep_way_back(state, row, row.takeover)
-
-
-def _keep_room(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
-    """Keep other tasks off the resources that the set's tasks will need on their next node.
-
-    This ends if the takeover stalls. A more important task may take them if it fits nowhere else.
-    """
-    view, until_ms = state.view, takeover.began_ms + STALL_MS
-    takers = sorted((x.node_id for x in takers_of(view, row)), key=lambda x: x != row.stream.sync)
-    nodes = [takeover.target] if takeover.target else takers
-    target = next((x for x in nodes if x == row.owner or not lack_of_room(view, row, x)), None)
-    if target is None or state.now_ms >= until_ms:
-        return
-    demand = demand_on(view, row, target)
-    _hold(state, row, target, demand, up_to=demand.priority)
-    state.wake(until_ms)
-    state.revisit.add((Table.VOLUME_SETS, row.id))
-
-
-def _keep_way_back(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
-    """Keep the room that the stopped tasks had on their owner, since the move may be called off."""
-    view = state.view
-    if takeover.target == row.owner or is_lost(view, row.owner):
-        return
-    demand = demand_for_return(view, row)
-    shunned = {name for one in view.services.values() for name in shunned_by(one.spec.task)}
-    for number, (name, spec) in enumerate(demand.tasks):
-        more = more_of(spec, name)
-        # The room must not attract tasks that run beside these, but must keep off the others.
-        key = TaskId(f"{row.id}.back.{number}")
-        state.hold(row.owner, key, more if name in shunned else more.only_room(), demand.priority)
-
-
-@contextmanager
-def room_for_arrivals(state: PassState) -> Iterator[None]:
-    """Count the room as taken that a set needs on its new owner, before its tasks are placed.
-
-    A lost task that is given up for that room would use up its service's `max_unavailable`. No
-    other task of that service could then make way for the set.
-    """
-    arrivals = demands_of_arrivals(state.view)
-    held = [one for row, demand in arrivals for one in _hold(state, row, row.owner, demand)]
-    yield
-    state.release(held)
-
-
-def _hold(
-    state: PassState, row: VolumeSet, node_id: NodeId, demand: Demand, up_to: int | None = None
-) -> list[TaskId]:
-    keys = [TaskId(f"{row.id}.{number}") for number in range(len(demand.tasks))]
-    for key, (name, spec) in zip(keys, demand.tasks, strict=True):
-        state.hold(node_id, key, more_of(spec, name), up_to)
-    return keys
+            takers = [one.node_id for one in takers_of(state.view, row)]
+            keep_next_room(state, row, row.takeover, takers, row.takeover.began_ms + STALL_MS)
+            keep_old_room(state, row, row.takeover)
 
 
 # --- a lost owner -------------------------------------------------------------------------------
