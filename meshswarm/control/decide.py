@@ -22,7 +22,7 @@ from meshswarm.control.scheduling.schedule import explain_waiting, place
 from meshswarm.control.services.reaper import reap
 from meshswarm.control.services.reconcile import reconcile
 from meshswarm.control.stack_revisions import settle_revisions
-from meshswarm.control.standby.kept_room import room_for_arrivals
+from meshswarm.control.standby.kept_room import keep_ways_out, room_for_arrivals
 from meshswarm.control.standby.shapes import shape_sets
 from meshswarm.control.standby.standbys import choose_standbys
 from meshswarm.control.standby.takeovers import drive_takeovers, sets_rest
@@ -121,6 +121,7 @@ def _run_steps(
         shape_sets(state)
     with room_for_arrivals(state):
         give_up_tasks(state, dirty, judged.silent_ms, liveness, policy)
+    keep_ways_out(state)
     changed = None if dirty is None else dirty | state.changed
     move_misfits(state, changed)
     drive_transfers(state)
@@ -178,8 +179,10 @@ def _settle_by_rank(state: PassState, visited: list[ServiceId]) -> list[ServiceI
 def _settle(state: PassState, service_id: ServiceId) -> None:
     """Work on one service until it needs no more commands at this instant."""
     while not state.is_full:
-        before = len(state.commands)
+        before, disturbed = len(state.commands), len(state.disturbed)
         place(state, service_id, reconcile(state, service_id))
+        if len(state.disturbed) > disturbed:
+            keep_ways_out(state)
         _place_by_rank(state, service_id)
         reap(state, service_id)
         if len(state.commands) == before:

@@ -1,4 +1,4 @@
-"""Keep other tasks off the room that a volume set needs during a takeover, and just after it."""
+"""Keep other tasks off the room that a volume set needs before, in and just after a takeover."""
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -10,12 +10,16 @@ from meshswarm.control.standby.room import (
     demand_for_return,
     demand_on,
     demands_of_arrivals,
+    is_stranded,
     lack_of_room,
+    least_demand_on,
 )
+from meshswarm.control.standby.standbys import can_own, is_open
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.standby import Takeover, VolumeSet
-from meshswarm.store.view import Table
+from meshswarm.store.lookups.standby import sorted_sets
+from meshswarm.store.view import Table, View
 
 
 def keep_next_room(
@@ -50,6 +54,31 @@ def keep_old_room(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
         state.hold(row.owner, key, more if name in shunned else more.only_room(), demand.priority)
 
 
+def keep_ways_out(state: PassState) -> None:
+    """Keep room on another node for each set that has none on its owner, until it can move there.
+
+    Otherwise waiting tasks, or those that make way together with the set's, would take it first.
+    """
+    view = state.view
+    waiting = {view.services[one].spec.name for one in state.disturbed if one in view.services}
+    for row in sorted_sets(view):
+        waits = any(x in waiting or view.service_ids.get(x) in view.unplaced for x in row.services)
+        if waits and row.takeover is None and is_stranded(view, row):
+            demands = ((x, least_demand_on(view, row, x)) for x in _next_owners(view, row))
+            if found := next(((x, demand) for x, demand in demands if demand), None):
+                state.release(_keys(row, found[1]))
+                _hold(state, row, *found, up_to=found[1].priority)
+
+
+def _next_owners(view: View, row: VolumeSet) -> list[NodeId]:
+    """Return the nodes to which a set without running tasks can move, its standbys first."""
+    is_able, blocked = can_own(view, row), {one.node_id for one in row.standbys if one.obstacle}
+    nodes = [x.id for x in view.sorted_nodes() if x.id != row.owner and is_open(x) and is_able(x)]
+    if row.policy.streams:
+        return [one for one in nodes if one == row.stream.sync]
+    return sorted((x for x in nodes if x not in blocked), key=lambda x: row.standby(x) is None)
+
+
 @contextmanager
 def room_for_arrivals(state: PassState) -> Iterator[None]:
     """Count the room as taken that a set needs on its new owner, before its tasks are placed.
@@ -66,7 +95,11 @@ def room_for_arrivals(state: PassState) -> Iterator[None]:
 def _hold(
     state: PassState, row: VolumeSet, node_id: NodeId, demand: Demand, up_to: int | None = None
 ) -> list[TaskId]:
-    keys = [TaskId(f"{row.id}.{number}") for number in range(len(demand.tasks))]
+    keys = _keys(row, demand)
     for key, (name, spec) in zip(keys, demand.tasks, strict=True):
         state.hold(node_id, key, more_of(spec, name), up_to)
     return keys
+
+
+def _keys(row: VolumeSet, demand: Demand) -> list[TaskId]:
+    return [TaskId(f"{row.id}.{number}") for number in range(len(demand.tasks))]

@@ -29,7 +29,7 @@ from meshswarm.model.resources import Resources
 from meshswarm.model.service import RestartCondition, Service, TaskSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.standby import VolumeSet
-from meshswarm.model.task import Task
+from meshswarm.model.task import Reason, Task
 from meshswarm.store.lookups.standby import just_arrived, members_of, needs_room, sorted_sets
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.lookups.volume_transfers import tasks_beside, tasks_using
@@ -58,7 +58,7 @@ def lack_of_room(view: View, row: VolumeSet, node_id: NodeId) -> str:
     """Return what another node lacks for the set's tasks, as a clause; "" if they fit."""
     if not needs_room(view, row):
         return ""
-    others = [x for x in sorted_sets(view) if x.id != row.id and _arrives(view, x, node_id)]
+    others = _arriving(view, node_id, row)
     if _must_fit_whole(view, row):
         earlier = [_unplaced(view, node_id, demand_on(view, x, node_id)) for x in others]
         whole = _all_tasks(view, row)
@@ -66,8 +66,40 @@ def lack_of_room(view: View, row: VolumeSet, node_id: NodeId) -> str:
             whole = evolve(whole, spared=frozenset(view.service_ids))
         if lack := _lack(view, row, node_id, whole, earlier):
             return lack
-    least = (_first_fitting(view, x, node_id, _essentials(view, x)) for x in others)
-    return _lack_for_essentials(view, row, node_id, [_unplaced(view, node_id, x) for x in least])
+    return _lack_for_essentials(view, row, node_id, _least_of(view, others, node_id))
+
+
+def _arriving(view: View, node_id: NodeId, but: VolumeSet) -> list[VolumeSet]:
+    return [x for x in sorted_sets(view) if x.id != but.id and _arrives(view, x, node_id)]
+
+
+def _least_of(view: View, rows: Iterable[VolumeSet], node_id: NodeId) -> list[Demand]:
+    """Return the essential tasks of each set that the node has yet to get."""
+    least = (_first_fitting(view, x, node_id, _essentials(view, x)) for x in rows)
+    return [_unplaced(view, node_id, one) for one in least]
+
+
+def least_demand_on(view: View, row: VolumeSet, node_id: NodeId) -> Demand | None:
+    """Return the set's essential tasks if they fit beside those of arriving sets; else None."""
+    earlier = _least_of(view, _arriving(view, node_id, row), node_id)
+    return next(
+        (x for x in _essentials(view, row) if not _lack(view, row, node_id, x, earlier)), None
+    )
+
+
+def is_stranded(view: View, row: VolumeSet) -> bool:
+    """Return whether the set's tasks have lost their room on the owner, or are making way there."""
+    if row.owner not in view.nodes or not needs_room(view, row) or _is_served(view, row):
+        return False
+    return any(_has_made_way(view, x) for x in moving_with(view, row)) or bool(
+        lack_on_owner(view, row)
+    )
+
+
+def _has_made_way(view: View, service: Service) -> bool:
+    placed = (task for task in view.tasks_of(service.id) if task.node_id is not None)
+    newest = max(placed, key=lambda task: task.created_at_ms, default=None)
+    return newest is not None and newest.ending is Reason.PREEMPTED
 
 
 def lack_after_loss(view: View, row: VolumeSet, node_id: NodeId) -> str:

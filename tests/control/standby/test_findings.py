@@ -241,3 +241,12 @@ def test_the_alert_of_a_lost_node_names_a_takeover_without_loss(lost_ms):
     (alert,) = (one for one in firing(view, world.now_ms) if one.kind is AlertKind.NODE_LOST)
     assert (not lost_ms) == alert.message.endswith("; b has taken data over from a, without loss")
     assert (not lost_ms) == bool(alert.occurrence), "receivers are told of the takeover"
+
+
+def test_a_node_with_a_standby_copy_is_not_said_to_lack_the_volume():
+    world = SetWorld.with_db()
+    db = world.view.find_service("db")
+    without_tasks = evolve(world.view, tasks=Map(), tasks_by_service=Map(), tasks_by_node=Map())
+    [slot] = why(without_tasks, db, world.now_ms).slots
+    assert slot.refusals["b"] == ("has only a standby copy of data",)
+    assert slot.refusals["c"] == ("lacks data, which it must have",)

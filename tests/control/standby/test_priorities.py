@@ -223,3 +223,13 @@ def test_the_old_room_attracts_no_task_but_keeps_off_those_that_must_run_apart(i
     rule = Affinity(service="db", is_apart=is_apart)
     world.deploy(_app(1, placement=Placement(affinities=(rule,))))
     assert "a" != world.running().get("app.1")
+
+
+@STANDBYS
+@pytest.mark.parametrize("kind", [EagerWorld, RestlessWorld])
+@pytest.mark.parametrize("of_web", [0, 10])
+def test_an_app_that_is_displaced_with_its_database_leaves_it_the_standby(standby, kind, of_web):
+    on_a = [_database("s_db", 4, stack="s", standby=standby), _web(3, priority=of_web)]
+    world = _two_nodes(on_a, [_app(4, priority=50)], kind)
+    world.deploy(_app(8, "vip", priority=50, constraints=_only_on(A)))
+    assert {"s_db.1": "b", "vip.1": "a", "app.1": "b"} == world.running()

@@ -13,9 +13,10 @@ from meshswarm.model.service import Comparison, Constraint, RestartCondition, Re
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.standby import CopyState, StandbyPolicy
 from meshswarm.model.task import Health, TaskState
-from meshswarm.store.commands import RollBackService, UpdateNode
+from meshswarm.store.commands import RegisterNode, RollBackService, UpdateNode
 from meshswarm.store.lookups.standby import just_arrived
 from meshswarm.store.lookups.volume_transfers import tasks_using
+from meshswarm.store.topics.nodes import AnnounceShutdown
 from meshswarm.store.topics.standby import KeepSnapshot, MoveSet, ReportSync, RestoreSnapshot
 from tests.control.rollouts.test_held_back import reserving
 from tests.control.standby.test_room import DRAIN, HOST_PORT
@@ -69,9 +70,24 @@ def _only_on(node):
     return (Constraint(key="node.id", comparison=Comparison.EQUAL, value=node.id),)
 
 
+def _reboot(world, node, duration_ms):
+    incarnation = world.view.nodes[node.id].incarnation
+    world.do(AnnounceShutdown(node_id=node.id, incarnation=incarnation))
+    world.wait(4_000)
+    world.kill(node)
+    world.wait(duration_ms)
+    world.revive(node)
+    same = {key: getattr(node, key) for key in ("name", "role", "address", "labels", "description")}
+    world.propose(RegisterNode(node_id=node.id, incarnation=incarnation + 1, **same))
+    for task in world.view.tasks_on(node.id):
+        if task.status.state is TaskState.RUNNING:
+            world.report(task, TaskState.FAILED)
+    world.work()
+
+
 def _disturb(world, random, priorities):
     node, database = random.choice(NODES), world.view.find_service(f"s_{random.choice(DATABASES)}")
-    match random.choice(("fill", "fill", "release", "crash", "drain", "lose")):
+    match random.choice(("fill", "fill", "release", "crash", "drain", "lose", "reboot")):
         case "fill":
             app = service_spec(
                 f"s_app{random.randrange(3)}",
@@ -92,6 +108,8 @@ def _disturb(world, random, priorities):
             world.do(drain)
             world.wait(30_000)
             world.do(evolve(drain, availability=Availability.ACTIVE))
+        case "reboot":
+            _reboot(world, node, random.choice((4_000, 60_000)))
         case "lose":
             world.kill(node)
             if random.random() < 0.5:  # the leader does not know of the loss yet
@@ -215,6 +233,15 @@ def test_a_paused_release_does_not_take_the_room_that_is_made_for_a_database(arr
     world.do(UpdateNode(node_id=owner.id, availability=Availability.DRAIN))
     world.wait(60_000)
     assert dict.fromkeys(["one.1", "two.1", "app.1"], other.name) == world.running()
+
+
+@pytest.mark.parametrize("duration_ms", [4_000, 60_000, 7_200_000])
+def test_a_waiting_replica_leaves_a_rebooted_host_to_the_database_that_had_to_go(duration_ms):
+    world = _two_nodes([_database("one", 5)], [_app(5)])
+    world.deploy(_app(5, replicas=2))
+    _reboot(world, A, duration_ms)
+    world.wait(60_000)
+    assert {"one.1": "a", "app.1": "b"} == world.running()
 
 
 def test_a_set_that_is_never_set_up_does_not_hold_back_the_release_of_one_that_was_there():
