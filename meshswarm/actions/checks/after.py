@@ -15,6 +15,8 @@ from meshswarm.actions.checks.ties import warn_of_apart
 from meshswarm.actions.events import Tell, warn, warning
 from meshswarm.control.explain.warnings import warnings_of
 from meshswarm.model.service import ServiceSpec
+from meshswarm.model.task import Reason, Task
+from meshswarm.reports.wording import node_name
 from meshswarm.store.view import View
 
 MAX_WARNINGS = 3
@@ -66,6 +68,25 @@ def warn_of_names(view: View, stack: str, known: Sequence[str] = (), *, tell: Te
     _warn_of_first(found, "services lack their external networks", tell)
     _warn_of_first(resolver_warnings(view, specs), "services set `ndots`", tell)
     warn_of_apart(view, stack, tell)
+
+
+def warn_of_displaced(before: View, foreseen: View, *, tell: Tell) -> None:
+    """Warn of the tasks that would make way, also those of other stacks. The worst come first."""
+    ended = (foreseen.tasks.get(task.id) for task in before.tasks.values() if task.is_live)
+    displaced = [task for task in ended if task and task.ending is Reason.PREEMPTED]
+    healthy = (task for task in foreseen.tasks.values() if task.is_healthy and task.is_live)
+    places = {_slot_name(foreseen, task): node_name(foreseen, task.node_id) for task in healthy}
+    found = []
+    for name in sorted(
+        {_slot_name(foreseen, x) for x in displaced}, key=lambda x: (x in places, x)
+    ):
+        fate = f"start on {places[name]}" if name in places else "then stay down"
+        found.append(f"{name} would make way for a higher priority, and {fate}")
+    _warn_of_first(found, "tasks would make way", tell)
+
+
+def _slot_name(view: View, task: Task) -> str:
+    return f"{task.service_name}.{task.slot or node_name(view, task.node_id)}"
 
 
 def traffic_warnings(view: View, stack: str) -> list[str]:

@@ -176,7 +176,7 @@ def _tasks(forecast: ServiceForecast) -> tuple[PlannedTask, ...]:
     waiting = [
         PlannedTask(slot=one.slot, node=None, message=one.message or one.reason)
         for one in forecast.down
-        if not one.was_down or not forecast.wanted_before
+        if not one.was_down or one.is_new or not forecast.wanted_before
     ]
     if forecast.held_up and not waiting:
         waiting = [PlannedTask(slot=forecast.name, node=None, message=forecast.held_up)]

@@ -155,6 +155,37 @@ def test_a_release_that_no_node_takes_says_why(project, capsys):
     assert "  shop_web waits: the new version cannot start: " in capsys.readouterr().out
 
 
+ONE_PER_NODE = """
+services:
+  %s:
+    command: serve
+    deploy: {replicas: %d, placement: {max_replicas_per_node: 1}}
+    ports: [{target: 8000, published: 8000, mode: host}]
+    x-meshswarm: {runtime: process, priority: %d}
+"""
+
+
+def test_a_further_replica_that_no_node_takes_says_why(project, capsys):
+    project.deploy(ONE_PER_NODE % ("web", 2, 0))
+    (service,) = project.plan(ONE_PER_NODE % ("web", 4, 0), capsys)["services"]
+    waits = {task["slot"]: task["node"] is None for task in service["tasks"]}
+    assert {"shop_web.3": False, "shop_web.4": True} == waits
+
+
+@pytest.mark.parametrize(
+    ("replicas", "fate"),
+    [(1, "would make way for a higher priority, and start on n"), (3, "and then stay down")],
+)
+def test_a_task_that_would_make_way_is_named(project, capsys, replicas, fate):
+    project.deploy(ONE_PER_NODE % ("web", replicas, 0))
+    pin = f"constraints: [node.hostname == {places(project.client.view)['shop_web.1'][1]}]"
+    text = (ONE_PER_NODE % ("vip", 1, 5)).replace("max_replicas_per_node: 1", pin)
+    capsys.readouterr()
+    assert project.run("plan", text, "-p", "other") == 0
+    (warning,) = (one for one in capsys.readouterr().err.splitlines() if "shop_web.1" in one)
+    assert fate in warning
+
+
 def test_another_project_of_the_same_name_is_refused_as_by_deploy(project):
     project.deploy(WEB % ("a", 1))
     assert project.run("plan", (WEB % ("a", 1)).replace("web:", "api:")) == 6
