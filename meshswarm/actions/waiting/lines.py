@@ -116,7 +116,8 @@ class Lines:
             for name, service in self._services.items()  # a service's own line is just outdated
             if name not in present and name != service and service not in names
         ]
-        self._moving |= {x.name: x.node for x in slots if x.state == "still" and x.node}
+        moving = (one for one in slots if one.state == "still" or one.is_moving)
+        self._moving |= {one.name: one.node for one in moving if one.node}
         self._services = {slot.name: slot.service for slot in slots if slot.name in present}
         self._shown = {name: line for name, line in present.items() if name not in passing}
         return said

@@ -106,6 +106,8 @@ class SlotProgress:
     """Whether the task runs, but not yet long enough to count as done."""
     is_passing: bool = False
     """Whether the state is a normal step, which only a live view shows."""
+    is_moving: bool = False
+    """Whether the task stops only to leave its node."""
     task: Task | None = None
     """The newest task of the slot."""
     since_ms: int = 0
@@ -188,6 +190,7 @@ def _still_on(view: View, goal: Goal, task: Task) -> SlotProgress:
         state="still" if task.is_live else "stopping",
         node=node_name(view, task.node_id),
         why=why_here(view, task, now_ms) if task.is_live else "",
+        is_moving=not task.is_live and task.desired is not DesiredState.REMOVE and task.slot > 0,
         needs_user=stays,
         needs="" if stays else _kept_before(view, task),
         hint=way_off(view, task) if stays else "",

@@ -6,8 +6,11 @@ from attrs import evolve
 from rich.console import Console
 
 from meshswarm.actions.waiting.lines import Lines, services_of
-from meshswarm.actions.waiting.slots import SlotProgress
+from meshswarm.actions.waiting.slots import Goal, SlotProgress, progress
 from meshswarm.cli.terminal.progress import drawn
+from meshswarm.model.node import Availability
+from meshswarm.store.commands import UpdateNode
+from tests.support.set_world import A, SetWorld
 
 
 def slots(service: str, *states: str) -> list[SlotProgress]:
@@ -145,3 +148,11 @@ def test_a_replica_that_has_moved_is_not_called_gone():
     lines.after(slots("web", "still"))
     lines.after(slots("web", "stopping"))
     assert ["web.1 has left n1"] == lines.after([])
+
+
+def test_a_database_that_a_drain_stops_at_once_is_not_called_gone():
+    world, lines = SetWorld.with_db(), Lines(most=20)
+    world.propose(UpdateNode(node_id=A.id, availability=Availability.DRAIN))
+    world.control()
+    lines.after(progress(world.view, Goal(empty=frozenset([A.id]))))
+    assert ["db.1 has left a"] == lines.after([])
