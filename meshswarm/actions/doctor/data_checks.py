@@ -35,7 +35,8 @@ def check_services(view: View, explained: Collection[str]) -> Iterator[Finding]:
     each service for which Compose writes data too."""
     for _, text in second_writers(view):
         yield error("data", text, hint="meshswarm help move-in")
-    for service in (one for one in view.sorted_services() if one.spec.name not in explained):
+    services = (one for one in view.sorted_services() if not backups.is_trial(one))
+    for service in (one for one in services if one.spec.name not in explained):
         name, rollout = service.spec.name, view.rollouts.get(service.id)
         if is_down(view, service):
             yield error("services", f"{name} is down", hint=f"meshswarm why {name}")

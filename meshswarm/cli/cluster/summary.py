@@ -24,12 +24,13 @@ from meshswarm.formats.wording import age, count, listed
 from meshswarm.ids import ServiceId
 from meshswarm.model.alert import ON_HOLD, AlertKind
 from meshswarm.model.node import Availability, NodeState
+from meshswarm.model.service import Service
 from meshswarm.model.task import TaskState
 from meshswarm.model.vitals import UPDATE, Requests
 from meshswarm.network.endpoints import network_problems
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.managers import differences, may_elect
-from meshswarm.store.lookups.backups import is_held
+from meshswarm.store.lookups.backups import is_held, is_trial
 from meshswarm.store.lookups.vitals import image_problem, new_digest
 from meshswarm.store.view import View
 
@@ -90,18 +91,23 @@ def summary(
     lines += (f"  - {text}" for text in found[:MOST_TOLD])
     lines += [f"  - and {len(found) - MOST_TOLD} more"] if len(found) > MOST_TOLD else []
     ready = sum(node.state is NodeState.READY and not node.sickness for node in nodes)
-    services = sum(not one.spec.mode.is_job for one in view.services.values())
+    services = sum(not one.spec.mode.is_job for one in _services(view))
     lines.append(f"{ready} of {count(len(view.nodes), 'node')} ready, {count(services, 'service')}")
     busy = (pair for pair in (requests or {}).items() if pair[1].per_s)
     for key, one in sorted(busy, key=lambda x: (-x[1].error_share, -x[1].per_s))[:MOST_TOLD]:
         lines += [f"{view.services[key].spec.name}: {one}"] if key in view.services else []
-    if names := [one.spec.name for one in view.sorted_services() if new_digest(view, one)]:
+    if names := [one.spec.name for one in _services(view) if new_digest(view, one)]:
         lines.append(f"there are new images for {listed(names, most=MOST_TOLD)}")
-    unchecked = (one.spec for one in view.sorted_services() if image_problem(view, one))
+    unchecked = (one.spec for one in _services(view) if image_problem(view, one))
     if names := [one.name for one in unchecked if one.labels.get(UPDATE) != "auto"]:
         unknown = f"it is unknown whether there are new images for {listed(names, most=MOST_TOLD)}"
         lines.append(f"{unknown}; see `meshswarm why {names[0]}`")
     return [*lines, "for more: meshswarm why NAME, or meshswarm doctor"] if found else lines
+
+
+def _services(view: View) -> list[Service]:
+    """Return the services by name, without the temporary copies that run on restored data."""
+    return [one for one in view.sorted_services() if not is_trial(one)]
 
 
 def _troubles(
@@ -116,7 +122,7 @@ def _troubles(
     lost = {one.subject for one in alerts if one.kind is AlertKind.NODE_LOST}
     yield from (one.what for one in check_services(view, told))
     yield from (one.statement for one in findings(view, at_ms) if one.is_trouble and not one.alert)
-    for one in (one for one in view.sorted_services() if one.spec.name not in told):
+    for one in (one for one in _services(view) if one.spec.name not in told):
         is_lasting = not one.spec.mode.is_job and not is_down(view, one)
         slots = why(view, one, at_ms).slots if is_lasting else ()
         # A node's alert explains the missing replica of a global service there.

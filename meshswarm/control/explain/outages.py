@@ -68,7 +68,7 @@ def outages(view: View) -> Iterator[Outage]:
 
 def outage_of(view: View, service: Service) -> Outage | None:
     """Return the outage of a service; None if it runs, or if the cluster is bringing it back."""
-    if service.spec.mode.is_job:
+    if service.spec.mode.is_job or backups.is_trial(service):
         return None
     slots = slots_wanted(view, service)
     tasks = [slot.live for slot in slots if slot.live and _may_wait(view, slot.live)]

@@ -25,7 +25,7 @@ from meshswarm.model.backup import (
     trial_name,
 )
 from meshswarm.model.host_data import below, is_shared_data, is_within, path_of
-from meshswarm.model.service import ServiceSpec
+from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.standby import CopyState
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.model.volume_backup import BackupSpec
@@ -323,3 +323,11 @@ def _troubles_of(backup: Backup, title: str) -> Iterator[Trouble]:
             "back, or accept its size",
             command=f"{again} --accept-sizes",
         )
+
+
+def is_trial(service: Service) -> bool:
+    """Return whether the service is a temporary copy that runs on restored data.
+
+    Its failure is not an outage. The restore, drill or opening that has started it reports that.
+    """
+    return TRIAL in service.spec.labels

@@ -25,6 +25,7 @@ from meshswarm.model.node import Node
 from meshswarm.model.service import Service
 from meshswarm.model.task import TaskState
 from meshswarm.reports.event_history import Event, node_past, service_past, task_past
+from meshswarm.store.lookups.backups import is_trial
 from meshswarm.store.view import View
 
 K = TypeVar("K")
@@ -47,7 +48,7 @@ class Survey:
     at_ms: int = 0
     states: Mapping[ServiceId, ServiceState] = Factory(dict)
     listed: Sequence[ServiceState] = ()
-    """The services without the runs of jobs: the worst first, then by name."""
+    """The services without trials and the runs of jobs: the worst first, then by name."""
     last_runs: Mapping[JobId, ServiceState] = Factory(dict)
     counts: Mapping[Condition, int] = Factory(Counter)
     tiles: Mapping[NodeId, Sequence[Tile]] = Factory(dict)
@@ -119,6 +120,8 @@ def surveyed(view: View, now_ms: int, before: Survey | None = None) -> Survey:
             tiles.setdefault(node_id, []).extend(some)
     listed, last_runs = [], {}
     for service_id, state in states.items():
+        if is_trial(state.service):
+            continue
         run = view.runs.get(service_id)
         job = view.jobs.get(run.job_id) if run and run.job_id else None
         if run is None or job is None:

@@ -83,7 +83,7 @@ def troubles(view: View, now_ms: int) -> Iterator[Alert]:
         run = last_result(view, job)
         if run is not None and run.phase is RunPhase.FAILED:
             yield _failed_run(job.spec.name, run)
-    for service in view.services.values():
+    for service in (one for one in view.services.values() if not backups.is_trial(one)):
         name, run = service.spec.name, view.runs.get(service.id)
         if run is None:
             yield from _of_rollout(view, name, view.rollouts.get(service.id), now_ms)
