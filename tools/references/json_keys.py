@@ -122,7 +122,7 @@ SECTIONS = (
             "since_ms": "When the state changed, in milliseconds",
             "since": "When the state changed",
             "current": "Whether the task is wanted now, or still runs; not in `service inspect`",
-            "before": "Tasks of this slot that ended earlier, and how the last one ended",
+            "before": "Earlier tasks of this slot that ended unasked or made way, and the last one",
         },
     ),
     Section(

@@ -135,16 +135,20 @@ def _head(slot: Slot, *, is_scheduled: bool) -> Task | None:
 
 
 def _before(ended: Sequence[Task]) -> Row | None:
-    """Return a summary of the earlier tasks that ended without being asked to."""
+    """Return a summary of the earlier tasks that ended without being asked to.
+
+    A task that made way for one of greater priority counts among them.
+    """
     unasked = [task for task in ended if not _was_asked(task)]
     if not unasked:
         return None
     last = unasked[-1]
+    reason = last.ending if last.ending is Reason.PREEMPTED else last.status.reason
     return {
         "ended": len(unasked),
         "task": last.id,
         "state": last.status.state.label,
-        "reason": last.status.reason.value,
+        "reason": reason.value,
         "exit_code": last.status.exit_code,
         "at_ms": last.status.since_ms,
         "at": instant(last.status.since_ms),
@@ -152,6 +156,8 @@ def _before(ended: Sequence[Task]) -> Row | None:
 
 
 def _was_asked(task: Task) -> bool:
+    if task.ending is Reason.PREEMPTED:
+        return False
     status = task.status
     return status.state is TaskState.SHUTDOWN and status.reason in (Reason.NONE, Reason.STOPPED)
 
@@ -197,14 +203,17 @@ _UNDER_WAY = frozenset(state.label for state in TaskState if not state.is_termin
 
 
 def _ended(row: Row, now_ms: int) -> str:
-    """Return `5 ended, last: exit code 1 (4m ago)`, or ""."""
+    """Return `5 ended unasked, last: exit code 1 (4m ago)`, or ""."""
     match row["before"]:
         case {"ended": ended, "exit_code": code, "reason": reason, "state": state, "at_ms": at_ms}:
             if state == TaskState.LOST.label:  # also after the node has returned
                 reason = Reason.NODE_DOWN.value
+            elif reason == Reason.PREEMPTED.value:
+                reason = "made way"
             is_exit = code is not None and reason in ("", Reason.EXITED.value, "completed")
             how = f"exit code {code}" if is_exit else str(reason or state).replace("_", " ")
-            return f"{_count(row, ended)} ended, last: {how} ({age(as_int(at_ms), now_ms)} ago)"
+            ago = age(as_int(at_ms), now_ms)
+            return f"{_count(row, ended)} ended unasked, last: {how} ({ago} ago)"
         case _:
             return ""
 
