@@ -99,11 +99,7 @@ def virtual_addresses(view: View, service: Service) -> dict[str, str]:
 
 def traffic_sentences(view: View, service: Service) -> Iterator[str]:
     """Yield where the service is reached, which tasks get that traffic, and why others do not."""
-    ways, reports = list(_ways(view, service)), endpoint_reports(view, service.id)
-    present = {one.name for one in reports if one.standing is not Standing.LOST}
-    reports = [
-        one for one in reports if one.standing is not Standing.LOST or one.name not in present
-    ]
+    ways, reports = list(_ways(view, service)), _current_reports(view, service.id)
     if not reports and (not ways or service.spec.mode.is_job):
         return
     if ways:
@@ -117,6 +113,19 @@ def traffic_sentences(view: View, service: Service) -> Iterator[str]:
         what = "traffic" if gets_traffic else "no traffic"
         named = first_few(list(dict.fromkeys(names)), MAX_NAMED)  # a slot can have two tasks
         yield f"{what} goes to {named}" + (f": {message}" if message else "")
+
+
+def _current_reports(view: View, service_id: ServiceId) -> list[EndpointReport]:
+    """Return the reports without those on lost tasks whose place another task has taken."""
+    reports = endpoint_reports(view, service_id)
+    present = {one.name for one in reports if one.standing is not Standing.LOST}
+    by_age = sorted(view.tasks_of(service_id), key=lambda task: (task.created_at_ms, task.is_live))
+    newest = set({task.slot or task.node_id: task.id for task in by_age}.values())
+    return [
+        one
+        for one in reports
+        if one.standing is not Standing.LOST or (one.task_id in newest and one.name not in present)
+    ]
 
 
 def _ways(view: View, service: Service) -> Iterator[str]:

@@ -112,3 +112,14 @@ def test_a_service_with_only_internal_networks_publishes_no_port() -> None:
     routes = routes_of(state)
     assert [(), ()] == [routes.services[db.id].ports, *(t.ports for t in routes.tasks.values())]
     assert [] == list(traffic_sentences(state, db))
+
+
+def test_a_lost_task_is_named_only_until_it_has_a_successor() -> None:
+    lost = task(WEB, 1, N1, TaskState.LOST, id="lost")
+    successor = task(WEB, 1, id="next", created_at_ms=lost.created_at_ms + 1)
+    named = "no traffic goes to web.1 on n1: the task was lost with its node"
+    assert named in traffic_sentences(view([N1], [WEB], [lost]), WEB)
+    assert list(traffic_sentences(view([N1], [WEB], [lost, successor]), WEB)) == [
+        "web is reached on every node at 8080/tcp",
+        "no task gets traffic, so new connections fail",
+    ]
