@@ -234,23 +234,32 @@ def _history(slot: SlotReport, moment_ms: int, written: "LastLines") -> Iterator
 
     Consecutive tasks that ended in the same way share a line, which counts them.
     """
-    alike = groupby(slot.exits, key=lambda end: (end.state, end.exit_code, end.message, say_notice))
-    for number, (_, group) in enumerate(alike):
+    for _, group in groupby(slot.exits, key=lambda end: (end.state, end.exit_code, end.message)):
         ends = list(group)
-        times = len(ends) if number else max(len(ends), slot.failures)
-        yield f"  {_ended(ends[0], times, moment_ms)}"
+        yield f"  {_ended(ends[0], _how_often(slot, ends), moment_ms)}"
         yield from (f"    | {line}" for line in written.get(ends[0].task_id, ()))
+
+
+def _how_often(slot: SlotReport, ends: list[Exit]) -> str:
+    """Return the words that count these tasks, which ended alike; "" for a single task.
+
+    Of the tasks before the reported ones it is only known that they failed, and not how.
+    """
+    if len(ends) < len(slot.exits) or len(ends) >= slot.failures:
+        return f" {len(ends)} times, last" if len(ends) > 1 else ""
+    if ends[0].state is TaskState.FAILED:
+        return f" {slot.failures} times, last"
+    return f" at least {len(ends)} times, last" if len(ends) > 1 else ""
 
 
 def _name(report: WhyReport, slot: SlotReport) -> str:
     return f"{report.service}.{slot.slot or slot.node}"
 
 
-def _ended(end: Exit, times: int, moment_ms: int) -> str:
+def _ended(end: Exit, often: str, moment_ms: int) -> str:
     said = end.message or end.reason.value
     is_mentioned = end.exit_code is None or f"exit code {end.exit_code}" in said
     code = "" if is_mentioned else f" with exit code {end.exit_code}"
     where = "" if end.node is None else f" on {end.node}"
     when = f"{age(end.at_ms, moment_ms)} ago"
-    often = f" {times} times, last" if times > 1 else ""
     return f"before: {end.state.label}{often}{where} {when}{code}: {said}"
