@@ -39,8 +39,9 @@ from meshswarm.formats.wording import span
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RestartCondition, Service, TaskSpec
+from meshswarm.model.standby import CopyState
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
-from meshswarm.store.lookups.standby import set_among, set_of
+from meshswarm.store.lookups.standby import set_among, set_of, sets_by_volume
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.lookups.vitals import about_failures, about_image
 from meshswarm.store.lookups.volumes import running_spec, second_writers
@@ -374,23 +375,35 @@ def _refusals(view: View, service: Service, slot: Slot) -> dict[str, tuple[str, 
     if home is not None and home.transfer:
         return {}
     if home is not None and home.is_firm:
-        names = ", ".join(name for name, _ in home.places)
-        lacks = (
-            f"lacks {names}, which it must have"
-            if names
-            else f"is not the node of its group: it {home.company}",
-        )
+        names = [name for name, _ in home.places]
+        apart = (f"is not the node of its group: it {home.company}",)
         as_home = partial(opened, home, now_ms=view.clock_ms, view=view, name=name)
         return {
             node.name: _against(view, service, slot, spec, as_home(node), None)
             if node.id in home.nodes
-            else lacks
+            else _without_data(view, node, names) or apart
             for node in view.sorted_nodes()
         }
     skew = skew_of(state, spec, name)
     return {
         node.name: _against(view, service, slot, spec, node, skew) for node in view.sorted_nodes()
     }
+
+
+def _without_data(view: View, node: Node, names: list[str]) -> tuple[str, ...]:
+    """Return which of these volumes and paths the node keeps as a standby, and which it lacks."""
+    copied = [name for name in names if _has_copy(view, node, name)]
+    lacking = [name for name in names if name not in copied]
+    reasons = [f"has only a standby copy of {', '.join(copied)}"] if copied else []
+    reasons += [f"lacks {', '.join(lacking)}, which it must have"] if lacking else []
+    return tuple(reasons)
+
+
+def _has_copy(view: View, node: Node, volume: str) -> bool:
+    """Return whether the node has a complete standby copy of the volume, however old."""
+    row = sets_by_volume(view).get(volume)
+    standby = row.standby(node.id) if row else None
+    return standby is not None and standby.state in (CopyState.WHOLE, CopyState.BEHIND)
 
 
 def _keeps_its_node(view: View, task: Task) -> bool:
