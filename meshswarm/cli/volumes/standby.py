@@ -11,14 +11,14 @@ from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.project.choice import volume_meant
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import confirm, say
-from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Timeout, options_of
+from meshswarm.cli.terminal.options import WAIT_S, Detach, Format, Output, Timeout, options_of
 from meshswarm.cli.terminal.output import Column, Listing, Row, show
 from meshswarm.cli.terminal.progress import act
 from meshswarm.cli.terminal.rows import effects, instant
 from meshswarm.cli.volume_transfers.commands import Volume
 from meshswarm.client import Client
 from meshswarm.features.backup.decide.copies import snapshot_name
-from meshswarm.model.standby import KeptSnapshot
+from meshswarm.model.standby import KeptSnapshot, VolumeSet
 from meshswarm.store.handlers.standby.volume_sets import find_kept
 from meshswarm.store.lookups.standby import sorted_sets
 from meshswarm.store.topics.standby import KeepSnapshot
@@ -85,15 +85,17 @@ def create(
 
     Example: `meshswarm volume snapshot create shop_data -m "before the import"`
     """
+    options = options_of(ctx, output)
 
     async def work(client: Client) -> str:
         view = await client.read(*TABLES)
         row = takeovers.set_with(view, volume_name(view, volume))
         name = await snapshots.keep(client, view, row, KeepSnapshot(id=row.id, label=message))
+        if options.format in (Format.TABLE, Format.WIDE):
+            return snapshot_name(row, name)
         say(f"`meshswarm backup ls` lists it as {snapshot_name(row, name)}")
         return name
 
-    options = options_of(ctx, output)
     show(options, effects([(ask(options, work), "created")]))
 
 
@@ -163,6 +165,7 @@ def restore(
     options = options_of(ctx, output)
     volume = volume_meant(options, volume)
     row = takeovers.set_with(ask(options, lambda client: client.read(*TABLES)), volume)
+    snapshot = _stored_name(row, snapshot)
     confirm(snapshots.loss_in_words(row, find_kept(row, snapshot)), "Restore?", yes=yes)
     action = partial(snapshots.restore, row=row, name=snapshot, wait_s=None if detach else timeout)
     act(options, action, "meshswarm volume ls")
@@ -176,5 +179,11 @@ def remove(ctx: typer.Context, volume: Volume, snapshot: Snapshot, output: Outpu
     """
     options = options_of(ctx, output)
     volume = volume_meant(options, volume)
-    outcome = ask(options, lambda client: snapshots.drop(client, volume, snapshot))
-    show(options, effects(outcome.effects))
+    row = takeovers.set_with(ask(options, lambda client: client.read(*TABLES)), volume)
+    outcome = ask(options, partial(snapshots.drop, volume=volume, name=_stored_name(row, snapshot)))
+    show(options, effects([(snapshot, effect) for _, effect in outcome.effects]))
+
+
+def _stored_name(row: VolumeSet, name: str) -> str:
+    """Return the stored name of a snapshot, which may be given as `backup ls` shows it."""
+    return next((one.name for one in row.kept if snapshot_name(row, one.name) == name), name)

@@ -117,6 +117,15 @@ def test_snapshots_are_created_restored_and_removed(guarded):
     assert 5 == guarded.run("volume snapshot create t_other")
 
 
+def test_people_get_one_name_for_a_snapshot_and_can_restore_and_remove_by_it(guarded):
+    assert 0 == guarded.run("volume snapshot create t_data")
+    (name,) = (word for word in (guarded.out + guarded.err).split() if "-" in word)
+    assert name.startswith("snapshot-")
+    assert 0 == guarded.run(f"volume snapshot restore t_data {name} -y")
+    assert 0 == guarded.run(f"volume snapshot rm t_data {name}")
+    assert () == guarded.set.kept
+
+
 def test_a_restore_that_is_given_up_is_an_error(guarded):
     name = guarded.rows("volume snapshot create t_data")[0]["name"]
 
