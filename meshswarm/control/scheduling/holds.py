@@ -33,9 +33,12 @@ class Holds:
     @contextmanager
     def outranking(self, priority: int) -> Iterator[bool]:
         """Suspend the holds whose `up_to` is below this priority; yield whether there are any."""
-        keys = (key for key, up_to in self._held_up_to.items() if up_to < priority)
-        freed = [(node_id, task_id, self._held[node_id][task_id]) for node_id, task_id in keys]
-        self.release([task_id for _, task_id, _ in freed])
+        freed = [
+            (node_id, task_id, self._held[node_id][task_id], up_to)
+            for (node_id, task_id), up_to in self._held_up_to.items()
+            if up_to < priority
+        ]
+        self.release([task_id for _, task_id, *_ in freed])
         try:
             yield bool(freed)
         finally:
@@ -51,4 +54,5 @@ class Holds:
         for node_id, held in self._held.items():
             for task_id in held.keys() & set(task_ids):
                 del held[task_id]
+                self._held_up_to.pop((node_id, task_id), None)
                 self.loads.pop(node_id, None)

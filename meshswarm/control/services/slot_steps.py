@@ -168,6 +168,8 @@ def draft(
     leaving = [task.id for task in before if task.ending is not Reason.PREEMPTED]
     leaving += [replaces.id] if replaces else []
     if spec.anchor_service is not None:
+        if any(task.ending is Reason.PREEMPTED for task in before):
+            return None  # the node's free room is meant for the task for which this one makes way
         beside = place_beside(state, service, slot, spec, leaving)
         if beside.node is None or beside.against:
             if beside.node is not None:

@@ -1,7 +1,9 @@
 """Keep other tasks off the room that a volume set needs before, in and just after a takeover."""
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from functools import partial
 
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.loads import more_of, shunned_by
@@ -13,13 +15,19 @@ from meshswarm.control.standby.room import (
     is_stranded,
     lack_of_room,
     least_demand_on,
+    moving_with,
+    turn_of,
 )
 from meshswarm.control.standby.standbys import can_own, is_open
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.ids import NodeId, TaskId
+from meshswarm.model.node import Node
 from meshswarm.model.standby import Takeover, VolumeSet
 from meshswarm.store.lookups.standby import sorted_sets
 from meshswarm.store.view import Table, View
+
+WAY_OUT_MS = 300_000
+"""How long room is kept for a set without room, from its loss or from the other node's return."""
 
 
 def keep_next_room(
@@ -59,24 +67,50 @@ def keep_ways_out(state: PassState) -> None:
 
     Otherwise waiting tasks, or those that make way together with the set's, would take it first.
     """
-    view = state.view
-    waiting = {view.services[one].spec.name for one in state.disturbed if one in view.services}
-    for row in sorted_sets(view):
-        waits = any(x in waiting or view.service_ids.get(x) in view.unplaced for x in row.services)
-        if waits and row.takeover is None and is_stranded(view, row):
-            demands = ((x, least_demand_on(view, row, x)) for x in _next_owners(view, row))
-            if found := next(((x, demand) for x, demand in demands if demand), None):
-                state.release(_keys(row, found[1]))
-                _hold(state, row, *found, up_to=found[1].priority)
+    view, chosen = state.view, defaultdict[NodeId, list[Demand]](list)
+    waiting = {*state.disturbed, *view.unplaced}
+    rows = (
+        x
+        for x in sorted_sets(view)
+        if not waiting.isdisjoint(map(view.service_ids.get, x.services))
+    )
+    for row in sorted((x for x in rows if is_stranded(view, x)), key=partial(turn_of, view)):
+        for node, until_ms in _ways_out(view, row, state.now_ms):
+            if demand := least_demand_on(view, row, node.id, chosen[node.id]):
+                chosen[node.id].append(demand)
+                state.release(_keys(row, demand))
+                _hold(state, row, node.id, demand, up_to=demand.priority)
+                state.wake(until_ms)
+                state.revisit.add((Table.VOLUME_SETS, row.id))
+                break
 
 
-def _next_owners(view: View, row: VolumeSet) -> list[NodeId]:
-    """Return the nodes to which a set without running tasks can move, its standbys first."""
-    is_able, blocked = can_own(view, row), {one.node_id for one in row.standbys if one.obstacle}
-    nodes = [x.id for x in view.sorted_nodes() if x.id != row.owner and is_open(x) and is_able(x)]
+def _ways_out(view: View, row: VolumeSet, now_ms: int) -> Iterator[tuple[Node, int]]:
+    """Yield the nodes to which a stranded set may soon move, each with the end of that hope."""
+    tasks = (task for one in moving_with(view, row) for task in view.tasks_of(one.id))
+    waiting = [task.created_at_ms for task in tasks if task.is_live and task.node_id is None]
+    since_ms = min(waiting, default=now_ms)
+    if (
+        row.takeover
+        or not row.is_ready
+        or row.obstacle
+        or (row.failure and row.failed_ms >= since_ms)
+    ):
+        return
+    is_able = can_own(view, row)
+    for node in sorted(view.sorted_nodes(), key=lambda one: row.standby(one.id) is None):
+        until_ms = max(since_ms, node.since_ms) + WAY_OUT_MS
+        if now_ms < until_ms and is_open(node) and is_able(node) and _gets_copy(row, node):
+            yield node, until_ms
+
+
+def _gets_copy(row: VolumeSet, node: Node) -> bool:
+    """Return whether the node has, or can get, the set's data while none of its tasks runs."""
     if row.policy.streams:
-        return [one for one in nodes if one == row.stream.sync]
-    return sorted((x for x in nodes if x not in blocked), key=lambda x: row.standby(x) is None)
+        return node.id == row.stream.sync
+    if (standby := row.standby(node.id)) is not None:
+        return not standby.obstacle
+    return node.id != row.owner and not node.description.low_volume_pool
 
 
 @contextmanager

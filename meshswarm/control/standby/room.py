@@ -28,7 +28,7 @@ from meshswarm.model.placement import Placement
 from meshswarm.model.resources import Resources
 from meshswarm.model.service import RestartCondition, Service, TaskSpec
 from meshswarm.model.stack import StackSpec
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import CopyState, VolumeSet
 from meshswarm.model.task import Reason, Task
 from meshswarm.store.lookups.standby import just_arrived, members_of, needs_room, sorted_sets
 from meshswarm.store.lookups.stopped import is_stopped
@@ -79,12 +79,21 @@ def _least_of(view: View, rows: Iterable[VolumeSet], node_id: NodeId) -> list[De
     return [_unplaced(view, node_id, one) for one in least]
 
 
-def least_demand_on(view: View, row: VolumeSet, node_id: NodeId) -> Demand | None:
-    """Return the set's essential tasks if they fit beside those of arriving sets; else None."""
-    earlier = _least_of(view, _arriving(view, node_id, row), node_id)
-    return next(
-        (x for x in _essentials(view, row) if not _lack(view, row, node_id, x, earlier)), None
-    )
+def least_demand_on(
+    view: View, row: VolumeSet, node_id: NodeId, earlier: Iterable[Demand]
+) -> Demand | None:
+    """Return the essential tasks of a stranded set, if it could move to the node; else None.
+
+    Arriving sets and the `earlier` demands come first. Other tasks count as making way only if the
+    node has a whole copy, since they do not stop before the move.
+    """
+    if lack_on_owner(view, row) and lack_of_room(view, row, node_id):
+        return None
+    first = [*_least_of(view, _arriving(view, node_id, row), node_id), *earlier]
+    is_whole = any(x.node_id == node_id and x.state is CopyState.WHOLE for x in row.standbys)
+    spared = frozenset(() if is_whole else view.service_ids)
+    demands = (evolve(one, spared=spared) for one in _essentials(view, row))
+    return next((one for one in demands if not _lack(view, row, node_id, one, first)), None)
 
 
 def is_stranded(view: View, row: VolumeSet) -> bool:
