@@ -30,6 +30,7 @@ from meshswarm.agent.serving.pipe_server import PipeServer
 from meshswarm.agent.serving.stats import serve_stats
 from meshswarm.agent.session import Session
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
+from meshswarm.agent.statuses import is_fenced_unheard
 from meshswarm.agent.supervisor import Supervisor
 from meshswarm.agent.surroundings import Surroundings
 from meshswarm.agent.symptoms import SymptomReporter
@@ -43,7 +44,6 @@ from meshswarm.mesh.peers import Peer
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.roster import Roster
 from meshswarm.model.service import RuntimeKind, TaskSpec
-from meshswarm.model.task import Reason
 from meshswarm.network import trial
 from meshswarm.store.assignments import AssignmentChange
 
@@ -212,9 +212,13 @@ class Agent:
 
     def fenced_services(self) -> list[str]:
         """Return the services whose leases have run out here, if no manager has learned that."""
-        fenced = (one for one in self.records.values() if one.status.reason is Reason.FENCED)
-        tasks = (one.assignment.task for one in fenced if one.assignment and not one.runs)
-        return sorted({task.service_name for task in tasks if task.is_live})
+        contact_ms = self.host.wall_ms() - self.supervisor.alone_ms()
+        fence, names = self.supervisor.renewals, set[str]()
+        for record in self.records.values():
+            is_cut = fence is not None and fence.is_cut(record)
+            if record.assignment and is_fenced_unheard(record, contact_ms, is_cut=is_cut):
+                names.add(record.assignment.task.service_name)
+        return sorted(names)
 
     async def run(self) -> None:
         """Work until cancelled. All containers and processes then keep running.

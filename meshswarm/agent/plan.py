@@ -249,6 +249,8 @@ def _fence(record: TaskRecord, now_ms: int, *, is_cut: bool) -> Step:
         return Report(status=statuses.fenced(record, held, now_ms))
     if held.state is HeldState.EXITED:
         return Report(status=statuses.ended(record, held, now_ms))
+    if (status := statuses.being_fenced(record)) is not None:  # first, since a stop may take long
+        return Report(status=status)
     return Stop(kill=False, fenced=True)
 
 
@@ -300,6 +302,9 @@ def _wind_down(record: TaskRecord, records: Records, now_ms: int) -> Step:
         case HeldState.CREATED:
             return Remove()
         case HeldState.RUNNING:
+            is_fenced = record.stopping is not None and record.stopping.fenced
+            if is_fenced and (status := statuses.being_fenced(record)) is not None:
+                return Report(status=status)
             # Somebody may have started an ended task by hand.
             return _stop(
                 record, held, now_ms, at_once=over and _is_succeeded(record, held, records)

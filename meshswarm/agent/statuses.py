@@ -125,6 +125,37 @@ def fenced(record: TaskRecord, held: Held | None, now_ms: int) -> TaskStatus:
     return terminal(record, TaskState.SHUTDOWN, Reason.FENCED, message, held, now_ms)
 
 
+def being_fenced(record: TaskRecord) -> TaskStatus | None:
+    """Return the status of a running task whose lease has run out, so that it gets no traffic.
+
+    Return None if that is reported already, or if the task is not reported as running.
+    """
+    status, assignment = record.status, record.assignment
+    if assignment is None or status.state is not TaskState.RUNNING:
+        return None
+    if status.health is Health.NOT_READY and status.reason is not Reason.NOT_READY:
+        return None  # a stop that fails reports its own reason
+    after_s = assignment.spec.stop_after_s
+    message = f"its node is stopping it: no manager knew of its node for {after_s or 0:g} s"
+    if assignment.volume_set:
+        message = "its node is stopping it, since another node might take its volumes over"
+    return evolve(status, health=Health.NOT_READY, reason=Reason.FENCED, message=message)
+
+
+def is_fenced_unheard(record: TaskRecord, contact_ms: int, *, is_cut: bool) -> bool:
+    """Return whether the task is being fenced, or has ended as fenced since `contact_ms`.
+
+    That is when a manager last knew of this node, by the wall clock. The assignment does not show
+    whether the managers know of the end, because they do not send a status back.
+    """
+    status = record.status
+    if record.assignment is None or not record.assignment.task.is_live:
+        return False
+    if status.state.is_terminal:
+        return status.reason is Reason.FENCED and status.since_ms >= contact_ms
+    return is_cut or (record.stopping is not None and record.stopping.fenced)
+
+
 def vanished(record: TaskRecord, now_ms: int) -> TaskStatus:
     """Return the status of a task whose container or process disappeared while it ran."""
     message = "its container or process was removed from outside the cluster"

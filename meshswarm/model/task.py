@@ -122,7 +122,7 @@ class Reason(Enum):
     NOT_READY = "not_ready"
     """The task runs, but its readiness probe says that it is not ready for work."""
     FENCED = "fenced"
-    """The agent stopped the task, since it had no manager for `stop_after`."""
+    """The agent stops or has stopped the task, since it had no manager for `stop_after`."""
     VANISHED = "vanished"
     """The task's container or process was removed from outside, or its host was restarted."""
     STOPPED = "stopped"

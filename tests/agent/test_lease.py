@@ -4,12 +4,12 @@ from pathlib import Path
 
 from attrs import evolve
 
-from meshswarm.agent import plan
+from meshswarm.agent import plan, statuses
 from meshswarm.agent.lease import MAX_SENT, Lease
 from meshswarm.agent.saved.last_contact import ContactFile, boot_ms
 from meshswarm.agent.task_record import Failure, Remove, Report, Silence, Start, Step, Stop, Wait
 from meshswarm.ids import TaskId
-from meshswarm.model.task import DesiredState, Reason, TaskState
+from meshswarm.model.task import DesiredState, Health, Reason, TaskState
 from tests.agent.assignments import assignment, full, spec, upsert
 from tests.agent.probes.probing import running
 from tests.agent.toy import Toy
@@ -77,6 +77,43 @@ def _next(toy: Toy, alone_ms: int) -> Step:
     return plan.next_step(toy.records[T1], toy.records, toy.now_ms, alone_ms)
 
 
+def _report(toy: Toy, alone_ms: int) -> None:
+    step = _next(toy, alone_ms)
+    assert isinstance(step, Report)
+    toy.records[T1] = plan.after(toy.records[T1], step, None, toy.now_ms)
+
+
+def test_a_task_is_reported_as_not_ready_before_its_stop_which_may_hang() -> None:
+    toy = _running()
+    _report(toy, 30_000)
+    status = toy.status()
+    assert (TaskState.RUNNING, Health.NOT_READY) == (status.state, status.health)
+    assert Reason.FENCED is status.reason
+    assert "its node is stopping it: no manager knew of its node for 30 s" == status.message
+
+
+def test_a_stop_that_began_before_the_task_was_assigned_again_is_reported() -> None:
+    toy = _running()
+    toy.records[T1] = plan.after(toy.records[T1], Stop(kill=False, fenced=True), None, toy.now_ms)
+    _report(toy, 0)
+    assert Health.NOT_READY is toy.status().health
+    assert Wait(until_ms=toy.now_ms + 5_000) == _next(toy, 0)
+
+
+def test_a_service_counts_as_fenced_from_the_cut_until_the_node_is_heard_after_its_end() -> None:
+    def is_named(alone_ms: int, *, is_cut: bool = False) -> bool:
+        return statuses.is_fenced_unheard(toy.records[T1], toy.now_ms - alone_ms, is_cut=is_cut)
+
+    toy = _running()
+    assert (False, True) == (is_named(29_000), is_named(30_000, is_cut=True))
+    toy.records[T1] = plan.after(toy.records[T1], Stop(kill=False, fenced=True), None, toy.now_ms)
+    assert is_named(30_000), "it is in its grace period"
+    toy.now_ms += 5_000
+    toy.settle()
+    toy.now_ms += 120_000
+    assert (True, False) == (is_named(155_000), is_named(20_000, is_cut=True))
+
+
 def test_what_runs_before_a_start_ends_as_well() -> None:
     toy = Toy()
     toy.tell(full(assignment(runs=FENCED, desired=DesiredState.READY)))
@@ -95,6 +132,7 @@ def test_what_runs_before_a_start_ends_as_well() -> None:
 def test_a_task_is_stopped_once_no_manager_has_known_of_its_node_for_so_long() -> None:
     toy = _running()
     assert Wait(until_ms=toy.now_ms + 1) == _next(toy, 29_999)
+    _report(toy, 30_000)
     assert Stop(kill=False, fenced=True) == _next(toy, 30_000)
     toy.records[T1] = plan.after(toy.records[T1], Stop(kill=False, fenced=True), None, toy.now_ms)
     # It ends as anything does, by SIGKILL if it must, whether a manager is back by then or not.
@@ -136,11 +174,13 @@ def test_one_of_which_nobody_knows_whether_it_runs_is_not_given_up() -> None:
     toy.records[T1] = plan.after(toy.records[T1], step, None, toy.now_ms)
     toy.now_ms += 10 * plan.PATIENCE_MS
     assert Wait(until_ms=toy.now_ms + 30_000) == _next(toy, 0)
+    _report(toy, 30_000)
     assert Stop(kill=False, fenced=True) == _next(toy, 30_000)
 
 
 def test_what_cannot_be_stopped_is_tried_again() -> None:
     toy = _running()
+    _report(toy, 30_000)
     failed = Failure(reason=Reason.RUNTIME_UNAVAILABLE, message="no answer")
     stop = Stop(kill=False, fenced=True)
     toy.records[T1] = plan.after(toy.records[T1], stop, failed, toy.now_ms)

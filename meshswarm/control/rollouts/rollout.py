@@ -180,6 +180,8 @@ def _is_late(state: PassState, service: Service, rollout: Rollout, slot: Slot) -
     live = slot.live
     if live is None or live.revision != service.revision or live.is_healthy:
         return False
+    if live.status.reason is Reason.FENCED:  # its node was cut off, and it will be replaced
+        return False
     policy = policy_of(state.view, service)
     deadline_ms = _healthy_by_ms(state, rollout, slot, live, policy)
     if deadline_ms > state.now_ms:

@@ -155,6 +155,7 @@ async def test_a_task_that_was_cut_off_ends_as_fenced_whatever_happens_later() -
     notes.cut.add(T1)
     assert [T1] == await notes.after(record)
     assert (True, [T1]) == (notes.renewals.is_cut(record), notes.nudged)
+    record = plan.after(record, plan.next_step(record, {}, 0, CUT_MS), None, 0)
     assert Stop(kill=False, fenced=True) == plan.next_step(record, {}, 0, CUT_MS)
     for desired in (DesiredState.RUNNING, DesiredState.SHUTDOWN):
         ended = evolve(exited(record), assignment=assignment(desired=desired))

@@ -230,6 +230,17 @@ def test_a_task_that_never_gets_healthy_is_given_up_at_its_deadline() -> None:
     assert shop.now_ms - new.created_at_ms == 130_000, "its predecessor had 10 s to stop"
 
 
+def test_a_task_that_is_being_fenced_has_not_missed_its_deadline() -> None:
+    shop = Shop(2, healthy_deadline_s=120.0, failure_action=BACK)
+    shop.begins()
+    shop.deploy("b")
+    shop.until(lambda: any(t.revision == 2 and t.is_healthy for t in shop.view.tasks.values()))
+    [new] = shop.of_revision(2)
+    shop.report(new, TaskState.RUNNING, health=Health.NOT_READY, reason=Reason.FENCED)
+    shop.until(lambda: shop.rollout.phase.goes_back)
+    assert shop.rollout.reason is RolloutReason.NO_PROGRESS
+
+
 def test_a_rollout_that_does_not_get_on_ends_at_its_deadline() -> None:
     for action, phase in (
         (FailureAction.PAUSE, RolloutPhase.PAUSED),
