@@ -99,7 +99,7 @@ class Agent:
         self.space = DiskSpace(settings, identity.name, data_dir)
         fence = host.fence
         if runtimes is None:
-            fence = fence or HostFence(data_dir, _engine_of(settings))
+            fence = fence or HostFence(data_dir, _engine_of(settings), root.permits)
             runtimes = make_runtimes(settings, identity, data_dir, root, keys)
         self.runtimes = {runtime.kind: runtime for runtime in runtimes}
         self.endpoint = endpoint

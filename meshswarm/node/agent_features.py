@@ -204,7 +204,8 @@ def _add_standby(
 
     async def leave_deputy() -> None:
         if datagrams.has_peers:
-            await asyncio.to_thread(deputy.appoint, agent.data_dir, keeper.charge(), keys)
+            charge, permits = keeper.charge(), agent.files_root.permits
+            await asyncio.to_thread(deputy.appoint, agent.data_dir, charge, keys, permits)
 
     agent.before_absence.append(leave_deputy)
     databases = PostgresDatabases(agent, servers, keeper.rows)

@@ -98,7 +98,8 @@ class Fenced:
     """A host's fence with some containers."""
 
     def __init__(self, folder: Path) -> None:
-        self.fence, self.directory = HostFence(folder, ""), Directory(folder, "watchdog")
+        self.fence, self.directory = HostFence(folder, "", folder), Directory(folder, "watchdog")
+        self.permit = folder / T1
         self.boxes: list[Box] = []
 
     def create(self, *options: str, shell: str = ECHO) -> Box:
@@ -160,6 +161,22 @@ def test_the_watchdog_signals_and_kills_a_task_and_then_ends(host: Fenced, box: 
     assert ("asked", "137") == (docker("logs", box.id), box.said("State.ExitCode"))
     assert HostFence(host.directory.path.parent, "").has_cut(T1), "the next agent learns it too"
     eventually(lambda: host.directory.running_release() is None)
+
+
+@pytest.mark.parametrize("state", ["running", "exited", "created"])
+def test_a_start_by_hand_is_refused_after_the_deadline(host: Fenced, state: str) -> None:
+    host.permit.symlink_to(os.devnull)
+    box = host.create("--device", f"{host.permit}:{os.devnull}")
+    if state != "created":
+        docker("start", box.id)
+    host.hold(task := evolve(box.leased(3_000, grace_s=0), is_starting=state != "running"))
+    if state == "exited":
+        docker("kill", box.id)
+    time.sleep(max(0, task.until_ms + 500 - boot_ms()) / 1_000)
+    eventually(has_ended(box))
+    start = ["docker", "start", box.id]
+    refusal = subprocess.run(start, capture_output=True, text=True, check=False).stderr
+    assert ("adding custom device" in refusal, box.runs()) == (True, False)
 
 
 def test_a_task_without_grace_stands_still_before_the_slow_resets(host, tmp_path, monkeypatch):

@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from docker.errors import APIError
 
 from meshswarm.agent.fence.kernel import KERNEL_SLACK_MS
 from meshswarm.errors import Unavailable
@@ -206,6 +207,8 @@ def test_a_task_is_cut_off_and_ended_although_its_agent_is_frozen_or_dead(
             assert last_s - began_s <= 5 + KERNEL_SLACK_MS / 1_000
             assert not answers(hosts)
             eventually(lambda: not hosts.running("t_web"))
+            with hosts.engines["b"].api() as api, pytest.raises(APIError, match="may-start"):
+                api.start(task.status.runtime_id)
         finally:
             hosts.signal_node("b", signal.SIGCONT)
             if number == signal.SIGKILL:

@@ -43,9 +43,11 @@ START_S = 30.0
 
 
 class HostFence:
-    """The agent's handle of the watchdog. `engine` is the address of the node's engine."""
+    """The agent's handle of the watchdog. `engine` is the address of the node's engine, and
+    `permits` is the folder with the start permits of its containers."""
 
-    def __init__(self, data_dir: Path, engine: str) -> None:
+    def __init__(self, data_dir: Path, engine: str, permits: Path | None = None) -> None:
+        self._permits = permits and permits.absolute()
         self._directory, self._tasks_root = Directory(data_dir, "watchdog"), root_of(data_dir)
         self._markers = self._directory.path / "cut"
         self._is_remote = engine.startswith(("tcp:", "ssh:", "http"))
@@ -116,6 +118,7 @@ class HostFence:
             can_be_cut=task.can_be_cut and not process,
             must_be_cut=task.must_be_cut,
             addresses=task.addresses,
+            permit=str(self._permits / task.task_id) if self._permits and not process else "",
         )
 
     async def _ask(self, request: bytes, *, is_needed: bool) -> dict[str, Any]:

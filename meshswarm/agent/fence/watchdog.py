@@ -17,7 +17,7 @@ from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Any
 
-from attrs import Factory, define, fields_dict, frozen
+from attrs import Factory, define, evolve, fields_dict, frozen
 
 from meshswarm.agent.fence import processes
 from meshswarm.agent.fence.kernel import KernelFence
@@ -36,6 +36,9 @@ AGENT_FIRST_MS = 1_000
 
 LATE_START_MS = 600_000
 """How long after its deadline a container is expected to be started by an engine that hangs."""
+
+START_UNDER_WAY_MS = 10_000
+"""How long after a permit was withdrawn a start by hand is expected that has found it in time."""
 
 IDLE_MS = 5_000
 """How long the watchdog stays without a task."""
@@ -56,6 +59,8 @@ class Order:
     can_be_cut: bool = False
     must_be_cut: bool = False
     addresses: Sequence[str] = ()
+    permit: str = ""
+    """The link without which the engine refuses to start the container (`start_permits`)."""
 
 
 @define(kw_only=True)
@@ -80,6 +85,31 @@ class Watched:
     """Whether it began after its deadline. The first kill may hit only the runtime's helpers."""
     may_start_again: bool = False
     """Whether the agent has announced a start since the last process that was seen has ended."""
+    has_ended: bool = False
+    """Whether the container is watched only because somebody might start it by hand."""
+    withdrawn_ms: int | None = None
+    """When the watchdog last withdrew the container's permit."""
+
+    def may_be_started(self, now_ms: int) -> bool:
+        """Return whether the container has its permit, or a start may have found it just now."""
+        is_recent = (
+            self.withdrawn_ms is not None and now_ms < self.withdrawn_ms + START_UNDER_WAY_MS
+        )
+        return is_recent or os.path.lexists(self.order.permit)
+
+    def successor(self, now_ms: int) -> "Watched | None":
+        """Return what to watch now that the task has no process; None if it cannot get one."""
+        again = Watched(
+            order=self.order,
+            marker=self.marker,
+            until_ms=self.until_ms,
+            withdrawn_ms=self.withdrawn_ms,
+        )
+        if self.may_start_again:
+            return again
+        if not self.may_be_started(now_ms):
+            return None
+        return evolve(again, order=evolve(self.order, is_starting=False), has_ended=True)
 
     def take(self, order: Order) -> None:
         """Note a later order. A task that must be cut is renewed only while that is possible."""
@@ -110,6 +140,12 @@ class Watched:
     def look(self, marks: list[Mark], now_ms: int) -> bool:
         """Fence the task's processes, or end them. Return whether to go on watching it."""
         order, was_seen = self.order, self.first is not None
+        if now_ms >= self.until_ms:  # at each look, since a paused agent may give the permit late
+            self._withdraw_permit(now_ms)
+        if self.has_ended and not marks:
+            self.look_at_ms = now_ms + (RETRY_MS if now_ms < self.until_ms else ENDING_MS)
+            return self.may_be_started(now_ms)
+        is_expected, self.has_ended = order.is_starting or self.has_ended, False
         self.misses = self.misses + 1 if was_seen and not marks else 0
         if self.misses:  # one look can miss a process that forks and ends, as at each start
             self.look_at_ms = now_ms + STARTING_MS
@@ -127,9 +163,20 @@ class Watched:
         if not self.is_cut and (marks or order.is_starting or order.must_be_cut):
             self._cut()
         if marks:
-            self.is_late = self.is_late or (order.is_starting and not was_seen)
+            self.is_late = self.is_late or (is_expected and not was_seen)
             self._end(marks, now_ms)
         return bool(marks) or (order.is_starting and now_ms < self.until_ms + LATE_START_MS)
+
+    def _withdraw_permit(self, now_ms: int) -> None:
+        try:
+            os.unlink(self.order.permit)
+        except FileNotFoundError:
+            return
+        except OSError as error:
+            log.warning("task=%s can be started by hand: %s", self.marker.name, error)
+            self.order = evolve(self.order, permit="")
+        else:
+            self.withdrawn_ms = now_ms
 
     def _enter(self, marks: list[Mark], now_ms: int) -> None:
         try:
@@ -226,13 +273,13 @@ class Watchdog:
             marks = found.get(task.order.container) or [one for one in marks if one.is_alive]
             if not task.look(marks, boot_ms()):
                 self.tasks.pop(key).close()
-                if task.may_start_again:
-                    again = Watched(order=task.order, marker=task.marker, until_ms=task.until_ms)
+                if (again := task.successor(boot_ms())) is not None:
                     self.tasks[key] = again
         times = [now_ms + RETRY_MS]
         for task in self.tasks.values():
             task.renew()
-            times += [task.look_at_ms] if task.is_cut else [task.look_at_ms, task.until_ms]
+            is_past = task.is_cut or task.until_ms <= now_ms
+            times += [task.look_at_ms] if is_past else [task.look_at_ms, task.until_ms]
         return max(1, min(times) - boot_ms())
 
     def answer(self, request: dict[str, Any]) -> dict[str, Any]:
@@ -244,8 +291,10 @@ class Watchdog:
         for key, values in request["tasks"].items():
             order = Order(**{name: values[name] for name in values.keys() & _FIELDS})
             known = self.tasks.get(key)
-            if known is not None and known.order.container != order.container and not known.is_cut:
-                self.tasks.pop(key).close()  # a container of `pre_start` has ended
+            # The container differs once one of `pre_start` has ended.
+            is_gone = known and (known.has_ended or known.order.container != order.container)
+            if known is not None and is_gone and not known.is_cut:
+                self.tasks.pop(key).close()
             if key in self.tasks:
                 self.tasks[key].take(order)
                 continue

@@ -81,7 +81,7 @@ def dismiss(data_dir: Path) -> None:
     Directory(data_dir, "deputy").kill()
 
 
-def appoint(data_dir: Path, charge: Charge, keys: KeyPair) -> None:
+def appoint(data_dir: Path, charge: Charge, keys: KeyPair, permits: Path) -> None:
     """Start a deputy, which begins its work when this process ends. Blocks."""
     directory = Directory(data_dir, "deputy")
     try:
@@ -89,25 +89,26 @@ def appoint(data_dir: Path, charge: Charge, keys: KeyPair) -> None:
         with os.fdopen(memfd_create("charge", 0), "w+b", 0) as file:
             file.write(codec.encode((charge, keys), tuple[Charge, KeyPair]))
             arguments = (str(data_dir.absolute()), str(file.fileno()), str(os.getpid()))
-            command = [sys.executable, "-P", "-m", __name__, *arguments]
+            command = [sys.executable, "-P", "-m", __name__, *arguments, str(permits.absolute())]
             start_apart(command, [file.fileno()], directory, _SCOPED)
     except (OSError, subprocess.SubprocessError) as error:
         log.warning("tasks with a standby stop unless this node returns soon: %s", error)
 
 
-async def _serve(data_dir: Path, charge: Charge, keys: KeyPair) -> None:
-    folder = data_dir / "standby"
+async def _serve(data_dir: Path, charge: Charge, keys: KeyPair, permits: Path | None) -> None:
+    folder, fence = data_dir / "standby", HostFence(data_dir, "", permits)
     datagrams = OverlayDatagrams(keys, folder / "peers", lambda is_needed: None)
     async with asyncio.TaskGroup() as group:
         receiving = group.create_task(datagrams.run(), name="datagrams")
-        await stand_in(charge, datagrams, HostFence(data_dir, ""), procfs.boot_ms, folder)
+        await stand_in(charge, datagrams, fence, procfs.boot_ms, folder)
         receiving.cancel()
 
 
 def main() -> None:
     """Start a deputy in a session of its own, print its process id, and end.
 
-    The arguments are the agent's data directory, the descriptor of the charge, and the node's pid.
+    The arguments are the agent's data directory, the descriptor of the charge, the node's pid, and
+    the folder of the start permits. The node of an earlier release does not pass that folder.
     """
     node = procfs.mark_of(int(sys.argv[3]))
     with open(int(sys.argv[2]), "rb") as file:
@@ -116,7 +117,8 @@ def main() -> None:
     detach()
     while node is not None and node.is_alive:
         procfs.await_end([node], ROUND_S)
-    asyncio.run(_serve(Path(sys.argv[1]), charge, keys))
+    permits = Path(sys.argv[4]) if sys.argv[4:] else None
+    asyncio.run(_serve(Path(sys.argv[1]), charge, keys, permits))
 
 
 if __name__ == "__main__":

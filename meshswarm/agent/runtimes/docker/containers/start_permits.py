@@ -4,7 +4,7 @@ Every container gets one more device: a symbolic link of its own, the *permit*, 
 /dev/null. The engine looks for it only when it starts the container. Nothing changes in the
 container, which has a /dev/null anyway. When the board says that the container has ended, the link
 is removed. Then `docker start` and `docker restart` fail, and no second task runs on the data of
-the slot.
+the slot. The watchdog (`fence.watchdog`) removes the link at the end of a task's lease.
 
 If the engine cannot see this host's files (because it is remote or confined), there is no such
 device. `finds_revived` then finds containers that were started by hand, and `plan` ends them.
