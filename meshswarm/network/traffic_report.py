@@ -12,7 +12,7 @@ from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.addresses import MAX_ADDRESSED_SERVICES
 from meshswarm.model.network import EndpointMode
 from meshswarm.model.service import Service
-from meshswarm.model.task import Health, Task
+from meshswarm.model.task import Health, Reason, Task
 from meshswarm.network.endpoints import Endpoint, Standing, carries_traffic, chosen, endpoint_of
 from meshswarm.store.lookups.ports import open_ports
 from meshswarm.store.view import View
@@ -69,7 +69,8 @@ def _report(view: View, endpoint: Endpoint, *, gets_traffic: bool) -> EndpointRe
     where = endpoint.node_id if node is None else node.name
     reason = _REASONS[endpoint.standing]
     if endpoint.standing is Standing.UNHEALTHY and task.status.health is Health.NOT_READY:
-        reason = "the readiness probe fails"
+        is_fenced = task.status.reason is Reason.FENCED
+        reason = "its node is stopping it" if is_fenced else "the readiness probe fails"
     if endpoint.standing is Standing.SILENT and _works(view, endpoint.node_id):
         reason = "the engine does not answer"
     if endpoint.is_shutting_down and endpoint.standing in (Standing.SERVING, Standing.SILENT):

@@ -87,6 +87,13 @@ def test_the_sentences_say_who_gets_traffic_and_why_others_do_not() -> None:
     assert nobody in traffic_sentences(view([N1], [WEB], tasks[:1]), WEB)
 
 
+def test_a_task_that_is_being_fenced_is_not_said_to_fail_its_probe() -> None:
+    row = task(WEB, 1, N1, health=Health.NOT_READY)
+    row = evolve(row, status=evolve(row.status, reason=Reason.FENCED))
+    said = "no traffic goes to web.1 on n1: its node is stopping it"
+    assert said in traffic_sentences(view([N1], [WEB], [row]), WEB)
+
+
 def test_an_endpoint_has_the_names_by_which_its_container_knows_itself() -> None:
     rabbit = service("rabbit", options={"hostname": "mq-{{.Task.Slot}}.{{.Node.Hostname}}"})
     row = evolve(task(rabbit, 2, N1), addresses={"net": "10.208.22.1"})
