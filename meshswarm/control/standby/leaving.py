@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.rollouts.turns import began_ms
-from meshswarm.control.services.crash_loops import failures
+from meshswarm.control.services.crash_loops import failures, last_failure
 from meshswarm.control.services.dependencies import runs_to_its_end
 from meshswarm.control.services.restart import is_failure, stays_down
 from meshswarm.control.services.slot_steps import slots_wanted
@@ -93,9 +93,10 @@ def working_since_ms(view: View, row: VolumeSet, now_ms: int) -> int | None:
 
 
 def is_failing(view: View, row: VolumeSet) -> bool:
-    """Return whether the set cannot be set up, or one of its tasks has failed."""
+    """Return whether the set cannot be set up, or one of its tasks has failed on the owner."""
     is_blocked = bool(row.obstacle) and not row.is_ready
-    return is_blocked or any(failures(slot) for _, slot in _slots(view, row))
+    failed = (last_failure(slot) for _, slot in _slots(view, row) if failures(slot))
+    return is_blocked or any(task is not None and task.node_id == row.owner for task in failed)
 
 
 def users_of(view: View, row: VolumeSet) -> list[str]:

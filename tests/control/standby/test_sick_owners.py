@@ -230,6 +230,19 @@ def test_the_loss_is_corrected_on_the_return_and_outlasts_a_move():
     assert ["taken over", "moved"] == events[:2]
 
 
+def test_the_way_back_is_not_offered_for_a_crash_before_the_takeover():
+    world = SetWorld.with_db()
+    crash(world, 1)
+    world.kill(A)
+    world.wait(30_000)
+    world.offer(B)
+    come_back(world)
+    assert {"db.1": "b"} == world.running()
+    assert "--back" not in str(summary(world))
+    crash(world, 1)
+    assert "--back" in str(summary(world))
+
+
 def test_the_way_back_is_offered_if_the_service_cannot_start():
     world = after_a_power_cut()
     come_back(world)
