@@ -213,7 +213,8 @@ def clients(site, server):
     """Yield a function that returns the lines of clients that use this server in three ways."""
     outside = site.home / "outside.log"
     shutil.copy(sick_clients.__file__, server.path("/clients.py"))
-    output = "-p StandardOutput=truncate:/clients.log"
+    # With `exec`, the log has been emptied when the command returns.
+    output = "-p Type=exec -p StandardOutput=truncate:/clients.log"
     server.run(f"systemd-run -q --unit clients {output} python3 /clients.py {server.address}")
 
     def lines():
