@@ -7,6 +7,7 @@ connection that is shut down through its copy ends as if the peer had closed it.
 closed its own descriptor, the kernel can still say through the copy how the connection ended.
 """
 
+import os
 import socket
 import struct
 from collections.abc import Container
@@ -132,11 +133,17 @@ class Connections:
     def _copy_of(self, descriptor: int) -> socket.socket | None:
         """Return a copy of the descriptor; None if ZeroMQ has closed it.
 
-        Then it may stand for another file.
+        Then it may stand for another file, which must not stay open: the reader of a pipe would
+        wait for ever. `socket.fromfd` does not close its copy of a file that is no socket.
         """
         try:
-            copy = socket.fromfd(descriptor, socket.AF_INET, socket.SOCK_STREAM)
+            number = os.dup(descriptor)
         except OSError:
+            return None
+        try:
+            copy = socket.socket(fileno=number)
+        except OSError:
+            os.close(number)
             return None
         with suppress(OSError):
             name = copy.getsockname()

@@ -340,7 +340,7 @@ class Listener:
                 self._site.faults.note(
                     DropCause.BAD_FRAME,
                     refused.owner or "listener",
-                    "a frame that is too large; the connection was closed",
+                    "a connection was closed unread, as after a frame that is too large",
                 )
         elif happening is Happening.SUCCEEDED:
             self.handshakes += 1

@@ -1,5 +1,7 @@
 """The connections behind the listener's socket: why one has ended, and that none is kept."""
 
+import os
+import socket
 from contextlib import ExitStack
 
 import pytest
@@ -57,3 +59,18 @@ async def test_a_connection_that_was_replaced_is_forgotten_at_its_end() -> None:
             older.close()
             await eventually(lambda: 1 == len(known_to(server)))
         assert 0 == server.dropped()["bad_frame"]
+
+
+@pytest.mark.parametrize(
+    "make_ends", [os.pipe, lambda: map(socket.socket.detach, socket.socketpair())]
+)
+def test_a_file_that_has_got_the_descriptor_of_an_ended_connection_is_not_kept_open(make_ends):
+    """`subprocess` waits for the end of such a pipe without a limit."""
+    reader, writer = make_ends()
+    known = connections.Connections()
+    with open(reader, "rb", buffering=0) as far_end:
+        os.set_blocking(reader, False)
+        known.accepted(writer, now=0.0)
+        os.close(writer)
+        assert b"" == far_end.read()
+    assert {} == known.known
