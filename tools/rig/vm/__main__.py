@@ -49,8 +49,12 @@ def _run_all(*, keeps: bool) -> None:
     for steps in (names[cuts:], names[:cuts]):
         machines.remove()
         command = [sys.executable, "-m", "tools.rig.vm", *steps, *["--keep"] * keeps]
-        if subprocess.run(command, check=False).returncode:
-            raise CannotRun("a step has failed")
+        try:
+            if subprocess.run(command, check=False).returncode:
+                raise CannotRun("a step has failed")
+        finally:
+            if not keeps:  # Ctrl-C kills the command before it has removed them
+                machines.remove()
 
 
 def _parser() -> argparse.ArgumentParser:
