@@ -20,7 +20,7 @@ from meshswarm.model.job import Run, RunPhase, RunReason
 from meshswarm.model.node import Availability, NodeRole, NodeState
 from meshswarm.model.rollout import Rollout, RolloutPhase, RolloutReason
 from meshswarm.model.service import Mode, RestartCondition, RestartPolicy
-from meshswarm.model.task import TaskState
+from meshswarm.model.task import Reason, TaskState
 from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.store.handlers import alerts as handlers
 from meshswarm.store.lookups.alerts import queue_of
@@ -139,6 +139,17 @@ def test_the_end_of_a_task_that_has_run_well_revives_no_old_crash_loop(end, last
     follows = task(WEB, id="next", attempt=3, created_at_ms=NOW_MS + lasted_ms)
     for tasks in ([*failed, last], [*failed, last, follows]):
         assert fires == bool(keys(view([UP], [WEB], tasks), lasted_ms))
+
+
+@pytest.mark.parametrize(("ran_ms", "told"), [(5_000, 1), (130_000, 0)])
+def test_a_task_that_is_stopped_by_hand_is_no_part_of_an_old_crash_loop(ran_ms, told):
+    *failed, last = crashed(WEB, then=TaskState.RUNNING)
+    end = {"state": TaskState.FAILED, "reason": Reason.STOPPED, "since_ms": NOW_MS + ran_ms}
+    last = evolve(last, status=evolve(last.status, started_at_ms=NOW_MS, **end))
+    follows = task(WEB, id="next", attempt=3, created_at_ms=NOW_MS + ran_ms)
+    alerts = firing(view([UP], [WEB], [*failed, last, follows]), NOW_MS + ran_ms)
+    said = "service web keeps crashing: an earlier task failed (exit 1)"
+    assert [said] * told == [one.message for one in alerts]
 
 
 def test_a_deploy_ends_a_crash_loop_only_once_its_tasks_last():

@@ -114,7 +114,7 @@ def _crashes(service: Service, slot: Slot, now_ms: int) -> bool:
     if failed is None or count < LOOP_FAILURES or ran_ms(failed) >= reset_ms:
         return count > 0 and _is_given_up(service, slot)
     # Otherwise a task that crashes every few minutes would start and end an alert each time.
-    longest_ms = max(ran_ms(task) for task in slot.dead[-LOOP_FAILURES:])
+    longest_ms = max(map(ran_ms, slot.dead[: slot.dead.index(failed) + 1][-LOOP_FAILURES:]))
     calm_ms = max(CALM_MS, min(2 * longest_ms, reset_ms))
     # The count of failures outlives the loss of a task that has run well since.
     later = slot.tasks[slot.tasks.index(failed) + 1 :]
@@ -144,7 +144,8 @@ def _of_tasks(view: View, service: Service, tasks: Sequence[Task], now_ms: int) 
         name, count = service.spec.name, len(slots)
         does = "is not restarted any more" if _is_given_up(service, slots[0]) else "keeps crashing"
         where = f" in {count} slots" if count > 1 else ""
-        message = f"service {name} {does}{where}: the last task {end_of(failed)}"
+        which = "the last task" if failed is slots[0].dead[-1] else "an earlier task"
+        message = f"service {name} {does}{where}: {which} {end_of(failed)}"
         yield _alert(AlertKind.CRASH_LOOP, name, message, failed.status.since_ms)
     else:  # a deploy resets the count of failures, and the new tasks have yet to last
         stored = _stored(view, AlertKind.CRASH_LOOP, service.spec.name)
