@@ -290,7 +290,7 @@ async def plan_return(client: Client, volume: str) -> PlannedTakeover:
                 raise Conflict(message, hint="start that host, and try again")
         raise Conflict(
             f"{row.title} has no takeover to undo: the lost node must be back, and the service "
-            "must not have worked since the takeover",
+            "must not have worked for two minutes on end since the takeover",
             hint="meshswarm backup ls",
         )
     kept, _ = await asides(client, view)

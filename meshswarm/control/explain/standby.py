@@ -37,6 +37,7 @@ from meshswarm.model.service import Service
 from meshswarm.model.standby import (
     DATA_GONE,
     LEASE_S,
+    WAY_BACK,
     CopyState,
     Standby,
     Switch,
@@ -126,6 +127,7 @@ def findings_of(view: View, service: Service, now_ms: int) -> list[SetFinding]:
 
 def _of_set(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
     volume, owner = min(row.volumes), name_of(view, row.owner)
+    yield from _of_return(view, row, now_ms)
     if losses := recent_losses(row, now_ms):
         yield _of_loss(view, row, losses[-1], now_ms)
     if back := way_back(view, row):
@@ -156,6 +158,17 @@ def _of_loss(view: View, row: VolumeSet, last: Switch, now_ms: int) -> SetFindin
     is_new = now_ms < last.at_ms + LOSS_ALERT_MS
     alert, command = AlertKind.WRITES_LOST if is_new else None, "meshswarm backup ls"
     return SetFinding(min(row.volumes), text, command, alert, last.at_ms, is_new, is_loss=True)
+
+
+def _of_return(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
+    """Yield what the last way back has given up. It is no alert, since there may be no writes."""
+    last = next((one for one in reversed(row.history) if one.cause == WAY_BACK), None)
+    if last is not None and now_ms < last.at_ms + LOSS_TOLD_MS:
+        text, is_new = switched(view, row, last), now_ms < last.at_ms + LOSS_ALERT_MS
+        if can_start_sets(view, last.source):
+            text += f"; {name_of(view, last.source)} keeps them aside unless you remove them"
+        command = "meshswarm backup ls"
+        yield SetFinding(min(row.volumes), text, command, None, last.at_ms, is_new, is_loss=True)
 
 
 def _of_sick_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:

@@ -46,17 +46,25 @@ def switched(view: View, row: VolumeSet, switch: Switch) -> str:
     source = switch.source_name or name_of(view, switch.source)
     names = (one.source_name for one in row.history if one.source == switch.target)
     target = next(filter(None, names), name_of(view, switch.target))
+    if switch.cause == WAY_BACK:
+        earlier = (one for one in row.history if one.epoch < switch.epoch)
+        undone = [x for x in earlier if x.kind is TakeoverKind.LOST and x.source == switch.target]
+        cost = _giving_up(undone[-1] if undone else None)
+        return f"{row.title} has returned to the data that {target} had kept aside, {cost}"
     if switch.kind is TakeoverKind.RESTORE:
-        data = (
-            f"the data that {target} had kept aside" if switch.cause == WAY_BACK else "a snapshot"
-        )
-        return f"{row.title} has returned to {data}"
+        return f"{row.title} has returned to a snapshot"
     loss = f"with a loss of {writes_in_words(lost_ms_of(switch), switch.copied_ms)}"
     if switch.lost_ms == 0:
         is_measured = switch.is_measured and not row.policy.streams
         loss = "with all writes that had reached its disk" if is_measured else "without loss"
     cause = f" ({switch.cause})" if switch.cause else ""
     return f"{target} has taken {row.title} over from {source}{cause}, {loss}"
+
+
+def _giving_up(undone: Switch | None) -> str:
+    """Return the cost of undoing this takeover, which is None if the history no longer has it."""
+    when = f" at {_time(undone.at_ms)}" if undone else ""
+    return f"giving up any writes since the takeover{when}"
 
 
 def lost_ms_of(switch: Switch) -> int | None:
@@ -101,15 +109,20 @@ def way_back(view: View, row: VolumeSet) -> Prospect | None:
     if (lost := way_back_of(view, row)) is None or not is_failing(view, row):
         return None
     text = (
-        f"{name_of(view, lost.source)} is back with its own data, to which {row.title} can return"
+        f"{name_of(view, lost.source)} is back with its own data, to which {row.title} can return, "
+        f"{_giving_up(lost)}"
     )
     return Prospect(text, f"meshswarm volume takeover {min(row.volumes)} --back")
 
 
 def return_in_words(view: View, row: VolumeSet, lost: Switch) -> str:
-    """Return what the way back gives up."""
-    return (
+    """Return what the way back gives up, and whether the services work without it."""
+    said = (
         f"{row.title} returns to the data that {name_of(view, lost.source)} had before "
         f"{_time(lost.at_ms)}; any later writes are given up, and {name_of(view, row.owner)} "
         "keeps them aside"
     )
+    if working_since_ms(view, row, view.clock_ms) is None:
+        return said
+    names = users_of(view, row)
+    return f"{said}; {listed(names, most=3)} {'work' if len(names) > 1 else 'works'} now"

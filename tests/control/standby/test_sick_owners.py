@@ -5,6 +5,7 @@ from attrs import evolve
 
 from meshswarm.actions.doctor.data_checks import check_services
 from meshswarm.control.explain.standby import findings, set_changes
+from meshswarm.control.explain.standby_losses import return_in_words
 from meshswarm.control.explain.why import why
 from meshswarm.features.standby.decide import needs_takeover
 from meshswarm.model.ailment import AilmentKind
@@ -255,6 +256,27 @@ def test_the_way_back_is_offered_if_the_service_cannot_start():
     world.wait(10_000)
     assert ({"db.1": "a"}, "aside-1") == (world.running(), world.row.base)
     assert "loss" not in str(summary(world))
+
+
+def test_the_way_back_names_the_writes_that_it_gives_up_before_and_after():
+    world = after_a_power_cut()
+    come_back(world)
+    lost = world.row.last_switch
+    since = "any writes since the takeover at 2023-11-14 22:13:40 UTC"
+    assert return_in_words(world.view, world.row, lost).endswith("; db works now")
+    crash(world, 2)
+    assert f"can return, giving up {since}" in str(summary(world))
+
+    world.do(ReturnSet(id=world.row.id, epoch=1))
+    world.wait(10_000)
+
+    said = f"data has returned to the data that a had kept aside, giving up {since}; b keeps them"
+    assert summary(world)[0].startswith(said)
+    told = [
+        [(one.is_trouble, one.alert) for one in findings(world.view, at_ms) if one.is_loss]
+        for at_ms in (world.now_ms, world.now_ms + 3_600_000, world.now_ms + 86_400_000)
+    ]
+    assert [[(True, None)], [(False, None)], []] == told
 
 
 def test_there_is_no_way_back_once_the_service_has_worked():
