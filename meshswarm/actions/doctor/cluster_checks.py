@@ -107,7 +107,7 @@ def check_standbys(facts: ClusterFacts) -> Iterator[Finding]:
         is_stopped = one.alert in (AlertKind.TAKEOVER_WAITS, AlertKind.VOLUME_BLOCKED)
         finding = (error if is_stopped else warning)("standby", one.statement, hint=one.command)
         yield evolve(finding, is_first=one.is_loss)
-    troubled = {one.volume for one in found if one.alert is not AlertKind.WRITES_LOST}
+    troubled = {one.volume for one in found if not one.is_loss}
     for row in (row for row in sorted_sets(view) if row.names):
         copies = "; ".join(copies_in_lines(view, row, facts.copies))
         what = f"{row.title} is on {name_of(view, row.owner)}; standby: {copies}"

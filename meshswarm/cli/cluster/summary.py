@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 
 import typer
 
@@ -17,7 +17,7 @@ from meshswarm.cli.terminal.output import is_terminal
 from meshswarm.client import Client
 from meshswarm.control.explain.rollout import why_rollout_waits
 from meshswarm.control.explain.standby import findings
-from meshswarm.control.explain.why import is_down, why
+from meshswarm.control.explain.why import WhyReport, is_down, why
 from meshswarm.errors import Unavailable
 from meshswarm.features.alerts.decide.firing import firing
 from meshswarm.formats.wording import age, count, listed
@@ -110,6 +110,16 @@ def _services(view: View) -> list[Service]:
     return [one for one in view.sorted_services() if not is_trial(one)]
 
 
+def _of_replicas(report: WhyReport, lost: Container[str]) -> Iterator[str]:
+    """Yield what ails the replicas of a service. The alerts of the `lost` nodes explain the missing
+    replicas of a global service there."""
+    slots = report.slots
+    if slots and report.healthy == report.desired:
+        yield f"{report.service} has just started again after a failure"
+    elif any(x.state is not TaskState.COMPLETE and (x.slot or x.node not in lost) for x in slots):
+        yield f"not all replicas of {report.service} are well"
+
+
 def _troubles(
     view: View, answers: Sequence[Answer], at_ms: int, requests: Mapping[ServiceId, Requests]
 ) -> Iterator[str]:
@@ -123,11 +133,8 @@ def _troubles(
     yield from (one.what for one in check_services(view, told))
     yield from (one.statement for one in findings(view, at_ms) if one.is_trouble and not one.alert)
     for one in (one for one in _services(view) if one.spec.name not in told):
-        is_lasting = not one.spec.mode.is_job and not is_down(view, one)
-        slots = why(view, one, at_ms).slots if is_lasting else ()
-        # A node's alert explains the missing replica of a global service there.
-        if any(x.state is not TaskState.COMPLETE and (x.slot or x.node not in lost) for x in slots):
-            yield f"not all replicas of {one.spec.name} are well"
+        if not one.spec.mode.is_job and not is_down(view, one):
+            yield from _of_replicas(why(view, one, at_ms), lost)
         if waits := why_rollout_waits(view, one, at_ms):
             yield f"{one.spec.name}: {waits}"
         if one.id in requests and requests[one.id].trouble:

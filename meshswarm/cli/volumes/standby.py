@@ -58,7 +58,7 @@ def takeover(
     options = options_of(ctx, output)
     planning = takeovers.plan_return if back else takeovers.plan_takeover
     plan = ask(options, partial(planning, volume=volume_meant(options, volume)))
-    confirm(plan.loss, "Take over?", yes=yes)
+    confirm(plan.loss, "Go back?" if back else "Take over?", yes=yes)
     action = partial(takeovers.take_over, plan=plan, wait_s=None if detach else timeout)
     act(options, action, "meshswarm volume ls")
 

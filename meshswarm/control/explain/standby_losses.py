@@ -125,4 +125,4 @@ def return_in_words(view: View, row: VolumeSet, lost: Switch) -> str:
     if working_since_ms(view, row, view.clock_ms) is None:
         return said
     names = users_of(view, row)
-    return f"{said}; {listed(names, most=3)} {'work' if len(names) > 1 else 'works'} now"
+    return f"although {listed(names, most=3)} {'work' if len(names) > 1 else 'works'} now, {said}"

@@ -26,7 +26,7 @@ from meshswarm.control.scheduling.loads import load_of
 from meshswarm.control.scheduling.low_disks import tell_low_disks
 from meshswarm.control.scheduling.max_skew import Skew, skew_of
 from meshswarm.control.scheduling.nowhere import spec_to_place, why_nowhere
-from meshswarm.control.services.crash_loops import failures, is_stable
+from meshswarm.control.services.crash_loops import failures, is_stable, last_failure
 from meshswarm.control.services.dependencies import unmet
 from meshswarm.control.services.restart import restart_of, stays_down
 from meshswarm.control.services.slot_steps import slots_wanted
@@ -144,6 +144,8 @@ def has_just_restarted(view: View, service: Service, slot: Slot, now_ms: int) ->
     """Return whether the slot's task runs again after failures, and may soon fail once more."""
     task = slot.live
     if task is None or not task.attempt or not failures(slot):
+        return False
+    if slot.dead[-1] is not last_failure(slot):  # the count outlives a task that is stopped or lost
         return False
     return not is_stable(view, service, slot, task, now_ms)
 

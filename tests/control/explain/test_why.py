@@ -1,7 +1,9 @@
 """Why a service is not whole, from a view alone."""
 
+import pytest
 from attrs import evolve
 
+from meshswarm.cli.cluster.summary import summary
 from meshswarm.control.explain.why import why
 from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.network import Port
@@ -222,6 +224,20 @@ def test_a_task_that_has_just_begun_again_after_failures_runs_and_is_still_repor
     [slot] = report.slots
     assert (slot.message, slot.failures) == ("it has run for 2 s after 5 failures in a row", 5)
     assert why(view([N1], [WEB], [failed, again, whole]), WEB, NOW_MS + 60_000).slots == ()
+    told = summary(view([N1], [WEB], [failed, evolve(again, attempt=1), whole]), [], NOW_MS)
+    assert "  - web has just started again after a failure" == told[1]
+
+
+@pytest.mark.parametrize(
+    ("state", "reason"), [(TaskState.FAILED, Reason.STOPPED), (TaskState.LOST, Reason.NODE_DOWN)]
+)
+def test_a_task_that_follows_a_stopped_or_lost_one_has_no_failures_told(state, reason) -> None:
+    failed = task(WEB, 1, N1, TaskState.FAILED, id="dead", created_at_ms=NOW_MS - 200_000, ran_ms=1)
+    ended = task(WEB, 1, N1, state, id="ended", attempt=5, created_at_ms=NOW_MS - 190_000)
+    ended = evolve(ended, status=evolve(ended.status, reason=reason))
+    again = task(WEB, 1, N1, attempt=5, created_at_ms=NOW_MS - 2_000)
+    report = why(view([N1], [WEB], [failed, ended, again, task(WEB, 2, N1)]), WEB, NOW_MS)
+    assert (("2 of 2 tasks of web run and are healthy",), ()) == (report.summary, report.slots)
 
 
 def test_what_has_completed_needs_nothing() -> None:

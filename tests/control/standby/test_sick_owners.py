@@ -263,7 +263,7 @@ def test_the_way_back_names_the_writes_that_it_gives_up_before_and_after():
     come_back(world)
     lost = world.row.last_switch
     since = "any writes since the takeover at 2023-11-14 22:13:40 UTC"
-    assert return_in_words(world.view, world.row, lost).endswith("; db works now")
+    assert return_in_words(world.view, world.row, lost).startswith("although db works now, data")
     crash(world, 2)
     assert f"can return, giving up {since}" in str(summary(world))
 
