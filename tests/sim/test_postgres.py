@@ -17,10 +17,13 @@ BITES = {
     streams.waits_only_for_the_heir: (1, LACKS),
     streams.forgets_at_a_restart: (2, LACKS),
     streams.takes_any_copy: (8, "takes over without confirmed commits"),
-    streams.discards_while_counted: (111, LACKS),
+    streams.discards_while_counted: (183, LACKS),
     streams.inherits_another_history: (2, LACKS),
 }
 """For each mistake: a seed that has shown it, which is tried first, and the violation."""
+
+FURTHER = range(1, 1_001)
+"""A change of the cluster changes what a seed shows. One seed in 90 shows the rarest mistake."""
 
 
 @pytest.mark.slow
@@ -28,5 +31,5 @@ BITES = {
 def test_a_mistake_is_found(monkeypatch, mistake):
     mistake(monkeypatch)
     first, words = BITES[mistake]
-    found = (run(seed, safety_ms=40_000, cast=CAST).violation for seed in (first, *range(1, 101)))
+    found = (run(seed, safety_ms=40_000, cast=CAST).violation for seed in (first, *FURTHER))
     assert words in next(filter(None, found), "nothing found")
