@@ -17,6 +17,7 @@ from meshswarm.control.explain.standby_losses import (
     way_back,
 )
 from meshswarm.control.nodes.liveness import LivenessPolicy
+from meshswarm.control.standby.leaving import is_failing
 from meshswarm.control.standby.prospects import prospect_of, without_room
 from meshswarm.control.standby.room import any_lack, lack_everywhere, lack_on_owner
 from meshswarm.control.standby.standbys import PATIENCE_MS
@@ -46,6 +47,7 @@ from meshswarm.model.standby import (
     VolumeSet,
 )
 from meshswarm.model.standby_messages import CopyStatus, Statuses
+from meshswarm.model.task import TaskState
 from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
 from meshswarm.store.lookups.standby import can_start_sets, needs_room, sets_by_volume, sorted_sets
 from meshswarm.store.lookups.standby_prospects import IF_ROOM, doubt_of_fence
@@ -359,13 +361,22 @@ def _of_stream(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
     yield SetFinding(volume, text, "meshswarm volume ls", alert, stream.alone_ms, is_late)
 
 
+def _awaits_database(view: View, row: VolumeSet) -> bool:
+    """Return whether no copy can be made, because PostgreSQL has no room or fails to start."""
+    if not row.policy.streams:
+        return False
+    states = (one.status.state for one in tasks_using(view, row.owner, row.names))
+    is_down = TaskState.RUNNING not in states
+    return bool(lack_on_owner(view, row)) or (is_down and is_failing(view, row))
+
+
 def _copy(view: View, row: VolumeSet, one: Standby) -> str:
     state = "is under way, and cannot take over yet"
     if one.obstacle:
         state = f"is stuck: {one.obstacle}"
     elif one.state is not CopyState.COPYING:
         state = f"is {row.state_in_words(one)}"
-    elif row.policy.streams and lack_on_owner(view, row):
+    elif _awaits_database(view, row):
         state = "cannot be made until PostgreSQL runs again"
     return f"the copy of {row.title} on {name_of(view, one.node_id)} {state}"
 
@@ -380,7 +391,7 @@ def _line(view: View, row: VolumeSet, one: Standby, status: CopyStatus | None) -
     more = "lag unknown"
     if one.node_id in view.nodes and (sickness := view.nodes[one.node_id].sickness):
         return f"{name_of(view, one.node_id)} sick: {sickness}"
-    if one.state is CopyState.COPYING and row.policy.streams and lack_on_owner(view, row):
+    if one.state is CopyState.COPYING and _awaits_database(view, row):
         return f"{name_of(view, one.node_id)} waits until PostgreSQL runs"
     if status is None:
         more = "node is down" if is_lost(view, one.node_id) else "no answer"

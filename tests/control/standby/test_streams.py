@@ -15,6 +15,7 @@ from meshswarm.model.backup import PLAN, BackupPlan
 from meshswarm.model.member import Member, MemberRole
 from meshswarm.model.node import Availability, NodeRole
 from meshswarm.model.standby import DATA_GONE, Archive, CopyState, StandbyPolicy
+from meshswarm.model.task import TaskState
 from meshswarm.raft.types import ConfState
 from meshswarm.store.commands import RemoveService, UpdateNode
 from meshswarm.store.lookups.standby_prospects import sets_keeping
@@ -321,3 +322,16 @@ def test_a_drained_standby_takes_over_only_from_an_owner_that_cannot_serve(world
         world.take_last_snapshot()
         world.offer(B)
     assert {"db.1": "b" if moves else "a"} == world.running()
+
+
+def test_no_copy_is_said_to_be_under_way_while_the_database_cannot_start(world):
+    world.slow.add(B.id)
+    world.do(naming(world, None))
+    world.do(standby_report(world.row, B.id, CopyState.COPYING))
+    assert "is under way" in str(list(findings(world.view, world.now_ms)))
+    for _ in range(2):
+        (task,) = (one for one in world.view.tasks.values() if one.is_healthy)
+        world.report(task, TaskState.FAILED)
+        world.work()
+    said = str(list(findings(world.view, world.now_ms)))
+    assert "the copy of data on b cannot be made until PostgreSQL runs again" in said
