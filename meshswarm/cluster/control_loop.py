@@ -21,6 +21,7 @@ from meshswarm.control.pass_cache import Kept
 from meshswarm.control.scheduling.rebalance import Rounds
 from meshswarm.errors import Unavailable
 from meshswarm.ids import NodeId, ServiceId, Term
+from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.commands import Batch, Simple
 from meshswarm.store.topics.nodes import RecordNodeEvent
 from meshswarm.store.view import Key, Table, View
@@ -141,7 +142,7 @@ class ControlLoop:
         last = self._driver.core.status().last_index
         while self._leads.is_set() and self._driver.feed.view.index < last:
             try:
-                async with asyncio.timeout(RETRY_S):
+                async with time_limit(RETRY_S):
                     await self._driver.applied(last)
             except TimeoutError:
                 continue
@@ -242,7 +243,7 @@ class ControlLoop:
 
     async def _sleep(self, watch: Watch, pause_s: float) -> None:
         try:
-            async with asyncio.timeout(pause_s):
+            async with time_limit(pause_s):
                 await watch.wait()
         except TimeoutError:
             return

@@ -15,6 +15,7 @@ from meshswarm.mesh.requests import Reply, Request
 from meshswarm.model.ailment import Ailment, AilmentKind
 from meshswarm.node import systemd
 from meshswarm.node.role import RoleWatch
+from meshswarm.pacing.timeouts import time_limit
 from meshswarm.settings import Settings
 
 log = logging.getLogger("meshswarm.node")
@@ -73,9 +74,9 @@ async def hand_sets_over_if_stop(settings: Settings, agent: Agent, roles: RoleWa
     agent.symptoms.sources.append(lambda: Ailment(AilmentKind.STOPPING, "its node was stopped"))
     systemd.notify(f"EXTEND_TIMEOUT_USEC={round(1e6 * (limit_s + SPARE_S))}")
     try:
-        async with asyncio.timeout(ANSWER_S):
+        async with time_limit(ANSWER_S):
             await agent.symptoms.report()
-        async with asyncio.timeout(limit_s):
+        async with time_limit(limit_s):
             await _await_tasks(agent)
     except (TimeoutError, MeshswarmError) as error:
         log.warning("the node stops, and its volume sets stay: %s", str(error) or "no answer")
@@ -88,14 +89,14 @@ async def _empty_host(agent: Agent, limit_s: float) -> bool:
     earlier release.
     """
     try:
-        async with asyncio.timeout(min(limit_s, ANSWER_S)):
+        async with time_limit(min(limit_s, ANSWER_S)):
             await agent.session.announce_shutdown()
     except (TimeoutError, MeshswarmError) as error:
         log.warning("the host shuts down, and its tasks stay: %s", str(error) or "no answer")
         return False
     log.info("the host shuts down: waiting up to %g s for its tasks to move", limit_s)
     try:
-        async with asyncio.timeout(limit_s):
+        async with time_limit(limit_s):
             await _await_tasks(agent)
             if agent.traffic is not None:
                 await agent.traffic.drain_host()
@@ -108,7 +109,7 @@ async def _await_tasks(agent: Agent) -> None:
     """Wait until no task is awaited. Raises `TimeoutError` if the cluster stops answering."""
     clock = asyncio.get_running_loop().time
     logged: list[str] = []
-    async with asyncio.timeout(ANSWER_S) as silence:
+    async with time_limit(ANSWER_S) as silence:
         while True:
             try:
                 reply = await agent.session.link.call(Lane.DATA, AWAITED, timeout_s=ANSWER_S)

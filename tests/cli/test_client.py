@@ -16,6 +16,7 @@ from meshswarm.errors import Denied, KeyRefused, NotFound, SessionExpired, Unava
 from meshswarm.mesh import keys
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.config import Config
+from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.commands import Command, PutConfig, PutStack, RemoveConfig, RemoveStack
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import Table, View
@@ -164,7 +165,7 @@ async def test_without_a_quorum_every_manager_is_named(tmp_path: Path) -> None:
         for member in members.members:
             if member is not leader:
                 await member.stop()
-        async with asyncio.timeout(PATIENCE_S):
+        async with time_limit(PATIENCE_S):
             named: list[str] = []
             while named != ["n1", "n2", "n3"]:  # or the time was up before the last one was asked
                 with pytest.raises(Unavailable) as refused:
@@ -239,7 +240,7 @@ async def test_a_client_whose_first_command_was_given_up_goes_on(tmp_path: Path)
             await client.propose(PutConfig(name="lost", data=b""))
         for member in members.members[1:]:
             member.start()
-        async with asyncio.timeout(PATIENCE_S):
+        async with time_limit(PATIENCE_S):
             kept = PutConfig(name="kept", data=b"")
             while not await _is_done(client, kept):  # noqa: ASYNC110 -- nothing to be told by
                 await asyncio.sleep(0.05)

@@ -15,6 +15,7 @@ from meshswarm.errors import MeshswarmError
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.frames import BadFrame
 from meshswarm.mesh.peers import Lane, Peer
+from meshswarm.pacing.timeouts import time_limit
 from tests.support.managers import managers
 
 BODIES = 2_000
@@ -125,6 +126,8 @@ async def _stream(
     endpoint: Endpoint, peer: Peer, name: str, body: object, payloads: list[bytes]
 ) -> None:
     with suppress(MeshswarmError, TimeoutError, StopAsyncIteration):
-        async with endpoint.link(peer).stream(Lane.DATA, name, body, payloads) as chunks:
-            async with asyncio.timeout(WAIT_S):
-                await anext(chunks)
+        async with (
+            endpoint.link(peer).stream(Lane.DATA, name, body, payloads) as chunks,
+            time_limit(WAIT_S),
+        ):
+            await anext(chunks)

@@ -34,6 +34,7 @@ from meshswarm.model.entry import ENTRY, EntrySettings, EntryStatus
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.network.endpoints import Standing, endpoint_of, standing_of
+from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.versions import WITH_VITALS, behind
 from meshswarm.store.view import Table, View
 
@@ -289,7 +290,7 @@ async def statuses_of(client: Client, view: View) -> dict[NodeId, EntryStatus]:
 
     async def ask(node_id: NodeId) -> EntryStatus:
         try:
-            async with places, asyncio.timeout(ANSWER_S):
+            async with places, time_limit(ANSWER_S):
                 return await client.entry_status(node_id)
         except TimeoutError:
             return EntryStatus(obstacle=f"the node has not answered within {ANSWER_S:g} s")

@@ -33,6 +33,7 @@ from meshswarm.model.registry import (
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.model.task import TaskState
+from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.lookups.images import users_of
 from meshswarm.store.lookups.registries import engine_nodes
 from meshswarm.store.lookups.volumes import places_of
@@ -143,7 +144,7 @@ async def fetch_images(
     asking = _Asking(client, view, stack, tell)
     timeout_s = max(timeout_s, LEAST_S)
     try:
-        async with asyncio.timeout(timeout_s):
+        async with time_limit(timeout_s):
             await asking.search_all(searches)
     except TimeoutError:
         if late := sorted({one.needed.image for one in searches if not one.is_found}):
@@ -294,7 +295,7 @@ class _Asking:
                 grace.reschedule(asyncio.get_running_loop().time() + grace_s)
 
         with suppress(TimeoutError):
-            async with asyncio.timeout(None) as grace, asyncio.TaskGroup() as group:
+            async with time_limit(None) as grace, asyncio.TaskGroup() as group:
                 for node in nodes:
                     group.create_task(ask(node), name=f"prefetch on {node.name}")
 
@@ -322,7 +323,7 @@ class _Asking:
         """Pass the node's progress on, and return its result. Raises `TimeoutError` on silence."""
         said, link, loop = "", self._client.links[0], asyncio.get_running_loop()
         async with (
-            asyncio.timeout(SILENCE_S) as silence,
+            time_limit(SILENCE_S) as silence,
             link.stream(Lane.BULK, PREFETCH, codec.unstructure(asked)) as chunks,
         ):
             async for chunk in chunks:

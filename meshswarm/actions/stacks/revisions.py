@@ -36,6 +36,7 @@ from meshswarm.model.stack_revision import (
     stack_revision_key,
 )
 from meshswarm.model.task import TaskState
+from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.commands import PutStack
 from meshswarm.store.handlers.jobs import jobs_of
 from meshswarm.store.handlers.stack_revisions import check_latest
@@ -277,7 +278,7 @@ async def _until(client: Client, holds: Callable[[View], bool], wait_s: float) -
     if holds(view):
         return view
     with suppress(TimeoutError):
-        async with asyncio.timeout(wait_s), aclosing(client.watch(*HISTORY)) as views:
+        async with time_limit(wait_s), aclosing(client.watch(*HISTORY)) as views:
             async for newer in views:
                 view = newer if newer.index >= view.index else view
                 if holds(view):

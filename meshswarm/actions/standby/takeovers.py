@@ -1,6 +1,5 @@
 """Move a volume set, let its standby take over with a greater loss, and wait for its tasks."""
 
-import asyncio
 from collections.abc import Callable
 from contextlib import aclosing
 
@@ -25,6 +24,7 @@ from meshswarm.formats.wording import listed, seconds
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Node
 from meshswarm.model.standby import CopyState, Offer, Takeover, TakeoverKind, VolumeSet
+from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.handlers.volumes import bound_by
 from meshswarm.store.lookups.names import meant
 from meshswarm.store.lookups.standby import (
@@ -67,7 +67,7 @@ async def follow(
     """Report each step of the set, and return the view at its end. `wait_s` None has no limit."""
     said = ""
     try:
-        async with asyncio.timeout(wait_s), aclosing(views(client)) as latest:
+        async with time_limit(wait_s), aclosing(views(client)) as latest:
             while True:
                 view = await anext(latest)
                 if not (now := step(view, find_set(view, row.id))):

@@ -19,6 +19,7 @@ from meshswarm.formats.wording import listed, span
 from meshswarm.ids import NodeId
 from meshswarm.model.volume_backup import BackupSource, Upload
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase
+from meshswarm.pacing.timeouts import time_limit_at
 from meshswarm.store.lookups.standby import sets_by_volume
 from meshswarm.store.lookups.standby_prospects import check_restore
 from meshswarm.store.lookups.volume_backups import holders, node_with
@@ -94,7 +95,7 @@ async def _follow_within(
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + timeout_s
     try:
-        async with asyncio.timeout_at(deadline_s):
+        async with time_limit_at(deadline_s):
             await follow(client, move_id, tell)
     except TimeoutError:
         raise WaitTimedOut(

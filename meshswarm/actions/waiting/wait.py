@@ -35,6 +35,7 @@ from meshswarm.model.job import RunPhase
 from meshswarm.model.rollout import Rollout, RolloutPhase
 from meshswarm.model.service import Service
 from meshswarm.model.task import Task, TaskState
+from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.view import Table, View
 
@@ -94,7 +95,7 @@ class Latest:
     async def next(self, pause_s: float | None = None) -> View:
         """Return the next view, or the last one again after a pause, by default of `AGAIN_S`."""
         try:
-            async with asyncio.timeout(None if self._view is None else pause_s or AGAIN_S):
+            async with time_limit(None if self._view is None else pause_s or AGAIN_S):
                 self._view = await self._coming.get()
         except TimeoutError:
             assert self._view is not None, "the first view is waited for"
@@ -127,7 +128,7 @@ async def wait(client: Client, goal: Goal, timeout_s: float, tell: Tell = ignore
     log_time = LogTime(time.monotonic)
     ended: MeshswarmError | None = None
     try:
-        async with asyncio.timeout(timeout_s):
+        async with time_limit(timeout_s):
             with change_accepted():
                 async with latest_of(views(client)) as latest:
                     while ended is None:

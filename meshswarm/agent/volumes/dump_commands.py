@@ -1,6 +1,5 @@
 """Run the command that writes or imports a dump, in the task that has the data."""
 
-import asyncio
 from collections.abc import Callable
 
 from meshswarm.agent.runtimes.interface import Runtime
@@ -9,6 +8,7 @@ from meshswarm.formats.plain_text import plain_line
 from meshswarm.ids import TaskId
 from meshswarm.model.backup_messages import TaskCommand
 from meshswarm.model.pipe import PipeKind, PipeRequest
+from meshswarm.pacing.timeouts import time_limit
 
 BEFORE = "the command before the backup"
 
@@ -24,12 +24,11 @@ async def run_in_task(
         raise Unavailable(f"{what} cannot run: its task has ended")
     request, errors = PipeRequest(kind=PipeKind.RUN, argv=command.argv), b""
     try:
-        async with asyncio.timeout(command.timeout_s):
-            async with runtime.pipe(command.task_id, request) as pipe:
-                while (piece := await pipe.read()) is not None:
-                    if piece.stream == "stderr":
-                        errors = (errors + piece.data)[-QUOTED_BYTES:]
-                code = await pipe.end()
+        async with time_limit(command.timeout_s), runtime.pipe(command.task_id, request) as pipe:
+            while (piece := await pipe.read()) is not None:
+                if piece.stream == "stderr":
+                    errors = (errors + piece.data)[-QUOTED_BYTES:]
+            code = await pipe.end()
     except TimeoutError:
         raise MeshswarmError(f"{what} took more than {command.timeout_s:g} s") from None
     if code != 0:

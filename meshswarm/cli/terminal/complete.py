@@ -12,6 +12,7 @@ from meshswarm.cli.contexts.connection import connect
 from meshswarm.cli.terminal.options import Options
 from meshswarm.contexts.files import everything, file_named
 from meshswarm.errors import MeshswarmError
+from meshswarm.pacing.timeouts import time_limit
 
 if TYPE_CHECKING:
     from meshswarm.client import Client
@@ -131,7 +132,7 @@ def _asked(ctx: typer.Context, work: "Callable[[Client], Awaitable[T]]") -> "T |
 
     async def asked() -> "T":
         file = file_named(context) if context else None
-        async with asyncio.timeout(PATIENCE_S), reach(file) as client:
+        async with time_limit(PATIENCE_S), reach(file) as client:
             return await work(client)
 
     try:

@@ -23,6 +23,7 @@ from meshswarm.features.backup.decide.addresses import kind_of, login_in, shown,
 from meshswarm.formats.memory_files import in_memory
 from meshswarm.formats.plain_text import plain_line
 from meshswarm.model.backup_messages import Repository
+from meshswarm.pacing.timeouts import time_limit
 
 FOLDER = "restic"
 """The name of restic's place in a node's data directory."""
@@ -302,7 +303,7 @@ async def _stop(process: asyncio.subprocess.Process) -> None:
         if process.returncode is None:
             with suppress(ProcessLookupError, TimeoutError):
                 process.send_signal(number)
-                async with asyncio.timeout(STOP_S):
+                async with time_limit(STOP_S):
                     async for _ in pieces_of(process):
                         pass
                     await process.wait()

@@ -40,6 +40,7 @@ from meshswarm.model.entry import EntrySettings
 from meshswarm.model.network import Wire
 from meshswarm.network.endpoints import Endpoint, Standing
 from meshswarm.network.routes import NodeRoute, Routes, ServiceRoute
+from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.persistent_map import Map
 from tests.support.dev import eventually
 from tests.support.http_entry import Answer, connected, free_ports, get
@@ -246,7 +247,7 @@ async def listening(proxy: Proxy) -> AsyncIterator[str]:
 
 
 async def until_waiting(proxy: Proxy, count: int) -> None:
-    async with asyncio.timeout(PATIENCE_S):
+    async with time_limit(PATIENCE_S):
         while proxy.holds.waiting.total() != count:  # noqa: ASYNC110 -- nothing announces it
             await asyncio.sleep(0.01)
 
@@ -294,7 +295,7 @@ async def test_a_held_request_outlives_a_task_that_fails_before_it_listens(
             held = group.create_task(asyncio.to_thread(proxy.get, "z"))
             await until_waiting(proxy, 1)
             await publish(host_ports={"80/tcp": free_ports(1)[0]})
-            async with asyncio.timeout(PATIENCE_S):
+            async with time_limit(PATIENCE_S):
                 assert not await heard.get()
             await publish(standing=Standing.LOST)
             await publish()

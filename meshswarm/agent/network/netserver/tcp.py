@@ -7,6 +7,7 @@ from collections import Counter
 
 from meshswarm.agent.network.netserver import sockets
 from meshswarm.agent.network.netserver.targets import Target, Targets
+from meshswarm.pacing.timeouts import time_limit
 
 MAX_CONNECTIONS = 8_192
 """How many connections a node forwards at once. Further ones are reset."""
@@ -77,7 +78,7 @@ async def _connect(targets: Targets) -> socket.socket | None:
         patience_s = ATTEMPT_S if targets.has_other_than(tried) else deadline_s - now_s
         try:
             with sockets.closed_on_error(sockets.family_of(target[0])) as server:
-                async with asyncio.timeout(patience_s):
+                async with time_limit(patience_s):
                     await asyncio.get_running_loop().sock_connect(server, target)
                 if server.getsockname() == server.getpeername():
                     # Nobody listens, and the kernel chose the target as our source port.

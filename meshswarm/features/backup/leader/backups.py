@@ -26,6 +26,7 @@ from meshswarm.formats.wording import seconds
 from meshswarm.ids import NodeId
 from meshswarm.model.backup import Backup, Part, PartKind
 from meshswarm.model.backup_messages import SAVE, UNLOCK, SaveOrder
+from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.lookups.backups import Data, find_plan, restores_under_way
 from meshswarm.store.lookups.images import irreplaceable
 from meshswarm.store.lookups.volume_backups import is_lost
@@ -47,7 +48,7 @@ async def back_up(session: Session, backup: Backup) -> None:
     """Make the missing parts of the backup, remove old backups, and record the end."""
     run, end = _Run(session, backup), EndBackup(id=backup.id)
     try:
-        async with asyncio.timeout(LONGEST_S):
+        async with time_limit(LONGEST_S):
             await run.open()
             await run.save()
             end = evolve(end, untidy=await run.tidy())
@@ -204,7 +205,7 @@ class _Run:
         try:
             async with session.pruning:
                 with suppress(TimeoutError):  # then restic names the lock that is in its way
-                    async with asyncio.timeout(SHIP_S):
+                    async with time_limit(SHIP_S):
                         await session.until(lambda _: not session.shipments)
                 listed = await repository.snapshots(restic)
                 if not all(row.is_opened for row in restores_under_way(session.view)):

@@ -26,6 +26,7 @@ from meshswarm.model.databases import POSTGRES, database_of
 from meshswarm.model.registry import images_needed
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.task import Health, Task
+from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.commands import PutService, RemoveService
 from meshswarm.store.lookups.backups import spec_named
 from meshswarm.store.lookups.volume_backups import is_lost
@@ -68,7 +69,7 @@ async def carry_on(session: Session, row: Restore) -> None:
 
 async def _attempt(session: Session, row: Restore) -> None:
     try:
-        async with asyncio.timeout(LONGEST_S):
+        async with time_limit(LONGEST_S):
             await _prepare(session, row)
         if row.opening is not None:
             return
@@ -160,7 +161,7 @@ async def _healthy(session: Session, row: Restore, slot: str, patience_s: float)
         return healthy_task(view, row, slot)
 
     try:
-        async with asyncio.timeout(patience_s):
+        async with time_limit(patience_s):
             return await session.until(found)
     except TimeoutError:
         why = [one.status.message for one in tasks_of(session.view, row, slot)]

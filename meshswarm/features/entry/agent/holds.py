@@ -15,6 +15,7 @@ from contextlib import suppress
 
 from meshswarm.features.entry.agent.second_pass import HOLD, HOLD_S, ROUND_S, ROUNDS
 from meshswarm.ids import ServiceId, TaskId
+from meshswarm.pacing.timeouts import time_limit
 
 MAX_HELD = 1_000
 """How many requests may wait for one service on one node."""
@@ -90,7 +91,7 @@ class Holds:
         async def answer() -> None:
             writer.write(await self.answer(entry, service, int(found[3])))
 
-        async with asyncio.timeout(ROUND_S + CLOSE_S), asyncio.TaskGroup() as group:
+        async with time_limit(ROUND_S + CLOSE_S), asyncio.TaskGroup() as group:
             answering = group.create_task(answer(), name="held request")
             await _until_closed(reader)
             answering.cancel()
@@ -124,7 +125,7 @@ class Holds:
         self.waiting[service] += 1
         try:
             with suppress(TimeoutError):
-                async with asyncio.timeout(ROUND_S):
+                async with time_limit(ROUND_S):
                     while self._is_held(entry, service):
                         await self._next_change(entry, service)
         finally:
@@ -176,7 +177,7 @@ class Listening:
     async def _may_listen(self, place: str) -> bool:
         address, _, port = place.rpartition(":")
         try:
-            async with asyncio.timeout(CONNECT_S):
+            async with time_limit(CONNECT_S):
                 _, writer = await asyncio.open_connection(address, int(port))
         except ConnectionRefusedError:
             self._refused.add(place)

@@ -13,6 +13,7 @@ from meshswarm.features.images.agent.uploads import Uploads
 from meshswarm.formats import codec
 from meshswarm.model.image import Blob, Image, short
 from meshswarm.model.image_messages import ON_NO_NODE, READ, Location, Read, Source
+from meshswarm.pacing.timeouts import time_limit
 
 log = logging.getLogger(__name__)
 
@@ -131,7 +132,7 @@ class Download:
         pieces: list[bytes] = []
         try:
             async with (
-                asyncio.timeout(SILENCE_S) as silence,
+                time_limit(SILENCE_S) as silence,
                 link.stream(READ, codec.unstructure(read)) as chunks,
             ):
                 async for chunk in chunks:

@@ -35,6 +35,7 @@ from meshswarm.model.volume_backup import (
 )
 from meshswarm.model.volume_transfer import staged_name
 from meshswarm.pacing import wall_clock
+from meshswarm.pacing.timeouts import time_limit
 
 FOLDER = "volume-backups"
 
@@ -252,7 +253,7 @@ class _Inbox:
 
     async def take(self) -> bytes:
         try:
-            async with asyncio.timeout(SILENCE_S):
+            async with time_limit(SILENCE_S):
                 while self._next not in self._pieces:
                     self._has_news.clear()
                     await self._has_news.wait()

@@ -1,6 +1,5 @@
 """Find out whether a task can have `standby: postgres`, before a deploy stops anything."""
 
-import asyncio
 import re
 from pathlib import Path
 
@@ -15,6 +14,7 @@ from meshswarm.features.standby.agent.postgres.psql import session
 from meshswarm.features.standby.launch import OLDEST, Launch, launch_of
 from meshswarm.model.postgres import HELP, Examination
 from meshswarm.model.registry import NeededImage, images_needed
+from meshswarm.pacing.timeouts import time_limit
 
 ANSWER_S = 60.0
 
@@ -52,7 +52,7 @@ async def examine(containers: Containers, pool: Folders, asked: Examination) -> 
 async def _build_of(containers: Containers, image: NeededImage) -> tuple[int, bool]:
     """Return the image's major version of PostgreSQL, and whether it uses musl, as Alpine does."""
     config = await containers.config(image, "65534:65534", ("sh", "-c", _PROBE), {})
-    async with asyncio.timeout(ANSWER_S), containers.passing(config) as name:
+    async with time_limit(ANSWER_S), containers.passing(config) as name:
         output = await containers.ended(name)
     if (found := re.search(r"\(PostgreSQL\) (\d{1,3})", output)) is None:
         said = f"{image.image} lacks one of postgres, psql, pg_basebackup, pg_waldump and awk"

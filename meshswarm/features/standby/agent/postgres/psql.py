@@ -1,6 +1,5 @@
 """Ask a running server with its own `psql`, as the superuser that the official image creates."""
 
-import asyncio
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -11,6 +10,7 @@ from meshswarm.errors import Unavailable
 from meshswarm.features.standby.agent.postgres.containers import Containers, complaint_in
 from meshswarm.features.standby.agent.postgres.data_folder import DataFolder
 from meshswarm.model.pipe import PipeKind, PipeRequest
+from meshswarm.pacing.timeouts import time_limit
 
 ANSWER_S = 10.0
 MAX_ANSWER_BYTES = 256 << 10
@@ -42,7 +42,7 @@ class Psql:
         self._pipe.put(f"{statements};\n".encode())
         output = errors = b""
         try:
-            async with asyncio.timeout(timeout_s):
+            async with time_limit(timeout_s):
                 while not output.endswith(b"\n") and len(output) < MAX_ANSWER_BYTES:
                     if (piece := await self._pipe.read()) is None:
                         why = complaint_in(errors.decode(errors="replace"))
@@ -87,7 +87,7 @@ async def session(
         ),
     )
     try:
-        async with asyncio.timeout(ANSWER_S):
+        async with time_limit(ANSWER_S):
             made, connection = await calls.run(engine.open_exec, container, request)
     except TimeoutError:
         raise Unavailable(f"the engine has not started psql within {ANSWER_S:g} s") from None
