@@ -1,4 +1,4 @@
-"""Programs that were written for release 0.3 or 0.4 find its modules, functions and classes."""
+"""Programs that were written for release 0.3 or later find its modules, functions and classes."""
 
 import ast
 import importlib
@@ -65,9 +65,16 @@ def lacking(statements, owner, renamed):
                 elif isinstance(statement, ast.ClassDef):
                     members = lacking(statement.body, getattr(owner, name), renamed)
                     yield from (f"{name}.{one}" for one in members)
-                elif isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef):
+                elif shows_its_arguments(statement):
                     changed = changed_arguments(statement.args, getattr(owner, name), renamed)
                     yield from (f"{name}({one})" for one in changed)
+
+
+def shows_its_arguments(statement):
+    """Return whether this defines a function. `list_command` makes one with other arguments."""
+    return isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef) and not any(
+        ast.unparse(one).startswith("list_command(") for one in statement.decorator_list
+    )
 
 
 def bases_of(owner):
@@ -100,7 +107,9 @@ def has_left_the_package(module: str) -> bool:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("commit", "withdrawn"), [("1ccc3a87", WITHDRAWN), ("378bb76a", set())], ids=["0.3", "0.4"]
+    ("commit", "withdrawn"),
+    [("1ccc3a87", WITHDRAWN), ("378bb76a", set()), ("78622f10", set())],
+    ids=["0.3", "0.4", "0.5"],
 )
 def test_every_name_and_argument_of_the_release_is_there(tmp_path, commit, withdrawn):
     missing = set()

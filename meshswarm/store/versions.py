@@ -23,7 +23,7 @@ from meshswarm.store.view import View
 Version = tuple[int, int]
 """Major and minor number of a release. Only these can change the content of the log."""
 
-RELEASE: Version = (0, 5)
+RELEASE: Version = (0, 6)
 """This release, which is the last one in `news.releases`."""
 
 WITH_NETWORKS = WITH_ENCRYPTION = WITH_RESTARTS = (0, 2)

@@ -10,6 +10,7 @@ with a snapshot and the log behind it. That release itself computed the digest o
   scheduled backup of a volume, and services and networks that were posted by Docker's API.
 - 0.4: stack revisions, a volume set with a standby and kept snapshots, a path of a host, a pushed
   image, last words of a job, a git source, an alert, a backup plan, a backup and a drill.
+- 0.5: a stack and a secret.
 
 `released/VERSION.backup` is what `cluster backup` of that release wrote for the same cluster.
 
@@ -63,6 +64,7 @@ STATES = {
     "0.2": (154, "b3b7effe98d408c61c66ba4aefe69180"),
     "0.3": (110, "08b42563aeccc1e5fe5e3b3a09787f4d"),
     "0.4": (151, "4a8c37bb148deda8898b39f1c8bf05a8"),
+    "0.5": (15, "eefabb4ed1d3eb78fd71af64ecb8ba2a"),
 }
 """By release: the last log entry, and the digest of the state that it leads to."""
 
@@ -71,6 +73,7 @@ SERVICES = {
     "0.2": ["shop_db", "shop_web"],
     "0.3": ["shop_db", "shop_web"],
     "0.4": ["blog_web", "shop_db", "shop_web"],
+    "0.5": ["shop_db", "shop_web"],
 }
 """By release: the services of the tasks that the agent has saved."""
 
