@@ -108,9 +108,12 @@ def is_free(port: int) -> bool:
 
 
 def test(arguments: Sequence[str]) -> int:
-    """Run checks and quick tests; or `--all`, `--long`, `--hosts`, `--vm`, or pytest's words."""
+    """Run checks and quick tests; or `--all` (CI), `--release`, or pytest with these arguments.
+
+    `--long`, `--hosts` and `--vm` run those parts of the release gate alone, and keep no outcome.
+    """
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each test process compiles all tests anew
-    if not arguments or list(arguments) in (["--all"], ["--long"]):
+    if not arguments or list(arguments) in (["--all"], ["--long"]) or arguments[0] == "--release":
         return run_suite(*arguments)
     if arguments[0] == "--vm":
         return run("-m", "tools.rig.vm", *arguments[1:])

@@ -1,7 +1,7 @@
 """PostgreSQL with a standby leaves a sick server, and its clients find out.
 
 Each row makes the database's server sick. `pytest -rP` shows the outage, the lost writes and the
-longest hang. CI runs a row for each way in which a set leaves; the others are marked `long`.
+longest hang. All rows are marked `long`, but for one of each way in which a set leaves.
 """
 
 import logging
@@ -163,7 +163,7 @@ STAYING = {
     ),
 }
 
-IN_CI = (
+NOT_LONG = (
     "engine stopped",
     "node stopped",
     "pool with I/O errors",
@@ -172,7 +172,9 @@ IN_CI = (
 
 
 def cases(table):
-    return [pytest.param(name, marks=() if name in IN_CI else pytest.mark.long) for name in table]
+    return [
+        pytest.param(name, marks=() if name in NOT_LONG else pytest.mark.long) for name in table
+    ]
 
 
 @pytest.fixture(scope="module")

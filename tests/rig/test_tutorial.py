@@ -3,7 +3,8 @@
 Only what needs the internet is replaced: the domains, the bucket, the webhook and the authority.
 The backup gets a time zone, so that its schedule does not depend on the hour of the test.
 The test does by itself what the pages ask for in prose: it sets DNS, waits, and pulls the plug.
-The tests of this file build on each other.
+The tests of this file build on each other. CI runs only those with the marker `smoke`, so those
+must not depend on the others.
 """
 
 import logging
@@ -176,6 +177,7 @@ def reader(first_reader: Owner) -> Iterator[Owner]:
         yield first_reader
 
 
+@pytest.mark.smoke
 def test_three_empty_servers_become_a_cluster(reader: Owner) -> None:
     created = reader.follow("servers", "Create the cluster")
     assert ["ready"] * 3 == [one["state"] for one in reader.site.rows("node", "ls")]
@@ -183,6 +185,7 @@ def test_three_empty_servers_become_a_cluster(reader: Owner) -> None:
     assert "The overlay works between" in created
 
 
+@pytest.mark.smoke
 def test_the_app_is_built_and_answers_over_https(reader: Owner) -> None:
     reader.follow("servers", "Serve HTTP and HTTPS")
     reader.follow("tutorial", "Write the app")
@@ -331,6 +334,7 @@ def test_the_commands_for_a_bad_night_answer(reader: Owner) -> None:
     assert tasks == reader.tasks("shop_web")
 
 
+@pytest.mark.smoke
 def test_the_database_survives_a_power_cut(reader: Owner) -> None:
     site = reader.site
     lost, rows = database_node(site, "shop_db"), reader.rows()

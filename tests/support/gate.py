@@ -1,7 +1,8 @@
 """A pytest plugin with the rules that make a green run true.
 
-In CI, a test that is skipped or expected to fail counts as failed. The marker `long` may only
-hold back further cases of a test function of which CI runs one.
+In both gates, a test that is skipped or expected to fail counts as failed. The marker `long` may
+only hold back further cases of a test function. tests/test_suite.py checks that a gate runs each
+test.
 """
 
 import os
@@ -45,6 +46,6 @@ def pytest_pycollect_makeitem(collector: pytest.Collector, name: str) -> Generat
     cases = made if isinstance(made, list) else [made]
     if all(case.get_closest_marker("long") for case in cases):
         raise collector.CollectError(
-            f"CI would never run {name}: keep one of its cases without the marker `long`"
+            f"`long` is only for further cases: keep one case of {name} without that marker"
         )
     return made

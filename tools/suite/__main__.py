@@ -6,15 +6,24 @@ import platform
 import signal
 import sys
 import time
+from collections.abc import Sequence
+from dataclasses import replace
 from itertools import starmap
 from pathlib import Path
 
-from tools.suite import report, verdict
+from tools.suite import release, report, verdict
+from tools.suite.ledger import Ledger, tree_of
 from tools.suite.parts import PYTEST, Part, Run
+
+Stage = Sequence[Part]
+"""Parts that may share the machine. The next stage begins when all of them have ended."""
 
 CORES = os.cpu_count() or 1
 SPREAD = ("--dist", "worksteal")
 """Has a test process that is done take tests from the others."""
+
+BY_HOSTS = ("-n", "3", "--dist", "loadscope")
+"""Spreads whole files over the test processes; see tests/support/by_hosts.py."""
 
 WITH_ENGINE = ("tools/with_engine.py", sys.executable, *PYTEST)
 
@@ -28,7 +37,7 @@ COMPUTING = tuple(
 
 WORLDS = {
     "ideal": ("--world", "ideal"),
-    "bare or whole": (),
+    "mixed": (),  # each seed draws a bare or a whole world
     "standby": ("--world", "standby", "--ms", "40000"),
     "postgres": ("--world", "postgres", "--ms", "40000"),
 }
@@ -42,11 +51,22 @@ CHECKS = (
 
 PACKAGES = Part("Debian's packages", ("tools/with_engine.py", "--install"))
 
-PREPARATIONS = (
-    Part("other programs", ("-m", "tools.suite.programs")),
-    Part("disks of servers", ("-m", "tools.rig.servers", "build")),
-)
-"""What only the tests on hosts need. CI does this beside the tests that come before those."""
+PROGRAMS = Part("other programs", ("-m", "tools.suite.programs"))
+FRESH_DISKS = Part("disks of servers", ("-m", "tools.rig.servers", "build", "--fresh"))
+ALL_DISKS = Part("disks of servers", ("-m", "tools.rig.servers", "build"))
+
+IN_CI = "not (long or covered_by) and (smoke or not servers)"
+"""Selects the tests that CI runs. The release gate has the others."""
+
+RIG_FILE = "tests/rig/test_{}.py"
+ON_SERVERS = {
+    "guide": ("tutorial",),
+    "install": ("over_ssh",),
+    "upgrade": ("upgrade",),
+    "chores": ("chores",),
+    "sick": ("sick_hosts", "sick_postgres"),
+}
+"""The files of `tests/rig/` in each part of the release gate that runs on servers."""
 
 LEFT_OUT = """\
 left out: slow tests, and those that need root or a container engine. To run them as CI does:
@@ -85,32 +105,96 @@ def local_tests(*selection: str) -> tuple[Part, Part]:
 
 def host_tests(markers: str) -> Part:
     """Return the part for those tests on hosts that also match these markers."""
-    by_hosts = ("-n", "3", "--dist", "loadscope")  # see tests/support/by_hosts.py
-    return Part("tests on hosts", WITH_ENGINE, (*by_hosts, "-m", f"({ALONE}) and {markers}"))
+    return Part("tests on hosts", WITH_ENGINE, (*BY_HOSTS, "-m", f"({ALONE}) and {markers}"))
 
 
 def everything(run: Run) -> None:
     """Run what CI demands. There are more test processes than cores, since many tests wait."""
-    computing, others = local_tests("-m", f"not ({ALONE} or long)")
-    seeds = {"ideal": 2, "bare or whole": 2, "standby": 4, "postgres": 4}
+    computing, others = local_tests("-m", f"not ({ALONE}) and {IN_CI}")
+    seeds = {"ideal": 2, "mixed": 2, "standby": 4, "postgres": 4}
     with run.beside(computing, *starmap(simulator, seeds.items())):
         with run.beside(*CHECKS):
             run.do(PACKAGES)
-            with run.beside(*PREPARATIONS):
+            with run.beside(PROGRAMS, FRESH_DISKS):
                 run.do(others)
-        run.do(host_tests("not long"))
+        run.do(host_tests(IN_CI))
+
+
+def long_stages() -> list[Stage]:
+    """Return the parts with the further seeds and sizes."""
+    examples = ("--hypothesis-profile", "long", "-m", f"(long or hypothesis) and not ({ALONE})")
+    computing, others = local_tests(*examples)
+    seeds = {"ideal": 100, "mixed": 120, "standby": 1_000, "postgres": 1_000}
+    tests = {"computing": computing, "local": others, "hosts": host_tests("long")}
+    tests |= {f"sim-{world}": simulator(world, count) for world, count in seeds.items()}
+    chaos = Part("long-chaos", ("-m", "tools.chaos", "--minutes", "10"))
+    many = ("--only", "placed", "--size", "50000")
+    return [
+        [*(replace(part, name=f"long-{name}") for name, part in tests.items()), chaos],
+        [Part("long-tasks", ("-m", "tools.bench.many_tasks"), many)],
+    ]
+
+
+def release_stages() -> list[Stage]:
+    """Return all parts of the release gate, the quickest to find a fault first."""
+    on_servers = (
+        Part(f"servers-{name}", WITH_ENGINE, ("-m", "not long", *map(RIG_FILE.format, files)))
+        for name, files in ON_SERVERS.items()
+    )
+    first = [
+        Part("ci", ("-m", "tools.suite"), ("--all",)),
+        Part("covered", WITH_ENGINE, (*BY_HOSTS, "-m", "covered_by and not long")),
+        *on_servers,
+        Part("apps", ("-m", "tools.apps")),
+    ]
+    last = [Part("hosts", ("-m", "tools.rig.newest"), BY_HOSTS), Part("vm", ("-m", "tools.rig.vm"))]
+    return [first, *long_stages(), last]
+
+
+def run_stage(run: Run, stage: Stage) -> None:
+    """Run the parts in turn. Those that only compute fill the time in which the others wait."""
+    with run.beside(*(part for part in stage if part.yields)):
+        run.do(*(part for part in stage if not part.yields))
 
 
 def soaks(run: Run) -> None:
-    """Run the further seeds and sizes. What only computes fills the time in which others wait."""
-    examples = ("--hypothesis-profile", "long", "-m", f"(long or hypothesis) and not ({ALONE})")
-    computing, others = local_tests(*examples)
-    seeds = {"ideal": 100, "bare or whole": 120, "standby": 1_000, "postgres": 1_000}
-    chaos = Part("chaos", ("-m", "tools.chaos", "--minutes", "10"))
-    with run.beside(computing, *starmap(simulator, seeds.items())):
-        run.do(PACKAGES, *PREPARATIONS, others, host_tests("long"), chaos)
-    many = ("--only", "placed", "--size", "50000")
-    run.do(Part("many tasks", ("-m", "tools.bench.many_tasks"), many))
+    """Run the further seeds and sizes."""
+    run.do(PACKAGES, PROGRAMS, ALL_DISKS)
+    for stage in long_stages():
+        run_stage(run, stage)
+
+
+def release_gate(run: Run, arguments: Sequence[str]) -> int:
+    """Run the chosen parts that this tree has not passed. Return 0 if it has passed them all."""
+    stages = release_stages()
+    names = [part.name for stage in stages for part in stage]
+    parser = argparse.ArgumentParser(prog="tools/run.py test --release", epilog=", ".join(names))
+    some = "run only these parts; `servers` and `long` select all that begin with the word"
+    parser.add_argument("parts", nargs="*", metavar="PART", help=some)
+    how = parser.add_mutually_exclusive_group()
+    how.add_argument("--list", action="store_true", help="only show the state of each part")
+    how.add_argument("--again", action="store_true", help="also run the parts that have passed")
+    given = parser.parse_intermixed_args(arguments)
+    try:
+        chosen = release.named(names, given.parts)
+    except ValueError as error:
+        parser.error(str(error))
+
+    ledger = Ledger(Path.cwd(), tree_of(Path.cwd()))
+    due = chosen if given.again else release.pending(chosen, ledger.outcomes())
+    try:
+        if due and not given.list:
+            run.do(PACKAGES, PROGRAMS, ALL_DISKS)
+            if not any(result.code for result in run.results):
+                run.on_end = ledger.add
+                for stage in stages:
+                    run_stage(run, [part for part in stage if part.name in due])
+    finally:
+        ledger = replace(ledger, tree=tree_of(ledger.root))
+        lines = release.listing(names, ledger.outcomes(), ledger.tree)
+        print("\n".join(verdict.last_words(run.results) + lines), flush=True)
+    has_failed = any(result.code for result in run.results)
+    return 1 if has_failed or release.pending(chosen, ledger.outcomes()) else 0
 
 
 def main(arguments: list[str]) -> int:
@@ -119,15 +203,18 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--prepared-s", type=float, default=0.0, help="The time that .venv took.")
     for option, plan in {"--checks": checks, "--all": everything, "--long": soaks}.items():
         parser.add_argument(option, dest="plan", action="store_const", const=plan, default=quick)
+    parser.add_argument("--release", nargs=argparse.REMAINDER, help="See `--release --help`.")
     given = parser.parse_args(arguments)
     is_whole = given.plan in (everything, soaks)
-    if is_whole:
+    if is_whole or given.release is not None:
         os.environ["CI"] = "true"  # no test may be skipped; see tests/support/gate.py
     # Docker, Compose and restic start thousands of times. Fewer collections make that cheaper.
     os.environ.setdefault("GOGC", "400")
 
     run, began_s = Run(), time.monotonic() - given.prepared_s
     signal.signal(signal.SIGINT, lambda *_: run.interrupt())
+    if given.release is not None:
+        return release_gate(run, given.release)
     given.plan(run)
     repeated = verdict.repeat(run.results) if given.plan is everything else []
 

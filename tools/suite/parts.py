@@ -8,7 +8,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -56,6 +56,8 @@ class Run:
 
     def __init__(self) -> None:
         self.results: list[Result] = []
+        self.on_end: Callable[[Result], None] = lambda _: None
+        """Gets the result of each part that has ended without an interruption."""
         self._is_interrupted = False
 
     def interrupt(self) -> None:
@@ -75,14 +77,14 @@ class Run:
     def beside(self, *parts: Part) -> Iterator[None]:
         """Run the parts in turn during the block. Then wait for them, and print their output."""
         before = len(self.results)
-        out = tempfile.TemporaryFile("w+", errors="replace")  # noqa: SIM115 - see below
-        thread = threading.Thread(target=self._do, args=(parts, out), name="beside", daemon=True)
-        thread.start()
-        yield  # after an error, the thread and its file end with the process
-        while thread.is_alive():
-            thread.join(0.1)
-            self.do()
-        with out:
+        with tempfile.TemporaryFile("w+", errors="replace") as out:
+            work = (parts, out)
+            thread = threading.Thread(target=self._do, args=work, name="beside", daemon=True)
+            thread.start()
+            yield  # after an error, the thread ends with the process
+            while thread.is_alive():
+                thread.join(0.1)
+                self.do()
             out.seek(0)
             print(out.read(), end="", flush=True)
         ended = [result.part for result in self.results[before:]]
@@ -91,8 +93,12 @@ class Run:
 
     def _do(self, parts: Sequence[Part], out: IO[str] | None) -> None:
         for part in parts:
-            if not self._is_interrupted:
-                self.results.append(measured(part, out))
+            if self._is_interrupted:
+                return
+            result = measured(part, out)
+            if not self._is_interrupted:  # some programs end with 0 at Ctrl-C
+                self.on_end(result)
+            self.results.append(result)
 
 
 def measured(part: Part, out: IO[str] | None = None) -> Result:

@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from tools.rig import debian
 from tools.rig.debian import CannotRun
 from tools.rig.rig import NAMESPACES
-from tools.rig.servers import disks, kept, site
+from tools.rig.servers import disks, kept, mirror, site
 from tools.rig.servers.server import LAPTOP, Server
 from tools.rig.servers.site import Site
 
@@ -33,8 +33,8 @@ with socket.socket(socket.AF_UNIX) as asking:
 
 def main(arguments: Sequence[str]) -> int:
     """Return the exit code of the shell, or of the command that was given in its place."""
-    if list(arguments) == ["build"]:
-        build()
+    if list(arguments) in (["build"], ["build", "--fresh"]):
+        (build_fresh if "--fresh" in arguments else build)()
         return 0
     given = _parser().parse_args(arguments)
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
@@ -48,11 +48,18 @@ def main(arguments: Sequence[str]) -> int:
         return _attend(made, ["sh", "-c", given.run] if given.run else ["bash", "--norc"])
 
 
-def build() -> None:
-    """Build all that the tests on servers take from the cache."""
+def build_fresh() -> None:
+    """Build what empty servers take from the cache. CI needs no others."""
     debian.require(disks.TOOLS)
     with ThreadPoolExecutor() as threads:
         list(threads.map(disks.fresh, disks.SUITES))
+    mirror.stock()
+    disks.wheels()
+
+
+def build() -> None:
+    """Build all that the tests on servers take from the cache."""
+    build_fresh()
     kept.state(kept.RELEASE_0_4)
 
 
