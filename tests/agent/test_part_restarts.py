@@ -165,3 +165,16 @@ async def test_a_check_that_the_agent_fails_at_ends_nothing_that_runs(tmp_path: 
         assert "KeyError" in rig.said[-1][1].message
         assert 0 == rig.count("stop")
         running.cancel()
+
+
+async def test_a_part_begins_again_if_a_task_fails_while_its_group_waits() -> None:
+    """Before Python 3.13, such a group leaves its task marked as cancelled."""
+    work, left = failing(KeyError("t1"), KeyError("t2"))
+
+    async def in_group() -> None:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(work())
+
+    async with asyncio.TaskGroup() as group:
+        part = group.create_task(keep_up("the part", in_group))
+    assert (False, []) == (part.cancelled(), left)
