@@ -1,5 +1,6 @@
 """`dev` piece by piece: its files, its processes, and what it measures."""
 
+import asyncio
 import itertools
 import json
 import os
@@ -20,7 +21,7 @@ from meshswarm.cli.main import main
 from meshswarm.client import Client
 from meshswarm.contexts.files import dev_context
 from meshswarm.dev import hosts as engine
-from meshswarm.dev import layout
+from meshswarm.dev import layout, supervisor
 from meshswarm.dev.cluster import cost_of_losing_leader
 from meshswarm.dev.layout import Layout
 from meshswarm.errors import Conflict, NotFound, Unavailable
@@ -192,6 +193,20 @@ def test_a_node_dies_with_the_process_that_started_it() -> None:
         assert mark is not None
         process.kill()
         assert processes.ended_within(mark, 10)
+
+
+async def test_a_cancelled_supervisor_kills_slow_nodes_and_ends_their_tasks(
+    files: Layout, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    told: list[str] = []
+    monkeypatch.setattr(supervisor, "STOP_S", 0)
+    nodes = supervisor.Supervisor(files, told.append)
+    nodes.start(files.node("n1"))
+    asyncio.current_task().cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await asyncio.sleep(0)
+    await nodes.stop()
+    assert ["ended 1 node and 0 processes and containers of their tasks"] == told
 
 
 def test_a_node_whose_parent_is_gone_already_does_not_start() -> None:
