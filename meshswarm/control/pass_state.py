@@ -250,7 +250,7 @@ class PassState(Holds):
         return [task for task in rows if task.is_live and task.id != replaced.id]
 
     def _is_stranded(self, replaced: Task) -> bool:
-        sick = self.sick_nodes
+        sick = self.sick_for(self.view.spec_of(replaced).task)
         left = sick if replaced.node_id in sick else {replaced.node_id}
         successors = self.successors_of(replaced)
         if not successors:  # a global task (slot 0) is replaced on its own node, so it is safe
@@ -266,6 +266,11 @@ class PassState(Holds):
     def sick_nodes(self) -> frozenset[NodeId]:
         """Return the nodes that get only tasks that fit nowhere else. A pass judges them first."""
         return frozenset(one.id for one in self.view.nodes.values() if one.ailments and one.is_sick)
+
+    def sick_for(self, spec: TaskSpec) -> frozenset[NodeId]:
+        """Return those of `sick_nodes` whose ailments harm a task with this spec."""
+        nodes = self.view.nodes
+        return frozenset(one for one in self.sick_nodes if nodes[one].is_sick_for(spec.runtime))
 
     def wake(self, at_ms: int) -> None:
         """Make another pass at this instant, even if no row changes."""

@@ -179,7 +179,13 @@ class Node:
     @property
     def is_sick(self) -> bool:
         """Return whether tasks are better off on a node without this node's ailments."""
-        return any(one.kind.harms_all_tasks and not one.is_shared for one in self.ailments)
+        return self.is_sick_for(RuntimeKind.DOCKER)
+
+    def is_sick_for(self, runtime: RuntimeKind) -> bool:
+        """Return `is_sick` for the tasks of one runtime. Plain processes need no engine."""
+        harmless = () if runtime is RuntimeKind.DOCKER else (AilmentKind.ENGINE,)
+        ailments = (one for one in self.ailments if one.kind not in harmless)
+        return any(one.kind.harms_all_tasks and not one.is_shared for one in ailments)
 
     @property
     def is_sick_for_sets(self) -> bool:

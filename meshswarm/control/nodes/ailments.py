@@ -17,7 +17,7 @@ from meshswarm.control.scheduling.filters import refusal
 from meshswarm.ids import NodeId
 from meshswarm.model.ailment import Ailment, AilmentKind, Symptoms
 from meshswarm.model.node import Node, NodeRole, NodeState
-from meshswarm.model.service import TaskSpec
+from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.store.topics.nodes import SetAilments
 from meshswarm.store.versions import WITH_AILMENTS, managers_know
 from meshswarm.store.view import View
@@ -36,9 +36,20 @@ def judge_ailments(state: PassState) -> None:
     if not managers_know(state.view, WITH_AILMENTS):
         return
     up = [node for node in state.view.sorted_nodes() if node.state is not NodeState.DOWN]
-    for node, ailments in zip(up, ailments_of(up), strict=True):
+    for node, found in zip(up, ailments_of(up), strict=True):
+        ailments = tuple(one for one in found if _matters(state.view, node, one))
         if ailments != node.ailments:
             state.do(SetAilments(node_id=node.id, ailments=ailments))
+
+
+def _matters(view: View, node: Node, ailment: Ailment) -> bool:
+    """Return False for the engine of a node that can still run all that the cluster has."""
+    if ailment.kind is not AilmentKind.ENGINE or node.description.runtimes != (
+        RuntimeKind.PROCESS,
+    ):
+        return True
+    runtimes = (one.spec.task.runtime for one in view.services.values())
+    return bool(view.volume_sets) or RuntimeKind.DOCKER in runtimes
 
 
 def ailments_of(nodes: Sequence[Node]) -> list[tuple[Ailment, ...]]:
@@ -64,7 +75,7 @@ def ailments_of(nodes: Sequence[Node]) -> list[tuple[Ailment, ...]]:
 
 def has_sound_place(state: PassState, spec: TaskSpec, name: str) -> bool:
     """Return whether a node that is not sick would take a task of the named service."""
-    sound = (node for node in state.candidates(spec) if not node.is_sick)
+    sound = (node for node in state.candidates(spec) if not node.is_sick_for(spec.runtime))
     return any(refusal(node, spec, state.load_of(node.id), name) is None for node in sound)
 
 

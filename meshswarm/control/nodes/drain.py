@@ -72,6 +72,8 @@ def is_evacuated(view: View, task: Task) -> bool:
     node = view.nodes.get(task.node_id) if task.node_id is not None else None
     if node is None or not (node.is_shutting_down or node.is_sick) or not task.slot:
         return False
+    if not (node.is_shutting_down or node.is_sick_for(view.spec_of(task).task.runtime)):
+        return False
     service, slot = view.services.get(task.service_id), Slot(number=task.slot, tasks=(task,))
     return service is not None and not service.spec.mode.is_job and not obstacle(view, slot)
 
@@ -202,7 +204,7 @@ class _MoveLimits:
 def _has_no_better_node(state: PassState, task: Task) -> bool:
     """Return whether the task could leave its sick node only for another sick one."""
     node, spec = state.view.nodes[task.node_id or NodeId("")], state.view.spec_of(task).task
-    return node.is_sick and not has_sound_place(state, spec, task.service_name)
+    return node.is_sick_for(spec.runtime) and not has_sound_place(state, spec, task.service_name)
 
 
 def obstacle(view: View, slot: Slot) -> str:

@@ -93,8 +93,8 @@ def place(state: PassState, service_id: ServiceId, drafts: Sequence[CreateTask])
             members = _place_group(state, group, failures) if group.home else group.members
             if members and (group.home is None or not group.home.is_firm):
                 group = evolve(group, members=members, home=None)
-                if state.sick_nodes:
-                    sound = evolve(group, locked=group.locked | state.sick_nodes)
+                if sick := state.sick_for(group.spec):
+                    sound = evolve(group, locked=group.locked | sick)
                     group = evolve(group, members=_place_group(state, sound, failures))
                 members = _place_group(state, group, failures)
             left.append((group, members))

@@ -11,10 +11,11 @@ from meshswarm.control.nodes.ailments import ailments_of, better_leaders
 from meshswarm.model.ailment import AilmentKind, Symptoms
 from meshswarm.model.network import Wire
 from meshswarm.model.placement import Placement
+from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import TaskState
 from meshswarm.network.link_health import LinkHealth
 from tests.support.builders import service_spec
-from tests.support.set_world import A, B, C, SetWorld, symptoms_report
+from tests.support.set_world import A, B, C, SetWorld, pooled, symptoms_report
 
 WIRE = Wire(address="192.0.2.1", pool="10.200.0.0/16")
 
@@ -130,3 +131,38 @@ def health_after(rounds):
 def test_blips_and_a_slow_start_are_no_symptoms(rounds, is_unreached, is_lossy):
     link = health_after(rounds)
     assert (is_unreached, is_lossy) == (link.is_unreached, link.is_lossy)
+
+
+def without_engines(*others):
+    """Return a world of plain processes, in which a and then these nodes report a dead engine."""
+    only = (RuntimeKind.PROCESS,)
+    nodes = [pooled(x, runtimes=only) if x in ("a", *others) else pooled(x) for x in "abc"]
+    world = SetWorld(*nodes)
+    world.deploy(service_spec("web", replicas=3, runtime=RuntimeKind.PROCESS))
+    tasks = world.running()
+    for one in nodes:
+        if one.description.runtimes == only:
+            world.sicken(one, AilmentKind.ENGINE)
+            world.wait(5_000)
+    return world, tasks
+
+
+def test_a_missing_engine_counts_only_while_a_service_needs_one():
+    world, before = without_engines("b", "c")
+    assert before == world.running()
+    assert [""] * 3 == [one.sickness for one in world.view.sorted_nodes()]
+
+    world.deploy(service_spec("box", runtime=RuntimeKind.DOCKER, image="box"))
+    world.wait(5_000)
+    assert ["its engine fails"] * 3 == [one.sickness for one in world.view.sorted_nodes()]
+
+
+def test_plain_processes_stay_and_start_on_a_node_whose_engine_is_missing():
+    world, before = without_engines()
+    world.deploy(service_spec("box", runtime=RuntimeKind.DOCKER, image="box"))
+    world.deploy(service_spec("api", replicas=3, runtime=RuntimeKind.PROCESS))
+    world.wait(60_000)
+
+    assert world.view.nodes[A.id].is_sick
+    assert before.items() <= world.running().items()
+    assert ["api", "web"] == sorted(one.service_name for one in world.view.tasks_on(A.id))
