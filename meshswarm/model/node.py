@@ -97,6 +97,8 @@ class NodeDescription:
     """Maps each container of Compose that writes to a running task's data to the task's service."""
     compose_doubles: Mapping[str, str] = Factory(dict)
     """Maps each other container of Compose that writes data for a stack to its service."""
+    ran_out_of_memory: bool = False
+    """Whether the kernel has recently killed a process because the whole host had no memory."""
 
     @property
     def keeps_sets(self) -> bool:

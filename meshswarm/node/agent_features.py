@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from attrs import evolve
 
 from meshswarm.agent.agent import Agent
+from meshswarm.agent.memory_watch import MemoryWatch
 from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.entry.traffic import ANSWERING
 from meshswarm.features.autoscale.agent import LoadServer
@@ -55,7 +56,9 @@ class _Standby(NamedTuple):
 
 def add_agent_features(agent: Agent, keys: KeyPair) -> None:
     """Let the agent answer the features' calls, and run their work beside its own parts."""
-    BuildServer(agent.settings, agent.data_dir, agent.space).serve(agent.endpoint)
+    builds = BuildServer(agent.settings, agent.data_dir, agent.space)
+    builds.serve(agent.endpoint)
+    builds.on_output = _add_memory(agent).note_build
     LoadServer(agent.endpoint, agent.runtime_of)
     serve_paths(agent.endpoint, is_forbidden="bind" in agent.settings.forbid)
     _add_disks(agent)
@@ -79,6 +82,13 @@ def _add_kept_logs(agent: Agent) -> LogKeeper:
     serve_stream(agent.endpoint, READ_KEPT, keeper.tell_lines)
     agent.parts["kept logs"] = keeper.run
     return keeper
+
+
+def _add_memory(agent: Agent) -> MemoryWatch:
+    watch = MemoryWatch(lambda: agent.records, agent.session.describe_again)
+    agent.describers.append(watch.described)
+    agent.parts["memory"] = watch.run
+    return watch
 
 
 def _add_disks(agent: Agent) -> None:

@@ -27,10 +27,12 @@ from meshswarm.cluster.manager_node import ManagerNode, Restored
 from meshswarm.cluster.members.outdated_data import Outdated
 from meshswarm.cluster.members.rosters import MANAGERS
 from meshswarm.errors import Conflict, MeshswarmError
+from meshswarm.formats import oom_killer
 from meshswarm.formats.encryption.key_file import wrapping_key
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.keys import KeyPair, raw
 from meshswarm.mesh.peers import EVERYONE, Peer
+from meshswarm.model import oom_scores
 from meshswarm.model.node import NodeRole
 from meshswarm.model.roster import Roster
 from meshswarm.node import systemd
@@ -122,7 +124,8 @@ def run(settings: Settings) -> int:
 
 
 def _prepare_process() -> None:
-    """Keep the node running when its terminal closes, allow many connections, and set `HOME`."""
+    """Outlast a closed terminal and a lack of memory, allow many connections, and set `HOME`."""
+    oom_killer.protect_self(oom_scores.NODE)
     systemd.supply_home()
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # `process.launch_steps` resets this for tasks
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

@@ -16,6 +16,7 @@ from meshswarm.cli.terminal.options import Format, Output, options_of
 from meshswarm.cli.terminal.output import is_terminal
 from meshswarm.client import Client
 from meshswarm.control.explain.rollout import why_rollout_waits
+from meshswarm.control.explain.sick_nodes import memory_sentence
 from meshswarm.control.explain.standby import findings
 from meshswarm.control.explain.why import WhyReport, is_down, why
 from meshswarm.errors import Unavailable
@@ -30,6 +31,7 @@ from meshswarm.model.vitals import UPDATE, Requests
 from meshswarm.network.endpoints import network_problems
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.managers import differences, may_elect
+from meshswarm.reports.wording import state_in_words
 from meshswarm.store.lookups.backups import is_held, is_trial
 from meshswarm.store.lookups.vitals import image_problem, new_digest
 from meshswarm.store.view import View
@@ -90,7 +92,7 @@ def summary(
     lines = [f"not all is well: {count(len(found), 'problem')}" if found else "all is well"]
     lines += (f"  - {text}" for text in found[:MOST_TOLD])
     lines += [f"  - and {len(found) - MOST_TOLD} more"] if len(found) > MOST_TOLD else []
-    ready = sum(node.state is NodeState.READY and not node.sickness for node in nodes)
+    ready = sum(state_in_words(node) == NodeState.READY.value for node in nodes)
     services = sum(not one.spec.mode.is_job for one in _services(view))
     lines.append(f"{ready} of {count(len(view.nodes), 'node')} ready, {count(services, 'service')}")
     busy = (pair for pair in (requests or {}).items() if pair[1].per_s)
@@ -139,6 +141,7 @@ def _troubles(
             yield f"{one.spec.name}: {waits}"
         if one.id in requests and requests[one.id].trouble:
             yield f"{one.spec.name} {requests[one.id].trouble}"
+    yield from filter(None, map(memory_sentence, view.sorted_nodes()))
     silent = {one.name for one in answers if one.status is None}
     for node in (one for one in view.sorted_nodes() if one.name not in told):
         if node.state is not NodeState.READY and node.availability is not Availability.DRAIN:

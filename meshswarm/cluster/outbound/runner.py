@@ -8,7 +8,9 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from typing import Any
 
+from meshswarm.formats import oom_killer
 from meshswarm.formats.memory_files import in_memory
+from meshswarm.model import oom_scores
 from meshswarm.pacing.waiting import wait_at_most
 
 PIECE_BYTES = 256 << 10
@@ -58,12 +60,14 @@ async def running(
     *,
     grace_s: float = 0,
     kill_s: float | None = None,
+    oom_score: int = oom_scores.TASK,
     **options: Any,
 ) -> AsyncIterator[Process]:
     """Yield a program with `given` as its input, and await its end after the block.
 
     If the block fails, the group gets `grace_s` to end, and is killed. `kill_s` limits the wait for
-    a program that hangs in the kernel. `options` are those of `Popen`. Raises `OSError`.
+    a program that hangs in the kernel. `oom_score` replaces the node's own score. `options` are
+    those of `Popen`. Raises `OSError`.
     """
     with ExitStack() as files:
         if isinstance(given, bytes):
@@ -73,7 +77,9 @@ async def running(
             asyncio.create_subprocess_exec(*words, stdin=given, start_new_session=True, **options)
         )
         try:
-            yield await asyncio.shield(start)  # a cancelled start would leave children behind
+            process = await asyncio.shield(start)  # a cancelled start would leave children behind
+            oom_killer.expose(process.pid, oom_score)
+            yield process
             await _end_of(await start)
         except BaseException:
             process = await start

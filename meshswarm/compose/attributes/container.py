@@ -17,6 +17,7 @@ from meshswarm.compose.attributes.value_types import applied, flag, text, whole,
 from meshswarm.compose.convert import placeholders
 from meshswarm.compose.convert.shared_namespaces import Owner, owner_in
 from meshswarm.compose.diagnostics import NotRunnable, Unfit
+from meshswarm.model import oom_scores
 
 MAX_COUNT = 2**63 - 1
 """The largest number that an engine accepts."""
@@ -374,7 +375,7 @@ OPTIONS: Rows = (
     _given(
         "oom_score_adj",
         whole(-1000, 1000, outside=Unfit),
-        "How likely the container is killed when memory runs out",
+        f"How likely the container is killed when memory runs out ({oom_scores.TASK})",
     ),
     _given(
         "pid",
@@ -488,4 +489,9 @@ DETAILS: Rows = (
 def options_of(section: Section) -> dict[str, Plain]:
     """Return the options that a service sets, as plain values."""
     given = {key: section.values[key] for key in sorted(NAMES & section.values.keys())}
+    if 0 < given.get("oom_score_adj", 0) < oom_scores.TASK:
+        section.at("oom_score_adj").warn(
+            f"is below the {oom_scores.TASK} of other tasks, so the kernel kills this service "
+            f"after them; write more than {oom_scores.TASK} to have it killed first"
+        )
     return {key: value for key, value in given.items() if not isinstance(value, Owner)}

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from meshswarm.formats.wording import age, listed
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import Availability, Node, NodeState
+from meshswarm.model.oom_scores import REPORTED_S
 from meshswarm.model.service import Service
 from meshswarm.store.lookups.volumes import names_on
 from meshswarm.store.view import View
@@ -31,6 +32,16 @@ def sick_sentence(node: Node) -> str:
     return said if node.is_sick_for_sets else f"{said}; no node is better off, so nothing moves"
 
 
+def memory_sentence(node: Node) -> str:
+    """Return that the node's host has recently run out of memory, and what helps; else ""."""
+    if not node.description.ran_out_of_memory or node.state is NodeState.DOWN:
+        return ""
+    return (
+        f"{node.name} ran out of memory within the last {REPORTED_S // 60} minutes, and the kernel "
+        "killed processes; `meshswarm top` shows the tasks that use most"
+    )
+
+
 def cure_for(node: Node) -> str:
     """Return the command that helps on a sick node's host."""
     return _HINTS[node.ailments[0].kind]
@@ -50,6 +61,8 @@ def why_node(view: View, node: Node, now_ms: int) -> Iterator[str]:
         yield f"{sick_sentence(node)}; on its host, try: {cure_for(node)}"
     if not node.sickness or node.state is not NodeState.READY:
         yield f"{node.name} has been {node.state.value} for {age(node.since_ms, now_ms)}{said}"
+    if memory := memory_sentence(node):
+        yield memory
     if node.availability is not Availability.ACTIVE:
         yield f"it takes no new tasks until `meshswarm node activate {node.name}`"
     live = sorted({task.service_name for task in view.tasks_on(node.id) if task.is_live})

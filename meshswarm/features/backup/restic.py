@@ -20,8 +20,10 @@ from typing import Any
 
 from meshswarm.errors import Conflict, Corrupt, Denied, MeshswarmError, NotFound
 from meshswarm.features.backup.decide.addresses import kind_of, login_in, shown, ssh_target
+from meshswarm.formats import oom_killer
 from meshswarm.formats.memory_files import in_memory
 from meshswarm.formats.plain_text import plain_line
+from meshswarm.model import oom_scores
 from meshswarm.model.backup_messages import Repository
 from meshswarm.pacing.timeouts import time_limit
 
@@ -140,7 +142,7 @@ class Restic:
             raise Conflict("the program restic is missing", hint=hint)
         try:
             self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-            return await asyncio.create_subprocess_exec(
+            process = await asyncio.create_subprocess_exec(
                 *("setpriv", "--pdeathsig", "INT", "nice", program),
                 *arguments,
                 stdin=stdin,
@@ -153,6 +155,8 @@ class Restic:
             )
         except OSError as error:
             raise Conflict(f"cannot start restic: {error}") from error
+        oom_killer.expose(process.pid, oom_scores.EXPENDABLE)
+        return process
 
     def _environment(self) -> dict[str, str]:
         repository, folder = self.repository, self.folder

@@ -1,5 +1,9 @@
 """List the additions of release 0.6, topic by topic."""
 
+from meshswarm.model.node import NodeDescription
 from meshswarm.store.news.news import News
 
 NEWS = News()
+
+# A host that has run out of memory.
+NEWS |= News(attributes={NodeDescription: frozenset({"ran_out_of_memory"})})

@@ -114,6 +114,14 @@ async def test_users_that_take_long_to_look_up_do_not_hold_up_other_tasks(ground
         answered.set()
 
 
+async def test_the_kernel_kills_a_task_before_its_keeper(ground: ProcessGround) -> None:
+    async with ground.running() as runtime:
+        pid = await started(runtime, "exec sleep 60")
+        keeper = int(_proc(pid, "stat").split()[3])
+        assert "500\n" == _proc(pid, "oom_score_adj")
+        assert _proc(os.getpid(), "oom_score_adj") == _proc(keeper, "oom_score_adj")
+
+
 async def test_the_process_id_is_the_commands_own(ground: ProcessGround) -> None:
     async with ground.running() as runtime:
         pid = await started(runtime, "exec sleep 60")

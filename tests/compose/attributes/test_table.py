@@ -4,6 +4,7 @@ import pytest
 
 from meshswarm.compose.attributes.attribute import Attribute, Support
 from meshswarm.compose.attributes.table import TABLE
+from tests.compose.loading import in_service, loaded
 
 ROWS = tuple(TABLE.values())
 
@@ -44,3 +45,10 @@ def test_what_compose_knows_is_in_the_table() -> None:
 
 def test_every_row_has_its_own_path() -> None:
     assert all(path == row.path for path, row in TABLE.items())
+
+
+@pytest.mark.parametrize(("score", "warnings"), [(-100, 0), (0, 0), (300, 1), (500, 0)])
+def test_a_raised_oom_score_below_that_of_other_tasks_is_kept_with_a_warning(score, warnings):
+    found = loaded(in_service(f"oom_score_adj: {score}"))
+    assert {"oom_score_adj": score} == found.spec.services[0].task.options
+    assert warnings == sum("below the 500 of other tasks" in one for one in found.warnings)

@@ -18,6 +18,7 @@ from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.formats.linux_calls import memfd_create
 from meshswarm.model.file import FileKind
 from meshswarm.model.network import Port, Protocol
+from meshswarm.model.oom_scores import TASK, score_of
 from meshswarm.model.pipe import PipeKind, PipeRequest
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason
@@ -43,6 +44,7 @@ class Launch:
     user: User | None
     cgroups: tuple[Path, ...] = ()
     """The cgroups to join, as directories."""
+    oom_score: int = TASK
 
     @property
     def cgroup_files(self) -> list[str]:
@@ -73,6 +75,7 @@ class Launch:
             "working_dir": self.working_dir,
             "user": user,
             "cgroups": self.cgroup_files,
+            "oom_score": self.oom_score,
         }
 
 
@@ -134,6 +137,7 @@ def launch(
         working_dir=spec.working_dir or "/",
         user=user_of(spec),
         cgroups=cgroups,
+        oom_score=score_of(task.service_name),
     )
 
 

@@ -4,6 +4,7 @@
 library.
 """
 
+import contextlib
 import errno
 import os
 import signal
@@ -29,7 +30,13 @@ def find(command: str, path: str) -> str:
 
 
 def become(launch: "dict[str, Any]") -> None:
-    """Join the cgroups and change the user; raise OSError if that fails."""
+    """Give up the node's OOM score, join the cgroups and change the user; may raise OSError."""
+    # Where this is refused, the node could not lower its own score either.
+    with (
+        contextlib.suppress(OSError),
+        open("/proc/self/oom_score_adj", "w", encoding="ascii") as file,
+    ):
+        file.write(str(launch["oom_score"]))
     for procs in launch["cgroups"]:
         with open(procs, "w", encoding="ascii") as file:
             file.write("0")

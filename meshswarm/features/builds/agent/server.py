@@ -9,7 +9,7 @@ import logging
 import os
 import secrets
 import tempfile
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing, closing
 from pathlib import Path
 from typing import IO
@@ -57,6 +57,7 @@ class BuildServer:
     """Answers `build.run` and `build.put`. Contexts are kept on the disk of `folder`."""
 
     def __init__(self, settings: AgentSettings, folder: Path, space: DiskSpace) -> None:
+        self.on_output: Callable[[list[str]], None] = lambda lines: None
         self._space = space
         self._settings = settings
         self._folder = folder
@@ -90,6 +91,7 @@ class BuildServer:
                 build = EngineBuild(clients.questions, recipe, upload.file, asked.logins)
                 async with aclosing(build.run()) as output:
                     async for lines in output:
+                        self.on_output(lines)
                         yield Chunk({"lines": lines})
             yield Chunk({"image": build.image_id})
         finally:

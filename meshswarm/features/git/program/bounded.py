@@ -12,6 +12,7 @@ from typing import IO, TypeVar
 
 from meshswarm.cluster.outbound.runner import Tail, kill, running
 from meshswarm.errors import Invalid, Unavailable
+from meshswarm.model.oom_scores import EXPENDABLE
 from meshswarm.pacing.timeouts import time_limit
 
 STALL_S = 60.0
@@ -110,7 +111,9 @@ async def run(
     with os.fdopen(ours, "rb") as printed, os.fdopen(theirs, "wb") as stdout:
         async with (
             _time_limit(limit_s, errors if has_progress else None),
-            running(command, given, errors, stdout=stdout, env=variables, cwd="/") as process,
+            running(
+                command, given, errors, oom_score=EXPENDABLE, stdout=stdout, env=variables, cwd="/"
+            ) as process,
         ):
             stdout.close()
             output = await in_thread(partial(read, printed), partial(kill, process))

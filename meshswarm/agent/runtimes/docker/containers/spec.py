@@ -22,6 +22,7 @@ from meshswarm.ids import ClusterId, NodeId, ServiceId
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.file import FileForm, FileUse
 from meshswarm.model.network import NetworkUse, Port
+from meshswarm.model.oom_scores import score_of
 from meshswarm.model.service import HealthCheck, TaskSpec
 from meshswarm.model.task import Task
 from meshswarm.model.volume import Mount, MountKind
@@ -168,6 +169,7 @@ def config_of(
     unset = [name for name in spec.unset_variables if name not in spec.environment]
     environment = {name: text for name, text in environment.items() if name not in unset}
     host = _host_config(spec, traits.log_driver, log_bytes)
+    host["OomScoreAdj"] = score_of(assignment.task.service_name)  # the options may replace it
     bind_files(host, _file_mounts(spec, files), traits)
     if requests := engine_requests(spec.devices, devices):
         host["DeviceRequests"] = requests

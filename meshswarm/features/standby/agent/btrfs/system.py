@@ -19,6 +19,7 @@ from attrs import frozen
 from meshswarm.agent.network.programs import find
 from meshswarm.cluster.outbound import runner
 from meshswarm.formats.linux_calls import syncfs
+from meshswarm.model import oom_scores
 
 PIECE_BYTES = 256 << 10
 QUOTED_BYTES = 400
@@ -43,7 +44,9 @@ async def running(
     words = ["setpriv", "--pdeathsig", "KILL", find(program) or program, *map(str, arguments)]
     errors = runner.Tail(PIECE_BYTES)
     env = {"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C"}
-    async with runner.running(words, stdin, errors, stdout=PIPE, env=env, limit=PIECE_BYTES) as one:
+    async with runner.running(
+        words, stdin, errors, oom_score=oom_scores.NODE, stdout=PIPE, env=env, limit=PIECE_BYTES
+    ) as one:
         yield one
     if one.returncode != 0:
         said = _words(errors.data.split(b"ERROR:", 1)[-1])

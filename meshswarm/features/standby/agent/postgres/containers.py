@@ -19,6 +19,7 @@ from meshswarm.errors import Conflict, Unavailable
 from meshswarm.features.standby.agent.btrfs.engine import PoolEngine
 from meshswarm.formats.durable_file import replace_file, sync_folder
 from meshswarm.formats.plain_text import plain_line
+from meshswarm.model import oom_scores
 from meshswarm.model.postgres import Server
 from meshswarm.model.registry import NeededImage
 from meshswarm.model.service import RuntimeKind
@@ -118,6 +119,7 @@ class Containers:
                     f"{x}:{at}:{'z' if at == VOLUME else 'ro,z'}" for at, x in mounts.items()
                 ],
                 "NetworkMode": "none",
+                "OomScoreAdj": oom_scores.TASK,
                 "CapDrop": ["ALL"],
                 "SecurityOpt": ["no-new-privileges"],
                 "LogConfig": {"Type": "json-file", "Config": {"max-size": "1m", "max-file": "2"}},

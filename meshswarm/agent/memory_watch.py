@@ -1,0 +1,104 @@
+"""Keep the order of `model.oom_scores` on this host, and report when memory has run out.
+
+New tasks start with their score. This part covers the processes that cannot: engines take no score
+for a build, and the tasks of earlier releases run without one.
+"""
+
+import asyncio
+import os
+import re
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+
+from attrs import evolve
+
+from meshswarm.agent.runtimes.bounded_threads import Calls
+from meshswarm.agent.task_record import HeldState, Records
+from meshswarm.formats import oom_killer
+from meshswarm.model.node import NodeDescription
+from meshswarm.model.oom_scores import EXPENDABLE, REPORTED_S, score_of
+from meshswarm.model.service import RuntimeKind
+
+LOOK_S = 0.5
+
+MAX_STEPS = 64
+"""How many containers of the classic builder are remembered."""
+
+_BUILDKIT = re.compile(r"(?m)(/buildkit/|:docker:)[0-9a-z]{25}$")
+"""The cgroup of a build step, with the drivers cgroupfs and systemd."""
+
+_CONTAINER = re.compile(r"\b([0-9a-f]{12})[0-9a-f]{52}\b")
+_CLASSIC_STEP = re.compile(r"---> Running in ([0-9a-f]{12})$")
+
+
+class MemoryWatch:
+    """Looks at the host's new processes and at the kernel's counters, twice a second."""
+
+    def __init__(self, records: Callable[[], Records], describe_again: Callable[[], None]) -> None:
+        self._records, self._describe_again = records, describe_again
+        self._calls = Calls("memory", 1)
+        self._steps: deque[str] = deque(maxlen=MAX_STEPS)
+        self._known: set[str | int] = set()
+        self._listed: set[str] = set()
+        self._settled: set[str] = set()
+        """The processes that were seen twice, since a new one may not be in its cgroup yet."""
+        self._counters: deque[tuple[int, int]] = deque(maxlen=3)
+        self._reported_until_s = 0.0
+        self._ran_out = False
+
+    def note_build(self, lines: Iterable[str]) -> None:
+        """Learn the containers of the classic builder from a build's output."""
+        self._steps.extend(found[1] for found in map(_CLASSIC_STEP.search, lines) if found)
+
+    async def described(self, facts: NodeDescription) -> NodeDescription:
+        """Return the description with the host's recent lack of memory."""
+        return evolve(facts, ran_out_of_memory=self._ran_out)
+
+    async def run(self) -> None:
+        """Watch until cancelled."""
+        while True:
+            await self.look(asyncio.get_running_loop().time())
+            await asyncio.sleep(LOOK_S)
+
+    async def look(self, now_s: float) -> None:
+        """Give processes their scores, and note whether the host's memory has cost a process."""
+        await self._calls.run(self._rank, *self._scores())
+        past = self._counters
+        past.append(await self._calls.run(oom_killer.counters))
+        (kills, shortages), before = past[-1], past[max(0, len(past) - 2)]
+        if kills > before[0] and shortages > past[0][1]:  # the shortage may be one look older
+            self._reported_until_s = now_s + REPORTED_S
+        if self._ran_out != (now_s < self._reported_until_s):
+            self._ran_out = not self._ran_out
+            self._describe_again()
+
+    def _scores(self) -> tuple[dict[str, int], dict[int, int]]:
+        """Return the wanted scores of containers by short id, and of plain tasks by process id."""
+        containers, processes = dict.fromkeys(self._steps, EXPENDABLE), {}
+        for record in self._records().values():
+            held, wanted = record.held, record.assignment
+            if held and wanted and held.state is HeldState.RUNNING and held.runtime_id:
+                score = score_of(wanted.task.service_name)
+                if held.runtime is RuntimeKind.PROCESS:
+                    processes[int(held.runtime_id)] = score
+                elif score and "oom_score_adj" not in wanted.spec.options:
+                    containers[held.runtime_id[:12]] = score
+        return containers, processes
+
+    def _rank(self, containers: Mapping[str, int], processes: Mapping[int, int]) -> None:
+        if containers.keys() - self._known:
+            self._settled = set()
+        listed = set(filter(str.isdigit, os.listdir(oom_killer.PROC)))
+        for pid in processes.keys() - self._known:
+            oom_killer.expose(pid, processes[pid])
+        for name in listed - self._settled:
+            with suppress(OSError):  # the process has ended
+                groups = (oom_killer.PROC / name / "cgroup").read_text(errors="replace")
+                scores = [
+                    containers[one] for one in _CONTAINER.findall(groups) if one in containers
+                ]
+                if scores or _BUILDKIT.search(groups):
+                    oom_killer.expose(int(name), max(scores, default=EXPENDABLE))
+        self._settled, self._listed = listed & self._listed, listed
+        self._known = {*containers, *processes}

@@ -1,0 +1,55 @@
+"""Set the scores by which the kernel chooses its victims, and read its counters.
+
+Refusals are ignored: without root or in a container, only some scores can be changed.
+"""
+
+import re
+from contextlib import suppress
+from pathlib import Path
+
+PROC, CGROUPS = Path("/proc"), Path("/sys/fs/cgroup")
+
+
+def protect_self(score: int) -> None:
+    """Lower this process's score to `score`, or else to 0. A negative score that it has stays."""
+    file = PROC / "self/oom_score_adj"
+    for wanted in (score, 0):
+        with suppress(OSError):
+            if int(file.read_text()) >= 0:
+                file.write_text(str(wanted))
+
+
+def expose(pid: int, score: int) -> None:
+    """Raise the score of a process and of its descendants. Later children inherit it."""
+    waiting = [str(pid)]
+    while waiting:
+        folder = PROC / waiting.pop()
+        with suppress(OSError):  # also if the process has ended
+            if int((folder / "oom_score_adj").read_text()) < score:
+                (folder / "oom_score_adj").write_text(str(score))
+                for children in folder.glob("task/*/children"):
+                    waiting += children.read_text().split()
+
+
+def counters() -> tuple[int, int]:
+    """Return how many processes the kernel has killed for memory, and how often the host had none.
+
+    Kills include those at a container's own limit, which leave the second number as it is. A host
+    that is a container itself has no memory at the limit of a cgroup around this process.
+    """
+    shortages = _sum(PROC / "vmstat", r"allocstall\w* ")
+    for line in (PROC / "self/cgroup").read_text().splitlines():
+        _, controllers, path = line.split(":", 2)
+        own = Path(path.lstrip("/"))
+        for group in (own, *own.parents):
+            if not controllers:
+                shortages += _sum(CGROUPS / group / "memory.events.local", "oom ")
+            elif controllers == "memory":
+                shortages += _sum(CGROUPS / "memory" / group / "memory.failcnt", "")
+    return _sum(PROC / "vmstat", "oom_kill "), shortages
+
+
+def _sum(file: Path, key: str) -> int:
+    with suppress(OSError):  # not every kernel and cgroup has the file
+        return sum(map(int, re.findall(rf"(?m)^{key}([0-9]+)$", file.read_text())))
+    return 0
