@@ -24,7 +24,7 @@ from meshswarm.cli.contexts import connection
 from meshswarm.cli.lazy import lazy_group
 from meshswarm.cli.terminal.messages import accept_any_text, say, say_error
 from meshswarm.cli.terminal.options import Format, Options, Output, When, options_of
-from meshswarm.cli.terminal.plain_streams import plain_streams
+from meshswarm.cli.terminal.plain_streams import open_closed_streams, plain_streams
 from meshswarm.contexts.files import file_named
 from meshswarm.errors import MeshswarmError
 from meshswarm.formats.generated_code import cached_methods
@@ -169,6 +169,7 @@ def version_command(ctx: typer.Context, output: Output = None) -> None:
 
 def main(arguments: Sequence[str] | None = None, connect: Connect = connection.connect) -> int:
     """Run one command, and return its exit code. `connect` connects to the cluster."""
+    open_closed_streams()
     if os.name == "nt":
         say("error: on Windows, meshswarm needs WSL: run `wsl --install`, and install it there")
         return 1

@@ -4,6 +4,7 @@ Containers, nodes and other users write parts of it. While a command runs, `prin
 filter. Code that draws, or that passes on a task's own output, asks for the `unfiltered` stream.
 """
 
+import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
@@ -24,6 +25,18 @@ class _PlainStream:
 
     def __getattr__(self, name: str) -> object:
         return getattr(self.unfiltered, name)
+
+
+def open_closed_streams() -> None:
+    """Put /dev/null in the place of each standard stream that the caller has closed.
+
+    Otherwise the next file or socket would get that descriptor, and be read or written as a stream.
+    """
+    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
+        if getattr(sys, name) is None:
+            descriptor = os.open(os.devnull, os.O_RDWR)  # the lowest free one
+            os.set_inheritable(descriptor, True)
+            setattr(sys, name, os.fdopen(descriptor, mode, encoding="utf-8", closefd=False))
 
 
 @contextmanager

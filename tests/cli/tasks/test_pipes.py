@@ -3,6 +3,8 @@
 import asyncio
 import io
 import os
+import subprocess
+import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -197,6 +199,19 @@ def test_standard_input_goes_in_and_output_comes_out(
     assert b"to and fro\n" == capfdbinary.readouterr().out
     request = PipeRequest(kind=PipeKind.RUN, argv=("cat", "-u"), has_input=True)
     assert [(running_task(far.client.view, "shop_web.3").id, request)] == far.requests
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("closed", ["<&-", "<&- >&- 2>&-"])
+def test_closed_standard_streams_are_like_dev_null(closed: str) -> None:
+    program = (
+        "from tests.cli.tasks.test_pipes import Far, main; far = Far(); far.says = b'said'\n"
+        "code = main(['exec', '-i', 'shop_web.3', 'cat'], far.client.connect)\n"
+        "raise SystemExit(code or main(['version']))"
+    )
+    line = ["sh", "-c", f'exec "$@" {closed}', "sh", sys.executable, "-c", program]
+    done = subprocess.run(line, capture_output=True, cwd=Path(__file__).parents[3], check=False)
+    assert (0, b"" if "2>" in closed else b"said") == (done.returncode, done.stderr)
 
 
 def test_the_commands_exit_code_is_ours(far: Far, capfd: Capture) -> None:
