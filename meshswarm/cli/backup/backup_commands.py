@@ -9,13 +9,12 @@ from attrs import evolve, fields_dict
 from meshswarm.actions.backups import copies, enabling, restoring, running
 from meshswarm.actions.events import Tell
 from meshswarm.cli.backup import rows
-from meshswarm.cli.backup.backup_open import open_
+from meshswarm.cli.backup.backup_open import CommandAfterCopy, open_
 from meshswarm.cli.backup.backup_restore import restore
 from meshswarm.cli.backup.data_restore import STATUS
 from meshswarm.cli.backup.login import CaCertificate, EnvFile, SshKey, repository_of
 from meshswarm.cli.backup.secret import PassphraseFile
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.tasks.execute import CommandAtEnd
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import confirm, say, say_notice
 from meshswarm.cli.terminal.options import Detach, Options, Output, options_of
@@ -198,7 +197,7 @@ def _show_status(options: Options) -> View:
 
 
 app.command("restore")(restore)
-app.command("open", cls=CommandAtEnd)(open_)
+app.command("open", cls=CommandAfterCopy)(open_)
 
 
 @app.command("rm")

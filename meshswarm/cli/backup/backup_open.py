@@ -1,6 +1,7 @@
 """`meshswarm backup open`: run a command in a service that runs on a copy of its data."""
 
 import re
+from collections.abc import Sequence
 from typing import Annotated
 
 import typer
@@ -23,6 +24,15 @@ SHELL = ("sh", "-c", "command -v bash >/dev/null && exec bash; exec sh")
 
 _COPY = re.compile(r"(snapshot|replaced|file|kept)-|(.*-)?\d{8}T\d")
 """Tells the name of a copy from a command."""
+
+
+class CommandAfterCopy(execute.CommandAtEnd):
+    """A command that takes the name of a copy between the service and the program."""
+
+    def is_own_argument(self, word: str, own: Sequence[str], before: Sequence[str]) -> bool:
+        """Return whether the word names the service or, in place of `--at`, the copy."""
+        has_at = any(one.partition("=")[0] == "--at" for one in before)
+        return not own or (len(own) == 1 and not has_at and _COPY.match(word) is not None)
 
 
 def open_(
@@ -57,6 +67,8 @@ def open_(
     Example: `meshswarm backup open db --at 'yesterday 14:00' -- psql -U postgres`
     """
     words, flags = list(command or ()), "i" * interactive + "t" * terminal + "T" * no_terminal
+    if at is not None and len(ctx.meta[execute.ARGUMENTS]) > 1:
+        raise typer.BadParameter(f"it does not go with the copy {words[0]}", param_hint="--at")
     if at is None and words and _COPY.match(words[0]):
         at, words = words[0], words[2:] if words[1:2] == ["--"] else words[1:]
     request = execute.command_request(tuple(words) or SHELL, flags, user, variables, workdir)

@@ -68,28 +68,36 @@ Workdir = Annotated[
 UNMARKED = "meshswarm.unmarked"
 """The key in `ctx.meta` that is set if no `--` stood before the command."""
 
+ARGUMENTS = "meshswarm.arguments"
+"""The key in `ctx.meta` for the arguments that stand before the command and before `--`."""
+
 _LONG = {"--interactive": "-i", "--tty": "-t", "--help": "-h"}
 
 
 class CommandAtEnd(TyperCommand):
-    """A command whose options end at its second argument, as if `--` stood before that."""
+    """A command whose options end at the program to run, as if `--` stood before that."""
+
+    def is_own_argument(self, word: str, own: Sequence[str], before: Sequence[str]) -> bool:
+        """Return whether the program begins later. `own` are the arguments among `before`."""
+        return not own
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Insert the missing `--`, and parse the words."""
         options = (one for one in self.params if isinstance(one, TyperOption))
         valued = {name for one in options if not one.is_flag for name in one.opts}
-        words, has_target = enumerate(args), False
+        own: list[str] = ctx.meta.setdefault(ARGUMENTS, [])
+        words = enumerate(args)
         for at, word in words:
             if word == "--":
                 break
             if word.startswith("-"):
                 if _awaits_value(word, valued):
                     next(words, None)
-            elif has_target:
+            elif self.is_own_argument(word, own, args[:at]):
+                own.append(word)
+            else:
                 ctx.meta[UNMARKED] = True
                 return super().parse_args(ctx, [*args[:at], "--", *args[at:]])
-            else:
-                has_target = True
         return super().parse_args(ctx, args)
 
 
