@@ -82,7 +82,7 @@ class HealthCheck:
     """A command that checks whether the task is healthy: exit code 0 (Compose `healthcheck`)."""
 
     test: tuple[str, ...]
-    """`("CMD", arg, ...)` or `("CMD-SHELL", "one shell line")`, as in Compose."""
+    """`("CMD", arg, ...)` or `("CMD-SHELL", line, ...)`, as in Compose."""
     interval_s: float = field(default=30.0, validator=gt(0))
     timeout_s: float = field(default=30.0, validator=gt(0))
     retries: int = field(default=3, validator=ge(1))

@@ -49,7 +49,7 @@ PROBE: Rows = (
     yes(
         "command",
         value_types.command_or_line,
-        "A command that runs beside the task; a string is a shell line",
+        "A command that runs beside the task: a list, a shell line, or as in `healthcheck.test`",
     ),
     yes("interval", value_types.duration, "The time between two checks (10s)"),
     yes("timeout", value_types.duration, "The time that one check may take (1s)"),

@@ -117,10 +117,11 @@ def _check(section: Section, key: str) -> Check | None:
         return None  # the error has been reported
     if key == "command":
         command: tuple[str, ...] | str = section.get(key)
-        argv = ("/bin/sh", "-c", command) if isinstance(command, str) else command
+        words = ("CMD-SHELL", command) if isinstance(command, str) else command
+        argv = words[1:] if words[:1] in (("CMD",), ("CMD-SHELL",)) else words
         if not argv or not argv[-1]:
             section.at(key).fault("is empty")
-        return CommandCheck(argv=argv)
+        return CommandCheck(argv=("/bin/sh", "-c", *argv) if words[:1] == ("CMD-SHELL",) else argv)
     check: Section = section.get(key)
     if "port" not in check.places:
         check.cursor.fault("needs a `port`: the task's own, published or not")

@@ -57,7 +57,7 @@ from meshswarm.model.volume import LostNode, Mount, MountKind
 _INHERITED = ("interval", "timeout", "retries", "start_period", "start_interval")
 """The attributes that a health check takes from the image's own if they are not set."""
 
-_NO_TEST = (("NONE",), "NONE", ("CMD-SHELL", "NONE"))
+_NO_TEST = ("NONE", ("CMD-SHELL", "NONE"))
 """The tests that disable the image's health check. No shell has a command of that name."""
 
 MAX_NAME = 200
@@ -456,7 +456,8 @@ def _update_policy(section: Section, deploy: Section, key: str) -> UpdatePolicy:
 
 
 def _is_disabled(section: Section) -> bool:
-    return bool(section.get("disable", False)) or section.get("test") in _NO_TEST
+    test = section.get("test", ())
+    return bool(section.get("disable", False)) or test in _NO_TEST or test[:1] == ("NONE",)
 
 
 def _healthcheck(section: Section) -> HealthCheck | None:
@@ -475,10 +476,15 @@ def _healthcheck(section: Section) -> HealthCheck | None:
             if not section.values.keys() - {"disable", "test"}:
                 return None
         case ("CMD-SHELL", ""):
-            place.cannot_run("to have none write `disable: true`")
-        case ("CMD", _, *_) | ("CMD-SHELL", _):
+            place.warn("is empty, so the check always passes; `disable: true` turns it off")
+        case ("CMD-SHELL", line, _, *_) if "$" not in line:
+            place.warn(
+                f"the shell runs only `{line:.60}` and ignores the further words, as under Docker; "
+                "write them all in one string, or begin the list with CMD"
+            )
+        case ("CMD" | "CMD-SHELL", _, *_):
             pass
-        case ("CMD" | "CMD-SHELL" | "NONE", *_):
+        case ("CMD" | "CMD-SHELL",):
             place.cannot_run("a list begins with CMD and has a command, or is [CMD-SHELL, LINE]")
         case _:
             place.fault("a list begins with CMD and has a command, or is [CMD-SHELL, LINE]")

@@ -2,6 +2,7 @@
 
 import pytest
 
+from meshswarm.agent.probes.verdicts import probe_of
 from meshswarm.errors import Invalid
 from meshswarm.model.probe import CommandCheck, HttpCheck, Probe, Probes, TcpCheck
 from tests.compose.loading import in_service, loaded, service
@@ -132,3 +133,37 @@ def test_at_most_one_does_not_go_with_two_at_a_time() -> None:
     assert _faults("x-meshswarm: {stop_after: 4s}") == [
         "stop_after: must be 5s at least, or one lost message stops it"
     ]
+
+
+@pytest.mark.parametrize(
+    ("test", "argv", "warning"),
+    [
+        ("[CMD-SHELL, pg_isready, -U, a]", ("pg_isready", "-U", "a"), "runs only `pg_isready`"),
+        ("[CMD-SHELL, 'test -e $$1', sh, /a]", ("test -e $1", "sh", "/a"), None),
+        ("''", ("",), "always passes"),
+    ],
+)
+def test_the_shell_gets_all_words_of_a_health_check_as_under_docker(test, argv, warning):
+    project = loaded(in_service(f"healthcheck: {{test: {test}}}"))
+    check = project.spec.services[0].task.healthcheck
+    assert ("CMD-SHELL", *argv) == check.test
+    assert CommandCheck(argv=("/bin/sh", "-c", *argv)) == probe_of(check).check
+    assert ([True] if warning else []) == [warning in one for one in project.warnings]
+
+
+def test_none_turns_the_health_check_off_whatever_follows():
+    task = service("healthcheck: {test: [NONE, curl]}").task
+    assert (None, True) == (task.healthcheck, task.healthcheck_disabled)
+
+
+@pytest.mark.parametrize(
+    ("command", "argv"),
+    [
+        ("[a, b]", ("a", "b")),
+        ("[CMD, a, b]", ("a", "b")),
+        ("[CMD-SHELL, a]", ("/bin/sh", "-c", "a")),
+    ],
+)
+def test_a_probe_takes_the_forms_of_a_health_check(command, argv):
+    task = service(f"x-meshswarm: {{probes: {{liveness: {{command: {command}}}}}}}").task
+    assert CommandCheck(argv=argv) == task.probes.liveness.check
