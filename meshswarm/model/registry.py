@@ -1,5 +1,6 @@
 """Define registries: their names, the cluster's logins, and the questions that nodes answer."""
 
+import math
 import re
 from collections.abc import Container
 from enum import Enum
@@ -39,6 +40,8 @@ SEALED_PREFIX = "registry login for "
 _NAME = re.compile(r"[\w\[][\w.:\[\]-]*(/\w[\w.:-]*)*", re.ASCII)
 _ID = re.compile(r"sha256:[0-9a-f]+|[0-9a-f]{64}")
 _RATE_LIMIT = re.compile(r"toomanyrequests:|too many requests|pull rate limit", re.IGNORECASE)
+_RETRY_AFTER = re.compile(r"retry-after: (\d+(?:\.\d+)?)(ns|\u00b5s|ms|s)\b")
+_UNITS_S = {"ns": 1e-9, "\u00b5s": 1e-6, "ms": 1e-3, "s": 1.0}
 _HUB_NAMES = (HUB, "index.docker.io", "registry-1.docker.io")
 _HOST = re.compile(r"([a-z0-9][a-z0-9.-]{0,252}|\[[0-9a-f:]{2,39}\])(:[0-9]{1,5})?")
 
@@ -85,16 +88,28 @@ class RegistryAnswer:
 
     @property
     def is_limited(self) -> bool:
-        """Return whether the registry's limit of requests is used up.
+        """Return whether the registry's limit of requests is used up for more than a minute.
 
         This is not a `Verdict`, since clients of release 0.3 could not read a new one.
         """
-        return self.verdict is Verdict.NO_ANSWER and is_rate_limit(self.message)
+        is_lasting = is_rate_limit(self.message) and retry_after_s(self.message) > 60
+        return self.verdict is Verdict.NO_ANSWER and is_lasting
 
 
 def is_rate_limit(message: str) -> bool:
     """Return whether an engine's message says that a registry has answered with the status 429."""
     return _RATE_LIMIT.search(message) is not None
+
+
+def retry_after_s(message: str) -> float:
+    """Return the short pause that a registry asks for in an engine's message; else infinity.
+
+    Engines drop the header `Retry-After`. GHCR repeats it in its text, as a duration of Go.
+    """
+    if "toomanyrequests: rate exceeded" in message.lower():  # ECR's limit is for each second
+        return 1.0
+    found = _RETRY_AFTER.search(message)
+    return float(found[1]) * _UNITS_S[found[2]] if found else math.inf
 
 
 @frozen(kw_only=True)

@@ -2,8 +2,10 @@
 
 import json
 import logging
+import time
 from collections.abc import Callable, Mapping
-from typing import Any
+from functools import partial
+from typing import Any, TypeVar
 
 import requests
 from docker import APIClient
@@ -12,11 +14,27 @@ from docker.utils import parse_repository_tag
 from meshswarm.agent.runtimes.docker.engine.cli_settings import Login, logins_for
 from meshswarm.agent.runtimes.docker.engine.descriptions import image_for
 from meshswarm.agent.runtimes.docker.engine.errors import is_denial, pull_failure
+from meshswarm.model.registry import retry_after_s
 
 log = logging.getLogger(__name__)
 
 STALL_S = 120.0
 """How long a pull may be silent before it is given up."""
+
+PAUSES_S = (0.1, 0.5, 1.0)
+"""The least pauses before the further attempts at a registry that throttles requests briefly."""
+
+_Result = TypeVar("_Result")
+
+
+def with_retries(attempt: Callable[[], _Result], error_of: Callable[[_Result], str]) -> _Result:
+    """Return the result of a request, which is repeated if the registry asks for a short pause."""
+    for least_s in PAUSES_S:
+        result = attempt()
+        if (pause_s := retry_after_s(error_of(result))) > max(PAUSES_S):
+            return result
+        time.sleep(max(pause_s, least_s))
+    return attempt()
 
 
 def pull(
@@ -42,7 +60,7 @@ def pull(
     for login in logins_for(repository, of_cluster or Login()):
         if login.problem:
             log.warning("docker pulls image=%s without a login: %s", image, login.problem)
-        error = _attempt(client, query, login, given_up)
+        error = with_retries(partial(_attempt, client, query, login, given_up), lambda x: x or "")
         if error is None:
             return
         errors.append(login.hidden_in(error))

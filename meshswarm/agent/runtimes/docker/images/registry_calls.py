@@ -4,6 +4,7 @@ The calls block, so they belong in threads.
 """
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any
 from urllib.parse import quote
 
@@ -16,7 +17,7 @@ from meshswarm.agent.runtimes.docker.engine.cli_settings import Login, auth_conf
 from meshswarm.agent.runtimes.docker.engine.connection import EngineConnection
 from meshswarm.agent.runtimes.docker.engine.descriptions import instant_ms
 from meshswarm.agent.runtimes.docker.engine.errors import registry_refusal
-from meshswarm.agent.runtimes.docker.images.pull import message_of
+from meshswarm.agent.runtimes.docker.images.pull import message_of, with_retries
 from meshswarm.model.registry import (
     ASK_S,
     CHECK_S,
@@ -61,7 +62,8 @@ class RegistryCalls(EngineConnection):
         with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
             refusals = []
             for login in logins_for(repository_of(image), of_cluster):
-                if (answer := _digest(client, image, login)).verdict is not Verdict.DENIED:
+                answer = with_retries(partial(_digest, client, image, login), lambda x: x.message)
+                if answer.verdict is not Verdict.DENIED:
                     return answer
                 refusals.append(answer)
             return refusals[0]  # the last attempt may have had no login
