@@ -161,6 +161,8 @@ class PrefetchReport:
     progress: str = ""
     is_done: bool = False
     failure: str = ""
+    content: str = ""
+    """A hash of the image's layers and settings; empty from agents before release 0.6."""
 
 
 def images_needed(task: TaskSpec) -> list[NeededImage]:

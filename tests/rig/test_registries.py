@@ -104,6 +104,7 @@ def test_a_private_image_runs_with_the_same_bits_everywhere(user):
     registry.start("b")
     _deploy_with_the_login_of_docker(user, registry)
     _move_the_tag_and_renew_the_login(user, registry)
+    _rebuild_for_another_architecture(user, registry)
     _refuse_a_wrong_name(user)
     _move_a_volume_to_the_worker(user, registry)
     _lose_the_registry(user, registry)
@@ -134,6 +135,15 @@ def _move_the_tag_and_renew_the_login(user, registry):
     user.run("service rollback t_web")
     assert (first, {"a": "one", "b": "one"}) == (user.digest(), user.versions())
     user.run(f"service update t_web --pull --image {HOST}/app:none", code=5)
+
+
+def _rebuild_for_another_architecture(user, registry):
+    before = (user.digest(), user.hosts.running("t_web"))
+    assert before[0] != registry.publish("one", other="riscv64")
+    user.run("deploy")
+    assert before == (user.digest(), user.hosts.running("t_web"))
+    user.run("plan --exit-code")
+    registry.publish("two")
 
 
 def _refuse_a_wrong_name(user):

@@ -61,8 +61,11 @@ class Registry:
             process.kill()
             process.wait()
 
-    def publish(self, text: str) -> str:
-        """Let `app:1` be an index whose image has this text in /version; return its digest."""
+    def publish(self, text: str, other: str = "s390x") -> str:
+        """Let `app:1` be an index whose image has this text in /version; return its digest.
+
+        The index also lists the architecture `other`.
+        """
         packed, member = io.BytesIO(), tarfile.TarInfo("version")
         member.size = len(text)
         with tarfile.open(fileobj=packed, mode="w", dereference=True) as archive:
@@ -78,7 +81,7 @@ class Registry:
             config=self._blob("container.image.v1+json", json.dumps(config).encode()),
             layers=[self._blob("image.rootfs.diff.tar.gzip", gzip.compress(layer, 1))],
         )
-        both = [{**image, "platform": one} for one in (ours, {**ours, "architecture": "s390x"})]
+        both = [{**image, "platform": one} for one in (ours, {**ours, "architecture": other})]
         return str(self._manifest("manifest.list", "1", manifests=both)["digest"])
 
     def _blob(self, kind: str, data: bytes) -> dict[str, object]:

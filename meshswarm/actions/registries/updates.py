@@ -8,10 +8,11 @@ from typing import Any
 
 from attrs import evolve
 
-from meshswarm.actions.events import Tell, warning
+from meshswarm.actions.events import Tell, ignore, warning
 from meshswarm.actions.registries import pins
 from meshswarm.actions.registries.resolving import resolve_digests
 from meshswarm.actions.stacks.prefetch import prefetch_images
+from meshswarm.actions.stacks.same_images import kept_digests
 from meshswarm.actions.standby.examination import examine_databases
 from meshswarm.actions.standby.snapshots import before_deploy
 from meshswarm.client import Client
@@ -63,6 +64,10 @@ async def _check(
     specs, again = [pins.pinned(one.spec, "") for one in services], []
     digests, warnings = await resolve_digests(client, specs, is_forced=True)
     failures = {one.image: one for one in warnings if isinstance(one, pins.Unresolved)}
+    view = await client.read(Table.SERVICES, Table.OBSERVATIONS)
+    found = ((one, digests.get(one.spec.name, "")) for one in services)
+    unseen = [pins.pinned(one.spec, new) for one, new in found if new != new_digest(view, one)]
+    digests |= await kept_digests(client, view, unseen, FETCH_S, ignore)
     for service in services:
         task = service.spec.task
         note = partial(

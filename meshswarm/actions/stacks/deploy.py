@@ -38,6 +38,7 @@ from meshswarm.actions.stacks.folder_volumes import new_volumes, nodes_running_o
 from meshswarm.actions.stacks.prefetch import fetch_images, prefetch_images
 from meshswarm.actions.stacks.prepare import USUAL, Choices, in_part, prepare, state_for
 from meshswarm.actions.stacks.report import APPLIED_TABLES, DeployRecorder, DeployReport
+from meshswarm.actions.stacks.same_images import with_kept_digests
 from meshswarm.actions.stacks.selection import builds_for, part_of, with_rest
 from meshswarm.actions.stacks.waiting_tasks import try_again, with_same_tasks
 from meshswarm.actions.standby.examination import examine_databases
@@ -140,8 +141,9 @@ async def submit(
     spec, bindings = await prepare(client, before, loaded, choices, tell)
     part = part_of(spec, choices.only)
     part = await with_contents(client, before, loaded, part, tell, sends=True)
+    await prefetch_images(client, before, with_rest(before, part, choices.only), fetch_s, tell)
+    part = await with_kept_digests(client, before, part, fetch_s, tell)
     spec = with_rest(before, part, choices.only)
-    await prefetch_images(client, before, spec, fetch_s, tell)
     await examine_databases(client, before, spec.services)
     for line in _removals(effect_of(before, specs_of(spec), spec.name).removed, loaded.left_out):
         tell(info(line))

@@ -16,6 +16,7 @@ from meshswarm.actions.stacks.folder_sending import with_contents
 from meshswarm.actions.stacks.moving_in import find_old
 from meshswarm.actions.stacks.prefetch import changed_specs, refuse_missing_images
 from meshswarm.actions.stacks.prepare import USUAL, Choices, in_part, prepare
+from meshswarm.actions.stacks.same_images import with_kept_digests
 from meshswarm.actions.stacks.selection import part_of, with_rest
 from meshswarm.actions.stacks.stack_plan import SOURCES, StackPlan, plan_of
 from meshswarm.client import Client
@@ -74,7 +75,9 @@ async def dry_run(
     try:
         if choices.project is not None and not choices.replace:
             await check_project(client, loaded.spec, choices.project)
-        if choices.project is not None and (old := await find_old(client, loaded, choices, ignore)):
+        if choices.project is not None and (
+            old := await find_old(client, loaded, choices, ignore, may_pull=False)
+        ):
             tell(note(f"{old}{'; `up` asks first' if old.needs_consent else ''}"))
             view = after = with_bindings(view, old.bindings())
             choices = evolve(choices, moves_in=True)
@@ -84,6 +87,7 @@ async def dry_run(
         stack, bindings = await prepare(client, view, loaded, choices, tell)
         part = part_of(stack, choices.only)
         part = await with_contents(client, view, loaded, part, tell, sends=False)
+        part = await with_kept_digests(client, view, part, None, ignore)
         stack = with_rest(view, part, choices.only)
         files = [*trial_commands(view, loaded), *await sealed_again(client, view, loaded)]
     except (Conflict, Invalid) as error:

@@ -26,6 +26,7 @@ from meshswarm.actions.stacks.folder_volumes import folder_volumes
 from meshswarm.actions.stacks.prefetch import fetch_images
 from meshswarm.actions.stacks.prepare import Choices, checked_stack
 from meshswarm.actions.stacks.project import load_with
+from meshswarm.actions.stacks.same_images import Comparer
 from meshswarm.actions.stacks.selection import builds_for, part_of, scaled
 from meshswarm.actions.standby.examination import examine_databases
 from meshswarm.actions.volumes.sights import sights_of
@@ -40,9 +41,11 @@ from meshswarm.features.compose_projects.decide import (
     file_obstacles,
     obstacles,
     old_project,
+    standby_obstacles,
     way_to_clear,
+    with_other_images,
 )
-from meshswarm.features.compose_projects.messages import HALT, REMOVE, RESUME, Question
+from meshswarm.features.compose_projects.messages import HALT, MAX_ITEMS, REMOVE, RESUME, Question
 from meshswarm.features.host_paths.agent import look_at
 from meshswarm.formats import codec
 from meshswarm.formats.wording import listed
@@ -60,9 +63,11 @@ CALL_S = 120.0
 
 
 async def find_old(
-    client: Client, loaded: Loaded, choices: Choices, tell: Tell
+    client: Client, loaded: Loaded, choices: Choices, tell: Tell, *, may_pull: bool = True
 ) -> OldProject | None:
-    """Return the project of Compose that a stack's first deploy would replace. Nothing changes.
+    """Return the project of Compose that a stack's first deploy would replace.
+
+    Nothing changes, except that with `may_pull` the project's node may pull images to compare them.
 
     :raises Conflict: if that would leave a running service or some data behind.
     """
@@ -81,6 +86,12 @@ async def find_old(
     stack = await resolved_stack(client, stack, choices.resolve, ignore)
     if (old := old_project(view, stack, sights)) is None:
         return None
+    old = await _with_same_images(Comparer(client, view, tell, may_pull), old)
+    blocked: list[str] = []
+    if joining := volumes_changing(view, specs_of(stack), ()):
+        question = Question(project=stack.name, volumes=tuple(joining[:MAX_ITEMS]))
+        users, _ = await sights_of(client, view, question)
+        blocked += standby_obstacles(view, old, users, joining)
     sent = {
         (x.service, x.mount.target): look_at(Path(x.mount.source or "")) for x in loaded.writable
     }
@@ -96,7 +107,8 @@ async def find_old(
         for name in volumes_changing(view, specs_of(_without_new_standbys(view, stack)), ())
     ]
     unfit = file_obstacles(view, old, sights) if old.is_running else ()
-    if found := list(dict.fromkeys((*obstacles(view, old, sent), *unfit, *earlier, *changing))):
+    causes = (*obstacles(view, old, sent), *unfit, *earlier, *changing, *blocked)
+    if found := list(dict.fromkeys(causes)):
         if not (old.needs_consent or old.has_unnamed or changing):
             return None  # leftover stopped containers; a deploy finds named volumes anyway
         other_way = (
@@ -109,6 +121,16 @@ async def find_old(
         )
     checked_stack(with_bindings(view, old.bindings()), loaded, choices, ignore)
     return old
+
+
+async def _with_same_images(comparer: Comparer, old: OldProject) -> OldProject:
+    """Return the project with the containers for which only the digest of the image is new."""
+    same = set()
+    for one, spec in with_other_images(comparer.view, old):
+        digest = one.content and spec.task.image_digest
+        if digest and one.content == await comparer.content(old.node, spec, digest, pulls=True):
+            same.add(one.id)
+    return evolve(old, same_images=frozenset(same))
 
 
 async def move_in(

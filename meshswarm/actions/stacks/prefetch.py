@@ -171,6 +171,15 @@ async def fetch_images(
     return {name for one in searches for name in one.services} - lacking
 
 
+async def content_on(client: Client, view: View, asked: Prefetch, tell: Tell) -> str:
+    """Let one node get an image, and return the hash of its content; "" if the node cannot."""
+    asking = _Asking(client, view, asked.stack, tell)
+    try:
+        return (await asking.last_report(asked, view.nodes[asked.node_id])).content
+    except (MeshswarmError, TimeoutError):
+        return ""  # the image counts as a new one, and its prefetch reports the cause
+
+
 def changed_specs(view: View, stack: StackSpec) -> list[ServiceSpec]:
     """Return the services and jobs that need images for new tasks; none if the stack is new."""
     started = effect_of(view, specs_of(stack), stack.name).started
@@ -202,7 +211,7 @@ def searches_for(view: View, specs: Sequence[ServiceSpec]) -> list[Search]:
         used = {
             one.node_id for one in tasks if one.is_live and one.status.state is TaskState.RUNNING
         }
-        suited = _suited(view, spec, used)
+        suited = suited_nodes(view, spec, used)
         first = [one for one in suited if one.id in used and one.id in able][:MAX_FIRST]
         others = [one for one in suited if one.id in able and one not in first]
         nodes = (*first, *others)[:MAX_NODES]
@@ -219,7 +228,7 @@ def searches_for(view: View, specs: Sequence[ServiceSpec]) -> list[Search]:
     return list(found.values())
 
 
-def _suited(view: View, spec: ServiceSpec, used: Collection[NodeId | None]) -> list[Node]:
+def suited_nodes(view: View, spec: ServiceSpec, used: Collection[NodeId | None]) -> list[Node]:
     """Return the nodes that may run the service: those with its data, if it has any."""
     bound = {
         place
@@ -306,7 +315,7 @@ class _Asking:
             node_id=node.id, stack=self._stack, needed=search.needed, from_nodes=from_nodes
         )
         try:
-            last = await self._last_report(asked, node)
+            last = await self.last_report(asked, node)
         except Denied:
             self.was_denied = True
             return  # the node may not have the login yet, or the cluster will refuse the stack
@@ -319,7 +328,7 @@ class _Asking:
         else:
             search.failures[node.id] = last.failure
 
-    async def _last_report(self, asked: Prefetch, node: Node) -> PrefetchReport:
+    async def last_report(self, asked: Prefetch, node: Node) -> PrefetchReport:
         """Pass the node's progress on, and return its result. Raises `TimeoutError` on silence."""
         said, link, loop = "", self._client.links[0], asyncio.get_running_loop()
         async with (

@@ -1,6 +1,6 @@
 """Decide how a project of Compose becomes a stack, without leaving any of its data behind."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from graphlib import TopologicalSorter
 from itertools import filterfalse, groupby
 
@@ -29,6 +29,8 @@ class OldProject:
     node: Node
     sight: Sight
     stack: StackSpec
+    same_images: frozenset[str] = frozenset()
+    """The ids of the containers whose image the stack runs too, though under another digest."""
 
     @property
     def is_running(self) -> bool:
@@ -172,6 +174,24 @@ def file_obstacles(view: View, old: OldProject, sights: Mapping[NodeId, Sight]) 
             yield f"{spec.name} cannot start on {node.name}: {why}"
 
 
+def standby_obstacles(
+    view: View, old: OldProject, sights: Mapping[NodeId, Sight], volumes: Sequence[str]
+) -> Iterator[str]:
+    """Yield an obstacle for each of these volumes that a container would still have after the move.
+
+    `compose run` leaves such containers, and they keep a volume from getting its standby.
+    """
+    replaced = {one.id for one in old.sight.containers}
+    for node_id, sight in sights.items():
+        leaving = {one.name for one in sight.containers if one.id in replaced}
+        for volume in volumes:
+            if others := sorted(sight.users.get(volume, {}).keys() - leaving):
+                yield (
+                    f"{volume} cannot get its standby while other containers have it: run "
+                    f"`docker rm {' '.join(others)}` on {name_of(view, node_id)}"
+                )
+
+
 def earlier_copy(folder: str, volume: str, node: str) -> str:
     """Return the obstacle of a volume that the stack would use in place of Compose's folder."""
     return (
@@ -194,13 +214,24 @@ def _unlike(view: View, old: OldProject) -> Iterator[str]:
     for one, spec in old.pairs():
         if one.number > spec.replicas and "" in one.written.values():
             yield f"{one.name} has an unnamed volume: add --scale {one.service}={one.number}"
+    for one, spec in with_other_images(view, old):
+        # `--pull never` would run the image that the engine has under the name now.
+        place = old.node.name if one.is_outdated else "the registry"
+        way = "" if one.is_outdated else "add --pull never, or "
+        yield (
+            f"{place} has a newer {spec.task.image}, which may convert the data of "
+            f"{one.name} for good: {way}update it under Compose first"
+        )
+
+
+def with_other_images(view: View, old: OldProject) -> Iterator[tuple[OldContainer, ServiceSpec]]:
+    """Yield each container whose data may get another image, with its service."""
+    for one, spec in old.pairs():
         digest = spec.task.image_digest
-        is_newer = one.digests and digest not in ("", *one.digests) and digest not in view.images
-        if is_newer and one.written and old.is_running:
-            yield (
-                f"the registry has a newer {spec.task.image}, which may convert the data of "
-                f"{one.name} for good: add --pull never, or update it under Compose first"
-            )
+        is_other = one.digests and digest not in one.digests if digest else one.is_outdated
+        is_known = digest in view.images or one.id in old.same_images
+        if is_other and not is_known and one.written and old.is_running:
+            yield one, spec
 
 
 def _unsuited(old: OldProject) -> Iterator[str]:

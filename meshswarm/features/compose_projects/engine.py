@@ -5,10 +5,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, cast
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from meshswarm.agent.runtimes.docker.containers.spec import NAMELESS, PREFIX
 from meshswarm.agent.runtimes.docker.engine.calls import Engine, Json
+from meshswarm.agent.runtimes.docker.engine.descriptions import content_of
 from meshswarm.agent.runtimes.docker.labels import COMPOSE
 from meshswarm.agent.volumes import folders
 from meshswarm.errors import Conflict, Unavailable
@@ -76,8 +77,19 @@ class ProjectEngine(Engine):
         if len(listed) > MAX_ITEMS:
             raise Conflict(f"the project {project} has more than {MAX_ITEMS:,} containers")
         theirs = (one["Id"] for one in listed if f"{PREFIX}cluster" not in one["Labels"])
-        found = (_old(x, self.image(x["Image"]) or {}) for x in map(self.inspect, theirs) if x)
+        found = (self._with_image(one) for one in map(self.inspect, theirs) if one)
         return sorted(found, key=lambda one: one.name)
+
+    def _with_image(self, found: Json) -> OldContainer:
+        """Return the inspected container, with the facts about its image."""
+        image, named = (self.image(x) or {} for x in (found["Image"], found["Config"]["Image"]))
+        digests = tuple(one.partition("@")[2] for one in image.get("RepoDigests") or ())
+        if not digests and self.traits().has_containerd_store:
+            digests = (found["Image"],)  # an image without a name has its digest only as its id
+        is_outdated = bool(named.get("RepoDigests")) and content_of(named) != content_of(image)
+        return evolve(
+            _old(found), digests=digests, content=content_of(image), is_outdated=is_outdated
+        )
 
     def writers(self) -> list[Writer]:
         """Return the running containers of Compose that can write to a volume or folder."""
@@ -140,7 +152,7 @@ def _written(container: Json) -> dict[str, str]:
     return written
 
 
-def _old(found: Json, image: Json) -> OldContainer:
+def _old(found: Json) -> OldContainer:
     labels, policy = found["Config"]["Labels"], found["HostConfig"]["RestartPolicy"]
     number = labels.get(f"{COMPOSE}.container-number", "")
     return OldContainer(
@@ -152,5 +164,4 @@ def _old(found: Json, image: Json) -> OldContainer:
         restart=(policy["Name"] or "no", policy["MaximumRetryCount"]),
         folder=labels.get(f"{COMPOSE}.project.working_dir", ""),
         written={at: "" if NAMELESS.fullmatch(x) else x for at, x in _written(found).items()},
-        digests=tuple(one.partition("@")[2] for one in image.get("RepoDigests") or ()),
     )

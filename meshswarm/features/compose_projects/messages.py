@@ -44,6 +44,10 @@ class OldContainer:
     folder: str = ""
     digests: tuple[str, ...] = ()
     """The digests under which registries have its image."""
+    content: str = ""
+    """A hash of its image's layers and settings."""
+    is_outdated: bool = False
+    """Whether the name of its image has gone to another image of a registry, as after a pull."""
     written: Mapping[str, str] = Factory(dict)
     """The volume or folder at each path to which it can write; "" for an unnamed volume."""
 

@@ -254,7 +254,7 @@ def test_an_engine_tells_where_an_image_came_from(described, version, copy):
     "said",
     [
         "toomanyrequests: You have reached your pull rate limit. See: the page on limits",
-        'Get "https://registry.test/v2/": toomanyrequests: retry-after: 1s, allowed: 4/minute',
+        'Get "https://registry.test/v2/": toomanyrequests: retry-after: 5m1s, allowed: 4/hour',
         "unexpected status from HEAD request: 429 Too Many Requests",
     ],
 )

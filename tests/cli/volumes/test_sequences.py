@@ -190,6 +190,15 @@ def with_compose(*, is_running):
     return with_data("n1", containers=(old,), users={"t_data": {"t-db-1": "t"}})
 
 
+@pytest.mark.parametrize(("db", "code"), [(DB, CONFLICT), (PLAIN, 3)])
+def test_a_container_of_compose_run_is_named_before_the_project_stops(cluster, db, code):
+    users = {"t_data": {"t-db-1": "t", "t-db-run-5f": "t"}}
+    cluster.sights["n1"] = evolve(with_compose(is_running=True), users=users)
+    assert code == cluster.deploy("up -d", db=db)
+    assert (code == CONFLICT) == ("run `docker rm t-db-run-5f` on n1" in cluster.err)
+    assert not cluster.proposed
+
+
 @pytest.mark.parametrize("runs", [True, False])
 def test_a_project_cannot_move_in_and_end_the_standby_that_its_volume_still_has(guarded, runs):
     assert 0 == guarded.run("stack rm t"), guarded.err

@@ -34,14 +34,15 @@ class Prefetcher:
 
     async def fetch(
         self, needed: NeededImage, report: Report = lambda _: None, *, from_nodes: bool = True
-    ) -> None:
-        """Return once the engine has the image.
+    ) -> str:
+        """Return the hash of the image's content once the engine has the image.
 
         :raises RuntimeFailure: if the image cannot be had.
         :raises Unavailable: if the engine does not answer, which says nothing about the image.
         """
         try:
-            await self._images.obtain(needed.spec, report, from_nodes=from_nodes)
+            reference = await self._images.obtain(needed.spec, report, from_nodes=from_nodes)
+            return await self._images.content(reference, needed.platform)
         except RuntimeFailure as failure:
             if failure.reason is Reason.RUNTIME_UNAVAILABLE:
                 raise Unavailable(failure.message) from failure
@@ -71,9 +72,9 @@ class Prefetcher:
 
     async def _result(self, asked: Prefetch, report: Report) -> PrefetchReport | Unavailable:
         try:
-            await self.fetch(asked.needed, report, from_nodes=asked.from_nodes)
+            content = await self.fetch(asked.needed, report, from_nodes=asked.from_nodes)
         except RuntimeFailure as failure:
             return PrefetchReport(failure=failure.message)
         except Unavailable as error:
             return error
-        return PrefetchReport(is_done=True)
+        return PrefetchReport(is_done=True, content=content)

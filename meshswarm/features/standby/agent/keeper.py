@@ -67,7 +67,7 @@ healthy cluster, that lease gets two seconds old."""
 IMAGES_AGAIN_S = 60.0
 """The time between two looks at whether a standby has the images of its sets."""
 
-Fetch = Callable[[NeededImage], Awaitable[None]]
+Fetch = Callable[[NeededImage], Awaitable[object]]
 Work = Callable[[], Coroutine[None, None, None]]
 
 

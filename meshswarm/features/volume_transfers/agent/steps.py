@@ -32,7 +32,7 @@ from meshswarm.model.volume_transfer import (
 Reach = Callable[[NodeId], Awaitable[NodeLink]]
 Require = Callable[[str, int], Awaitable[None]]
 """Raises if the engine's disk has no room for the named data of this size in bytes."""
-Fetch = Callable[[NeededImage], Awaitable[None]]
+Fetch = Callable[[NeededImage], Awaitable[object]]
 """Gets an image onto this node, or raises `RuntimeFailure`."""
 
 MOVE_LABEL = "meshswarm.move"

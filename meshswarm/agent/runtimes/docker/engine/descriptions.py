@@ -3,6 +3,8 @@
 Field names are those of the engine's API (docs.docker.com/reference/api/engine).
 """
 
+import hashlib
+import json
 import math
 import re
 from collections.abc import Iterable, Mapping
@@ -51,6 +53,18 @@ def is_for_platform(image: Mapping[str, Any], platform: str) -> bool:
         and ARCHITECTURES.get(arch, arch) in ("", image["Architecture"])
         and variant in ("", image.get("Variant") or variant)
     )
+
+
+def content_of(image: Mapping[str, Any], platform: str | None = None) -> str:
+    """Return a hash of an inspected image's layers and settings; "" if they are not known.
+
+    The id would not do, since the containerd store uses the digest of the index for it. Only the
+    hashes of one engine can be compared.
+    """
+    if not image.get("RootFS", {}).get("Layers") or not is_for_platform(image, platform or "linux"):
+        return ""
+    parts = [image.get(key) for key in ("Architecture", "Variant", "RootFS", "Config")]
+    return hashlib.sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()
 
 
 def oci_platform(platform: str) -> dict[str, str]:

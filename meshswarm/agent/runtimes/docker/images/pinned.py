@@ -6,6 +6,7 @@ from typing import Any, Protocol
 from attrs import evolve
 
 from meshswarm.agent.runtimes.docker.engine.calls import Engine
+from meshswarm.agent.runtimes.docker.engine.descriptions import content_of
 from meshswarm.agent.runtimes.docker.images.shared_pulls import MAX_KNOWN, Images, Report
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.model.image import repository_of
@@ -98,6 +99,10 @@ class PinnedImages:
         if not await self._change(self._engine.has_image, str(spec.image), spec.platform):
             await self._images.get(spec, report)
         return str(spec.image)
+
+    async def content(self, reference: str, platform: str | None) -> str:
+        """Return the hash of the layers and settings of an image that the engine has."""
+        return content_of(await self._change(self._engine.image, reference) or {}, platform)
 
     async def check(self, container: str, name: str, image_id: str) -> None:
         """Remove a new container, and fail, if its image's name was moved just before."""

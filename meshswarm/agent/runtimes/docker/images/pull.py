@@ -60,7 +60,7 @@ def pull(
     for login in logins_for(repository, of_cluster or Login()):
         if login.problem:
             log.warning("docker pulls image=%s without a login: %s", image, login.problem)
-        error = with_retries(partial(_attempt, client, query, login, given_up), lambda x: x or "")
+        error = with_retries(partial(_attempt, client, query, login, given_up), str)
         if error is None:
             return
         errors.append(login.hidden_in(error))
