@@ -7,6 +7,7 @@ apt installs from a folder of downloaded packages, so the server needs no way ou
 import os
 import shutil
 import sys
+import tempfile
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
@@ -104,8 +105,20 @@ def fresh(release: int) -> Disk:
 
 def with_docker(release: int) -> Disk:
     """Return that disk with Docker and the packages that meshswarm needs, which saves a minute."""
-    system = _system(release)
-    return Disk(file=system / "docker.disk", packages=system / "packages")
+    plain = fresh(release)
+
+    def build(folder: Path) -> None:
+        root = folder / "root"
+        _unpack(plain.file, root)
+        call("cp", "--archive", "--link", plain.packages, root / PACKAGES_INSIDE.lstrip("/"))
+        debian.install(root, NEEDED)
+        debian.install(root, ["docker.io"], "--install-recommends")
+        shutil.rmtree(root / PACKAGES_INSIDE.lstrip("/"))
+        _pack(root, folder / "docker.disk")
+        call("rm", "-rf", "--one-file-system", root)
+
+    folder = cached(f"docker{release}", [debian.stamp_of(plain.file.parent)], build)
+    return Disk(file=folder / "docker.disk", packages=plain.packages)
 
 
 def copy(source: Path, target: Path) -> None:
@@ -124,11 +137,6 @@ def _system(release: int) -> Path:
         _download(root, packages)
         _configure(root, public_key)
         _pack(root, folder / "fresh.disk")
-        call("cp", "--archive", "--link", packages, root / PACKAGES_INSIDE.lstrip("/"))
-        debian.install(root, NEEDED)
-        debian.install(root, ["docker.io"], "--install-recommends")
-        shutil.rmtree(root / PACKAGES_INSIDE.lstrip("/"))
-        _pack(root, folder / "docker.disk")
         call("rm", "-rf", "--one-file-system", root)
 
     inputs = (*DELIVERED, *NEEDED, *OFFERED, *FILES.values(), *MASKED, DISK_SIZE, public_key)
@@ -161,6 +169,14 @@ def _configure(root: Path, public_key: str) -> None:
         borrowed = root / debian.APT_SETTINGS.relative_to("/") / name
         if borrowed.is_file() and b"Acquire" in borrowed.read_bytes():
             borrowed.unlink()
+
+
+def _unpack(disk: Path, root: Path) -> None:
+    """Make a tree of the disk's files, and leave the disk as it is."""
+    with tempfile.TemporaryDirectory() as place:
+        copying = 'mount -o loop,ro,noload "$0" "$1"; cp --archive "$1" "$2"'
+        call("unshare", "--mount", "sh", "-ec", copying, disk, place, root)
+    (root / "lost+found").rmdir()
 
 
 def _pack(root: Path, disk: Path) -> None:
