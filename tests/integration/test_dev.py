@@ -118,17 +118,25 @@ def test_logs_of_all_replicas_are_read_over_the_mesh(dev: Dev) -> None:
     assert all(f"started slot {slot}" in logs for slot in (1, 2, 3))
 
 
-def test_a_lost_node_is_replaced_and_comes_back_empty_handed(tmp_path: Path) -> None:
-    with dev_cluster(tmp_path) as dev:
-        dev.deploy(process_service(replicas=3))
-        lost = next(name for name in dev.nodes() if name != dev.leader())
-        dev.dev("kill", lost)
-        eventually(lambda: _settled(dev, 3) and lost not in {t["node"] for t in dev.tasks("t_web")})
-        states = {row["name"]: row["state"] for row in dev.rows("node", "ls")}
-        assert states[lost] == "down"
-        dev.dev("start", lost)
-        eventually(lambda: all(row["state"] == "ready" for row in dev.rows("node", "ls")))
-        assert _settled(dev, 3)
+def test_commands_and_files_go_to_any_replica(dev: Dev, tmp_path: Path) -> None:
+    dev.deploy(process_service(replicas=3), name="any")  # earlier tests have left events of `t`
+    for slot in ("1", "2", "3"):  # each on another node, and asked by way of one manager
+        words = ("sh", "-c", "echo slot $MESHSWARM_SLOT; exit 4")
+        done = dev.try_("exec", f"any_web.{slot}", "--", *words)
+        assert (f"slot {slot}\n", 4) == (done.stdout, done.returncode), done.stderr
+    sent = tmp_path / "sent"
+    sent.write_bytes(os.urandom(3_000_000))
+    dev.run("cp", str(sent), f"any_web.2:{tmp_path}/there")
+    dev.run("cp", f"any_web.3:{tmp_path}/there", str(tmp_path / "back"))
+    assert sent.read_bytes() == (tmp_path / "back").read_bytes()
+    used = json.loads(dev.run("top", "-o", "json"))
+    assert {"any_web.1", "any_web.2", "any_web.3"} == {row["name"] for row in used["tasks"]}
+    assert all(row["memory_bytes"] > 0 for row in used["tasks"] + used["nodes"])
+    reported = [json.loads(line) for line in dev.run("events", "-o", "json").splitlines()]
+    assert {"any_web.1", "any_web.2", "any_web.3"} <= {e["name"] for e in reported if e["node"]}
+    assert "asked: put stack any" in dev.run("service", "events", "any_web")
+    missing = dev.try_("cp", "any_web.1:/no/such/file", str(tmp_path))
+    assert (1, True) == (missing.returncode, "/no/such/file" in missing.stderr)
 
 
 def test_a_node_that_was_cut_off_stops_what_is_no_longer_its_own(tmp_path: Path) -> None:
@@ -148,21 +156,24 @@ def test_a_node_that_was_cut_off_stops_what_is_no_longer_its_own(tmp_path: Path)
         assert _settled(dev, 3)
 
 
-def test_losing_the_leader_costs_an_election(tmp_path: Path) -> None:
+def test_a_lost_leader_is_replaced_with_its_tasks_and_comes_back(tmp_path: Path) -> None:
     browser = httpx2.Client(trust_env=False, follow_redirects=True, timeout=PATIENCE_S)
     with dev_cluster(tmp_path) as dev, browser:
         dev.deploy(process_service(replicas=3))
         dev.run("cluster", "elect", "n1")  # which serves the dashboard first
-        leader = dev.leader()
         (link,) = re.findall(r"^dashboard: (http://\S+)$", dev.greeting, re.MULTILINE)
         page = browser.get(link).raise_for_status().url
         assert f"docker -H unix://{dev.directory}/n1/state/docker.sock\n" in dev.greeting
         reported = dev.dev("kill", "leader", timeout_s=90)
         assert "new leader" in reported
-        assert leader not in {dev.leader()}
-        eventually(lambda: _settled(dev, 3))
+        assert "n1" != dev.leader()
+        eventually(lambda: _settled(dev, 3) and "n1" not in {t["node"] for t in dev.tasks("t_web")})
+        assert "down" == {row["name"]: row["state"] for row in dev.rows("node", "ls")}["n1"]
         assert [200, 200] == [browser.get(one).status_code for one in (page, link)]
         dev.run("service", "scale", "t_web=4")
+        assert _settled(dev, 4)
+        dev.dev("start", "n1")
+        eventually(lambda: all(row["state"] == "ready" for row in dev.rows("node", "ls")))
         assert _settled(dev, 4)
 
 
@@ -195,28 +206,6 @@ def test_a_stopped_cluster_resumes_with_its_services(tmp_path: Path) -> None:
         assert not any(is_alive(pid) for pid in pids)
         dev.dev("--detach")
         eventually(lambda: _settled(dev, 2))
-
-
-def test_commands_and_files_go_to_any_replica(tmp_path: Path) -> None:
-    with dev_cluster(tmp_path) as dev:
-        dev.deploy(process_service(replicas=3))
-        for slot in ("1", "2", "3"):  # each on another node, and asked by way of one manager
-            words = ("sh", "-c", "echo slot $MESHSWARM_SLOT; exit 4")
-            done = dev.try_("exec", f"t_web.{slot}", "--", *words)
-            assert (f"slot {slot}\n", 4) == (done.stdout, done.returncode), done.stderr
-        sent = tmp_path / "sent"
-        sent.write_bytes(os.urandom(3_000_000))
-        dev.run("cp", str(sent), f"t_web.2:{tmp_path}/there")
-        dev.run("cp", f"t_web.3:{tmp_path}/there", str(tmp_path / "back"))
-        assert sent.read_bytes() == (tmp_path / "back").read_bytes()
-        used = json.loads(dev.run("top", "-o", "json"))
-        assert {"t_web.1", "t_web.2", "t_web.3"} == {row["name"] for row in used["tasks"]}
-        assert all(row["memory_bytes"] > 0 for row in used["tasks"] + used["nodes"])
-        reported = [json.loads(line) for line in dev.run("events", "-o", "json").splitlines()]
-        assert {"t_web.1", "t_web.2", "t_web.3"} <= {e["name"] for e in reported if e["node"]}
-        assert "asked: put stack t" in dev.run("service", "events", "t_web")
-        missing = dev.try_("cp", "t_web.1:/no/such/file", str(tmp_path))
-        assert (1, True) == (missing.returncode, "/no/such/file" in missing.stderr)
 
 
 def test_refusals_are_clear_and_harmless(tmp_path: Path) -> None:
