@@ -147,6 +147,13 @@ class Visitors:
             connection.close()
 
 
+@pytest.mark.covered_by(
+    "tests/control/rollouts/test_rollback.py::"
+    "test_start_first_keeps_the_old_task_until_the_new_one_is_well",
+    "tests/control/scheduling/test_port_clashes.py::"
+    "test_replicas_start_first_on_one_node_and_free_the_port_in_the_end",
+    "tests/integration/test_demo.py::test_containers_of_several_nodes_have_names_and_one_port",
+)
 def test_no_request_fails_while_a_service_is_updated_start_first(hosts: Fleet, dev: Dev) -> None:
     """Two replicas on three hosts: each new one starts where none is, then an old one stops."""
     rolling = f"""
@@ -229,6 +236,9 @@ def test_a_restart_of_an_engine_replaces_only_what_it_has_ended(hosts: Fleet, de
 # --- losing hosts ---------------------------------------------------------------------------------
 
 
+@pytest.mark.covered_by(
+    "tests/integration/test_dev.py::test_a_node_that_was_cut_off_stops_what_is_no_longer_its_own",
+)
 def test_a_host_that_is_cut_off_is_replaced_and_gives_way_when_it_is_back(
     hosts: Fleet, dev: Dev
 ) -> None:
@@ -247,6 +257,9 @@ def test_a_host_that_is_cut_off_is_replaced_and_gives_way_when_it_is_back(
     assert others == [one for one in hosts.running(SERVICE) if one in others]
 
 
+@pytest.mark.covered_by(
+    "tests/integration/test_dev.py::test_a_lost_leader_is_replaced_with_its_tasks_and_comes_back",
+)
 def test_a_crashed_host_is_replaced_and_comes_back_clean(hosts: Fleet, dev: Dev) -> None:
     dev.deploy(web(3))
     victim = leader(dev)

@@ -82,6 +82,12 @@ class Managers(JoinedNodes):
         self.rig.plug(name)
 
 
+@pytest.mark.covered_by(
+    "tests/sim/test_membership_walk.py::"
+    "test_from_one_manager_to_five_and_back_with_a_partition_at_each_step",
+    "tests/integration/test_members.py::"
+    "test_managers_come_and_go_while_a_client_writes_and_services_run",
+)
 def test_no_acknowledged_write_is_lost_from_one_manager_to_five_and_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

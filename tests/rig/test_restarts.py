@@ -45,6 +45,12 @@ services:
 """
 
 
+@pytest.mark.covered_by(
+    "tests/control/services/test_restarts.py::"
+    "test_a_node_that_announced_a_restart_gets_no_new_task_and_keeps_what_it_has",
+    "tests/integration/test_hosts.py::test_sigterm_hands_leadership_over_and_leaves_tasks_running",
+    "tests/rig/test_networks.py::test_traffic_needs_neither_agent_nor_resolver_nor_engine",
+)
 def test_a_rolling_restart_touches_no_container_and_fails_no_request() -> None:
     with fleet("a", "b", "c", environment=HASTY) as hosts:
         eventually(lambda: are_ready(hosts))
