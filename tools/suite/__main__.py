@@ -22,8 +22,9 @@ CORES = os.cpu_count() or 1
 SPREAD = ("--dist", "worksteal")
 """Has a test process that is done take tests from the others."""
 
-BY_HOSTS = ("-n", "3", "--dist", "loadscope")
-"""Spreads whole files over the test processes; see tests/support/by_hosts.py."""
+BY_HOSTS = ("-n", "4", "--dist", "loadscope")
+"""Spreads whole files over the test processes; see tests/support/by_hosts.py. A test on hosts waits
+for about two thirds of its time."""
 
 WITH_ENGINE = ("tools/with_engine.py", sys.executable, *PYTEST)
 
