@@ -16,6 +16,7 @@ from functools import partial
 from attrs import evolve
 
 from meshswarm.agent import manager_choice
+from meshswarm.agent.expiry_clock import ExpiryClock
 from meshswarm.agent.lease import Lease
 from meshswarm.agent.saved.epoch_file import EpochFile
 from meshswarm.agent.saved.last_contact import boot_ms
@@ -114,6 +115,7 @@ class Session:
         self._serving: Link | None = None
         self._heartbeats = manager_choice.ManagerChoice(beat_s=self._heartbeat_s, answered_s=0.0)
         self._boot_ms = boot_ms
+        self.clock = ExpiryClock(boot_ms)
         self._random = rng or random.Random()
         self.before_registering: Callable[[], Awaitable[None]] | None = None
         """Is awaited once the lease is shortened for a registration; may raise `Unavailable`."""
@@ -412,6 +414,7 @@ class Session:
                 raise codec.Undecodable(f"not the acknowledgement of a heartbeat: {body!r:.100}")
         if self._serving is not None and peer.id == self._serving.peer.id:
             self._lease.vouched(vouched)
+            self.clock.hear(payloads)
             self._heartbeats = evolve(
                 self._heartbeats, answered_s=asyncio.get_running_loop().time()
             )

@@ -5,13 +5,12 @@ import asyncio
 from meshswarm.actions.child import Order, connected, serve
 from meshswarm.actions.events import Recorder, ignore
 from meshswarm.actions.registries.updates import update_images
-from meshswarm.pacing.wall_clock import now_ms
 
 
 async def _update(order: Order) -> list[tuple[str, object]]:
     record = Recorder(ignore)
     async with connected(order) as client:
-        await update_images(client, now_ms(), record)
+        await update_images(client, order["now_ms"], record)
     return [("warning", text) for text in record.result.warnings]
 
 

@@ -20,6 +20,7 @@ from meshswarm.control.pacing import Pacing, is_light
 from meshswarm.control.pass_cache import Kept
 from meshswarm.control.scheduling.rebalance import Rounds
 from meshswarm.errors import Unavailable
+from meshswarm.formats.wording import span
 from meshswarm.ids import NodeId, ServiceId, Term
 from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.commands import Batch, Simple
@@ -29,6 +30,7 @@ from meshswarm.store.view import Key, Table, View
 if TYPE_CHECKING:  # a forecast runs this loop without a log and its disk
     from meshswarm.cluster.consensus.driver import Driver
     from meshswarm.cluster.consensus.proposals import Proposals
+    from meshswarm.cluster.log_clock import LogClock
 
 log = logging.getLogger("meshswarm.control")
 
@@ -58,7 +60,10 @@ Decide = Callable[..., Decision]
 
 
 class ControlLoop:
-    """Runs the leader's control loop. `ask` makes other managers look for silent nodes."""
+    """Runs the leader's control loop. `ask` makes other managers look for silent nodes.
+
+    A forecast has no `clock` to correct.
+    """
 
     def __init__(
         self,
@@ -68,7 +73,9 @@ class ControlLoop:
         awake_s: Callable[[], float],
         settings: ClusterSettings,
         ask: Callable[[Sequence[NodeId]], None],
+        clock: "LogClock | None" = None,
     ) -> None:
+        self._clock = clock
         self._driver = driver
         self._proposals = proposals
         self._heard = heard
@@ -115,6 +122,9 @@ class ControlLoop:
         while self._leads.is_set() and self._driver.core.term == term:
             if revisit is None:
                 await self._has_applied_all()
+            if self._clock is not None and not await self._keep_time(self._clock):
+                revisit = None
+                continue
             view, dirty = watch.take()
             known = None
             if dirty is not None and revisit is not None:
@@ -124,6 +134,26 @@ class ControlLoop:
             if self._settings.rebalance and not revisit:
                 await self._rebalance(view)
             await self._sleep(watch, pause_s)
+
+    async def _keep_time(self, clock: "LogClock") -> bool:
+        """Return whether the time is fit for a pass. Otherwise wait for it, or set it back.
+
+        That happens between two passes, so that no batch has times from before the correction.
+        """
+        if clock.is_awaited:
+            await asyncio.sleep(RETRY_S)
+            return False
+        term, command = self._driver.core.term, await clock.due_correction()
+        if command is None or term != self._driver.core.term:
+            return command is None
+        log.warning("the cluster's time is set back by %s", span(command.from_ms - command.to_ms))
+        with clock.correcting():
+            try:
+                await self._proposals.append_own(command)
+            except Unavailable as error:
+                self._complain(1, error)
+            await self._has_applied_all()
+        return False
 
     def _next_slice(self, view: View) -> frozenset[Key]:
         """Return a few services to examine without a reason, in case a bug has missed a change."""

@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import random
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
@@ -12,6 +11,7 @@ from meshswarm.cluster.agents.awake_clock import AwakeClock
 from meshswarm.cluster.agents.last_heard import LastHeard
 from meshswarm.cluster.agents.relay import Relay
 from meshswarm.cluster.agents.sessions import AgentSessions
+from meshswarm.cluster.agreed_clock import HostClocks
 from meshswarm.cluster.change_feed import ChangeFeed
 from meshswarm.cluster.clients.history import History
 from meshswarm.cluster.clients.http_access import HttpAccess
@@ -22,6 +22,7 @@ from meshswarm.cluster.consensus.divergence import Divergence
 from meshswarm.cluster.consensus.divergence_note import refuse_diverged
 from meshswarm.cluster.consensus.driver import Driver
 from meshswarm.cluster.consensus.proposals import Proposals
+from meshswarm.cluster.consensus.start import recovered_core, seek_leader
 from meshswarm.cluster.control_loop import ControlLoop
 from meshswarm.cluster.journal.journal import Journal, Recovered
 from meshswarm.cluster.keys.data_protection import DataProtection
@@ -42,14 +43,13 @@ from meshswarm.errors import Unavailable
 from meshswarm.formats import codec
 from meshswarm.formats.encryption.data_keys import DataKey
 from meshswarm.formats.encryption.key_file import wrapping_key
-from meshswarm.ids import ClusterId, Index, NodeId
+from meshswarm.ids import ClusterId, NodeId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.keys import KeyPair, raw
 from meshswarm.mesh.peers import Lane, Peer
 from meshswarm.mesh.requests import Reply, Request
 from meshswarm.pacing.timeouts import time_limit
 from meshswarm.pacing.waiting import wait_at_most
-from meshswarm.raft.config import RaftConfig
 from meshswarm.raft.core import RaftCore
 from meshswarm.raft.messages import Message
 from meshswarm.store.view import Table, View
@@ -58,13 +58,6 @@ log = logging.getLogger("meshswarm.cluster")
 
 BEHIND_S = 0.5
 """How often a manager with an old state checks whether it has caught up with the members."""
-
-LOOK_S = 0.05
-"""How often a new process checks which managers it can reach, until it knows a leader."""
-
-APPLY_BYTES = 16 << 10
-"""How much is applied without a pause. A lagging manager may have hundreds of entries to apply, and
-an entry with 500 commands takes 10 ms."""
 
 
 @frozen(kw_only=True)
@@ -89,8 +82,8 @@ class Restored:
 class ManagerNode:
     """One manager of the cluster. `run` it together with the endpoint.
 
-    `make_core` is for the simulator, which observes the core. `unlock_key` is the one with which
-    this manager was unlocked.
+    `make_core` and `clocks` are for the simulator. `unlock_key` is the one with which this manager
+    was unlocked.
     """
 
     fenced_services: Callable[[], list[str]] = list
@@ -106,6 +99,7 @@ class ManagerNode:
         keys: KeyPair,
         make_core: Callable[..., RaftCore] = RaftCore,
         unlock_key: bytes | None = None,
+        clocks: HostClocks | None = None,
     ) -> None:
         journal, recovered = restored.journal, restored.recovered
         self.identity = identity
@@ -117,9 +111,7 @@ class ManagerNode:
         self._awake = AwakeClock(asyncio.get_running_loop().time)
         self._heard = LastHeard(identity.node_id, self._awake.now())
         log_damage(recovered)
-        is_only_founder = membership.founders == (identity.node_id,)
-        has_begun = is_only_founder and membership.as_of != (0, 0)
-        core = _core(identity, recovered, settings, make_core, has_begun=has_begun)
+        core = recovered_core(identity.node_id, recovered, membership, settings, make_core)
         self.driver = Driver(
             core,
             journal,
@@ -131,10 +123,7 @@ class ManagerNode:
             recovered.snapshot,
             self._heard.has_room,
         )
-        version_filter = VersionFilter(lambda: self.driver.feed.view, self._manager_ids)
-        self.proposals = Proposals(
-            self.driver, endpoint, membership.manager, settings, identity.name, version_filter
-        )
+        self.proposals = self._proposals(clocks)
         self.encryption = SecretEncryption(
             keys,
             lambda: membership.managers,
@@ -158,12 +147,32 @@ class ManagerNode:
             self.driver, endpoint, lambda: membership.managers, journal.directory
         )
         self.protection = self._protection(keys, unlock_key)
-        self._leadership = ControlLoop(
-            self.driver, self.proposals, self._heard, self._awake.now, settings, self.sessions.ask
-        )
+        self._leadership = self._control_loop()
         self._keep_members()
         self._answer_clients()
         self._join(endpoint, epoch_of(recovered))
+
+    def _proposals(self, clocks: HostClocks | None) -> Proposals:
+        return Proposals(
+            self.driver,
+            self._endpoint,
+            self._membership.manager,
+            self._settings,
+            self.identity.name,
+            VersionFilter(lambda: self.driver.feed.view, self._manager_ids),
+            clocks,
+        )
+
+    def _control_loop(self) -> ControlLoop:
+        return ControlLoop(
+            self.driver,
+            self.proposals,
+            self._heard,
+            self._awake.now,
+            self._settings,
+            self.sessions.ask,
+            self.proposals.clock,
+        )
 
     def _protection(self, keys: KeyPair, unlock_key: bytes | None) -> DataProtection:
         return DataProtection(
@@ -321,7 +330,8 @@ class ManagerNode:
         try:
             async with asyncio.TaskGroup() as parts:
                 parts.create_task(self.driver.run(), name="raft")
-                parts.create_task(self._seek_leader(), name="first election")
+                first_election = seek_leader(self.driver, self._membership, self._endpoint)
+                parts.create_task(first_election, name="first election")
                 parts.create_task(self._awake.run(), name="awake")
                 parts.create_task(self.sessions.run(), name="sessions")
                 parts.create_task(self.divergence.run(), name="divergence")
@@ -337,20 +347,6 @@ class ManagerNode:
                 parts.create_task(first_tokens, name="first tokens")
         finally:
             await self._journal.close()
-
-    async def _seek_leader(self) -> None:
-        """Start an election as soon as enough managers are reachable after a start.
-
-        Otherwise managers that start together would all wait for a whole election timeout.
-        """
-        voters = self.driver.core.status().conf.voters
-        others = [peer for peer in self._membership.managers if peer.id in voters]
-        links = [self._endpoint.link(peer) for peer in others if peer.id != self.identity.node_id]
-        while self.driver.core.leader is None:
-            if 2 * (1 + sum(link.is_up for link in links)) > len(voters):
-                self.driver.lost_contact(None)
-                return
-            await asyncio.sleep(LOOK_S)
 
     def status(self) -> dict[str, object]:
         """Return this manager's report about itself: see `manager_status`."""
@@ -439,41 +435,6 @@ class ManagerNode:
         self._heard.note(peer.id, self._awake.now())
 
     vault = property(lambda self: self.encryption)  # the name up to release 0.3
-
-
-def _core(
-    identity: Identity,
-    recovered: Recovered,
-    settings: ClusterSettings,
-    make_core: Callable[..., RaftCore],
-    *,
-    has_begun: bool,
-) -> RaftCore:
-    """Return the core for this data. If the cluster `has_begun` and there is no data, it was lost:
-    the only founder would otherwise elect itself at once, and begin a second history."""
-    config = RaftConfig(
-        node_id=identity.node_id,
-        election_ticks=settings.election_ticks,
-        heartbeat_ticks=settings.heartbeat_ticks,
-        max_append_bytes=settings.max_append_bytes,
-        max_apply_bytes=APPLY_BYTES,
-        max_inflight=settings.max_inflight,
-        max_uncommitted_bytes=settings.max_uncommitted_bytes,
-        thrifty=True,
-    )
-    snapshot = recovered.snapshot.meta if recovered.snapshot else None
-    is_blank = snapshot is None and not recovered.entries
-    return make_core(
-        config,
-        random.SystemRandom(),
-        hard_state=recovered.hard_state,
-        conf=recovered.conf,
-        snapshot=snapshot,
-        entries=recovered.entries,
-        applied=snapshot.index if snapshot else Index(0),
-        recovering=recovered.damage is not None or (is_blank and has_begun),
-        blank=is_blank,
-    )
 
 
 def _position(view: View) -> tuple[int, int]:

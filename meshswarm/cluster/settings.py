@@ -40,6 +40,11 @@ class ClusterSettings:
     max_tasks_on_loop: int = 300
     """With more tasks than this, entries are applied in a thread. One entry may write them all."""
 
+    clock_step_ms: int = 300_000
+    """How long a jump of the managers' clocks must last before the cluster's time follows it."""
+    clock_settle_ms: int = 60_000
+    """How long the managers' clocks must agree before the log's time is set back to theirs."""
+
     state_window: int = 1_024
     """The number of entries between two comparisons of the managers' results."""
     state_every_ms: int = 60_000

@@ -74,7 +74,7 @@ def decide(
 ) -> Decision:
     """Decide on the rows in `dirty` (None: on all rows), in at most `most` commands.
 
-    `now_ms` is the leader's wall clock; it must not be behind the view's log time. `kept` caches
+    `now_ms` is the present log time; it must not be behind the view's. `kept` caches
     results from pass to pass and alters no decision. Pass the same object every time; `dirty` must
     then name every row that has changed since the last pass that used it.
     """

@@ -166,6 +166,11 @@ class Backup:
         """Return whether the backup has ended with all its parts."""
         return bool(self.ended_at_ms) and not self.failures
 
+    @property
+    def order(self) -> tuple[int, str]:
+        """The key that sorts backups by age. The date in an id stays when a clock is corrected."""
+        return self.started_at_ms, self.id
+
 
 @frozen(kw_only=True)
 class Import:

@@ -25,6 +25,9 @@ MAX_EVENTS = 20
 SHUTTING_DOWN = "shutting down"
 """The event of a node whose host announced an orderly shutdown."""
 
+CLOCK_SET = "clock set"
+"""The event of a leader that has set the cluster's time back."""
+
 SICK, WELL = "sick", "well"
 """The events of a node that has got an ailment, and of one that has none any more."""
 
@@ -119,8 +122,8 @@ class NodeEvent:
     """When the event happened, in log time."""
     event: str
     """`down`, `ready`, `unstable`, `restarting`, `shutting down`, `shut down`, `disk low`,
-    `disk ok`, `sick`, `well`, `leader` for a manager that began to lead, or `forgot` for a leader
-    that forgot a dead worker."""
+    `disk ok`, `sick`, `well`, `leader` for a manager that began to lead, `forgot` for a leader
+    that forgot a dead worker, or `clock set` for one that set the cluster's time back."""
     message: str = ""
 
 

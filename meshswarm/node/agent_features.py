@@ -73,7 +73,9 @@ def add_agent_features(agent: Agent, keys: KeyPair) -> None:
 
 def _add_kept_logs(agent: Agent) -> LogKeeper:
     folder, limit_bytes = agent.data_dir / "kept-logs", agent.settings.log_bytes_max
-    keeper = LogKeeper(folder, agent.runtime_of, lambda: agent.space.low, limit_bytes)
+    keeper = LogKeeper(
+        folder, agent.runtime_of, lambda: agent.space.low, limit_bytes, agent.session.clock.now_ms
+    )
     for record in agent.records.values():
         keeper.look(record)
     agent.record_watchers.append(keeper.look)
@@ -254,6 +256,7 @@ def _add_copies(agent: Agent, data: VolumeData, pool: InPool, files: BackupServe
         replaced=ReplacedData(data, agent.data_dir / "replaced"),
         archive_of_file=files.archive_of,
         reach=agent.reach,
+        expiry_ms=agent.session.clock.now_ms,
     )
     copies.serve(agent.endpoint)
     agent.parts["replaced data"] = copies.run

@@ -17,7 +17,7 @@ from meshswarm.formats.plain_text import plain_line
 from meshswarm.model.autoscale import StepReason
 from meshswarm.model.disk_use import DISK_LOW, DISK_OK
 from meshswarm.model.job import Run
-from meshswarm.model.node import SHUTTING_DOWN, SICK, WELL, Node, NodeState
+from meshswarm.model.node import CLOCK_SET, SHUTTING_DOWN, SICK, WELL, Node, NodeState
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Service
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
@@ -387,7 +387,7 @@ def _node_changes(known: Node | None, node: Node, now_ms: int) -> Iterator[Event
         yield _node(node, "restarted", now_ms)
     for one in node.events:
         is_news = one.event in (DISK_LOW, DISK_OK, LEADER, FORGOT, SHUTTING_DOWN, SICK, WELL)
-        if is_news and one not in known.events:
+        if (is_news or one.event == CLOCK_SET) and one not in known.events:
             yield _node(node, one.event, one.at_ms, one.message)
     if known.availability is not node.availability:
         yield _node(node, f"availability {node.availability.value}", now_ms)

@@ -10,7 +10,7 @@ from typing import Any
 from attrs import frozen
 
 from meshswarm.errors import MeshswarmError
-from meshswarm.formats.wording import count
+from meshswarm.formats.wording import count, span
 from meshswarm.model.access import AccessRole
 from meshswarm.store import command_phrases as say
 from meshswarm.store import commands
@@ -19,6 +19,7 @@ from meshswarm.store.handlers import (
     alerts,
     autoscale,
     backups,
+    clock,
     configs,
     credentials,
     docker_objects,
@@ -68,6 +69,7 @@ from meshswarm.store.topics import stack_revisions as revision_commands
 from meshswarm.store.topics import standby as set_commands
 from meshswarm.store.topics import volume_transfers as transfer_commands
 from meshswarm.store.topics import volumes as volume_commands
+from meshswarm.store.topics.clock import SetClockBack
 from meshswarm.store.topics.vitals import JudgeRollout, Observe
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import View
@@ -416,4 +418,7 @@ REGISTRY: Mapping[type, Row] = {
         ),
     ),
     node_commands.RecordNodeEvent: Row(nodes.record_event, say.record_node_event),
+    SetClockBack: Row(
+        clock.set_clock_back, lambda c, _: f"set the time back by {span(c.from_ms - c.to_ms)}"
+    ),
 }

@@ -67,7 +67,7 @@ class LogEntry:
     """
 
     at_ms: int
-    """Log time: the leader's wall clock, but never less than in an earlier entry."""
+    """The leader's log time. If the state has a later one, that counts."""
     by: str
     """The name of the node or client that proposed the command."""
     request: Request | None

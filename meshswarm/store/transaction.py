@@ -43,7 +43,8 @@ _write = object.__setattr__
 
 
 class Transaction:
-    """A view that is being changed at one log index and log time. Log time never goes back.
+    """A view that is being changed at one log index and log time. Only `set_clock` moves log
+    time back.
 
     Every written row gets `version = view.index`. With `replaying`, rows are copied from another
     view with their versions, and only the rows named by the caller are deleted.
@@ -56,7 +57,7 @@ class Transaction:
     def __init__(
         self, view: View, index: Index, term: Term, clock_ms: int, *, replaying: bool = False
     ) -> None:
-        clock_ms = max(clock_ms, view.clock_ms)
+        clock_ms = clock_ms if replaying else max(clock_ms, view.clock_ms)
         self.view: View = _moved(index, term, clock_ms, *_rest_of(view))
         self.by = ""
         """The name of whoever proposed the entry, as its manager has authenticated it."""
@@ -98,6 +99,19 @@ class Transaction:
 
     def _version(self, present: Version) -> Version:
         return present if self._replaying else Version(self.view.index)
+
+    def set_clock(self, clock_ms: int) -> None:
+        """Set the log time."""
+        self._set_one("clock_ms", clock_ms)
+
+    def amend(self, key: Key, row: object) -> None:
+        """Replace a row, but not its version. The new row must keep its place in all indexes."""
+        if isinstance(row, Revision):
+            self.put_revision(row)
+            return
+        table, name = key
+        self._set_one(table.value, getattr(self.view, table.value).set(name, row))
+        self._touched.append(key)
 
     def put_node(self, node: Node) -> None:
         """Write a node."""

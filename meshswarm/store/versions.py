@@ -86,6 +86,9 @@ WITH_KEPT_RESULTS = (0, 5)
 WITH_VITALS = (0, 5)
 """The first release that judges requests, keeps logs, and serves certificates from secrets."""
 
+WITH_AGREED_TIME = (0, 6)
+"""The first release whose managers compare their clocks, and can set the log's time back."""
+
 
 @frozen(kw_only=True)
 class Behind:

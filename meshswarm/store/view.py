@@ -76,7 +76,7 @@ class View:
     index: Index = Index(0)
     term: Term = Term(0)
     clock_ms: int = 0
-    """Log time: the largest `at_ms` applied until now."""
+    """Log time: the largest `at_ms` applied until now, or since the last `SetClockBack`."""
     forgotten_at: Index = Index(0)
     """The latest log index at which a forgotten client session was used."""
 

@@ -12,6 +12,7 @@ from typing import TypeVar
 
 from meshswarm.cli.main import main
 from meshswarm.client import Client, connected
+from meshswarm.cluster.agreed_clock import HostClocks
 from meshswarm.cluster.manager_node import Identity, ManagerNode
 from meshswarm.cluster.members.membership import Membership
 from meshswarm.cluster.settings import ClusterSettings
@@ -25,6 +26,7 @@ from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.service import RuntimeKind, ServiceSpec, TaskSpec
 from meshswarm.node.leader_features import serve_features
 from meshswarm.pacing.timeouts import time_limit
+from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.commands import Command, PutService, encode_command
 from meshswarm.store.log_entry import Request
 from meshswarm.store.outcome import Outcome
@@ -74,6 +76,8 @@ class Manager:
         self.known: Callable[[], list[Peer]] = cluster.peers
         """Whom it knows when it starts."""
         self.failure: Exception | None = None
+        self.ahead_ms = 0
+        """The error of its wall clock."""
 
     @property
     def peer(self) -> Peer:
@@ -132,8 +136,9 @@ class Manager:
             except MeshswarmError as failure:
                 self.failure = failure
                 return
+            clocks = HostClocks(wall_ms=lambda: now_ms() + self.ahead_ms, is_kept=lambda: False)
             self.manager_node = ManagerNode(
-                identity, membership, endpoint, restored, settings, self.keys
+                identity, membership, endpoint, restored, settings, self.keys, clocks=clocks
             )
             serve_features(self.manager_node, endpoint)
             try:

@@ -50,6 +50,9 @@ KEYS = KeyPair(b"0" * 40, b"0" * 40)
 
 NEVER_MS = 1 << 40
 
+CLOCK_STEP_MS, CLOCK_SETTLE_MS = 4_000, 2_000
+"""Far shorter than in production, so that the time is followed and set back amid other faults."""
+
 
 @frozen(kw_only=True)
 class SharedParts:
@@ -116,8 +119,8 @@ class Process:
             self._settings(),
             KEYS,
             make_core=partial(WatchedCore, witness),
+            clocks=checkers.clocks.clocks_of(host),
         )
-        manager.proposals._wall_ms = host.wall_ms
         manager.driver.state_hash = _WatchedStates(
             loop, manager, checkers, trace, manager.driver.state_hash
         )
@@ -160,6 +163,8 @@ class Process:
             beat_ms=HEARTBEAT_MS,
             liveness=nobody if shape.is_bare else shape.policy,
             proposal_timeout_s=PROPOSAL_MS / 1_000,
+            clock_step_ms=CLOCK_STEP_MS,
+            clock_settle_ms=CLOCK_SETTLE_MS,
         )
 
     def _note_role(self) -> None:

@@ -21,6 +21,7 @@ from meshswarm.model.member import Member, MemberRole
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.raft.quorum import majority_of
 from meshswarm.raft.types import ConfState, Role
+from tools.sim.checkers.clocks import time_faults
 from tools.sim.checkers.control import slot_faults
 from tools.sim.checkers.history import RequestHistory
 from tools.sim.checkers.raft import RaftChecker
@@ -226,7 +227,7 @@ class World:
         alive = [node for node in self.hosts if node not in gone]
         found = self._consensus_faults() + self._member_faults(gone)
         found += [f"{user.id} waits for an answer" for user in self.users if user.is_busy]
-        if found:
+        if found := found or self._time_faults():
             return found
         if self.shape.is_bare:
             return []
@@ -255,6 +256,12 @@ class World:
         late = sorted(wanted - gone - voters)
         stay = sorted(voters - wanted)
         return [f"{node} does not vote yet" for node in late] + [f"{node} votes" for node in stay]
+
+    def _time_faults(self) -> list[str]:
+        voters = self.checkers.raft.conf.voters
+        clocks_ms = [one.host.wall_ms() for one in self.managers() if one.id in voters]
+        leader = next(one.manager for one in self.managers() if one.manager and one.leads)
+        return time_faults(leader.proposals.log_time_ms(), clocks_ms, len(voters))
 
     def _consensus_faults(self) -> list[str]:
         members = self.checkers.raft.conf.members

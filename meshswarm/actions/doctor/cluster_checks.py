@@ -1,5 +1,6 @@
 """Judge the facts about a cluster. Pure."""
 
+import math
 from collections.abc import Iterator, Mapping, Sequence, Set
 from statistics import median_low
 
@@ -22,12 +23,13 @@ from meshswarm.actions.doctor.host_facts import HostTools
 from meshswarm.actions.hosts.health import LAG_MAX
 from meshswarm.answers import LEADER, LOCKED, Answer, leader_of
 from meshswarm.calls.attempts import denied
+from meshswarm.control.clock import AHEAD_MS
 from meshswarm.control.explain.outages import outages
 from meshswarm.control.explain.sick_nodes import cure_for, sick_sentence
 from meshswarm.control.explain.standby import copies_in_lines, findings
 from meshswarm.control.standby.standbys import ANSWERING
 from meshswarm.errors import KeyRefused
-from meshswarm.formats.wording import count, first_few, listed, size
+from meshswarm.formats.wording import count, first_few, listed, size, span
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.alert import AlertKind
 from meshswarm.model.network import Network
@@ -59,6 +61,8 @@ MANUAL = "meshswarm help networks"
 
 MOST_NAMED = 10
 
+TIME_HINT = "wait 10 minutes; if the time is still wrong then, see `meshswarm help hosts`"
+
 
 def check_cluster(facts: ClusterFacts) -> Iterator[Finding]:
     """Yield the findings about a cluster."""
@@ -74,7 +78,7 @@ def check_cluster(facts: ClusterFacts) -> Iterator[Finding]:
         yield error("services", text, hint=facts.start.format(name="NODE"))
     yield from check_reach(facts.answers)
     yield from check_addresses(facts)
-    yield from check_clocks(clocks_of(facts))
+    yield from check_clocks(clocks_of(facts), facts.view.clock_ms - facts.now_ms)
     yield from check_versions(facts)
     yield from check_managers(facts.answers)
     if facts.nodes is not None:
@@ -217,8 +221,11 @@ def clocks_of(facts: ClusterFacts) -> dict[str, ClockReading]:
     return {**read, **clocks}
 
 
-def check_clocks(clocks: Mapping[str, ClockReading]) -> Iterator[Finding]:
-    """Judge whether the clocks agree. Most clocks are taken to be right."""
+def check_clocks(
+    clocks: Mapping[str, ClockReading], log_ahead_ms: float = -math.inf
+) -> Iterator[Finding]:
+    """Judge whether the clocks agree, also with the log's last entry. Most clocks are taken to be
+    right."""
     usual_ms = median_low(clock.ahead_ms for clock in clocks.values())
     wrong = False
     for name, clock in clocks.items():
@@ -228,7 +235,10 @@ def check_clocks(clocks: Mapping[str, ClockReading]) -> Iterator[Finding]:
         wrong = True
         what = f"the clock of {name} is {_lag(off_ms)} most others"
         yield warning("clock", what, "" if name == THIS_MACHINE else name, clock_hint(HOST))
-    if not wrong:
+    if log_ahead_ms - usual_ms > AHEAD_MS + CLOCK_MS:
+        what = f"the cluster's time is {span(log_ahead_ms - usual_ms)} ahead of most clocks"
+        yield warning("clock", f"{what}, so jobs and backups run early", hint=TIME_HINT)
+    elif not wrong:
         yield ok("clock", f"the clocks of {count(len(clocks), 'host')} agree")
 
 

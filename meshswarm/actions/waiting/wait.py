@@ -70,9 +70,13 @@ class LogTime:
     def __init__(self, clock_s: Callable[[], float]) -> None:
         self._clock_s = clock_s
         self._ahead_ms: int | None = None
+        self._seen_ms = 0
 
     def now_ms(self, view: View) -> int:
-        """Return the present log time. It never goes back, and is never behind the view's time."""
+        """Return the present log time. It is never behind the view's, and goes back with it."""
+        if view.clock_ms < self._seen_ms:
+            self._ahead_ms = None
+        self._seen_ms = view.clock_ms
         clock_ms = round(1_000 * self._clock_s())
         ahead_ms = view.clock_ms - clock_ms
         self._ahead_ms = ahead_ms if self._ahead_ms is None else max(self._ahead_ms, ahead_ms)

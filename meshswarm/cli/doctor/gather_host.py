@@ -1,6 +1,5 @@
 """Gather the facts about this host. Each question has a time limit, and nothing is changed."""
 
-import ctypes
 import json
 import os
 import shutil
@@ -40,6 +39,7 @@ from meshswarm.model.node import NodeRole
 from meshswarm.model.service import RuntimeKind
 from meshswarm.node.roster_file import RosterFile
 from meshswarm.node.start import StoredRoster, start_of
+from meshswarm.pacing.wall_clock import is_clock_kept
 from meshswarm.settings import Settings, load_settings
 
 ANSWER_S = 4.0
@@ -59,9 +59,6 @@ INSTALLERS = ("apt install", "dnf install", "zypper install", "pacman -S", "apk 
 
 KERNEL_OPTIONS = ("/boot/firmware/cmdline.txt", "/boot/cmdline.txt", "/etc/default/grub")
 """The usual files with the options of the kernel: those of the Raspberry Pi, and that of GRUB."""
-
-TIME_ERROR = 5
-"""The result of adjtimex(2) if nothing keeps the clock in step."""
 
 LISTENING = "0A"
 """The state of a listening socket in /proc/net/tcp."""
@@ -267,13 +264,3 @@ def cgroup_facts() -> CgroupFacts:
         controllers=frozenset(part for name in names for part in name.split(",")),
         may_limit=os.access(MOUNT / "memory", os.W_OK),
     )
-
-
-def is_clock_kept() -> bool | None:
-    """Return whether something keeps the clock in step, or None if the kernel does not say."""
-    try:
-        adjtimex = ctypes.CDLL(None).adjtimex
-    except (OSError, AttributeError):
-        return None
-    state = adjtimex(ctypes.create_string_buffer(512))  # all zero: only ask (adjtimex(2))
-    return None if state < 0 else state != TIME_ERROR

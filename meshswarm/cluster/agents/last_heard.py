@@ -39,6 +39,8 @@ class HeardReport:
     """For each node to which a connection broke, the time since then."""
     sequence: int = 0
     """The number by which the leader acknowledges this report (`heartbeat_vouching`)."""
+    wall_ms: int | None = None
+    """The time of the manager's own clock; None before release 0.6."""
 
 
 class LastHeard:
@@ -71,6 +73,7 @@ class LastHeard:
         *,
         has_room: bool = True,
         sequence: int = 0,
+        wall_ms: int | None = None,
     ) -> HeardReport:
         """Return the report for the other managers."""
         self._incarnations.update(sessions)
@@ -82,6 +85,7 @@ class LastHeard:
             has_room=has_room,
             doubts_ms={n: int(1_000 * (now - at)) for n, at in sorted(self._doubts.items())},
             sequence=sequence,
+            wall_ms=wall_ms,
         )
 
     def merge(self, manager: NodeId, report: HeardReport, now: float) -> None:

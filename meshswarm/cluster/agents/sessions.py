@@ -86,6 +86,7 @@ class AgentSessions:
         self._settings = settings
         self._encryption = encryption
         self._epoch = epoch
+        self._clock = proposals.clock
         self._turns = driver.feed.turns
         self._serving: dict[NodeId, int] = {}
         self._serving_peers: dict[NodeId, Peer] = {}
@@ -111,6 +112,7 @@ class AgentSessions:
         endpoint.on_notify(HEARD, self._on_heard, roles={PeerRole.MANAGER})
         endpoint.on_notify(HEARD_ACK, self._on_heard_ack, roles={PeerRole.MANAGER})
         endpoint.on_notify(ASK, self._on_ask, roles={PeerRole.MANAGER})
+        driver.on_role_change(self._ask_for_clocks)
 
     @property
     def _others(self) -> tuple[Peer, ...]:
@@ -146,8 +148,15 @@ class AgentSessions:
         """Report to the other managers whom this one has heard, once in each heartbeat interval."""
         while True:
             self._heard.forget(self._driver.feed.view.nodes.keys() | self._serving.keys())
+            self._clock.agreed.adjust()
             self._tell(self._others)
             await asyncio.sleep(self._settings.beat_ms / 1_000)
+
+    def _ask_for_clocks(self) -> None:
+        """Request reports at once if this manager cannot begin to lead without them."""
+        for peer in self._others if self._clock.is_awaited else ():
+            with suppress(Unavailable):  # the endpoint is closing
+                self._endpoint.link(peer).notify(Lane.CONTROL, ASK, [])
 
     def ask(self, suspects: Sequence[NodeId]) -> None:
         """Ask the other managers whether they hear these nodes. Does nothing within `ASK_AGAIN_S`
@@ -165,9 +174,11 @@ class AgentSessions:
         """Report to these managers whom this one has heard."""
         now = self._awake_s()
         sequence = self._vouching.reporting(_loop_ms())
-        has_room = self._driver.has_room
+        has_room, wall_ms = self._driver.has_room, self._proposals.host_time_ms()
         report = codec.unstructure(
-            self._heard.report(self._serving, now, has_room=has_room, sequence=sequence)
+            self._heard.report(
+                self._serving, now, has_room=has_room, sequence=sequence, wall_ms=wall_ms
+            )
         )
         for peer in peers:
             self._endpoint.link(peer).notify(Lane.CONTROL, HEARD, report)
@@ -211,13 +222,17 @@ class AgentSessions:
         link = self.link_to(peer.id)
         if link is not None and not core.is_disconnected and not self._falls_behind:
             vouched = self._vouching.vouched(peer.id, core.leader)
-            link.notify(Lane.CONTROL, BEAT_ACK, [sequence, vouched])
+            # The time is a payload, since agents of earlier releases refuse a longer body.
+            agreed = self._clock.agreed
+            time = codec.dumps(agreed.now_ms() if agreed.is_known else 0)
+            link.notify(Lane.CONTROL, BEAT_ACK, [sequence, vouched], (time,))
 
     def _on_heard(self, peer: Peer, body: object, payloads: tuple[bytes, ...]) -> None:
         report = codec.structure(body, HeardReport, lenient=True)
         now, core = self._awake_s(), self._driver.core
         self._heard.note(peer.id, now)
         self._heard.merge(peer.id, report, now)
+        self._clock.agreed.hear(peer.id, report.wall_ms)
         if core.leader == core.id:
             self._endpoint.link(peer).notify(Lane.CONTROL, HEARD_ACK, [report.sequence])
 

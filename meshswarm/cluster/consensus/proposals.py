@@ -11,7 +11,9 @@ from collections.abc import Callable, Sequence
 
 import attrs
 
+from meshswarm.cluster.agreed_clock import HostClocks
 from meshswarm.cluster.consensus.driver import NOT_CONFIRMED, Driver, unconfirmed
+from meshswarm.cluster.log_clock import LogClock
 from meshswarm.cluster.members.version_filter import VersionFilter
 from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.errors import (
@@ -31,7 +33,6 @@ from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import Lane, Peer
 from meshswarm.mesh.requests import Reply
 from meshswarm.pacing.timeouts import time_limit, time_limit_at
-from meshswarm.pacing.wall_clock import now_ms as wall_ms
 from meshswarm.store.commands import Command, encode_command
 from meshswarm.store.log_entry import LogEntry, Request
 from meshswarm.store.outcome import Outcome, outcome_of
@@ -64,6 +65,7 @@ class Proposals:
         settings: ClusterSettings,
         name: str,
         version_filter: VersionFilter,
+        clocks: HostClocks | None = None,
     ) -> None:
         self._driver = driver
         self._version_filter = version_filter
@@ -72,8 +74,7 @@ class Proposals:
         self._settings = settings
         self._name = name
         self._now = asyncio.get_running_loop().time
-        self._wall_ms = wall_ms
-        self._log_ms, self._log_set_s = 0.0, 0.0
+        self.clock = LogClock(driver, settings, clocks or HostClocks())
         self._leader_known = asyncio.Event()
         self._asking: dict[asyncio.Timeout, NodeId] = {}
         self._confirmations = Batching[None, Index](
@@ -136,8 +137,10 @@ class Proposals:
         Every command goes this way. Raises `NotLeader` if this manager does not lead.
         """
         deadline = self._deadline() if deadline is None else deadline
+        while self.clock.is_awaited:
+            await self._pause(deadline, Unavailable("the leader has not heard the others' clocks"))
         command = self._version_filter.sifted(command)
-        entry = LogEntry(at_ms=self.log_time_ms(), by=by, request=request, command=command)
+        entry = LogEntry(at_ms=self.clock.stamp_ms(), by=by, request=request, command=command)
         done: asyncio.Future[Outcome | Unavailable] = asyncio.get_running_loop().create_future()
 
         def settle(outcome: Outcome | Unavailable) -> None:
@@ -167,19 +170,11 @@ class Proposals:
 
     def host_time_ms(self) -> int:
         """Return the time of this host's clock."""
-        return self._wall_ms()
+        return self.clock.agreed.host.wall_ms()
 
     def log_time_ms(self) -> int:
-        """Return the log time now: this node's wall clock, but never less than the log's time.
-
-        If an earlier leader's clock was ahead, log time continues from there at normal speed. If
-        log time waited for this node's clock to catch up, every backoff and rollout would wait too.
-        """
-        now = self._now()
-        went_on_ms = self._log_ms + 1_000 * (now - self._log_set_s) if self._log_ms else 0.0
-        self._log_ms = max(went_on_ms, self._driver.feed.view.clock_ms, self._wall_ms())
-        self._log_set_s = now
-        return int(self._log_ms)
+        """Return the log time now. Schedules, dates and expiry go by it, not by a host's clock."""
+        return self.clock.now_ms()
 
     async def hand_over(self, target: NodeId | None) -> tuple[NodeId, int]:
         """Transfer leadership to `target`, or to the most up-to-date other voter.

@@ -111,7 +111,7 @@ class RollingHash:
             self._sample(view, outcome, changed)
         if not index % self._window:
             self._end_window(index)
-        if view.clock_ms >= self._next_ms:
+        if not 0 < self._next_ms - view.clock_ms <= self._state_every_ms:  # also if it was set back
             self._end_minute(view)
 
     def _end_minute(self, view: View) -> None:

@@ -52,10 +52,6 @@ class Joining:
         self._membership = membership
         self._endpoint = endpoint
         self._imported = imported
-        self._entry_ms = -1
-        """The log time of the last entry that `admit` has seen."""
-        self._entry_seen_ms = 0
-        """When `admit` first saw that entry, by the clock of the event loop."""
         # A node that has joined already repeats its request if the answer was lost.
         endpoint.on_call(JOIN, self._join, roles=NODES | {PeerRole.JOINER})
 
@@ -78,27 +74,15 @@ class Joining:
 
         Return the seconds after which to call again, or None if time changes nothing.
         """
-        now_ms, tokens = self._now_ms(view), tuple(view.join_tokens.values())
+        now_ms, tokens = self._proposals.log_time_ms(), tuple(view.join_tokens.values())
         self._endpoint.admit_joiners(any(token.is_valid(now_ms) for token in tokens))
-        # Only the log's time is final: a host's clock that is ahead may be corrected.
+        # Only the time of an entry is final: this manager's estimate may be ahead.
         unspent = (token for token in tokens if token.is_valid(view.clock_ms))
         ends_ms = [token.expires_at_ms for token in unspent if token.expires_at_ms is not None]
         if not ends_ms:
             return None
         left_s = (max(ends_ms) - now_ms) / 1_000
         return left_s if 0 < left_s < LOOK_S else LOOK_S
-
-    def _now_ms(self, view: View) -> int:
-        """Estimate the log time, which the view has only as of its last entry.
-
-        `Proposals.log_time_ms` is for leaders: it never goes back, so a follower would keep a wrong
-        time of its host and write it to the log once it leads.
-        """
-        running_ms = int(1_000 * asyncio.get_running_loop().time())
-        if view.clock_ms != self._entry_ms:
-            self._entry_ms, self._entry_seen_ms = view.clock_ms, running_ms
-        went_on_ms = self._entry_ms + running_ms - self._entry_seen_ms
-        return max(went_on_ms, self._proposals.host_time_ms())
 
     async def _join(self, request: Request) -> Reply:
         asked: JoinRequest = codec.structure(request.body, JoinRequest, lenient=True)

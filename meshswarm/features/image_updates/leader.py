@@ -10,7 +10,6 @@ from meshswarm.features.image_updates.decide import due_checks, due_releases
 from meshswarm.mesh import keys
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import Peer, PeerRole
-from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.versions import WITH_VITALS, managers_know
 from meshswarm.store.view import View
@@ -33,9 +32,10 @@ async def keep_images_current(manager: ManagerNode, endpoint: Endpoint) -> None:
     while True:
         await asyncio.sleep(LOOK_S)
         try:
-            if manager.driver.core.leads and _has_work(manager.driver.feed.view, now_ms()):
+            now_ms = manager.proposals.log_time_ms()
+            if manager.driver.core.leads and _has_work(manager.driver.feed.view, now_ms):
                 log.info("a check or release of new images begins")
-                await run_work(PROGRAM, WORK, {}, take, acting)
+                await run_work(PROGRAM, WORK, {"now_ms": now_ms}, take, acting)
                 log.info("the check or release of new images has ended")
         except Exception:  # a manager is worth more than new images
             log.exception("cannot look after new images")

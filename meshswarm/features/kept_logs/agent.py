@@ -112,8 +112,9 @@ class LogKeeper:
         runtime_of: Callable[[TaskId], Runtime | None],
         low_disk: Callable[[], str],
         limit_bytes: int,
+        expiry_ms: Callable[[], int] = now_ms,
     ) -> None:
-        self._folder, self._runtime_of = folder, runtime_of
+        self._folder, self._runtime_of, self._expiry_ms = folder, runtime_of, expiry_ms
         self._low_disk, self._limit_bytes = low_disk, limit_bytes
         self._kept: dict[TaskId, KeptLog] = {}
         self._known: dict[TaskId, _Known] = {}
@@ -245,7 +246,7 @@ class LogKeeper:
     async def _tidy(self) -> None:
         """Delete the logs beyond the limits. A description stays longer, to say so."""
         room = KEPT_BYTES // 8 if self._low_disk() else KEPT_BYTES
-        oldest_ms = now_ms() - KEPT_DAYS * 86_400_000
+        oldest_ms = self._expiry_ms() - KEPT_DAYS * 86_400_000
         for number, row in enumerate(_by_worth(self._kept.values())):
             room -= row.size_bytes
             if row.kept_at_ms < oldest_ms or number >= 2 * KEPT_TASKS:

@@ -66,7 +66,9 @@ class LastWordsKeeper:
         known = (view.tasks.get(TaskId(one)) for one in {*changed, *self._next_try_ms})
         failed = [task for task in known if task is not None and lacks_words(view, task)]
         self._next_try_ms = {task.id: self._next_try_ms.get(task.id, 0) for task in failed}
-        return due_tasks(view, (t for t in failed if self._next_try_ms[t.id] <= now_ms), now_ms)
+        # A longer wait than `RETRY_MS` dates from before the log's time was set back.
+        ready = (one for one in failed if not 0 < self._next_try_ms[one.id] - now_ms <= RETRY_MS)
+        return due_tasks(view, ready, now_ms)
 
     async def _keep(self, task: Task) -> None:
         try:

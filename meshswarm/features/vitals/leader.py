@@ -42,7 +42,6 @@ from meshswarm.model.node import NodeState
 from meshswarm.model.service import Service
 from meshswarm.model.vitals import ANSWERS, NOW, WEEK
 from meshswarm.pacing.timeouts import time_limit
-from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.guards.own_stacks import own_view
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.lookups.vitals import observation_of
@@ -71,6 +70,7 @@ class Vitals:
     ) -> None:
         self._manager, self._feed = manager, manager.driver.feed
         self._reach, self._folder = reach, folder
+        self._now_ms = manager.proposals.log_time_ms
         self._counters: dict[TaskId, Counters] = {}
         self._heard_s: dict[TaskId, float] = {}
         """The last counters of each entry, and when they came."""
@@ -96,7 +96,7 @@ class Vitals:
 
     async def _tell_week(self, request: Request) -> Reply:
         subject = codec.structure(request.body, str)
-        points = await asyncio.to_thread(week.read_points, self._folder, subject, now_ms())
+        points = await asyncio.to_thread(week.read_points, self._folder, subject, self._now_ms())
         return Reply(None, (codec.encode(points),))
 
     async def _look(self) -> None:
@@ -122,7 +122,7 @@ class Vitals:
             service, row = view.services[key], observation_of(view, view.services[key])
             is_served = ENTRY in view.service_ids and _serves(service)
             watched_s = self._read_s - self._began_s if is_served else math.inf
-            if (new := observed(row, self._past.get(key, ()), watched_s, now_ms())) != row:
+            if (new := observed(row, self._past.get(key, ()), watched_s, self._now_ms())) != row:
                 await self._manager.proposals.propose(Observe(row=new))
 
     def _renew_evidence(self, view: View, judged: Sequence[ServiceId]) -> None:
@@ -189,11 +189,11 @@ class Vitals:
                 link, method = self._manager.relay.way_to(node_id, "stats")
                 reply = await link.call(Lane.BULK, method, {"node": node_id}, timeout_s=ANSWER_S)
                 nodes[node_id] = codec.structure(reply.body, NodeStats, lenient=True)
-        before, self._measured = self._measured, Measurement(now_ms(), nodes)
+        before, self._measured = self._measured, Measurement(self._now_ms(), nodes)
         answers, self._answers = self._answers, defaultdict(Counts)
         if before.nodes and nodes:
             points = points_of(self._feed.view, before, self._measured, answers)
-            await asyncio.to_thread(week.add_points, self._folder, points)
+            await asyncio.to_thread(week.add_points, self._folder, points, self._now_ms())
 
 
 def _serves(service: Service) -> bool:

@@ -25,15 +25,17 @@ _RECORD = struct.Struct("<IH4f2?")
 The sum of a value that was never measured in the step is NaN."""
 
 
-def add_points(folder: Path, points: Iterable[tuple[str, Point]]) -> None:
-    """Add these points, and delete the files that are a week old or beyond the limit."""
+def add_points(folder: Path, points: Iterable[tuple[str, Point]], now_ms: float = math.inf) -> None:
+    """Add these points. Delete the files beyond the limit, and those that are a week old both at
+    `now_ms` and by this host's clock."""
     folder.mkdir(exist_ok=True)
     for subject, point in islice(points, MAX_SUBJECTS):
         path = folder / digest_id("curve", subject)
         path.touch(0o600)
         with path.open("r+b") as file:
             _add(file.fileno(), point)
-    ages = sorted((time.time_ns() / 1e9 - path.stat().st_mtime, path) for path in folder.iterdir())
+    now_s = min(now_ms / 1_000, time.time_ns() / 1e9)
+    ages = sorted((now_s - path.stat().st_mtime, path) for path in folder.iterdir())
     for number, (age_s, path) in enumerate(ages):
         if number >= MAX_SUBJECTS or 1_000 * age_s > WEEK_MS:
             path.unlink()

@@ -125,6 +125,8 @@ def begin_backup(transaction: Transaction, command: commands.BeginBackup) -> Eff
     if (other := backup_under_way(view)) is not None:
         raise Conflict(f"the backup {other.id} is under way", hint="meshswarm backup ls")
     at_ms = max(view.clock_ms, earlier[0].started_at_ms + 1_000 if earlier else 0)
+    while backup_id(at_ms) in view.backups:  # named while the cluster's time was ahead
+        at_ms += 1_000
     row = Backup(id=backup_id(at_ms), started_at_ms=at_ms, accepts_sizes=command.accepts_sizes)
     for old in earlier[MAX_BACKUPS - 1 :]:
         transaction.drop_row(Table.BACKUPS, old.id)

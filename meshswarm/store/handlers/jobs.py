@@ -225,8 +225,10 @@ def _start(
         number += 1
     name = f"{job.spec.name}-{number}"
     spec = evolve(job.spec.service, name=name, stack=job.spec.stack, depends_on=tuple(depends_on))
-    key = f"fire {scheduled_ms}" if scheduled_ms is not None else f"number {number}"
-    service_id = ServiceId(digest_id("run", job.id, key))
+    service_id = ServiceId(digest_id("run", job.id, f"fire {scheduled_ms}"))
+    # A scheduled time comes again after the cluster's time was set back.
+    if scheduled_ms is None or service_id in view.services:
+        service_id = ServiceId(digest_id("run", job.id, f"number {number}"))
     if service_id in view.services:
         raise Conflict(f"the run {name} has begun already")
     transaction.put_job(evolve(job, runs=number))

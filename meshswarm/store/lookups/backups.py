@@ -100,7 +100,7 @@ def is_held(view: View) -> bool:
 
 def newest_first(view: View) -> list[Backup]:
     """Return all backups, including one that is under way."""
-    return sorted(view.backups.values(), key=lambda row: row.id, reverse=True)
+    return sorted(view.backups.values(), key=lambda row: row.order, reverse=True)
 
 
 def backup_under_way(view: View) -> Backup | None:

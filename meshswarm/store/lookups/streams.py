@@ -57,8 +57,8 @@ def archived_by_ms(view: View, row: VolumeSet) -> int:
 
 def newest_base(view: View, row: VolumeSet) -> tuple[Backup, Part] | None:
     """Return the newest backup from which the set's archive leads to its present data."""
-    for key in sorted(view.backups, reverse=True):
-        for part in view.backups[key].parts:
+    for backup in sorted(view.backups.values(), key=lambda one: one.order, reverse=True):
+        for part in backup.parts:
             if part.snapshot and part.recovery and part.recovery.line == row.stream.archive.line:
-                return view.backups[key], part
+                return backup, part
     return None

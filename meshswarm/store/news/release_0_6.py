@@ -2,8 +2,12 @@
 
 from meshswarm.model.node import NodeDescription
 from meshswarm.store.news.news import News
+from meshswarm.store.topics.clock import SetClockBack
 
 NEWS = News()
 
 # A host that has run out of memory.
 NEWS |= News(attributes={NodeDescription: frozenset({"ran_out_of_memory"})})
+
+# The correction of the log's time.
+NEWS |= News(classes=frozenset({SetClockBack}))

@@ -3,6 +3,7 @@
 from meshswarm.store.topics.alerts import AlertCommand
 from meshswarm.store.topics.autoscale import StepReplicas
 from meshswarm.store.topics.backups import BackupCommand
+from meshswarm.store.topics.clock import SetClockBack
 from meshswarm.store.topics.credentials import CredentialCommand
 from meshswarm.store.topics.docker_objects import DockerCommand
 from meshswarm.store.topics.docker_swarm import DockerSwarmCommand
@@ -47,4 +48,5 @@ TopicCommand = (
     | VolumeCommand
     | Observe
     | JudgeRollout
+    | SetClockBack
 )

@@ -165,6 +165,13 @@ def test_a_clock_that_is_off_by_more_than_a_second() -> None:
     ]
 
 
+def test_a_log_that_is_ahead_of_the_clocks_is_named() -> None:
+    view = evolve(CLUSTER.view, clock_ms=CLUSTER.now_ms + 3 * 3_600_000)
+    [(_, check, what, _)] = troubles(check_cluster(evolve(CLUSTER, view=view)))
+    assert "clock" == check
+    assert "the cluster's time is 3 h ahead of most clocks, so jobs and backups run early" == what
+
+
 def test_the_clocks_of_workers_count_too() -> None:
     late = HostReading(clock=ClockReading.of(40_000, 100_000.0, 100_004.0), free_bytes=9 << 30)
     assert late.clock == ClockReading(ahead_ms=-60_002.0, within_ms=2.0)

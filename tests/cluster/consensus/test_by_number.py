@@ -6,7 +6,6 @@ import pytest
 
 from meshswarm.errors import Denied, Unavailable
 from meshswarm.model.service import RuntimeKind, ServiceSpec, TaskSpec
-from meshswarm.pacing.wall_clock import now_ms as wall_ms
 from meshswarm.raft.types import ConfChange, ConfChangeKind
 from meshswarm.store.commands import PutService
 from tests.support.managers import managers, until
@@ -40,10 +39,8 @@ async def test_a_removed_manager_is_told_and_stops(tmp_path: Path) -> None:
         await until(lambda: other.follows)
 
 
-async def test_a_wall_clock_that_jumps_elects_nobody_and_turns_nothing_back(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Ticks, sessions and deadlines go by the time since boot; only log time is the wall's."""
+async def test_a_wall_clock_that_jumps_elects_nobody_and_turns_nothing_back(tmp_path: Path) -> None:
+    """Ticks, sessions and deadlines go by the time since boot."""
     async with managers(tmp_path) as cluster:
         leader = await cluster.leads()
         assert leader.manager_node is not None
@@ -52,11 +49,11 @@ async def test_a_wall_clock_that_jumps_elects_nobody_and_turns_nothing_back(
         for jump_ms in (0, HOUR_MS, -HOUR_MS, 0):
             for member in cluster.members:
                 assert member.manager_node is not None
-                clock = lambda jump=jump_ms: wall_ms() + jump  # noqa: E731
-                monkeypatch.setattr(member.manager_node.proposals, "_wall_ms", clock)
+                member.ahead_ms = jump_ms
+                member.manager_node.proposals.clock.agreed.adjust()
                 await member.propose(put(f"{member.name}-{len(clocks)}"))
             clocks.append(leader.manager_node.driver.feed.view.clock_ms)
         after = leader.manager_node.driver.core.status()
         assert (before.term, before.leader) == (after.term, after.leader)
         assert clocks == sorted(clocks)
-        assert clocks[-1] - clocks[1] < HOUR_MS // 2
+        assert clocks[-1] - clocks[0] < HOUR_MS // 2

@@ -176,11 +176,12 @@ def test_a_limited_key_enters_only_its_own_open_copies(world, stack, expected):
         )
 
 
-def test_the_leader_closes_a_copy_whose_client_is_silent(world, monkeypatch):
+def test_the_leader_closes_a_copy_whose_client_is_silent(world):
     row = plan_open(world.view, choice(world, "shop_db"))
     world.do(BeginRestores(restores=(row,)))
-    monkeypatch.setattr(keeper.wall_clock, "now_ms", lambda: world.now_ms)
-    session = SimpleNamespace(manager=SimpleNamespace(driver=None), propose=lambda one: one)
+    proposals = SimpleNamespace(log_time_ms=lambda: world.now_ms)
+    manager = SimpleNamespace(driver=None, proposals=proposals)
+    session = SimpleNamespace(manager=manager, propose=lambda one: one)
 
     def closing():
         world.now_ms += OPEN_MS * 2 // 3

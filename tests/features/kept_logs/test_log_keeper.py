@@ -25,7 +25,9 @@ from tests.support.managers import until
 
 @asynccontextmanager
 async def running(folder, low="", limit_bytes=10 << 20, runtime=None):
-    keeper = agent.LogKeeper(folder, lambda _: runtime, lambda: low, limit_bytes)
+    keeper = agent.LogKeeper(
+        folder, lambda _: runtime, lambda: low, limit_bytes, lambda: agent.now_ms()
+    )
     async with asyncio.TaskGroup() as group:
         work = group.create_task(keeper.run(), name="keeper")
         yield keeper

@@ -48,7 +48,7 @@ def node(tmp_path, monkeypatch):
     old.create_volume("data", {}, server(1))
     old.save_files({})
     old.save("name", b"old")
-    agent = SimpleNamespace(identity=me, host=SimpleNamespace(wall_ms=int))
+    agent = SimpleNamespace(identity=me, session=SimpleNamespace(clock=SimpleNamespace(now_ms=int)))
     return servers.PostgresServers(agent, containers, pool, None)
 
 

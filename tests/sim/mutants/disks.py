@@ -74,26 +74,26 @@ def counts_itself_early(patch: pytest.MonkeyPatch) -> None:
 
 def votes_although_it_lost(patch: pytest.MonkeyPatch) -> None:
     """A node whose log was damaged goes on voting and running as if nothing was missing."""
-    right = manager_node._core
+    right = manager_node.recovered_core
 
     def sound(*arguments: Any, **options: Any) -> RaftCore:
         core = right(*arguments, **options)
         core._state.recovery = 0
         return core
 
-    patch.setattr(manager_node, "_core", sound)
+    patch.setattr(manager_node, "recovered_core", sound)
 
 
 def votes_although_it_is_blank(patch: pytest.MonkeyPatch) -> None:
     """A node whose disk was wiped votes like a new one."""
-    right = manager_node._core
+    right = manager_node.recovered_core
 
     def seasoned(*arguments: Any, **options: Any) -> RaftCore:
         core = right(*arguments, **options)
         core._state.blank = False
         return core
 
-    patch.setattr(manager_node, "_core", seasoned)
+    patch.setattr(manager_node, "recovered_core", seasoned)
 
 
 def leaves_members_out(patch: pytest.MonkeyPatch) -> None:

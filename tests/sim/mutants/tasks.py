@@ -5,8 +5,10 @@ from typing import Any
 import pytest
 
 from meshswarm.agent.supervisor import Supervisor
+from meshswarm.cluster import agreed_clock, log_clock
 from meshswarm.cluster.agents.sessions import AgentSessions
 from meshswarm.cluster.consensus.proposals import Proposals
+from meshswarm.cluster.log_clock import LogClock
 from meshswarm.control.services.slots import Slot
 from meshswarm.ids import Index, TaskId
 from meshswarm.model.service import RuntimeKind
@@ -53,12 +55,22 @@ def forgets_what_it_finds(patch: pytest.MonkeyPatch) -> None:
 
 
 def lets_time_stand(patch: pytest.MonkeyPatch) -> None:
-    """Log time waits for this leader's clock where an earlier leader's was ahead."""
+    """Log time waits for the managers' clocks where they were ahead earlier."""
 
-    def log_time_ms(proposals: Proposals) -> int:
-        return max(proposals._driver.feed.view.clock_ms, proposals._wall_ms())
+    def now_ms(clock: LogClock) -> int:
+        return max(clock._driver.feed.view.clock_ms, clock.agreed.now_ms())
 
-    patch.setattr(Proposals, "log_time_ms", log_time_ms)
+    patch.setattr(LogClock, "now_ms", now_ms)
+
+
+def believes_its_own_clock(patch: pytest.MonkeyPatch) -> None:
+    """A manager does not compare its clock with those of the others."""
+    patch.setattr(agreed_clock, "_nearest", lambda present, own, offsets: own)
+
+
+def keeps_a_wrong_time(patch: pytest.MonkeyPatch) -> None:
+    """The log's time stays ahead after the clocks are right again."""
+    patch.setattr(log_clock, "correction", lambda *_, **__: None)
 
 
 def starts_successors_at_once(patch: pytest.MonkeyPatch) -> None:

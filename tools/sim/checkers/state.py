@@ -25,6 +25,7 @@ from meshswarm.store.feed import row_of
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.view import Key, Table, View
 from meshswarm.store.view_encoding import encode_view
+from tools.sim.checkers.clocks import ClockChecker
 from tools.sim.checkers.control import ControlChecker, leaves, starts_first, waits_for_node
 from tools.sim.checkers.history import RequestHistory
 from tools.sim.checkers.jobs import JobChecker
@@ -238,6 +239,7 @@ class Checkers:
     history: RequestHistory
     registers: RegisterHistory
     jobs: JobChecker = field(factory=JobChecker)
+    clocks: ClockChecker = field(factory=ClockChecker)
 
     def sent(self, message: Message, disk: Disk) -> None:
         """Check a message that leaves a manager whose disk is `disk`."""
@@ -287,6 +289,7 @@ class Checkers:
         is_news = self.states.applied(node, entry, view, outcome, changed)
         if is_news:
             self.jobs.applied(before, view, changed)
+            self.clocks.applied(view, self.raft.conf.voters)
         if is_news and entry.kind is EntryKind.NORMAL:
             self.history.committed(entry.index, entry.data, before, outcome, changed)
 

@@ -137,17 +137,22 @@ class Faults:
         self._context.loop.spawn(self._go_on())
 
     def calm(self) -> None:
-        """End all faults: start every node, connect every link and repair every disk."""
+        """End all faults: start every node, connect every link and repair every disk.
+
+        Clocks that have jumped are set right in half of the runs.
+        """
         self._context.loop.end()
         world = self._context.world
         world.network.cuts.clear()
         world.network.clogs.clear()
         world.network.weather = Weather()
+        sets_clocks = Fault.CLOCK_JUMP in self._kinds and self._context.rng.random() < 0.5
         for node_id, host in world.hosts.items():
             disk = host.disk
             disk.sync_ms, disk.stalled_until_ms = SYNC_MS, 0
             disk.is_low = disk.is_full = disk.sync_fails = False
             host.set_clock_rate(1.0)
+            host.skew_ms = 0 if sets_clocks else host.skew_ms
             host.runtime.stubborn.clear()
             for held in host.runtime.board.all():
                 if held.health is Health.NOT_READY and held.state is HeldState.RUNNING:

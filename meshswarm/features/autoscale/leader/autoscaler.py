@@ -144,13 +144,16 @@ class Autoscaler:
         service = view.services.get(service_id)
         if service is None or service.spec.autoscale is None:
             return None
+        history, now_ms = self._histories[service_id], self._proposals.log_time_ms()
+        if max(history.seen_ms or 0, history.busy_ms or 0) > now_ms:  # the time was set back
+            history = History()
         verdict, self._histories[service_id] = decide(
             service.spec.autoscale,
             scaling_of(view, service),
             supply_of(view, service),
             self.measures_of(service_id),
-            self._histories[service_id],
-            self._proposals.log_time_ms(),
+            history,
+            now_ms,
         )
         self.verdicts[service_id] = verdict
         if verdict.step is None or not self._driver.core.leads:

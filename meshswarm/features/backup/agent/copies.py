@@ -64,6 +64,8 @@ class Copies:
     replaced: ReplacedData
     archive_of_file: Callable[[str], Pieces]
     reach: Callable[[NodeId], Awaitable[NodeLink]]
+    expiry_ms: Callable[[], int] = wall_clock.now_ms
+    """Returns the time by which replaced data expires."""
 
     def serve(self, endpoint: Endpoint) -> None:
         """Answer the calls of clients and other nodes."""
@@ -87,7 +89,7 @@ class Copies:
             for store in (self.replaced, self.pool):
                 try:
                     with translated(self.data.node_name):
-                        await store.expire(wall_clock.now_ms() - REPLACED_DAYS * 86_400_000)
+                        await store.expire(self.expiry_ms() - REPLACED_DAYS * 86_400_000)
                 except MeshswarmError as error:  # the next round tries again
                     log.warning("cannot delete expired data: %s", error.message)
 

@@ -14,7 +14,6 @@ from meshswarm.features.backup.leader.restores import carry_on
 from meshswarm.features.backup.leader.session import Session
 from meshswarm.features.backup.leader.shipping import keep_shipping
 from meshswarm.model.backup import RestorePhase
-from meshswarm.pacing import wall_clock
 from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.lookups.backups import backup_under_way, plan_of, restores_under_way
 from meshswarm.store.lookups.volume_backups import is_lost
@@ -56,7 +55,7 @@ class BackupKeeper:
                     await wait_at_most(LOOK_S if may_be_due else None, watch.wait())
 
     def _due(self, view: View) -> dict[str, Work]:
-        session, now_ms = self._session, wall_clock.now_ms()
+        session, now_ms = self._session, self._session.manager.proposals.log_time_ms()
         rows = [row for row in restores_under_way(view) if not row.is_opened]
         drills = [row for row in rows if row.is_drill]
         restores = sorted((row for row in rows if row.swaps), key=lambda row: row.started_at_ms)

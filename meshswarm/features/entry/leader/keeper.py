@@ -37,7 +37,7 @@ from meshswarm.model.entry import (
 from meshswarm.model.file import Secret
 from meshswarm.model.task import Task
 from meshswarm.network.endpoints import Standing, standing_of
-from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.pacing.wall_clock import steady_ms
 from meshswarm.store.handlers.entry import MAX_CERTIFICATES
 from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.topics.entry import ForgetCertificate, PutAcmeAccount, PutCertificate
@@ -59,12 +59,13 @@ class CertificateKeeper:
     def __init__(self, manager: ManagerNode, endpoint: Endpoint) -> None:
         self._driver = manager.driver
         self._proposals = manager.proposals
+        self._now_ms = manager.proposals.log_time_ms
         self._encryption = manager.encryption
         self._routes = manager.sessions.routes
         self._wanted: tuple[object, dict[str, Router]] = (None, {})
         self._unsaved: tuple[Order, Result] | None = None
         """A finished order that the cluster has not stored yet, such as during an election."""
-        self._advice_at_ms = now_ms() + FIRST_ADVICE_MS
+        self._advice_at_ms = steady_ms() + FIRST_ADVICE_MS
         endpoint.on_call(KEYS, self._give, roles=NODES)
 
     async def run(self) -> None:
@@ -92,13 +93,13 @@ class CertificateKeeper:
             await self._read_own(view, name, names)
         if is_held(view):  # orders would use up the limits of the original cluster's account
             return
-        for name in orders.useless(names, rows.values(), now_ms()):
+        for name in orders.useless(names, rows.values(), self._now_ms()):
             await self._proposals.propose(ForgetCertificate(name=name))
         has_dns = bool(entry.settings.dns_command)
         ordered = (
             k for k, one in names.items() if not one.secrets and (has_dns or not one.uses_dns)
         )
-        due = orders.due(ordered, rows, entry.settings, now_ms())
+        due = orders.due(ordered, rows, entry.settings, self._now_ms())
         row = next((one for one in due if one.version or len(rows) < MAX_CERTIFICATES), None)
         if row is not None and entry.account is None:
             await self._make_account(row)
@@ -106,12 +107,14 @@ class CertificateKeeper:
             key = self._opened(SEALED_ACCOUNT, entry.account.key)
             # Any entry may get the challenge, so all should have the account by then.
             await self._routes.confirm(entry.version, everywhere=True)
-            await self._proposals.propose(PutCertificate(certificate=orders.begun(row, now_ms())))
+            await self._proposals.propose(
+                PutCertificate(certificate=orders.begun(row, self._now_ms()))
+            )
             order = Order(name=row.name, settings=entry.settings, account_key=key)
             order = evolve(order, uses_dns=names[row.name].uses_dns)
             self._unsaved = order, await carry_out(order)
-        elif entry.account is not None and now_ms() >= self._advice_at_ms:
-            self._advice_at_ms = now_ms() + ADVICE_MS
+        elif entry.account is not None and steady_ms() >= self._advice_at_ms:
+            self._advice_at_ms = steady_ms() + ADVICE_MS
             wanted = [rows[name] for name in sorted(names) if name in rows]
             await self._follow_advice(wanted, entry.settings, entry.account)
 
@@ -122,7 +125,7 @@ class CertificateKeeper:
         names, row = routers[name].secrets, view.certificates.get(name) or Certificate(name=name)
         secrets = [view.secrets[one] for one in names if one in view.secrets]
         others = names_of_others(routers, view.certificates, names)
-        period = now_ms() // 300_000 if row.error else 0  # it may have become valid
+        period = self._now_ms() // 300_000 if row.error else 0  # it may have become valid
         source = digest_id("own", period, *names, *(one.digest for one in secrets), *sorted(others))
         if row.source == source or not managers_know(view, WITH_VITALS):
             return
@@ -140,7 +143,7 @@ class CertificateKeeper:
                 not_before_ms=own.not_before_ms,
                 not_after_ms=own.not_after_ms,
             )
-            if own.not_before_ms <= now_ms() < own.not_after_ms or row.issued is None:
+            if own.not_before_ms <= self._now_ms() < own.not_after_ms or row.issued is None:
                 row = evolve(row, issued=issued, names=own.names)
             elif row.issued.chain != own.chain:
                 row = evolve(row, error="the new one has expired, or is not valid yet")
@@ -176,7 +179,7 @@ class CertificateKeeper:
     async def _make_account(self, needing: Certificate) -> None:
         made = await carry_out(Order())
         if made.error:
-            row = orders.failed(needing, made.error, now_ms())
+            row = orders.failed(needing, made.error, self._now_ms())
             await self._proposals.propose(PutCertificate(certificate=row))
             raise Unavailable(made.error)
         account = AcmeAccount(
@@ -200,10 +203,10 @@ class CertificateKeeper:
                 not_before_ms=result.not_before_ms,
                 not_after_ms=result.not_after_ms,
             )
-            row = orders.succeeded(row, issued, now_ms())
+            row = orders.succeeded(row, issued, self._now_ms())
             log.info("obtained a certificate name=%s", name)
         else:
-            row = orders.failed(row, result.error, now_ms(), result.retry_at_ms)
+            row = orders.failed(row, result.error, self._now_ms(), result.retry_at_ms)
         await self._proposals.propose(PutCertificate(certificate=row))
 
     async def _give(self, request: Request) -> Reply:

@@ -185,7 +185,7 @@ class PostgresServers:
         moves = (one for one in row.history if one.kind is not TakeoverKind.RESTORE)
         epochs = [one.epoch for one in moves if one.lost_ms == 0]
 
-        oldest_s = self._agent.host.wall_ms() / 1_000 - STAGED_S
+        oldest_s = self._agent.session.clock.now_ms() / 1_000 - STAGED_S
 
         def unused() -> list[Path]:
             asides = [one for epoch in epochs for one in root.glob(f"asides/{row.id}.{epoch}.*")]
