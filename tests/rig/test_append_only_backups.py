@@ -16,6 +16,7 @@ import pytest
 
 from tests.support.dev import Dev, eventually
 from tests.support.docker_engine import IMAGE
+from tests.support.restic_keys import clean_up_recipes
 from tools.rig.fleet import CLIENTS, fleet
 from tools.rig.packages import from_conda
 
@@ -35,11 +36,7 @@ volumes:
   uploads:
 """
 
-PRUNE = """
-restic snapshots --json | jq -r --arg limit "backup=$limit" '.[] |
-  select(any(.tags[]?; startswith("backup=") and . < $limit)).id' |
-  xargs -r restic forget --prune
-"""
+PRUNE = "\n" + clean_up_recipes()[0]
 """All snapshots of a backup have the same tag, and no snapshot affects the fate of another."""
 
 

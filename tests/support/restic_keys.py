@@ -3,6 +3,7 @@
 import hashlib
 import json
 import os
+import re
 import subprocess
 from base64 import b64encode
 from pathlib import Path
@@ -10,6 +11,7 @@ from pathlib import Path
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.poly1305 import Poly1305
 
+from meshswarm.cli.manual import read_pages, text_of
 from meshswarm.features.backup.repository import _for_nodes
 
 
@@ -26,6 +28,11 @@ def create_cheap_repository(repository: Path, passphrase: str) -> None:
     use_cheap_key(repository, passphrase)
     config = json.loads(_restic(repository, passphrase, "cat", "config"))
     _add_key(repository, passphrase, _for_nodes(passphrase.encode(), config["id"]).decode())
+
+
+def clean_up_recipes() -> list[str]:
+    """Return the manual's scripts that delete the backups before `$limit`, and superseded WAL."""
+    return re.findall(r"^restic snapshots --json[^`]*", text_of("backup", read_pages()), re.M)
 
 
 def _restic(repository: Path, passphrase: str, *words: str) -> bytes:

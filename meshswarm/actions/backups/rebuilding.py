@@ -19,7 +19,7 @@ from meshswarm.features.backup.decide.rebuild import missing_images, needless_no
 from meshswarm.features.backup.repository import STATE_FILE, identify, snapshots
 from meshswarm.features.backup.restic import Restic, pieces_of
 from meshswarm.formats.wording import listed
-from meshswarm.model.backup import Restore, backup_id
+from meshswarm.model.backup import PartKind, Restore, backup_id
 from meshswarm.model.backup_messages import Repository
 from meshswarm.model.node import NodeState
 from meshswarm.pacing.timeouts import time_limit
@@ -155,7 +155,7 @@ async def saved_state(repository: Repository, until_ms: int | None) -> SavedStat
     with tempfile.TemporaryDirectory(prefix="meshswarm-") as folder:
         restic, url = Restic(repository, Path(folder)), shown(repository.url)
         await identify(restic)
-        states = {one.backup: one.id for one in await snapshots(restic) if one.is_state}
+        states = {one.backup: one.id for one in await snapshots(restic, PartKind.STATE.value)}
         if not states:
             raise NotFound(f"{url} has no backup of a cluster", hint="check the address")
         early = [key for key in states if until_ms is None or key <= backup_id(max(0, until_ms))]

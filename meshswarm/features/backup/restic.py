@@ -5,6 +5,7 @@ arguments or a disk.
 """
 
 import asyncio
+import codecs
 import json
 import os
 import re
@@ -12,7 +13,7 @@ import shutil
 import signal
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
@@ -42,6 +43,7 @@ STOP_S = 5.0
 """How long an interrupted restic may take to remove its lock."""
 
 MAX_OUTPUT_BYTES = 64 << 20
+MAX_OBJECT_BYTES = 4 << 20
 PIECE_BYTES = 256 << 10
 QUOTED = 300
 
@@ -55,6 +57,7 @@ HOW_TO_INSTALL = (
 
 _PASSED_ON = re.compile(r"PATH|HOME|SSL_CERT_(FILE|DIR)|(?i:(https?|no)_proxy)")
 _RETRY = re.compile(r"(.*) returned error, retrying after [^:]*: (.*)")
+_NEXT_OBJECT = re.compile(r"\s*[\[,]\s*(?=\{)")
 _CONFIG = "Stat(<config/"
 _VANISHED = re.compile(r"no such file or directory$", re.IGNORECASE)
 _UNEXPLAINED = re.compile(r"error at (.*): it cannot be read")
@@ -92,6 +95,19 @@ class Restic:
     async def read(self, *arguments: str) -> Any:
         """Run a command that changes nothing, and return the JSON that it prints."""
         return parsed(await self.output("--no-lock", "--json", *arguments))
+
+    async def read_each(self, take: Callable[[Any], None], *arguments: str) -> None:
+        """Like `read`, for a list of any length: pass each object to `take` as it arrives."""
+        decoder, rest = codecs.getincrementaldecoder("utf-8")("replace"), ""
+        async with self.running("--no-lock", "--json", *arguments) as process:
+            async for piece in pieces_of(process):
+                objects, rest = _leading_objects(rest + decoder.decode(piece))
+                for one in objects:
+                    take(one)
+                if len(rest) > MAX_OBJECT_BYTES:
+                    raise Conflict(f"an entry of restic's list is too long: {rest[:100]!r}")
+        if rest.strip() not in ("]", "[]", "null"):
+            raise Conflict(f"restic's answer is not valid JSON: {rest[:100]!r}")
 
     async def version(self) -> tuple[int, int]:
         """Return restic's version. Raises `Conflict` if it is missing or too old."""
@@ -328,6 +344,16 @@ async def output_of(process: asyncio.subprocess.Process) -> bytes:
         if len(output) > MAX_OUTPUT_BYTES:
             raise Conflict(f"restic printed more than {MAX_OUTPUT_BYTES >> 20} MiB, the limit")
     return bytes(output)
+
+
+def _leading_objects(text: str) -> tuple[list[Any], str]:
+    """Return the complete objects at the start of a part of a JSON list, and the remaining text."""
+    objects, end, decoder = [], 0, json.JSONDecoder()
+    with suppress(ValueError):  # the next piece completes this object
+        while found := _NEXT_OBJECT.match(text, end):
+            one, end = decoder.raw_decode(text, found.end())
+            objects.append(one)
+    return objects, text[end:]
 
 
 def parsed(output: bytes) -> Any:

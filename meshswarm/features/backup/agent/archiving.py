@@ -12,6 +12,7 @@ from meshswarm.agent.volumes import host_folders
 from meshswarm.agent.volumes.data import translated
 from meshswarm.errors import MeshswarmError, NotFound, Unavailable
 from meshswarm.features.backup.agent.databases import Databases
+from meshswarm.features.backup.decide.snapshots import tag_of
 from meshswarm.features.backup.decide.wal import Batch, can_share
 from meshswarm.features.backup.repository import save_path, snapshots
 from meshswarm.features.backup.restic import Restic
@@ -123,7 +124,7 @@ class Archiver:
             repository=order.repository, tags=tags, volume=part.name, is_forced=True
         )
         archive, earlier = await self.ship(restic, shipping), order.streamed[part.name]
-        listed = await snapshots(restic) if earlier else []
+        listed = await snapshots(restic, tag_of(part)) if earlier else []
         is_there = earlier and any(one.id.startswith(earlier.snapshot) for one in listed)
         batches = [one.batch for one in listed if one.batch]
         if earlier and is_there and can_share(earlier, server, archive, batches):

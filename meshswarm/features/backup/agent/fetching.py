@@ -176,7 +176,7 @@ def _goal_of(recovery: Recovery, row: Restore) -> Goal:
 
 
 async def _batches(restic: Restic, recovery: Recovery, row: Restore) -> list[Batch]:
-    listed = [one.batch for one in await snapshots(restic) if one.batch]
+    listed = [one.batch for one in await snapshots(restic, f"wal={recovery.line}") if one.batch]
     return needed_for(recovery, _goal_of(recovery, row), listed)
 
 

@@ -6,6 +6,7 @@ from urllib.parse import quote
 
 from attrs import evolve, frozen
 
+from meshswarm.errors import Conflict
 from meshswarm.features.backup.decide import wal
 from meshswarm.formats import cron
 from meshswarm.model.backup import Backup, BackupPlan, Keep, Part, PartKind
@@ -24,6 +25,9 @@ from meshswarm.store.view import View
 MARK = "meshswarm"
 """The tag of all snapshots that clusters make. Other snapshots are never touched."""
 
+MAX_LISTED = 500_000
+"""The limit of a `Listing`, which takes about 300 bytes for each snapshot."""
+
 SHRUNK = 10
 """Data has shrunk if it is empty, or this many times smaller than it was."""
 
@@ -40,6 +44,38 @@ class Snapshot:
     backup: str
     is_state: bool = False
     batch: wal.Batch | None = None
+
+
+class Listing:
+    """Collects snapshots, and drops superseded batches beyond the first `superseded`.
+
+    Each shipment of WAL supersedes a batch, so these soon outnumber all other snapshots.
+    """
+
+    def __init__(self, superseded: int = 0) -> None:
+        self._superseded = superseded
+        self._by_id: dict[str, Snapshot] = {}
+        self._current: dict[tuple[str, int, int], wal.Batch] = {}
+
+    @property
+    def snapshots(self) -> list[Snapshot]:
+        """Return the collected snapshots, in the order in which they were added."""
+        return list(self._by_id.values())
+
+    def add(self, snapshot: Snapshot) -> None:
+        """Add a snapshot. Raises `Conflict` beyond `MAX_LISTED`."""
+        self._by_id[snapshot.id] = snapshot
+        if (new := snapshot.batch) and (old := self._current.setdefault(new.key, new)) is not new:
+            old, self._current[new.key] = sorted((old, new), key=lambda one: one.order)
+            if self._superseded:
+                self._superseded -= 1
+            else:
+                del self._by_id[old.id]
+        if len(self._by_id) > MAX_LISTED:
+            raise Conflict(
+                f"the repository has more than {MAX_LISTED:,} snapshots, the limit",
+                hint="delete old backups by hand, as `meshswarm help backup` shows",
+            )
 
 
 @frozen(kw_only=True)

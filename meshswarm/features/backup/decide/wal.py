@@ -42,6 +42,16 @@ class Batch:
     until_ms: int
 
     @property
+    def key(self) -> tuple[str, int, int]:
+        """Return what it shares with the batches that it supersedes."""
+        return self.line, self.timeline, self.start
+
+    @property
+    def order(self) -> tuple[int, int, int, int]:
+        """Return its place in the WAL. It comes after the batches that it supersedes."""
+        return self.timeline, self.start, self.end, self.until_ms
+
+    @property
     def tags(self) -> tuple[str, str]:
         """Return the tags that describe it in the repository."""
         return f"wal={self.line}", f"span={self.timeline}:{self.start}:{self.end}:{self.until_ms}"
@@ -60,8 +70,7 @@ def batch_of(snapshot_id: str, tags: Mapping[str, str]) -> Batch | None:
 
 def current(batches: Iterable[Batch]) -> list[Batch]:
     """Return the batches that are not superseded, in the order of their WAL."""
-    ordered = sorted(batches, key=lambda one: (one.timeline, one.start, one.end, one.until_ms))
-    return list({(one.line, one.timeline, one.start): one for one in ordered}.values())
+    return list({one.key: one for one in sorted(batches, key=lambda one: one.order)}.values())
 
 
 def chain_of(recovery: Recovery, batches: Iterable[Batch]) -> Iterator[Batch]:

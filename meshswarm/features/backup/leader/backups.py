@@ -43,6 +43,9 @@ SHIP_S = 60.0
 
 FORGET_AT_ONCE = 1_000
 
+MAX_SUPERSEDED = 50_000
+"""How many superseded batches of WAL one tidying removes. The next one continues."""
+
 
 async def back_up(session: Session, backup: Backup) -> None:
     """Make the missing parts of the backup, remove old backups, and record the end."""
@@ -207,7 +210,7 @@ class _Run:
                 with suppress(TimeoutError):  # then restic names the lock that is in its way
                     async with time_limit(SHIP_S):
                         await session.until(lambda _: not session.shipments)
-                listed = await repository.snapshots(restic)
+                listed = await repository.snapshots(restic, superseded=MAX_SUPERSEDED)
                 if not all(row.is_opened for row in restores_under_way(session.view)):
                     return ""  # the next backup tidies up
                 view, complaint = session.view, ""
@@ -215,7 +218,8 @@ class _Run:
                 if work.snapshots:
                     await self._unlock()
                     complaint = await self._forget(work.snapshots)
-                    done = achieved(view, work, await repository.snapshots(restic))
+                    listed = await repository.snapshots(restic, superseded=MAX_SUPERSEDED)
+                    done = achieved(view, work, listed)
                 if done.backups or done.lost:
                     await session.propose(ForgetBackups(ids=done.backups, lost=done.lost))
                 if done.snapshots:

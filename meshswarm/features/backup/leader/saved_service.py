@@ -17,6 +17,7 @@ from meshswarm.features.backup.repository import STATE_FILE, snapshots
 from meshswarm.features.backup.restic import Restic
 from meshswarm.formats import codec
 from meshswarm.model import file as files
+from meshswarm.model.backup import PartKind
 from meshswarm.model.service import ServiceSpec
 from meshswarm.store.lookups.backups import spec_named
 from meshswarm.store.view_encoding import view_of_slices
@@ -39,10 +40,10 @@ async def saved_service(session: Session, backup: str, name: str) -> SavedServic
     """Return the service as the backup has it; None if it has no state, or no such service."""
     credentials = session.credentials
     restic = Restic(credentials.repository, session.folder)
-    states = [one.id for one in await snapshots(restic) if one.is_state and one.backup == backup]
+    states = await snapshots(restic, PartKind.STATE.value, f"backup={backup}")
     if not states:
         return None
-    state = await restic.output("--no-lock", "dump", states[-1], f"/{STATE_FILE}")
+    state = await restic.output("--no-lock", "dump", states[-1].id, f"/{STATE_FILE}")
     question = codec.encode((credentials.passphrase, state, name))
     answer = codec.decode(await output_of(PROGRAM, question, DERIVE_S), list[SavedService])
     return next(iter(answer), None)
