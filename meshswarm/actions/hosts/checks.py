@@ -105,8 +105,9 @@ def cautions(facts: Facts) -> Iterator[str]:
         yield trouble
     if "btrfs" not in facts.programs and "btrfs-progs" not in missing_packages(facts):
         yield (
-            "it cannot keep volumes with a standby, which need btrfs-progs and btrfs in the "
-            "kernel. RHEL and its rebuilds have neither: use Debian or Ubuntu for these volumes"
+            "it cannot keep volumes with `standby: true`, which need btrfs-progs and btrfs in the "
+            "kernel. RHEL and its rebuilds have neither: use Debian or Ubuntu for these volumes. "
+            "`standby: postgres` works without btrfs"
         )
     if facts.nft_version and facts.nft_version < _OLDEST_NFT:
         yield "its nftables is older than 1.0, so published ports can fail: upgrade the system"

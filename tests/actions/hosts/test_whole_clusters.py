@@ -342,7 +342,7 @@ ROCKY = {"installer": "dnf", "system": "rocky 9.7", "programs": without("restic"
         ({"restic_version": (0, 14), "nft_version": (1, 0)}, []),
         ({"restic_version": (0, 12)}, ["it has 0.12: unpack"]),
         ({"system": "ubuntu 22.04", "programs": without("restic")}, ["/usr/local/bin/restic"]),
-        (ROCKY, ["enable EPEL", "use Debian or Ubuntu"]),
+        (ROCKY, ["enable EPEL", "Ubuntu for these volumes. `standby: postgres` works"]),
         ({"nft_version": (0, 9)}, ["nftables is older than 1.0"]),
     ],
 )
