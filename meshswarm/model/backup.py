@@ -117,6 +117,8 @@ class Part:
     """For an unnamed volume, its path in the container."""
     recovery: Recovery | None = None
     """For a streamed database, how its WAL turns the snapshot into this backup's data."""
+    arch: str = ""
+    """For PostgreSQL's files, the CPU architecture that wrote them. Empty before release 0.6."""
 
     @property
     def title(self) -> str:

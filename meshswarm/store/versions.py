@@ -89,6 +89,9 @@ WITH_VITALS = (0, 5)
 WITH_AGREED_TIME = (0, 6)
 """The first release whose managers compare their clocks, and can set the log's time back."""
 
+WITH_ARCHITECTURES = (0, 6)
+"""The first release whose backups record the CPU architecture of PostgreSQL's files."""
+
 
 @frozen(kw_only=True)
 class Behind:

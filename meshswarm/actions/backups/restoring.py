@@ -15,6 +15,7 @@ from meshswarm.actions.waiting.wait import WAIT_S, wait
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, MeshswarmError, NotFound
 from meshswarm.features.backup.decide import restores
+from meshswarm.features.backup.decide.architectures import foreign_arch
 from meshswarm.features.backup.decide.copies import all_copies, sources_named
 from meshswarm.features.backup.decide.uses import Choice, plan_swaps
 from meshswarm.formats.wording import listed, size
@@ -94,6 +95,11 @@ def described(view: View, row: Restore) -> Iterator[str]:
         )
         torn = "; its files were saved while in use, and may not fit together" if is_live else ""
         yield f"  {part.name}: {_amount(row, part)}{torn}"
+        if row.node_id in view.nodes and (arch := foreign_arch(part, view.nodes[row.node_id])):
+            yield (
+                f"  PostgreSQL wrote {part.name} on {part.arch}, so its indexes may be wrong on "
+                f"{arch}; afterwards run `REINDEX DATABASE` in each database"
+            )
         dump = backups.dump_of(view, part.name)
         if dump and dump.restore and not (row.imports or row.paths):
             yield f"  the dump in {part.name} is not imported"

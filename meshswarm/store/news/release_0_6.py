@@ -1,5 +1,6 @@
 """List the additions of release 0.6, topic by topic."""
 
+from meshswarm.model.backup import Part
 from meshswarm.model.node import NodeDescription
 from meshswarm.store.news.news import News
 from meshswarm.store.topics.clock import SetClockBack
@@ -11,3 +12,5 @@ NEWS |= News(attributes={NodeDescription: frozenset({"ran_out_of_memory"})})
 
 # The correction of the log's time.
 NEWS |= News(classes=frozenset({SetClockBack}))
+# The CPU architecture of a backup of PostgreSQL.
+NEWS |= News(attributes={Part: frozenset({"arch"})})

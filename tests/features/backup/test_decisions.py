@@ -11,6 +11,7 @@ from meshswarm.features.backup.decide.snapshots import Snapshot, Tidying, achiev
 from meshswarm.features.backup.decide.trials import trial_spec
 from meshswarm.model.backup import EXCLUDE, BackupPlan, Keep, Part, PartKind, RestorePhase
 from meshswarm.model.network import NetworkMode, Port
+from meshswarm.model.node import NodeRole
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.model.volume_transfer import aside_name, staged_name
 from meshswarm.reports.feature_events import backup_events
@@ -18,7 +19,7 @@ from meshswarm.store.commands import PutSecretsKey
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.disks import Needs, claims
 from meshswarm.store.topics import backups as commands
-from tests.support.set_world import A, B, SetWorld, stateful
+from tests.support.set_world import A, B, C, SetWorld, stateful
 
 DAY_MS, MIB = 86_400_000, 1 << 20
 
@@ -30,8 +31,8 @@ def plain(name, *volumes, **fields):
 class World(SetWorld):
     """A cluster with a repository, in which a test decides how each backup turns out."""
 
-    def __init__(self, *specs, **settings):
-        super().__init__()
+    def __init__(self, *specs, nodes=(), **settings):
+        super().__init__(*nodes)
         self.deploy(*(specs or [plain("db", "data")]))
         self.do(PutSecretsKey(key_id="key", sealed_for={A.id: b"sealed"}))
         plan = BackupPlan(repository="/r", repository_id="r", series="s", sealed=b"", key_id="key")
@@ -169,6 +170,45 @@ def test_from_a_lost_node_tied_data_comes_along_and_excluded_data_starts_empty()
     assert ({one.name for one in row.parts}, row.empties) == ({"uploads", "queue"}, ("cache",))
     assert (row.replaces, row.node_id) == (A.id, B.id)
     assert "  cache starts empty, because the backup does not have it" in described(world.view, row)
+
+
+def lost_from_amd64(spec, *others):
+    """Return a cluster that has lost the node of its backup. Its other nodes have `others`."""
+    pairs = zip((A, B, C), ("amd64", *others), strict=True)
+    world = World(
+        spec, nodes=[evolve(x, description=evolve(x.description, arch=y)) for x, y in pairs]
+    )
+    world.back_up()
+    world.lose(A)
+    return world
+
+
+def lines_about_arch(world, row):
+    return [line for line in described(world.view, row) if "arm64" in line]
+
+
+def test_a_restore_of_postgres_prefers_the_architecture_of_its_backup_and_warns_of_another():
+    world = lost_from_amd64(plain("postgres", "data"), "arm64", "amd64")
+    (row,), (foreign,) = (planned(world.view, "postgres", node=one) for one in (None, "b"))
+
+    assert (C.id, []) == (row.node_id, lines_about_arch(world, row))
+    (line,) = lines_about_arch(world, foreign)
+    assert "wrote data on amd64, so its indexes may be wrong on arm64" in line
+    of_release_0_5 = evolve(foreign, parts=(evolve(foreign.parts[0], arch=""),))
+    assert [] == lines_about_arch(world, of_release_0_5)
+
+
+def test_no_architecture_is_recorded_while_a_manager_would_refuse_it():
+    described_as = evolve(A.description, arch="amd64", meshswarm_version="0.5.13")
+    old = evolve(A, role=NodeRole.MANAGER, description=described_as)
+    world = World(plain("postgres", "data"), nodes=[old])
+    name = world.back_up()
+    assert {""} == {one.arch for one in world.view.backups[name].parts}
+
+
+def test_the_architecture_does_not_concern_other_data():
+    world = lost_from_amd64(plain("web", "data"), "arm64", "arm64")
+    assert [] == lines_about_arch(world, *planned(world.view, "web"))
 
 
 def test_only_the_lost_replica_is_restored_and_never_onto_the_data_of_another():

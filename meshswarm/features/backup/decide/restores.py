@@ -9,6 +9,7 @@ from meshswarm.control.scheduling.filters import refusal
 from meshswarm.control.scheduling.loads import load_of
 from meshswarm.control.ties.groups import groups_in
 from meshswarm.errors import Conflict, Invalid, NotFound
+from meshswarm.features.backup.decide.architectures import foreign_arch
 from meshswarm.features.backup.decide.orders import connected, image_nodes, sets_with
 from meshswarm.features.backup.decide.trials import is_drilled, start_order
 from meshswarm.formats.wording import listed
@@ -126,7 +127,7 @@ def placed(
     """Return the restore with the node that gets the data. Raises `Conflict` if none can."""
     source = row.node_id
     if is_lost(view, source):
-        target = _target(view, group, [node] if node else view.sorted_nodes(), planned)
+        target = _target(view, row, group, [node] if node else view.sorted_nodes(), planned)
         row = evolve(_with_empties(row, group), node_id=target, replaces=source)
     elif node is not None and node.id != source:
         raise Conflict(
@@ -213,7 +214,11 @@ def _with_empties(row: Restore, group: Sequence[Data]) -> Restore:
 
 
 def _target(
-    view: View, group: Sequence[Data], nodes: Sequence[Node], planned: Sequence[Restore]
+    view: View,
+    restore: Restore,
+    group: Sequence[Data],
+    nodes: Sequence[Node],
+    planned: Sequence[Restore],
 ) -> NodeId:
     """Return the fitting node with the least data. A host that took the old one's name is best."""
     names, specs = {one.name for one in group}, _specs(view, group)
@@ -240,9 +245,10 @@ def _target(
         )
     amounts, needs_pool = Counter(on for on, _ in held), any(spec.standby for spec in specs)
 
-    def rank(node: Node) -> tuple[bool, bool, int]:
+    def rank(node: Node) -> tuple[bool, bool, bool, int]:
         lacks_pool = needs_pool and not can_keep(node, specs)
-        return lacks_pool, group[0].node != f"old-{node.name}", amounts[node.id]
+        is_foreign = any(foreign_arch(part, node) for part in restore.parts)
+        return lacks_pool, is_foreign, group[0].node != f"old-{node.name}", amounts[node.id]
 
     return min(fitting, key=rank).id
 

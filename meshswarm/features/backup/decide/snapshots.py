@@ -8,6 +8,7 @@ from attrs import evolve, frozen
 
 from meshswarm.errors import Conflict
 from meshswarm.features.backup.decide import wal
+from meshswarm.features.backup.decide.architectures import with_arch
 from meshswarm.formats import cron
 from meshswarm.model.backup import Backup, BackupPlan, Keep, Part, PartKind
 from meshswarm.model.databases import database_of
@@ -26,7 +27,7 @@ MARK = "meshswarm"
 """The tag of all snapshots that clusters make. Other snapshots are never touched."""
 
 MAX_LISTED = 500_000
-"""The limit of a `Listing`, which takes about 300 bytes for each snapshot."""
+"""The limit of a `Listing`, which takes about 500 bytes for each snapshot."""
 
 SHRUNK = 10
 """Data has shrunk if it is empty, or this many times smaller than it was."""
@@ -113,7 +114,8 @@ def snapshot_of(snapshot_id: str, tags: Sequence[str]) -> Snapshot:
 
 
 def judged(view: View, backup: Backup, part: Part) -> Part:
-    """Return a new part, marked if its data has shrunk."""
+    """Return a new part with the architecture of its files, and marked if its data has shrunk."""
+    part = with_arch(view, part)
     if backup.accepts_sizes or part.kind is not PartKind.DATA or not part.snapshot:
         return part
     earlier = (part_for(row, data_of(part)) for row in newest_first(view) if row.id != backup.id)
