@@ -14,6 +14,7 @@ from meshswarm.pacing.timeouts import time_limit
 
 ANSWER_S = 10.0
 MAX_ANSWER_BYTES = 256 << 10
+MAX_LOGIN_BYTES = 4096
 
 _SCRIPT = """
 [ -z "$POSTGRES_USER_FILE" ] || POSTGRES_USER=$(cat "$POSTGRES_USER_FILE")
@@ -22,6 +23,8 @@ export PGUSER="${POSTGRES_USER:-postgres}" PGPASSWORD="$POSTGRES_PASSWORD" PGCLI
 unset PGOPTIONS PGSERVICE PGHOSTADDR
 exec psql --no-psqlrc --no-password -qAt --set ON_ERROR_STOP=1 "$0"
 """
+
+_FILES = "POSTGRES_USER_FILE", "POSTGRES_PASSWORD_FILE"
 
 _QUIET = """
 set search_path = pg_catalog; set synchronous_commit = local; set statement_timeout = 0;
@@ -71,7 +74,7 @@ async def session(
 
     A WAL sender (`is_sender`) does not count against `max_connections`, or delay a shutdown.
     """
-    calls, engine = containers.calls, containers.engine
+    calls = containers.calls
     if (listener := await calls.run(data.listener)) is None:
         raise Unavailable("PostgreSQL takes no connections")
     target = f"application_name=meshswarm{' replication=database' if is_sender else ''}"
@@ -84,14 +87,53 @@ async def session(
             f"PGHOST={listener.socket_folder or '127.0.0.1'}",
             f"PGPORT={listener.port}",
             f"PGDATABASE={database}",
+            *await _login_from_files(containers, container),
         ),
     )
+    async with _started(containers, container, request) as pipe:  # psql ends with its input
+        psql = Psql(pipe)
+        await psql.ask(_QUIET)
+        yield psql
+
+
+async def _login_from_files(containers: Containers, container: str) -> list[str]:
+    """Read the login's files as the entrypoint's user, and return the variables that replace them.
+
+    `psql` runs as the owner of the data, for peer authentication, and may be unable to read them.
+    """
+    variables: list[str] = []
+    try:
+        async with time_limit(ANSWER_S):
+            found = await containers.running(container)
+            given = dict(x.partition("=")[::2] for x in (found and found["Config"]["Env"]) or ())
+            for name in filter(given.get, _FILES):
+                if value := await _content(containers, container, given[name]):
+                    variables += f"{name}=", f"{name.removesuffix('_FILE')}={value}"
+    except TimeoutError:
+        raise Unavailable(f"the engine has not shown the login within {ANSWER_S:g} s") from None
+    return variables
+
+
+async def _content(containers: Containers, container: str, path: str) -> str:
+    """Return a file's text as a shell reads it; "" if the container's user cannot read it."""
+    request = PipeRequest(kind=PipeKind.RUN, argv=("head", "-c", str(MAX_LOGIN_BYTES), path))
+    content = b""
+    async with _started(containers, container, request) as pipe:
+        while len(content) <= MAX_LOGIN_BYTES and (piece := await pipe.read()) is not None:
+            content += piece.data if piece.stream == "stdout" else b""
+        is_read = await pipe.end() == 0
+    return content.decode(errors="replace").replace("\0", "").rstrip("\n") if is_read else ""
+
+
+@asynccontextmanager
+async def _started(
+    containers: Containers, container: str, request: PipeRequest
+) -> AsyncIterator[CommandPipe]:
+    calls, engine = containers.calls, containers.engine
     try:
         async with time_limit(ANSWER_S):
             made, connection = await calls.run(engine.open_exec, container, request)
     except TimeoutError:
         raise Unavailable(f"the engine has not started psql within {ANSWER_S:g} s") from None
-    with CommandPipe(engine, calls, made, connection) as pipe:  # psql ends with its input
-        psql = Psql(pipe)
-        await psql.ask(_QUIET)
-        yield psql
+    with CommandPipe(engine, calls, made, connection) as pipe:
+        yield pipe
