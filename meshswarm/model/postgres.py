@@ -18,7 +18,8 @@ FOLLOW = "standby.follow"
 """A standby's call with an `Ask`. The owner answers with a `Source` as payload, if it has one."""
 
 EXAMINE = "standby.examine"
-"""A client's call with an `Examination`. The node raises `Conflict` if it finds a fault."""
+"""A client's call with an `Examination`. The node raises `Conflict` if it finds a fault. From
+release 0.6 on, it answers with the change of glibc in words, or with an empty string."""
 
 HELP = "meshswarm help postgres"
 

@@ -107,7 +107,8 @@ async def _submit(
     for binding in (await locate(client, view, _new_specs(view, commands), (), tell)).commands:
         await client.propose(binding)
     updates = [one.spec for one in commands if isinstance(one, PutService | PostService)]
-    await examine_databases(client, view, _new_specs(view, commands))
+    goes_back = any(isinstance(one, RollBackService) for one in commands)
+    await examine_databases(client, view, _new_specs(view, commands), tell, is_rollback=goes_back)
     await before_update(client, view, updates, tell)
     tell(Proposing())
     outcomes = [await client.propose(command) for command in commands]

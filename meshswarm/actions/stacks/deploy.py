@@ -144,7 +144,7 @@ async def submit(
     await prefetch_images(client, before, with_rest(before, part, choices.only), fetch_s, tell)
     part = await with_kept_digests(client, before, part, fetch_s, tell)
     spec = with_rest(before, part, choices.only)
-    await examine_databases(client, before, spec.services)
+    await examine_databases(client, before, spec.services, tell)
     for line in _removals(effect_of(before, specs_of(spec), spec.name).removed, loaded.left_out):
         tell(info(line))
     put = await revisions.put_command(client, before, loaded, spec, choices, tell)

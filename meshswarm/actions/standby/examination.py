@@ -4,13 +4,14 @@ from collections.abc import Iterable, Iterator
 
 from attrs import evolve
 
+from meshswarm.actions.events import Tell, ignore, warning
 from meshswarm.client import Client
 from meshswarm.control.standby.standbys import can_run, is_open
 from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId, Version
-from meshswarm.model.postgres import EXAMINE, Examination
+from meshswarm.model.postgres import EXAMINE, HELP, Examination
 from meshswarm.model.registry import images_needed
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.store.lookups.streams import streamed
@@ -21,8 +22,18 @@ ANSWER_S = 300.0
 """The node may have to pull the image first."""
 
 
-async def examine_databases(client: Client, view: View, specs: Iterable[ServiceSpec]) -> None:
-    """Raise `Conflict` if an image or existing data cannot have `standby: postgres`."""
+async def examine_databases(
+    client: Client,
+    view: View,
+    specs: Iterable[ServiceSpec],
+    tell: Tell = ignore,
+    *,
+    is_rollback: bool = False,
+) -> None:
+    """Raise `Conflict` if an image or existing data cannot have `standby: postgres`.
+
+    Another glibc is refused unless a user has chosen it, by another image name or a rollback.
+    """
     for spec in streamed(specs):
         present = view.service_named(spec.name)
         old = present.spec if present else None
@@ -33,7 +44,8 @@ async def examine_databases(client: Client, view: View, specs: Iterable[ServiceS
         for volume, node_id, has_data in _places(places, spec):
             asked = codec.unstructure(Examination(volume=volume, task=_shape(spec), former=former))
             try:
-                await (await client.reach(node_id)).call(EXAMINE, asked, timeout_s=ANSWER_S)
+                node = await client.reach(node_id)
+                change = (await node.call(EXAMINE, asked, timeout_s=ANSWER_S)).body
             except Conflict as error:
                 said = f"{spec.name} cannot run with `standby: postgres`: {error.message}"
                 raise Conflict(said, details=["nothing was changed"], hint=error.hint) from None
@@ -41,6 +53,21 @@ async def examine_databases(client: Client, view: View, specs: Iterable[ServiceS
                 if has_data:  # a new database fails by itself, and harms nothing
                     said = f"{spec.name} is not changed, since its node cannot examine the change"
                     raise Unavailable(said, details=[error.message], hint="try again") from None
+                continue
+            if change and former:
+                is_chosen = is_rollback or former.image != spec.task.image
+                _judge_glibc(spec, str(change), tell, is_chosen=is_chosen)
+
+
+def _judge_glibc(spec: ServiceSpec, change: str, tell: Tell, *, is_chosen: bool) -> None:
+    said = f"{spec.name} changes from {change:.60}, which may sort text differently"
+    section = f"`{HELP}` under `Another glibc`"
+    if not is_chosen:
+        raise Conflict(
+            f"with the new image of {spec.task.image}, {said}",
+            hint=f"name a tag with its Debian release, such as 17-bookworm; see {section}",
+        )
+    tell(warning(f"{said}; rebuild its indexes now, and see {section}"))
 
 
 def _shape(spec: ServiceSpec) -> TaskSpec:

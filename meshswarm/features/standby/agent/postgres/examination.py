@@ -20,44 +20,54 @@ ANSWER_S = 60.0
 
 _PROBE = """
 for one in psql pg_basebackup pg_waldump awk; do command -v $one || exit 0; done
-postgres --version; echo /lib/ld-musl-*
+postgres --version; echo /lib/ld-musl-*; getconf GNU_LIBC_VERSION || true
 """
+
+_MUSL = "musl"
 
 _NEW_MAJOR = f"move the data with a dump, as `{HELP}` shows under `A new major version`"
 
 
-async def examine(containers: Containers, pool: Folders, asked: Examination) -> None:
-    """Raise `Conflict` for the first fault of the image, and of the data if this node has it."""
+async def examine(containers: Containers, pool: Folders, asked: Examination) -> str:
+    """Raise `Conflict` for the first fault of the image, and of the data if this node has it.
+
+    Return how glibc changes for the data, as in "glibc 2.36 to glibc 2.41"; "" if it does not.
+    """
     do, engine, image = containers.calls.run, containers.engine, images_needed(asked.task)[0]
     described = await do(engine.image, await containers.image_of(image))
     launch = launch_of(asked.task, (described or {}).get("Config") or {})
-    version, is_alpine = await _build_of(containers, image)
+    version, library = await _build_of(containers, image)
     if version < OLDEST:
         raise Conflict(f"it runs PostgreSQL {version}, but needs {OLDEST} or later", hint=HELP)
     volume = await do(engine.volume, asked.volume)
     if volume is None:
-        return
+        return ""
     data = DataFolder(folders.in_set(volume) or Path(volume["Mountpoint"]), launch.folder)
     if not await do(_check_data, data, version):
-        return
+        return ""
     former = asked.former
-    if former and former != image and (await _build_of(containers, former))[1] != is_alpine:
+    before = (await _build_of(containers, former))[1] if former and former != image else library
+    if (before == _MUSL) != (library == _MUSL):
         said = "it would change between Debian and Alpine, which sort text differently"
         raise Conflict(f"{said}; that damages its indexes", hint=_NEW_MAJOR)
     if not data.volume.is_relative_to(pool.root):
         await pool.require_room(asked.volume, await do(folders.size_of, data.volume))
         await _check_server(containers, asked.volume, data, launch)
+    return f"{before} to {library}" if before and library and before != library else ""
 
 
-async def _build_of(containers: Containers, image: NeededImage) -> tuple[int, bool]:
-    """Return the image's major version of PostgreSQL, and whether it uses musl, as Alpine does."""
+async def _build_of(containers: Containers, image: NeededImage) -> tuple[int, str]:
+    """Return the image's major version of PostgreSQL, and its C library; "" if that is unknown."""
     config = await containers.config(image, "65534:65534", ("sh", "-c", _PROBE), {})
     async with time_limit(ANSWER_S), containers.passing(config) as name:
         output = await containers.ended(name)
     if (found := re.search(r"\(PostgreSQL\) (\d{1,3})", output)) is None:
         said = f"{image.image} lacks one of postgres, psql, pg_basebackup, pg_waldump and awk"
         raise Conflict(said, hint="`standby: true` works with any image")
-    return int(found[1]), "ld-musl-*" not in output
+    if "ld-musl-*" not in output:
+        return int(found[1]), _MUSL
+    glibc = re.search(r"^glibc \d{1,3}\.\d{1,3}", output, re.MULTILINE)
+    return int(found[1]), glibc[0] if glibc else ""
 
 
 def _check_data(data: DataFolder, version: int) -> bool:

@@ -198,7 +198,8 @@ class TaskServer:
         assert own is not None, "a task of a set has an assignment"
         psql = await self._open.enter_async_context(self.session(is_sender=True))
         password = await self._do(self._password)
-        settings = await psql.ask(statements.PREPARE.format(password=password))
+        verifier = await self._do(statements.verifier_of, password)
+        settings = await psql.ask(statements.PREPARE.format(verifier=verifier))
 
         def describe() -> Source:
             data = self._live.data()
@@ -225,9 +226,10 @@ class TaskServer:
         self._source, self._psql = await self._do(describe), psql
 
     def _password(self) -> str:
-        if not (self._live.path / "password").exists():
-            self._live.save("password", secrets.token_hex(24).encode())
-        return (self._live.path / "password").read_text()
+        """Return the standby's password. Release 0.5 has exposed the one in the file `password`."""
+        if not (self._live.path / "login").exists():
+            self._live.save("login", secrets.token_hex(24).encode())
+        return (self._live.path / "login").read_text()
 
     async def _look(self, psql: Psql) -> Sight:
         seen = await psql.ask(statements.LOOK)
@@ -301,6 +303,7 @@ class TaskServer:
             async with self.session(database) as psql:
                 unlogged += await psql.ask(statements.UNLOGGED)
         texts = {
+            "text indexes may be wrong, since the sort order has changed": found["resorted"],
             "unlogged tables are empty after a move or a takeover": unlogged,
             "replication slots are gone after a move or a takeover": found["slots"],
             "some roles or databases weaken `synchronous_commit`": found["weak"],

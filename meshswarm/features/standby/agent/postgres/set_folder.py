@@ -5,6 +5,7 @@ It has the layout of `live_volumes`, and these files beside that:
 - `folder`: the place of `PGDATA` within the volume
 - `server` and `files`: the `Server`, and in a copy the configuration files of the primary
 - `name`: the name of a copy
+- `login`: in live data, the standby's password
 """
 
 import json

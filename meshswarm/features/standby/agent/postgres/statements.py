@@ -1,10 +1,17 @@
 """The statements with which a node asks and prepares a primary. Each prints one line of JSON."""
 
+import hashlib
+import hmac
+from base64 import b64encode
+
 from meshswarm.features.standby.launch import JUDGED
 
 ROLE = "meshswarm_standby"
 
 HBA_LINE = f"host replication {ROLE} all scram-sha-256"
+
+SCRAM_ROUNDS = 4096
+"""PostgreSQL's default."""
 
 CARRIED = (
     *("shared_preload_libraries", "max_prepared_transactions", "max_locks_per_transaction"),
@@ -15,8 +22,7 @@ CARRIED = (
 
 PREPARE = f"""
 select 'create role {ROLE}' where to_regrole('{ROLE}') is null \\gexec
-set password_encryption = 'scram-sha-256';
-alter role {ROLE} login replication password '{{password}}';
+alter role {ROLE} login replication password '{{verifier}}';
 select jsonb_object_agg(name, setting) from pg_settings where name in {CARRIED}
 """
 
@@ -78,7 +84,16 @@ COMMITS = "select to_jsonb(pg_current_snapshot()::text)"
 
 
 REMARKS = """
+select to_regproc('pg_database_collation_actual_version') is not null as has_versions \\gset
 select jsonb_build_object(
+  'resorted', array(
+\\if :has_versions
+    select datname from pg_database
+    where datcollversion <> pg_database_collation_actual_version(oid) order by 1 limit 3
+\\else
+    select '' where false
+\\endif
+  ),
   'databases', array(
     select datname from pg_database where datallowconn and not datistemplate order by 1 limit 20),
   'kept', array(
@@ -91,6 +106,7 @@ select jsonb_build_object(
       unnest(setconfig) one
     where one ~* '^synchronous_commit=(off|false|no|0|local|remote_write)' order by 1 limit 3))
 """
+"""PostgreSQL 14 does not record the version of a database's collation."""
 
 UNLOGGED = """
 select to_jsonb(array(
@@ -106,3 +122,17 @@ STOP_BASE = {
     True: "select to_jsonb(labelfile) from pg_stop_backup(false, false)",
 }
 """The key is True for PostgreSQL 14. Version 15 renamed these functions."""
+
+
+def verifier_of(password: str) -> str:
+    """Return the SCRAM verifier (RFC 5802) of a random ASCII password, as PostgreSQL stores it.
+
+    Extensions such as `pg_stat_statements` keep the text of statements, so none has the password.
+    The salt is derived, so that they keep only one such text.
+    """
+    salt = hmac.digest(password.encode(), b"salt", "sha256")[:16]
+    salted = hashlib.pbkdf2_hmac("sha256", password.encode(), salt, SCRAM_ROUNDS)
+    stored_key = hashlib.sha256(hmac.digest(salted, b"Client Key", "sha256")).digest()
+    server_key = hmac.digest(salted, b"Server Key", "sha256")
+    parts = (b64encode(one).decode() for one in (salt, stored_key, server_key))
+    return "SCRAM-SHA-256${}:{}${}:{}".format(SCRAM_ROUNDS, *parts)

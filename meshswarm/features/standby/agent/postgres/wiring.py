@@ -80,9 +80,8 @@ async def _wrap(servers: PostgresServers, rows: Rows, assignment: Assignment, co
 async def _answer(servers: PostgresServers, request: Request) -> Reply:
     asked = codec.structure(request.body, Examination, lenient=True)
     try:
-        await examine(servers.containers, servers.pool, asked)
+        return Reply(await examine(servers.containers, servers.pool, asked))
     except RuntimeFailure as failure:
         raise Unavailable(failure.message) from failure
     except OSError as error:
         raise Unavailable(str(error) or "the image did not answer in time") from error
-    return Reply()

@@ -154,6 +154,7 @@ class StreamOwner:
         watch.obstacle = sight.unsafe if sight else ""
         if sight is None:
             watch.advanced_ms.clear()
+            watch.remark_at_ms = 0  # the next server may have another image
             return names if waiting.names and await primary.is_bypassed() else []
         watch.advanced_ms = {one: watch.advanced_ms.get(one, now_ms + START_MS) for one in names}
         watch.advanced_ms |= dict.fromkeys(synchrony.advancing(before, sight), now_ms)
