@@ -1,9 +1,10 @@
 """Real PostgreSQL with `standby: postgres`: its life, its takeovers, and its way back in time.
 
-The tests share one database, and build on each other.
+The tests share one database, and build on each other. The last ones share a second database.
 """
 
 import logging
+import re
 import subprocess
 import sys
 import sysconfig
@@ -17,8 +18,10 @@ from threading import Event
 import pytest
 
 from meshswarm.agent.network.traffic import OWN_HOLD_S
+from meshswarm.cli.manual import read_pages, text_of
 from meshswarm.control.standby.standbys import HOLD_MS
 from tests.support.dev import eventually
+from tests.support.postgres_shop import Shop, shop_image
 from tests.support.restic_keys import create_cheap_repository
 from tests.support.shop_hosts import view
 from tools.rig import postgres
@@ -402,3 +405,58 @@ def test_without_the_line_the_database_is_plain_again(db):
     assert ["good", "plain"] == db.notes()[-2:]
     engines = db.hosts.engines.values()
     eventually(lambda: not any(one.docker("ps", "-aqf", "name=meshswarm-") for one in engines))
+
+
+# --- a database with an init script, and a login that only root can read --------------------------
+
+
+@pytest.fixture(scope="module")
+def shop(site):
+    for tag, major, glibc in (("14", 14, 2.31), ("18", 18, 2.36), ("18-next", 18, 2.41)):
+        saved = shop_image(major, glibc).saved(f"shop-db:{tag}")
+        for engine in site.hosts.engines.values():
+            engine.load(saved)
+    made = Shop(site.hosts)
+    made.choose(14, "14")
+    made.shell("meshswarm up -d")
+    yield made
+    made.shell("meshswarm down --yes")
+
+
+def test_a_login_that_only_root_can_read_gets_a_copy_whose_password_no_statement_shows(shop):
+    primary = shop.protected()[0]
+    (file,) = (shop.hosts.folder / f"{primary}.volumes").glob(f"*/*/*/{shop.row().id}/live/login")
+
+    texts = " ".join(shop.sql("select query from pg_stat_statements"))
+
+    assert "alter role meshswarm_standby" in texts
+    assert file.read_text() not in texts
+    eventually(lambda: "found: sessions" in "".join(shop.row().stream.remarks))
+
+
+def test_the_recipe_for_a_new_major_version_brings_all_rows_or_leaves_the_app_stopped(shop):
+    page = text_of("postgres", read_pages()).partition("## A new major version")[2]
+    save, load = re.findall(r"^```\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
+    shop.sql("insert into users select generate_series(1, 100)", "insert into orders table users")
+    shop.shell(save)
+    shop.choose(18, "18")
+    dump = (file := shop.folder / "all.sql").read_text()
+
+    file.write_text(dump.replace("COPY public.orders", "COPY public.lost"))
+    assert "public.lost" in shop.shell(load, fails=True).stderr
+    assert not shop.hosts.running("shop_web")
+    file.write_text(dump)
+    shop.shell(load)
+
+    assert ["101"] * 2 == shop.sql("select count(*) from users", "select count(*) from orders")
+    assert shop.hosts.running("shop_web")
+    shop.protected()
+
+
+def test_another_glibc_gets_a_warning_and_doctor_names_the_databases_with_an_old_order(shop):
+    old = "locale_provider builtin builtin_locale 'C' collation_version '0' template template0"
+    shop.sql(f"create database sorted {old}")
+    shop.choose(18, "18-next")
+
+    assert "from glibc 2.36 to glibc 2.41" in shop.shell("meshswarm up -d").stderr
+    eventually(lambda: "(found: sorted)" in " ".join(shop.cli.try_("doctor").stdout.split()))
