@@ -1,16 +1,20 @@
-"""`cluster upgrade` from release 0.4, on servers, while clients visit an app and write rows.
+"""`cluster upgrade` from release 0.5.13, on servers, while clients visit an app and write rows.
 
-The tests of this file build on each other.
+The old release sets up both kinds of standby, and archives WAL. A long run also upgrades from
+release 0.4. The tests of this file build on each other.
 """
 
 import logging
 import shutil
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 
 import pytest
+from attrs import Factory, define, frozen
 
 from meshswarm import __version__
 from meshswarm.actions.hosts.build import this_build
@@ -22,10 +26,10 @@ from tests.support.released import ROOT, released
 from tests.support.servers import (
     all_ready,
     database_node,
-    has_whole_copy,
     listed,
     reporting,
     running_release,
+    state_of,
 )
 from tools.rig import postgres, s3
 from tools.rig.database import more_writes, next_server
@@ -50,7 +54,7 @@ OWN_SETTINGS = "[Service]\nNice=1\nEnvironment=MESHSWARM_LIVENESS_RESTART_MS=600
 """On a busy machine, the broken build keeps a node away for more than the default minute, after
 which its tasks are replaced."""
 
-STACK = f"""
+WEB = f"""
 services:
   web:
     image: {BUSYBOX}
@@ -62,14 +66,33 @@ services:
     image: {BUSYBOX}
     command: [sh, -c, "while sleep 0.1; do {CALL} || (sleep 1; {CALL}) || echo FAILED; done"]
     stop_grace_period: 100ms
+"""
+
+
+@frozen
+class Database:
+    """A PostgreSQL with a standby, in a stack of its own."""
+
+    stack: str
+    standby: str
+    port: int
+
+    @property
+    def service(self) -> str:
+        return f"{self.stack}_db"
+
+    @property
+    def compose(self) -> str:
+        return f"""
+services:
   db:
     image: {POSTGRES}
     environment: {{POSTGRES_HOST_AUTH_METHOD: trust}}
-    ports: ["{postgres.PORT}:{postgres.PORT}"]
+    ports: ["{self.port}:{postgres.PORT}"]
     volumes: ["data:{postgres.DATA}"]
     configs: [{{source: table, target: /docker-entrypoint-initdb.d/table.sql}}]
     x-meshswarm:
-      volumes: {{standby: true}}
+      volumes: {{standby: {self.standby}}}
 configs:
   table: {{content: "{postgres.WRITES}"}}
 volumes:
@@ -77,50 +100,141 @@ volumes:
 """
 
 
-@pytest.fixture(scope="module")
-def old_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    """Servers with release 0.4, which has deployed the stack and made a backup of it."""
+COPIED, STREAMED = Database("copied", "true", 5432), Database("streamed", "postgres", 5433)
+
+DATABASES = {kept.RELEASE_0_5: (COPIED, STREAMED), kept.RELEASE_0_4: (COPIED,)}
+"""By the commit of the old release: a database for each kind of standby that it has."""
+
+FROM_0_5 = pytest.param(kept.RELEASE_0_5, id="0.5")
+FROM_0_4 = pytest.param(kept.RELEASE_0_4, id="0.4", marks=pytest.mark.long)
+
+
+@define
+class Cluster:
+    """The servers, and what the old release has set up on them."""
+
+    site: Site
+    old_tree: Path
+    databases: Sequence[Database]
+    seconds: dict[str, str] = Factory(dict)
+    """For each note in the streamed database, a second in which it was the last one."""
+
+    def old(self, *words: str) -> str:
+        """Run a command of the old release."""
+        return self.site.meshswarm(*words, tree=self.old_tree)
+
+    def deploy(self, stack: str, compose: str) -> None:
+        (self.site.home / f"{stack}.yml").write_text(compose)
+        self.old("deploy", "-p", stack, "-f", f"{stack}.yml")
+
+    def sql(self, database: Database, statement: str) -> str | None:
+        address = next(one.address for one in self.site.servers.values() if one.is_on)
+        return postgres.query(address, statement, database.port)
+
+    def rows(self, database: Database) -> set[int]:
+        """Return the numbers of all rows, as soon as the database answers."""
+        answers = []
+
+        def is_answered() -> bool:
+            answers.append(self.sql(database, "table writes"))
+            return answers[-1] is not None
+
+        eventually(is_answered)
+        return set(map(int, answers[-1].split()))
+
+    def note(self, word: str) -> None:
+        """Write a word into each database, and let the second end."""
+        statement = (
+            f"create table if not exists notes (word text); insert into notes values ('{word}')"
+        )
+        for database in self.databases:
+            assert "" == self.sql(database, statement)
+        self.seconds[word] = f"{datetime.now(UTC):%FT%TZ}"
+        eventually(lambda: f"{datetime.now(UTC):%FT%TZ}" > self.seconds[word])
+
+    def notes_at(self, database: Database, at: str) -> list[str]:
+        """Return the notes in a backup, or those of a past second."""
+        opening = ("backup", "open", database.service, "--at", at)
+        return self.site.meshswarm(*opening, "--", *PSQL, "table notes").split()
+
+    def backups(self) -> list[str]:
+        """Return the names of the backups, the newest first."""
+        return self.site.meshswarm("backup", "ls", "--filter=kind=backup", "-o", "name").split()
+
+    def copies(self, database: Database) -> list[dict]:
+        rows = (x for x in listed(self.site, "volume", "ls") if x["service"] == database.service)
+        return [one for row in rows for one in row["standbys"] or ()]
+
+    def is_in_sync(self) -> bool:
+        """Return whether the standby of each database can take over."""
+        return all(["whole"] == [x["state"] for x in self.copies(one)] for one in self.databases)
+
+    def is_copied(self, write: Write) -> bool:
+        """Return whether `volume ls` says that the standby of `COPIED` has this write."""
+        waited_ms = 1_000 * (time.monotonic() - write.confirmed_s)
+        return any(x["lag_ms"] is not None and x["lag_ms"] < waited_ms for x in self.copies(COPIED))
+
+    @contextmanager
+    def writing(self, *names: str) -> Iterator[dict[Database, Writer]]:
+        """Write rows into each database, through these servers."""
+        addresses = [self.site[name].address for name in names]
+        with ExitStack() as writers:
+            yield {
+                one: writers.enter_context(Writer(addresses, port=one.port).writing())
+                for one in self.databases
+            }
+
+
+@pytest.fixture(scope="module", params=[FROM_0_5, FROM_0_4])
+def old_cluster(request, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """Servers with the old release, which has deployed the stacks and made a backup of them.
+
+    All primaries run on `a`, so that one power cut needs each copy that the old release began.
+    """
     assert (None, None) == (postgres.install(), s3.install())
-    old = released(tmp_path_factory.mktemp("old"), kept.RELEASE_0_4)
-    with kept.cluster(kept.RELEASE_0_4) as site, s3.server(site.rig.address(LAPTOP)) as storage:
+    tree = released(tmp_path_factory.mktemp("old"), request.param)
+    with (
+        kept.cluster(request.param) as site,
+        s3.server(site.rig.address(LAPTOP)) as storage,
+        reporting(site),
+    ):
+        made = Cluster(site, tree, DATABASES[request.param])
         eventually(partial(all_ready, site))
-        (site.home / "compose.yml").write_text(STACK)
-        site.meshswarm("deploy", "-p", "t", tree=old)
-        eventually(lambda: rows(site) is not None and has_whole_copy(site))
-        site.meshswarm("exec", "t_db", "--", *PSQL, "create table notes as select 'old'", tree=old)
+        made.deploy("t", WEB)
+        for database in made.databases:
+            made.deploy(database.stack, database.compose)
+            made.rows(database)
+        eventually(made.is_in_sync)
+        for database in made.databases:
+            if database_node(site, database.service) != "a":
+                made.old("volume", "move", f"{database.stack}_data", "--to", "a")
+                made.rows(database)
+        eventually(made.is_in_sync)
+        made.note("first")
         site.variables |= {**storage.login, "MESHSWARM_BACKUP_PASSPHRASE": "correct horse"}
-        by_hand = ("--schedule=off", "--drill=off")
-        site.meshswarm("backup", "enable", storage.repository("shop"), *by_hand, tree=old)
-        site.meshswarm("backup", "run", tree=old)
-        yield site
+        made.old("backup", "enable", storage.repository("shop"), "--schedule=off", "--drill=off")
+        if STREAMED in made.databases:  # its first backup begins by itself
+            eventually(lambda: any(one.ended_at_ms for one in state_of(site).backups.values()))
+        made.note("archived")
+        made.note("saved")
+        made.old("backup", "run")
+        made.note("last")
+        yield made
 
 
 @pytest.fixture
-def site(old_cluster: Site) -> Iterator[Site]:
-    with reporting(old_cluster):
-        yield old_cluster
-
-
-def rows(site: Site) -> set[int] | None:
-    address = next(one.address for one in site.servers.values() if one.is_on)
-    answer = postgres.query(address, "table writes")
-    return None if answer is None else set(map(int, answer.split()))
+def site(old_cluster: Cluster) -> Iterator[Site]:
+    with reporting(old_cluster.site):
+        yield old_cluster.site
 
 
 def containers(site: Site) -> list[str]:
-    """Return the id of each container, and when it has started."""
-    listing = "docker ps -aq | xargs -r docker inspect --format '{{.Id}} {{.State.StartedAt}}'"
+    """Return the id of each running container, and when it has started."""
+    listing = "docker ps -q | xargs -r docker inspect --format '{{.Id}} {{.State.StartedAt}}'"
     return sorted(line for one in site.servers.values() for line in one.run(listing).splitlines())
 
 
-def is_copied(site: Site, write: Write) -> bool:
-    """Return whether `volume ls` says that the standby has this write."""
-    waited_ms = 1_000 * (time.monotonic() - write.confirmed_s)
-    copies = (one for row in listed(site, "volume", "ls") for one in row["standbys"] or ())
-    return any(one["lag_ms"] is not None and one["lag_ms"] < waited_ms for one in copies)
-
-
-def test_it_restarts_no_container_and_loses_no_request_or_write(site: Site) -> None:
+def test_it_restarts_no_container_and_loses_no_request_or_write(old_cluster, site) -> None:
     site["c"].run(f"mkdir {UNIT}.d; echo '{OWN_SETTINGS}' > {UNIT}.d/own.conf")
     before, old = containers(site), running_release(site, "c")
     addresses = [site[name].address for name in NAMES]
@@ -128,19 +242,28 @@ def test_it_restarts_no_container_and_loses_no_request_or_write(site: Site) -> N
         eventually(lambda: len(set(early.pages[-30:])) == 3)
     earlier_calls = len(site.meshswarm("logs", "t_caller").splitlines())
 
-    with Visitors(addresses, 1, 0.05).visiting() as visitors, Writer(addresses).writing() as writer:
-        more_writes(writer)
+    with (
+        Visitors(addresses, 1, 0.05).visiting() as visitors,
+        old_cluster.writing(*NAMES) as writers,
+    ):
+        for writer in writers.values():
+            more_writes(writer)
         Reader(site.home, site.variables).follow("upgrade", "Upgrade meshswarm")
-        last = more_writes(writer)
+        last = {database: more_writes(writer) for database, writer in writers.items()}
 
-    log.info("requests=%d rows=%d", len(visitors.pages), len(writer.confirmed))
+    log.info(
+        "requests=%d rows=%s", len(visitors.pages), [len(x.confirmed) for x in writers.values()]
+    )
     assert ([], 3) == (visitors.failed, len(set(visitors.pages)))
-    assert {one.number for one in writer.confirmed} == rows(site) - writer.in_doubt
-    assert 1 == len({one.server for one in writer.confirmed})
+    for database, writer in writers.items():
+        found = old_cluster.rows(database) - writer.in_doubt
+        assert {one.number for one in writer.confirmed} == found
+        assert 1 == len({one.server for one in writer.confirmed})
     calls = site.meshswarm("logs", "t_caller").splitlines()[earlier_calls:]
     assert (True, []) == (len(calls) > 50, [line for line in calls if "FAILED" in line])
-    assert (5, before) == (len(before), containers(site))
-    eventually(partial(is_copied, site, last))
+    expected = 7 if STREAMED in writers else 5  # the streamed standby is a container too
+    assert (expected, before) == (len(before), containers(site))
+    eventually(lambda: old_cluster.is_copied(last[COPIED]) and old_cluster.is_in_sync())
 
     assert {__version__} == {one["version"] for one in site.rows("node", "ls")}
     assert all(this_build().name in running_release(site, name) for name in NAMES)
@@ -150,29 +273,47 @@ def test_it_restarts_no_container_and_loses_no_request_or_write(site: Site) -> N
     assert 3 == site.meshswarm("cluster", "upgrade").count("nothing to do")
 
 
-def test_the_copy_that_the_old_release_began_takes_over(site: Site) -> None:
-    lost = database_node(site, "t_db")
-    with Writer([site[name].address for name in NAMES if name != lost]).writing() as writer:
-        copied = more_writes(writer)
-        eventually(partial(is_copied, site, copied))
-        earlier = rows(site)
-        site[lost].run("sync; echo unsynced > /unsynced")
-        site[lost].cut_power()
-        next_server(writer, copied)
-    assert {one for one in earlier if one <= copied.number} <= rows(site)
-    site.boot(lost)
-    assert "" == site[lost].run("cat /unsynced 2>/dev/null || true"), "the cut was too gentle"
-    eventually(lambda: all_ready(site) and has_whole_copy(site))
+def test_the_copies_that_the_old_release_began_take_over(old_cluster, site) -> None:
+    assert {"a"} == {database_node(site, one.service) for one in old_cluster.databases}
+    with old_cluster.writing("b", "c") as writers:
+        last = {database: more_writes(writer) for database, writer in writers.items()}
+        eventually(partial(old_cluster.is_copied, last[COPIED]))
+        copied = {one for one in old_cluster.rows(COPIED) if one <= last[COPIED].number}
+        site["a"].run("sync; echo unsynced > /unsynced")
+        site["a"].cut_power()
+        for database, writer in writers.items():
+            next_server(writer, last[database])
+
+    assert copied <= old_cluster.rows(COPIED)
+    if STREAMED in writers:
+        assert {one.number for one in writers[STREAMED].confirmed} <= old_cluster.rows(STREAMED)
+    site.boot("a")
+    assert "" == site["a"].run("cat /unsynced 2>/dev/null || true"), "the cut was too gentle"
+    eventually(lambda: all_ready(site) and old_cluster.is_in_sync())
 
 
-def test_backups_go_on_and_the_one_of_the_old_release_opens(site: Site) -> None:
-    site.meshswarm("exec", "t_db", "--", *PSQL, "insert into notes values ('new')")
+def test_backups_go_on_and_the_one_of_the_old_release_opens(old_cluster, site) -> None:
+    old = old_cluster.backups()[0]
+    old_cluster.note("new")
     site.meshswarm("backup", "run")
-    notes = [
-        site.meshswarm("backup", "open", "t_db", "--at", name, "--", *PSQL, "table notes").split()
-        for name in site.meshswarm("backup", "ls", "--filter=kind=backup", "-o", "name").split()
-    ]
-    assert [["old"], ["old", "new"]] == sorted(notes)
+    new = old_cluster.backups()[0]
+
+    for database in old_cluster.databases:
+        assert ["first", "archived", "saved"] == old_cluster.notes_at(database, old)
+        assert ["first", "archived", "saved", "last", "new"] == old_cluster.notes_at(database, new)
+
+
+@pytest.mark.parametrize("old_cluster", [FROM_0_5], indirect=True)
+def test_the_seconds_before_the_upgrade_are_opened_and_restored(old_cluster, site) -> None:
+    seconds = old_cluster.seconds
+    assert ["first", "archived"] == old_cluster.notes_at(STREAMED, seconds["archived"])
+
+    site.meshswarm("backup", "restore", STREAMED.service, "--at", seconds["last"], "--yes")
+
+    assert set() == old_cluster.rows(STREAMED), "all of these rows were written later"
+    notes = old_cluster.sql(STREAMED, "table notes")
+    assert ["first", "archived", "saved", "last"] == notes.split()
+    eventually(old_cluster.is_in_sync)
 
 
 def broken_build(folder: Path) -> Path:

@@ -61,6 +61,7 @@ def build() -> None:
     """Build all that the tests on servers take from the cache."""
     build_fresh()
     kept.state(kept.RELEASE_0_4)
+    kept.state(kept.RELEASE_0_5)
 
 
 def _parser() -> argparse.ArgumentParser:

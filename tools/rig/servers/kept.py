@@ -17,7 +17,7 @@ from tools.rig.servers.site import Site
 RELEASES = {"a": 12, "b": 13, "c": 13}
 """The servers of a kept cluster, each with its release of Debian. All three are managers."""
 
-RELEASE_0_4 = "378bb76a"
+RELEASE_0_4, RELEASE_0_5 = "378bb76a", "78622f10"
 
 LAPTOP_FOLDERS = (".config", ".local")
 """They have the context of the cluster, and the record of its hosts."""
