@@ -10,7 +10,8 @@ with a snapshot and the log behind it. That release itself computed the digest o
   scheduled backup of a volume, and services and networks that were posted by Docker's API.
 - 0.4: stack revisions, a volume set with a standby and kept snapshots, a path of a host, a pushed
   image, last words of a job, a git source, an alert, a backup plan, a backup and a drill.
-- 0.5: a stack and a secret.
+- 0.5: volume sets with `standby: true` and `standby: postgres`, their moves and kept snapshots, an
+  archive of WAL, two backups, a restore, the entry, and an observation of its requests.
 
 `released/VERSION.backup` is what `cluster backup` of that release wrote for the same cluster.
 
@@ -24,8 +25,12 @@ btrfs-progs 6.2 and restic 0.14. Its commands wrote `released/0.4-volumes.tar.xz
 - `files/` has copies by `cp -a` of the data that was written, with owners, modes, links and
   attributes. `kept` is the content of the first kept snapshot, and `aside` that of the aside.
 
-`tests/features/standby/test_released_pools.py` and
-`tests/features/backup/test_released_repository.py` open that archive.
+`tools/keep_release.py` wrote the files of 0.5 with the code of 78622f10, which is release 0.5.13,
+and PostgreSQL 17. Its archive of volumes has the same folders, and also the pools and the WAL of
+a database. The program says how to run it for the next release.
+
+The files `tests/features/**/test_released_*.py` open the pools, the repositories, the kept logs
+and the curves.
 """
 
 import asyncio
@@ -42,19 +47,22 @@ from meshswarm.cli.main import main
 from meshswarm.cluster.journal.renewal import used_keys
 from meshswarm.cluster.keys.secret_encryption import SecretEncryption
 from meshswarm.errors import Conflict
-from meshswarm.formats import codec
 from meshswarm.formats.encryption.key_file import KeyFile, wrapping_key
 from meshswarm.mesh import keys
 from meshswarm.mesh.peers import Peer, PeerRole
-from meshswarm.node.datadir import Owner
-from meshswarm.store.news.releases import RELEASES
-from meshswarm.store.versions import RELEASE
+from meshswarm.raft.types import EntryKind
+from meshswarm.store.commands import decode_command
+from meshswarm.store.log_entry import LogEntry
+from meshswarm.store.news.releases import RELEASES, known_to
+from meshswarm.store.versions import RELEASE, Behind
 from meshswarm.store.view import View
 from meshswarm.store.view_encoding import encode_view, view_slices
 from tests.support.released_data import (
     FOLDER,
     PASSPHRASE,
     applied,
+    facts,
+    owner_of,
     recovered,
     unpack_data_directory,
 )
@@ -64,7 +72,7 @@ STATES = {
     "0.2": (154, "b3b7effe98d408c61c66ba4aefe69180"),
     "0.3": (110, "08b42563aeccc1e5fe5e3b3a09787f4d"),
     "0.4": (151, "4a8c37bb148deda8898b39f1c8bf05a8"),
-    "0.5": (15, "eefabb4ed1d3eb78fd71af64ecb8ba2a"),
+    "0.5": tuple(facts("0.5")["state"]),
 }
 """By release: the last log entry, and the digest of the state that it leads to."""
 
@@ -73,20 +81,21 @@ SERVICES = {
     "0.2": ["shop_db", "shop_web"],
     "0.3": ["shop_db", "shop_web"],
     "0.4": ["blog_web", "shop_db", "shop_web"],
-    "0.5": ["shop_db", "shop_web"],
+    "0.5": ["meshswarm-entry", "shop_db", "shop_files", "shop_web"],
 }
 """By release: the services of the tasks that the agent has saved."""
 
 BACKUPS = {
     "0.3": (108, "f25e8e9c109ecaa9d4f6f57b01fcab06"),
     "0.4": (148, "c7884e5c4b12aa8cd0877c7377c6afaa"),
+    "0.5": tuple(facts("0.5")["backup"]),
 }
 """By release: the last log entry in the backup, and the fingerprint that the release printed."""
 
-COUNTS = {"0.3": [2, 5, 1, 1], "0.4": [2, 4, 2, 1]}
+COUNTS = {"0.3": [2, 5, 1, 1], "0.4": [2, 4, 2, 1], "0.5": [1, 5, 0, 1]}
 """By release: the numbers of stacks, services, jobs and secrets in the backup."""
 
-OLD_NODES = {"0.3": ["old-n1"], "0.4": ["old-n1", "old-n2"]}
+OLD_NODES = {"0.3": ["old-n1"], "0.4": ["old-n1", "old-n2"], "0.5": ["old-n1", "old-n2"]}
 
 
 def test_data_of_each_earlier_release_is_kept():
@@ -113,12 +122,24 @@ async def test_a_manager_reads_the_state_of_every_release(release, manager, tmp_
     assert (restored.recovered.damage, view.index, digest) == (None, *STATES[release])
 
 
-@pytest.mark.parametrize("release", ["0.3", "0.4"])
+@pytest.mark.parametrize("release", ["0.3", "0.4", "0.5"])
 async def test_the_whole_log_leads_to_the_same_state_as_the_snapshot(release, manager, tmp_path):
     restored = recovered(tmp_path, manager)
     await restored.journal.close()
     assert 1 == restored.recovered.entries[0].index < restored.view.index
     assert encode_view(applied(restored, View())) == encode_view(applied(restored))
+
+
+@pytest.mark.parametrize("release", ["0.4", "0.5"])
+async def test_beside_a_manager_of_a_release_all_its_commands_pass_unchanged(
+    release, manager, tmp_path
+):
+    restored = recovered(tmp_path, manager)
+    await restored.journal.close()
+    entries = (one for one in restored.recovered.entries if one.kind is EntryKind.NORMAL)
+    commands = [decode_command(LogEntry.decoded(one.data).command) for one in entries if one.data]
+    assert len(commands) > 100
+    assert commands == [known_to(one, Behind(name="n2", version=release)) for one in commands]
 
 
 async def test_data_of_every_release_can_be_encrypted(release, manager, tmp_path):
@@ -144,7 +165,7 @@ async def test_a_manager_opens_the_secrets_of_every_release(release, manager, tm
 
 def test_an_agent_remembers_the_tasks_of_every_release(release, tmp_path):
     unpack_data_directory(release, tmp_path)
-    owner = codec.decode((tmp_path / "owner").read_bytes(), Owner)
+    owner = owner_of(tmp_path)
     wrapping = wrapping_key(keys.raw(keys.load(tmp_path / "node.key").secret))
     saved = StateKeys(KeyFile.open(tmp_path / "agent" / "keys", wrapping))
     memory = MemoryFile(tmp_path / "agent" / "state.cbor", owner.cluster_id, owner.node_id, saved)

@@ -1,8 +1,10 @@
 """Open the files in `tests/cluster/released/`, which earlier releases wrote."""
 
+import json
 import subprocess
 import tarfile
 from pathlib import Path
+from typing import Any
 
 from meshswarm.cluster.manager_node import Identity, ManagerNode, Restored
 from meshswarm.cluster.members.membership import Membership
@@ -38,9 +40,19 @@ def unpack_volumes(release: str, directory: Path, *folders: str) -> None:
     subprocess.run(["tar", "-xpf", archive, *options, *folders], check=True)
 
 
+def facts(release: str) -> Any:
+    """Return what the release itself has computed from its data; see `tools/keep_release.py`."""
+    return json.loads((FOLDER / f"{release}.json").read_text())
+
+
+def owner_of(directory: Path) -> Owner:
+    """Return the ids of the cluster and the node to which a data directory belongs."""
+    return codec.decode((directory / "owner").read_bytes(), Owner)
+
+
 def recovered(directory: Path, manager: Peer) -> Restored:
     """Open the manager's journal. The caller must close it."""
-    owner = codec.decode((directory / "owner").read_bytes(), Owner)
+    owner = owner_of(directory)
     identity = Identity(cluster_id=owner.cluster_id, node_id=owner.node_id, name=manager.name)
     return ManagerNode.recover(
         directory / "raft",

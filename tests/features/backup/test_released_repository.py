@@ -1,6 +1,7 @@
-"""The backup repository of release 0.4 is listed, and each of its parts is restored whole.
+"""The backup repositories of releases 0.4 and 0.5 are listed, and their parts are restored whole.
 
-`tests/cluster/test_released_data.py` says what the repository holds, and how it was made.
+`tests/cluster/test_released_data.py` says what they hold, and how they were made.
+`tests/features/standby/test_released_postgres.py` restores the database of 0.5 from its WAL.
 """
 
 import asyncio
@@ -21,53 +22,66 @@ from meshswarm.features.backup.restic import Restic
 from meshswarm.model.backup import PLAN, PartKind, Restore
 from meshswarm.model.backup_messages import Repository
 from meshswarm.model.volume_transfer import staged_name
+from meshswarm.store.lookups.backups import newest_first
 from meshswarm.store.view_encoding import view_of_slices, view_slices
-from tests.support.released_data import PASSPHRASE, last_state, unpack_volumes
+from tests.support.released_data import PASSPHRASE, facts, last_state, unpack_volumes
 from tests.support.volume_files import facts_of
 
 pytestmark = pytest.mark.engines  # CI installs restic for the tests with this marker
 
-STATE = (97, "c4e8b212653e85e46103996ef5e6125f")
-"""The last log entry in the saved state, and the fingerprint that release 0.4 printed for it."""
+STATES = {
+    "0.4": (97, "c4e8b212653e85e46103996ef5e6125f"),
+    "0.5": tuple(facts("0.5")["saved_state"]),
+}
+"""By release: the last log entry in the newest saved state, and that state's fingerprint."""
+
+
+@pytest.fixture(scope="module", params=STATES)
+def release(request):
+    return request.param
 
 
 @pytest.fixture
-def restic(tmp_path):
-    unpack_volumes("0.4", tmp_path, "repository", "files")
+def restic(release, tmp_path):
+    unpack_volumes(release, tmp_path, "repository", "files")
     access = Repository(url=str(tmp_path / "repository"), password=PASSPHRASE.encode())
     return Restic(access, tmp_path / "work")
 
 
 @pytest.fixture(scope="module")
-def view(tmp_path_factory):
-    """The last state of the cluster that made the backup."""
-    return asyncio.run(last_state("0.4", tmp_path_factory.mktemp("data")))
+def view(release, tmp_path_factory):
+    """The last state of the cluster that made the backups."""
+    return asyncio.run(last_state(release, tmp_path_factory.mktemp("data")))
 
 
 async def test_the_nodes_keep_their_key_and_list_each_part(restic, view, tmp_path):
-    plan, (backup,) = view.backup_plans[PLAN], view.backups.values()
+    plan = view.backup_plans[PLAN]
     keys = tmp_path / "repository" / "keys"
     before = sorted(keys.iterdir())
     opened = await repository.open_for(restic, plan.series)
     assert (opened.repository_id, opened.is_new) == (plan.repository_id, False)
     assert sorted(keys.iterdir()) == before
     listed = await repository.snapshots(Restic(opened.repository, restic.folder))
-    assert {(one.id[:8], one.backup, one.is_state) for one in listed} == {
-        (part.snapshot, backup.id, part.kind is PartKind.STATE) for part in backup.parts
-    }
+    saved = {}
+    for backup in reversed(newest_first(view)):  # a base keeps the tag of its first backup
+        for part in backup.parts:
+            saved.setdefault(part.snapshot, (backup.id, part.kind is PartKind.STATE))
+    assert saved == {x.id[:8]: (x.backup, x.is_state) for x in listed if x.batch is None}
 
 
-async def test_the_state_comes_back_whole(restic, view):
+async def test_the_state_comes_back_whole(release, restic, view):
     saved = await saved_state(restic.repository, None)
     reader = BackupReader(io.BytesIO(saved.file), Secret.passphrase(PASSPHRASE.encode()))
     state = view_of_slices(reader.slices())
     digest = hashlib.blake2b(b"".join(view_slices(state)), digest_size=16).hexdigest()
-    assert ([saved.backup], (state.index, digest)) == (list(view.backups), STATE)
+    assert (saved.backup, (state.index, digest)) == (max(view.backups), STATES[release])
 
 
 async def test_volumes_paths_and_images_come_back_whole(restic, view, tmp_path):
-    (backup,), (image,) = view.backups.values(), view.images.values()
-    parts = tuple(one for one in backup.parts if one.kind is not PartKind.STATE)
+    backup, (image,) = view.backups[max(view.backups)], view.images.values()
+    parts = tuple(
+        one for one in backup.parts if one.kind is not PartKind.STATE and not one.recovery
+    )
     names = [one.name for one in parts if one.kind is PartKind.DATA]
     folders = {name: str(tmp_path / "restored" / Path(name).name) for name in names}
     row = Restore(

@@ -1,4 +1,4 @@
-"""The volume pools of release 0.4 are used as they are, by the owner and by its standby.
+"""The volume pools of releases 0.4 and 0.5 are used as they are, by the owner and by its standby.
 
 `tests/cluster/test_released_data.py` says what the pools hold, and how they were made.
 """
@@ -18,22 +18,23 @@ from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
 from meshswarm.features.standby.agent.owner import Owner
 from meshswarm.features.standby.agent.pool import Contents
 from meshswarm.model.node import NodeRole
-from tests.support.released_data import last_state, unpack_volumes
+from tests.support.released_data import last_state, owner_of, unpack_volumes
 from tests.support.volume_files import facts_of
 
 pytestmark = pytest.mark.docker
 
-CLUSTER_ID, VOLUME = "ttnd3jsv64gel", "shop_data"
+VOLUME = "shop_data"
 
-COPIED = "3-7-1798450655066"
-"""The last snapshot that the standby has fetched."""
+COPIED = {"0.4": "3-7-1798450655066", "0.5": "3-6-1799099847589"}
+"""By release: the last snapshot that the standby has fetched."""
 
 
 @pytest.fixture
-def released(tmp_path):
+def released(release, tmp_path):
     """Yield the set's row, the pools of its owner and its standby, and the engine's client."""
-    unpack_volumes("0.4", tmp_path, "pools", "files")
-    (row,) = asyncio.run(last_state("0.4", tmp_path / "data")).volume_sets.values()
+    unpack_volumes(release, tmp_path, "pools", "files")
+    rows = asyncio.run(last_state(release, tmp_path / "data")).volume_sets.values()
+    (row,) = (one for one in rows if VOLUME in one.names)
     settings = AgentSettings(
         volume_pool_dir=str(tmp_path / "pools"), volume_pool_max_bytes=256 << 20
     )
@@ -43,7 +44,7 @@ def released(tmp_path):
             node_id=node_id,
             name=node_id,
             role=NodeRole.WORKER,
-            cluster_id=CLUSTER_ID,
+            cluster_id=owner_of(tmp_path / "data").cluster_id,
             incarnation=1,
         )
         return BtrfsPool(settings, me, lambda _: {}, None, lambda: None)
@@ -64,7 +65,8 @@ def shown_by(engine):
     return Path(engine.volumes.get(VOLUME).attrs["Options"]["device"])
 
 
-async def test_both_pools_open_whole_and_go_on_with_differences(released, tmp_path):
+@pytest.mark.parametrize(("release", "copied"), COPIED.items(), ids=list(COPIED))
+async def test_both_pools_open_whole_and_go_on_with_differences(released, copied, tmp_path):
     row, primary, standby, engine = released
     written = {one.name: facts_of(one) for one in (tmp_path / "files").iterdir()}
     kept = [one.name for one in row.kept]
@@ -72,12 +74,12 @@ async def test_both_pools_open_whole_and_go_on_with_differences(released, tmp_pa
     def in_snapshot(pool, name):
         return facts_of(pool.root / "sets" / row.id / "snapshots" / name / "data/volumes" / VOLUME)
 
-    snapshots = frozenset({*kept, COPIED})
+    snapshots = frozenset({*kept, copied})
     assert Contents(epoch=3, snapshots=snapshots) == await primary.contents(row.id)
     assert Contents(snapshots=snapshots) == await standby.contents(row.id)
     for pool in (primary, standby):
         assert written["kept"] == in_snapshot(pool, kept[0])
-        assert written[VOLUME] == in_snapshot(pool, COPIED)
+        assert written[VOLUME] == in_snapshot(pool, copied)
     (aside,) = (await Asides(primary).listed(SimpleNamespace())).body
     assert written["aside"] == facts_of(primary.root / "asides" / aside["id"] / "volumes" / VOLUME)
 
@@ -91,14 +93,14 @@ async def test_both_pools_open_whole_and_go_on_with_differences(released, tmp_pa
     holding = {"revision": row.revision, "snapshots": sorted(snapshots)}
     poll = {"node_id": row.standbys[0].node_id, "sets": {row.id: holding}}
     newest = (await owner.answer_poll(SimpleNamespace(body=poll))).body[row.id]["newest"]
-    async with primary.sending(row.id, newest, COPIED) as pieces:
+    async with primary.sending(row.id, newest, copied) as pieces:
         difference = b"".join([piece async for piece in pieces])
-    assert len(difference) < 2_000, "the volume has 100,000 bytes"
+    assert len(difference) < 2_000, "the volume has at least 20,000 bytes"
 
     async def arriving():
         yield difference
 
-    await standby.receive(row.id, newest, COPIED, arriving())
+    await standby.receive(row.id, newest, copied, arriving())
     await standby.begin(row.id, row.epoch + 1, newest)
     await standby.attach(row.id, VOLUME, adopts=False, must_exist=True)
     assert shown_by(engine).is_relative_to(standby.root)
