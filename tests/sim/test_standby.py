@@ -22,9 +22,9 @@ TWO = "two copies of .* can answer"
 Mistake = Callable[[pytest.MonkeyPatch], None]
 
 BITES: dict[Mistake, tuple[int, str]] = {
-    standbys.switches_without_waiting: (47, TWO),
-    standbys.offers_while_bound: (21, TWO),
-    standbys.goes_on_promising: (21, TWO),
+    standbys.switches_without_waiting: (54, TWO),
+    standbys.offers_while_bound: (35, TWO),
+    standbys.goes_on_promising: (35, TWO),
     standbys.has_no_fence: (12, TWO),
     standbys.moves_before_the_last_snapshot: (21, "a planned move of .* loses writes"),
     standbys.prefers_the_older_copy: (22, "an older copy of .* wins"),
