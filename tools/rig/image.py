@@ -9,7 +9,7 @@ import re
 import shutil
 import subprocess
 import tarfile
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
 from attrs import field, frozen
@@ -26,9 +26,13 @@ class Image:
     volumes: tuple[str, ...] = ()
     ports: tuple[int, ...] = ()
     stop_signal: str = ""
+    working_dir: str = ""
 
-    def configuration(self) -> bytes:
-        """Return the document that the OCI image specification calls the configuration."""
+    def configuration(self, layers: Sequence[str] = ()) -> bytes:
+        """Return the document that the OCI image specification calls the configuration.
+
+        `layers` are the digests of the layers that the image has in place of its own.
+        """
         every = {
             "Env": [f"{name}={value}" for name, value in self.variables.items()],
             "Entrypoint": self.entrypoint,
@@ -36,12 +40,13 @@ class Image:
             "Volumes": {path: {} for path in self.volumes},
             "ExposedPorts": {f"{port}/tcp": {} for port in self.ports},
             "StopSignal": self.stop_signal,
+            "WorkingDir": self.working_dir,
         }
         document = {
             "os": "linux",
             "architecture": "arm64" if platform.machine() == "aarch64" else "amd64",
             "config": {name: value for name, value in every.items() if value},
-            "rootfs": {"type": "layers", "diff_ids": [digest(self.layer)]},
+            "rootfs": {"type": "layers", "diff_ids": layers or [digest(self.layer)]},
         }
         return json.dumps(document).encode()
 

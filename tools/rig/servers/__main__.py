@@ -5,30 +5,15 @@ server. Everything is removed when the shell ends.
 """
 
 import argparse
-import os
-import select
 import signal
-import socket
-import subprocess
 import sys
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 
 from tools.rig import debian
 from tools.rig.debian import CannotRun
-from tools.rig.rig import NAMESPACES
-from tools.rig.servers import disks, kept, mirror, site
-from tools.rig.servers.server import LAPTOP, Server
-from tools.rig.servers.site import Site
-
-POWER = """
-import socket, sys
-with socket.socket(socket.AF_UNIX) as asking:
-    asking.connect(sys.argv[1])
-    asking.sendall(" ".join(sys.argv[2:]).encode() + b"\\n")
-    sys.exit(asking.makefile().read() or 0)
-"""
-"""The laptop's command `power`. Only the process that holds the servers can start one."""
+from tools.rig.servers import disks, kept, mirror, shell, site
+from tools.rig.servers.server import LAPTOP
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -45,7 +30,7 @@ def main(arguments: Sequence[str]) -> int:
         releases = dict(given.server or kept.RELEASES)
         raising = site.raised(**{name: disk_of(release) for name, release in releases.items()})
     with raising as made:
-        return _attend(made, ["sh", "-c", given.run] if given.run else ["bash", "--norc"])
+        return shell.attend(made, given.run)
 
 
 def build_fresh() -> None:
@@ -91,47 +76,6 @@ def _name_and_release(text: str) -> tuple[str, int]:
     if not name.isalnum() or name == LAPTOP or release not in map(str, disks.SUITES):
         raise argparse.ArgumentTypeError(f"write NAME=12 or NAME=13, not {text!r}")
     return name, int(release)
-
-
-def _attend(made: Site, command: Sequence[str]) -> int:
-    """Run the command on the laptop. Meanwhile, answer `power`, and restart rebooting servers."""
-    path = str(made.rig.scratch / "power")
-    made.add_program("power", sys.executable, "-I", "-c", POWER, path)
-    variables = made.variables | {"PS1": r"laptop:\w# ", "TERM": os.environ.get("TERM", "dumb")}
-    entering = ("nsenter", f"--net={NAMESPACES / made.rig.namespace(LAPTOP)}", "env", "-i")
-    made.add_program("laptop", *entering, *(f"{name}={text}" for name, text in variables.items()))
-    for server in made.servers.values():
-        system = server.run('. /etc/os-release; echo "$PRETTY_NAME"')
-        print(f"rig: root@{server.name} is {server.address}, with {system}", file=sys.stderr)
-    print(f"rig: from another terminal: {made.programs}/laptop COMMAND", file=sys.stderr)
-    signal.signal(signal.SIGINT, lambda *_: None)  # Ctrl-C is for the command
-    with socket.create_server(path, family=socket.AF_UNIX) as listener:
-        process = subprocess.Popen(command, cwd=made.home, env=variables)
-        while process.poll() is None:
-            if select.select([listener], [], [], 0.2)[0]:
-                _answer(made, listener.accept()[0])
-            for server in made.servers.values():
-                if server.wants_reboot:
-                    server.power_on()
-    return process.returncode
-
-
-def _answer(made: Site, connection: socket.socket) -> None:
-    switches = {
-        "cut": Server.cut_power,
-        "on": lambda server: made.boot(server.name),
-        "off": Server.shut_down,
-        "reboot": Server.reboot,
-    }
-    with connection, connection.makefile("rw") as talk:
-        match talk.readline().split():
-            case [verb, name] if verb in switches and name in made.servers:
-                if made[name].is_on == (verb == "on"):
-                    talk.write(f"{name} is {'on' if verb == 'on' else 'off'} already")
-                else:
-                    switches[verb](made[name])
-            case _:
-                talk.write(f"usage: power {'|'.join(switches)} {'|'.join(made.servers)}")
 
 
 if __name__ == "__main__":

@@ -68,6 +68,8 @@ class Disk:
 
     file: Path
     packages: Path
+    fits_in_memory: bool = True
+    """Whether the server will write little enough for its disk to be kept in memory."""
 
 
 def cached(name: str, inputs: Sequence[str], build: Callable[[Path], None]) -> Path:

@@ -11,8 +11,8 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -42,18 +42,22 @@ def stock() -> Path:
     """Return the registry's folder, which has all images."""
 
     def build(folder: Path) -> None:
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            address = free.getsockname()
         makers = {BUSYBOX: _busybox, PYTHON: _python, TRAEFIK: _traefik}
         makers |= {f"postgres:{one}": partial(_postgres, one) for one in postgres.RELEASES}
-        with serving(folder, *address) as url, requests.Session() as session:
-            session.trust_env = False
+        with filling(folder) as url:
             for name, make in makers.items():
-                _push(session, url, name, make())
+                _push_image(url, name, make())
 
     sources = (__file__, image.__file__, postgres.__file__, postgres.ENTRYPOINT)
     texts = [Path(one).read_text() for one in sources]
     return disks.cached("mirror", (TRAEFIK, with_engine.TRAEFIK, *texts), build)
+
+
+def filling(folder: Path) -> AbstractContextManager[str]:
+    """Serve the folder on a free port of loopback, so that images can be pushed into it."""
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        address = free.getsockname()
+    return serving(folder, *address)
 
 
 @contextmanager
@@ -90,30 +94,37 @@ def _await_listener(host: str, port: int) -> None:
 def push_busybox(url: str, name: str, **variables: str) -> None:
     """Let the name mean a new image of busybox with these variables."""
     plain = _busybox()
-    with requests.Session() as session:
-        session.trust_env = False
-        _push(session, url, name, evolve(plain, variables={**plain.variables, **variables}))
+    _push_image(url, name, evolve(plain, variables={**plain.variables, **variables}))
 
 
-def _push(session: requests.Session, url: str, name: str, pushed: Image) -> None:
+def _push_image(url: str, name: str, pushed: Image) -> None:
+    # Without compression, a pull costs the least processor time.
+    push(url, name, pushed.configuration(), [gzip.compress(pushed.layer, 0)])
+
+
+def push(url: str, name: str, configuration: bytes, layers: Sequence[bytes]) -> None:
+    """Store an image under its name on Docker Hub. The layers are tar archives in gzip's format."""
     repository, _, tag = name.partition(":")
-    base = f"{url}/v2/library/{repository}"
+    base = f"{url}/v2/{repository if '/' in repository else f'library/{repository}'}"
 
     def upload(kind: str, data: bytes) -> dict[str, object]:
+        address = digest(data)
         place = session.post(f"{base}/blobs/uploads/").headers["Location"]
-        session.put(place, params={"digest": digest(data)}, data=data).raise_for_status()
-        return {"mediaType": _TYPE + kind, "digest": digest(data), "size": len(data)}
+        session.put(place, params={"digest": address}, data=data).raise_for_status()
+        return {"mediaType": _TYPE + kind, "digest": address, "size": len(data)}
 
     manifest_type = f"{_TYPE}distribution.manifest.v2+json"
-    manifest = {
-        "schemaVersion": 2,
-        "mediaType": manifest_type,
-        "config": upload("container.image.v1+json", pushed.configuration()),
-        # Without compression, a pull costs the least processor time.
-        "layers": [upload("image.rootfs.diff.tar.gzip", gzip.compress(pushed.layer, 0))],
-    }
-    headers = {"Content-Type": manifest_type}
-    session.put(f"{base}/manifests/{tag}", json.dumps(manifest), headers=headers).raise_for_status()
+    with requests.Session() as session:
+        session.trust_env = False
+        manifest = {
+            "schemaVersion": 2,
+            "mediaType": manifest_type,
+            "config": upload("container.image.v1+json", configuration),
+            "layers": [upload("image.rootfs.diff.tar.gzip", layer) for layer in layers],
+        }
+        headers = {"Content-Type": manifest_type}
+        stored = session.put(f"{base}/manifests/{tag}", json.dumps(manifest), headers=headers)
+        stored.raise_for_status()
 
 
 # --- the images -----------------------------------------------------------------------------------

@@ -15,7 +15,7 @@ import shlex
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -47,7 +47,7 @@ class Site:
 
     def __init__(self, rig: Rig, chosen: Mapping[str, Disk]) -> None:
         self.rig = rig
-        self._disks = _folder_for_disks(rig, len(chosen))
+        self._disks = _folder_for_disks(rig, chosen.values())
         self.servers = {name: Server(rig, name, disk, self._disks) for name, disk in chosen.items()}
         self.home = rig.scratch / LAPTOP
         """The home folder of the laptop's user."""
@@ -129,17 +129,21 @@ class Site:
         return "\n".join(f"--- {one.name}\n{one.try_(reading).stdout}" for one in running)
 
 
-def _folder_for_disks(rig: Rig, count: int) -> Path:
+def _folder_for_disks(rig: Rig, chosen: Collection[Disk]) -> Path:
     """Return a folder in memory if this machine has plenty, since servers sync very often."""
     free = re.findall(r"^MemAvailable: +(\d+) kB", Path("/proc/meminfo").read_text(), re.MULTILINE)
-    wanted = count * DISK_IN_MEMORY_BYTES
-    return rig.disk("servers", wanted) if int(free[0]) * 1024 > wanted else rig.scratch
+    wanted = len(chosen) * DISK_IN_MEMORY_BYTES
+    fits = all(one.fits_in_memory for one in chosen) and int(free[0]) * 1024 > wanted
+    return rig.disk("servers", wanted) if fits else rig.scratch
 
 
 @contextmanager
-def raised(**chosen: Disk) -> Iterator[Site]:
-    """Yield booted servers with copies of these disks. This thread is on the laptop meanwhile."""
-    images, _ = mirror.stock(), disks.wheels()  # they are built while there is a way out
+def raised(stock: Path | None = None, /, **chosen: Disk) -> Iterator[Site]:
+    """Yield booted servers with copies of these disks. This thread is on the laptop meanwhile.
+
+    The mirror serves the images in the folder `stock`, or else its usual ones.
+    """
+    images, _ = stock or mirror.stock(), disks.wheels()  # they are built while there is a way out
     start_server()
     with (
         rigs.raised(LAPTOP, *chosen) as rig,
