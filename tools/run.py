@@ -194,6 +194,11 @@ def servers(arguments: Sequence[str]) -> int:
     os.execv(PYTHON, [str(PYTHON), "-m", "tools.rig.servers", *arguments])
 
 
+def apps(arguments: Sequence[str]) -> int:
+    """Measure real apps on servers, through power cuts and releases; `apps -h` has the options."""
+    os.execv(PYTHON, [str(PYTHON), "-m", "tools.apps", *arguments])
+
+
 def fuzz(arguments: Sequence[str]) -> int:
     """Feed garbage to what reads bytes: `fuzz TARGET --seconds N`; `fuzz -h` lists the targets."""
     probe = [str(PYTHON), "-c", "import atheris"]
@@ -218,6 +223,7 @@ JOBS: dict[str, Callable[[Sequence[str]], int]] = {
         chaos,
         walk,
         servers,
+        apps,
         fuzz,
     )
 }

@@ -1,0 +1,140 @@
+"""The pure parts of `tools/run.py apps`: what counts as lost, as an outage and as an added line."""
+
+import math
+
+import pytest
+import yaml
+
+from meshswarm.control.explain.standby_losses import writes_in_words
+from tools.apps import claims, images
+from tools.apps.catalog import ADDED_FILE, APPS, VENDOR_FILE, lines_added
+from tools.apps.ledger import Item, Kind, Ledger, Verdict, Visit, outage_s
+from tools.apps.measures import Measure, Promise, Report, Writes, table
+from tools.rig.servers import mirror
+
+POST, OTHER_POST = Item(Kind.TEXT, "visit-1"), Item(Kind.TEXT, "visit-2")
+UPLOAD, OTHER_UPLOAD = Item(Kind.FILE, "visit-1"), Item(Kind.FILE, "visit-2")
+
+
+def ledger_of(*items):
+    """Return a ledger whose items were confirmed at the seconds 1, 2, 3 and so on."""
+    ledger = Ledger()
+    ledger.confirmed |= {item: at_s for at_s, item in enumerate(items, start=1)}
+    return ledger
+
+
+def intact(*items):
+    return {item: item.content for item in items}
+
+
+def verdict(lost=(), given_up=(), without_file=()):
+    return Verdict(
+        lost=dict(lost), given_up=frozenset(given_up), without_file=frozenset(without_file)
+    )
+
+
+@pytest.mark.parametrize(
+    ("found", "expected"),
+    [
+        (intact(POST, UPLOAD), verdict()),
+        (intact(POST, UPLOAD, OTHER_POST), verdict()),
+        (intact(UPLOAD), verdict({POST: 1})),
+        (intact(POST), verdict({UPLOAD: 2})),
+        (intact(UPLOAD) | {POST: OTHER_POST.content}, verdict({POST: 1})),
+        (intact(POST) | {UPLOAD: None}, verdict({UPLOAD: 2}, without_file=[UPLOAD])),
+        (intact(POST) | {UPLOAD: UPLOAD.content[:-1]}, verdict({UPLOAD: 2}, without_file=[UPLOAD])),
+        (intact(POST, UPLOAD) | {OTHER_UPLOAD: b""}, verdict(without_file=[OTHER_UPLOAD])),
+    ],
+)
+def test_the_ledger_notices_each_loss_once(found, expected):
+    ledger = ledger_of(POST, UPLOAD)
+    assert [expected, verdict()] == [ledger.judge(found), ledger.judge(found)]
+
+
+def test_a_restore_excuses_only_the_writes_of_its_period():
+    judged = ledger_of(POST, UPLOAD, OTHER_POST).judge({}, undone=(1.5, 2.5))
+    assert verdict({POST: 1, OTHER_POST: 3}, given_up=[UPLOAD]) == judged
+
+
+@pytest.mark.parametrize(
+    ("visits", "expected_s"),
+    [
+        ([(0, 1, ""), (1, 2, "")], 1),
+        ([(0, 1, ""), (1, 2, "502"), (9, 10, "502"), (10, 11, "")], 10),
+        ([(0, 1, "502"), (1, 2, ""), (7, 8, "502"), (8, 9, "")], 9),
+        ([(0, 1, ""), (1, 61, "TimeoutError"), (5, 6, ""), (6, 7, "")], 5),
+        ([(0, 1, ""), (1, 13, ""), (2, 13, ""), (13, 14, "")], 12),
+        ([(0, 1, ""), (1, 2, "502")], None),
+    ],
+    ids=["never away", "away", "away twice", "a request hangs", "requests wait", "down"],
+)
+def test_an_outage_lasts_until_writes_succeed_for_good(visits, expected_s):
+    made = [Visit(name="", began_s=a, ended_s=b, failure=failure) for a, b, failure in visits]
+    assert expected_s == outage_s(made)
+
+
+@pytest.mark.parametrize(
+    ("added", "expected"),
+    [
+        ("", 0),
+        ("x-meshswarm: {standby: auto}\n", 1),
+        ("services:\n  # why\n  db:\n\n    x-meshswarm:\n      volumes: {standby: true}\n", 2),
+        ("services:\n  db:\n    volumes:\n      - a:/a\n      - b:/b\n", 2),
+        ("services:\n  db:\n    image: other\n    command: |\n      one\n      two\n", 4),
+    ],
+)
+def test_only_the_lines_that_the_vendors_file_lacks_count(added, expected):
+    assert expected == lines_added("services:\n  db: {image: db, volumes: [data:/data]}", added)
+
+
+@pytest.mark.parametrize("app", APPS, ids=lambda app: app.name)
+def test_the_mirror_has_each_image_that_an_app_runs(app):
+    assert "x-meshswarm" not in app.text_of(VENDOR_FILE)
+    assert "image" not in app.text_of(ADDED_FILE)
+    for image in (app.image, app.next_image, app.bad_image):
+        services = yaml.safe_load(app.vendor_file(image))["services"].values()
+        assert {image} <= {one["image"] for one in services} <= {*images.PLANS, mirror.POSTGRES}
+
+
+@pytest.mark.parametrize(
+    ("lost_ms", "expected_s"), [(1_500, 1.5), (13_000, 13), (125_000, 125), (None, math.inf)]
+)
+def test_a_reported_loss_is_read_from_the_clusters_words(lost_ms, expected_s):
+    said = f"b has taken shop_data over from a, with a loss of {writes_in_words(lost_ms)}"
+    assert expected_s == claims.loss_s(["the copy is behind", said])
+
+
+def test_the_last_word_on_each_volume_counts():
+    first = "b has taken shop_data over from a, with a loss of at most 13 s of writes"
+    other = "c has taken shop_files over from a, with a loss of at most 2 s of writes"
+    corrected = "b has taken shop_data over from a, with all writes that had reached its disk"
+    stories = ([], [first, other], [first, other, corrected], [first, corrected])
+    assert [None, 13, 2, 0] == [claims.loss_s(one) for one in stories]
+
+
+def test_the_table_has_a_line_for_each_app_and_step():
+    cut = Measure(
+        step="cut a",
+        app="wp",
+        back_s=21.4,
+        hit=("db",),
+        failed={"502": 30, "TimeoutError": 1},
+        writes=Writes(confirmed=50, lost=3, lost_s=1.25, without_file=1),
+        promised=Promise(outage_s=16, loss_s=15),
+        reported=Report(loss_s=13, problems=("wp_db works again",)),
+        memory_bytes={"b": 200 << 20},
+    )
+    measures = [
+        Measure(step="deploy", app="wp", back_s=5, lines_added=5, reported=Report(exit_code=0)),
+        cut,
+        Measure(step="cut a", app="git", back_s=None, notes=("given up",)),
+    ]
+    lines = [" ".join(line.split()) for line in table(measures).splitlines()]
+    assert lines[1:] == [
+        "deploy wp 5 - 5.0 s - - - - - - exit 0, 0 problems",
+        "cut a wp - db 21 s 50 3 (1.2 s) 1 - 31 out 16 s, loss 15 s loss 13 s, 1 problem b 200 [1]",
+        "git - - DOWN - - - - - - - [2]",
+        "",
+        "[1] failed: 30 x 502, 1 x TimeoutError",
+        "[2] given up",
+    ]

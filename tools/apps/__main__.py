@@ -1,0 +1,78 @@
+"""Take real apps through a life on three servers, and print what their users saw. Takes root.
+
+The run only measures: its exit code is 0 even if an app stays down or loses writes.
+"""
+
+import argparse
+import signal
+import sys
+from collections.abc import Sequence
+from contextlib import ExitStack
+from pathlib import Path
+
+from tools.apps import bench, plain
+from tools.apps.browser import RequestFailed
+from tools.apps.catalog import APPS
+from tools.apps.life import STEPS, Life
+from tools.apps.measures import Measure, table
+from tools.rig import s3
+from tools.rig.debian import CannotRun
+from tools.rig.servers import shell
+
+LOG = Path(__file__).parents[2] / "build" / "apps.log"
+ALL_STEPS = ("compose", *STEPS)
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Return 0, or the exit code of the shell. Raises `CannotRun` if the bench itself fails."""
+    given = _parser().parse_args(arguments)
+    apps = [app for app in APPS if app.name in (given.app or [app.name])]
+    steps = set(given.step or ALL_STEPS)
+    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
+    if steps & {"backup", "restore"} and (obstacle := s3.install()):
+        raise CannotRun(obstacle)
+    with bench.raised(given.log, given.patience) as made, ExitStack() as cleanup:
+        made.say(f"all commands and their output go to {given.log}")
+        measures: list[Measure] = plain.measure(made, apps) if "compose" in steps else []
+        if steps != {"compose"}:
+            measures += Life(made, apps, cleanup).live(steps)
+        made.say("done")
+        print(table(measures), flush=True)
+        if not (given.keep or given.run):
+            return 0
+        for app in apps:
+            visit = f"curl -k --connect-to ::{bench.ADDRESS} https://{app.domain}"
+            made.say(f"{app.name} is in the folder of that name; visit it with `{visit}`")
+        return shell.attend(made.site, given.run)
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(prog="tools/run.py apps", description=__doc__)
+    names = [app.name for app in APPS]
+    parser.add_argument("--app", action="extend", nargs="+", choices=names, help="only these apps")
+    parser.add_argument(
+        "--step",
+        action="extend",
+        nargs="+",
+        choices=ALL_STEPS,
+        metavar="STEP",
+        help=f"only these steps, and those that they need: {', '.join(ALL_STEPS)}",
+    )
+    parser.add_argument(
+        "--patience",
+        type=float,
+        default=120.0,
+        metavar="SECONDS",
+        help="an app counts as down if it does not work this long after a step (default: 120)",
+    )
+    parser.add_argument("--log", type=Path, default=LOG, help="by default build/apps.log")
+    parser.add_argument("--keep", action="store_true", help="then open a shell beside the apps")
+    parser.add_argument("--run", metavar="COMMAND", help="run this in place of that shell")
+    return parser
+
+
+if __name__ == "__main__":
+    try:
+        sys.exit(main(sys.argv[1:]))
+    except (CannotRun, RequestFailed) as error:
+        sys.exit(f"error: {error}")

@@ -1,0 +1,67 @@
+"""Read what the cluster promises and reports about a stack from the output of its commands."""
+
+import math
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+from tools.apps.measures import Promise, Report
+
+Row = Mapping[str, Any]
+
+_UNITS_S = {"s": 1, "min": 60, "h": 3_600, "d": 86_400}
+_TAKEOVER = re.compile(r"has taken (.+?) over from")
+_BOUND = re.compile(r"at most ((?:[\d.]+ \w+ )+)of writes")
+_NO_LOSS = re.compile(r"without loss|with all writes")
+
+
+def loss_s(sentences: Iterable[str]) -> float | None:
+    """Return the greatest loss that these sentences admit for a takeover; None if there is none.
+
+    A later sentence about the same volumes corrects an earlier one. Without a bound, the loss is
+    infinite. The cluster gives these figures only in words.
+    """
+    latest = {found[1]: one for one in sentences if (found := _TAKEOVER.search(one))}
+    return max(map(_bound_s, latest.values()), default=None)
+
+
+def _bound_s(sentence: str) -> float:
+    if bound := _BOUND.search(sentence):
+        parts = re.findall(r"([\d.]+) (\w+)", bound[1])
+        return float(sum(float(amount) * _UNITS_S[unit] for amount, unit in parts))
+    return 0.0 if _NO_LOSS.search(sentence) else math.inf
+
+
+def promise(forecast: Row, stack: str) -> Promise:
+    """Return the worst that the JSON of `simulate` predicts for a service of the stack."""
+    services = [one for one in forecast["services"] if one["name"].startswith(f"{stack}_")]
+    outage_ms = max((one["longest_outage_ms"] for one in services), default=0)
+    return Promise(
+        outage_s=None if any(one["is_out"] for one in services) else outage_ms / 1_000,
+        loss_s=loss_s(sentence for one in services for sentence in one["standby"]),
+    )
+
+
+def report(events: Sequence[Row], status: str, stack: str, exit_code: int | None) -> Report:
+    """Return what these events of volumes, and the summary of `status`, say about the stack."""
+    problems = re.findall(r"^ +- (.*)", status, re.MULTILINE)
+    is_cut_short = any(re.fullmatch(r"and \d+ more", one) for one in problems)
+    return Report(
+        exit_code=exit_code,
+        loss_s=loss_s(one["message"] for one in events if f"{stack}_" in one["message"]),
+        problems=tuple(one for one in problems if stack in one),
+        may_have_more=is_cut_short or not (problems or status.startswith("all is well")),
+    )
+
+
+def is_protected(volumes: Sequence[Row]) -> bool:
+    """Return whether each row of `volume ls` with a standby has a copy that can take over."""
+    return all(
+        not row["takeover"]
+        and any(
+            one["state"] in ("whole", "synchronous") and one["node_state"] == "ready"
+            for one in row["standbys"]
+        )
+        for row in volumes
+        if row["standbys"] is not None
+    )

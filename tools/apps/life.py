@@ -1,0 +1,223 @@
+"""The life of the apps on a cluster. Each step does what the guide tells a user to do."""
+
+import secrets
+import time
+from collections import Counter
+from collections.abc import Callable, Collection, Sequence
+from contextlib import ExitStack
+from datetime import UTC, datetime
+from functools import partial
+
+from attrs import evolve, frozen
+
+from tools.apps import claims
+from tools.apps.bench import Bench, side_by_side
+from tools.apps.catalog import ADDED_FILE, VENDOR_FILE, App, lines_added
+from tools.apps.ledger import Item
+from tools.apps.measures import Measure, Promise
+from tools.apps.observer import Event, Observer, Outcome
+from tools.apps.visitors import holds_within
+from tools.rig import s3
+from tools.rig.servers.kept import RELEASES
+from tools.rig.servers.server import LAPTOP
+
+STEPS = (
+    "deploy",
+    *(f"cut-{host}" for host in RELEASES),
+    *("release", "bad-release", "drain", "backup", "restore"),
+)
+"""All steps in their order. Each needs `deploy`, and `restore` needs `backup`."""
+
+
+@frozen(kw_only=True)
+class _Backup:
+    name: str
+    began_s: float
+    ended_s: float
+
+
+class Life:
+    """The steps. What they start on the laptop ends with `cleanup`."""
+
+    def __init__(self, bench: Bench, apps: Sequence[App], cleanup: ExitStack) -> None:
+        self._bench, self._apps, self._cleanup = bench, apps, cleanup
+        self._observer = Observer(bench, apps)
+        self._images = {app: app.image for app in apps}
+        """The last good image that each app has run."""
+        self._backup: _Backup | None = None
+
+    def live(self, chosen: Collection[str]) -> list[Measure]:
+        """Take these steps, and the steps that they need. Return the measures."""
+        steps: dict[str, Callable[[], None]] = {
+            "deploy": self._deploy,
+            **{f"cut-{host}": partial(self._cut, host) for host in RELEASES},
+            "release": lambda: self._release("release", lambda app: app.next_image),
+            "bad-release": lambda: self._release("bad release", lambda app: app.bad_image),
+            "drain": self._drain,
+            "backup": self._back_up,
+            "restore": self._restore,
+        }
+        needed = {"deploy", *chosen, *(["backup"] if "restore" in chosen else [])}
+        for name in STEPS:
+            if name in needed:
+                steps[name]()
+        return self._observer.measures()
+
+    # --- deploys ----------------------------------------------------------------------------------
+
+    def _deploy(self) -> None:
+        bench, observer = self._bench, self._observer
+        bench.create_cluster()
+        bench.say("start the apps")
+        began_s = time.monotonic()
+
+        def start(app: App) -> tuple[int, float | None]:
+            self._write_project(app, app.image)
+            code = bench.try_("up", "-d", app=app).returncode
+            answers = holds_within(3 * bench.patience_s, observer.visitors[app].client.answers)
+            return code, time.monotonic() - began_s if answers else None
+
+        starts = side_by_side(self._apps, start)
+        down = (app for app in self._apps if starts[app][1] is None)
+        helped = {app: (observer.help(app, observer.visitors[app].client.answers),) for app in down}
+        side_by_side(observer.living, lambda app: bench.install(observer.visitors[app].client))
+
+        def settle() -> dict[App, Outcome]:
+            notes = self._await_standbys()
+            return {app: Outcome(exit_code=starts[app][0], notes=notes) for app in observer.living}
+
+        def amend(app: App, measure: Measure) -> Measure:
+            return evolve(
+                measure,
+                back_s=None if measure.back_s is None else starts[app][1],
+                lines_added=lines_added(app.text_of(VENDOR_FILE), app.text_of(ADDED_FILE)),
+                notes=(*helped.get(app, ()), *measure.notes),
+            )
+
+        observer.watch(Event(title="deploy", happen=settle), amend)
+
+    def _write_project(self, app: App, image: str) -> None:
+        folder = self._bench.site.home / app.name
+        self._bench.write_project(app, folder, image)
+        (folder / ADDED_FILE).write_text(app.text_of(ADDED_FILE))
+
+    def _release(self, title: str, image_of: Callable[[App], str]) -> None:
+        bench, apps = self._bench, self._observer.living
+        for app in apps:
+            self._write_project(app, image_of(app))
+
+        def foresee(app: App) -> Promise:
+            folder = str(bench.site.home / app.name)
+            return claims.promise(bench.rows("simulate", "--deploy", folder), app.name)
+
+        def release(app: App) -> Outcome:
+            code = bench.try_("up", "-d", "--rollback-on-failure", app=app).returncode
+            in_use = {one["image"] for one in bench.rows("service", "ls", is_logged=False)}
+            is_live, is_bad = image_of(app) in in_use, image_of(app) == app.bad_image
+            if is_live and not is_bad:
+                self._images[app] = image_of(app)
+            self._write_project(app, self._images[app])
+            note = f"{image_of(app)} {'stayed' if is_live else 'was rolled back or refused'}"
+            notes = (note,) if is_live == is_bad else ()
+            return Outcome(exit_code=code, notes=notes, is_suspect=is_live and is_bad)
+
+        event = Event(
+            title=title,
+            foresee=lambda: side_by_side(apps, foresee),
+            happen=lambda: side_by_side(apps, release),
+        )
+        self._observer.watch(event)
+
+    # --- hosts ------------------------------------------------------------------------------------
+
+    def _cut(self, host: str) -> None:
+        """Measure the cut while the host is off, and then its return, which may correct a loss."""
+        bench, since = self._bench, datetime.now(UTC)
+
+        def await_state(state: str) -> tuple[str, ...]:
+            def has_state(nodes: Sequence[claims.Row]) -> bool:
+                return any((one["name"], one["state"]) == (host, state) for one in nodes)
+
+            is_in_time = bench.await_rows(("node", "ls"), has_state)
+            return () if is_in_time else (f"`node ls` did not call {host} {state}",)
+
+        def cut() -> dict[App, Outcome]:
+            bench.site[host].cut_power()
+            return self._for_all(Outcome(notes=await_state("down")))
+
+        def switch_on() -> dict[App, Outcome]:
+            bench.site.boot(host)
+            return self._for_all(Outcome(notes=(*await_state("ready"), *self._await_standbys())))
+
+        foresee = partial(self._simulate, "--kill", host)
+        self._observer.watch(Event(title=f"cut {host}", host=host, foresee=foresee, happen=cut))
+        self._observer.watch(Event(title=f"{host} returns", happen=switch_on, since=since))
+
+    def _drain(self) -> None:
+        """Drain the host that has data of the most apps."""
+        bench = self._bench
+        places = {(one["node"], one["name"].split("_")[0]) for one in bench.rows("volume", "ls")}
+        apps_on = Counter(node for node, _ in places)
+        host = max(RELEASES, key=lambda name: apps_on[name])
+
+        def drain() -> dict[App, Outcome]:
+            return self._for_all(Outcome(exit_code=bench.try_("node", "drain", host).returncode))
+
+        foresee = partial(self._simulate, "--drain", host)
+        self._observer.watch(Event(title=f"drain {host}", host=host, foresee=foresee, happen=drain))
+        bench.run("node", "activate", host)
+
+    def _simulate(self, *event: str) -> dict[App, Promise]:
+        forecast = self._bench.rows("simulate", *event)
+        return {app: claims.promise(forecast, app.name) for app in self._apps}
+
+    def _await_standbys(self) -> tuple[str, ...]:
+        """Wait as the guide does before it pulls the plug. Return a note if that is in vain."""
+        is_in_time = self._bench.await_rows(("volume", "ls"), claims.is_protected)
+        return () if is_in_time else ("a volume of the cluster got no standby in time",)
+
+    def _for_all(self, outcome: Outcome) -> dict[App, Outcome]:
+        return dict.fromkeys(self._observer.living, outcome)
+
+    # --- backups ----------------------------------------------------------------------------------
+
+    def _back_up(self) -> None:
+        bench = self._bench
+        storage = self._cleanup.enter_context(s3.server(bench.site.rig.address(LAPTOP)))
+        bench.site.variables |= storage.login
+        (bench.site.home / "passphrase.txt").write_text(secrets.token_hex(16))
+
+        def back_up() -> dict[App, Outcome]:
+            place = (storage.repository("apps"), "--passphrase-file", "passphrase.txt")
+            bench.run("backup", "enable", *place)
+            began_s = time.monotonic()
+            code = bench.try_("backup", "run").returncode
+            ended_s = time.monotonic()
+            if last := bench.rows("backup", "status")["last_backup"]:
+                self._backup = _Backup(name=last["name"], began_s=began_s, ended_s=ended_s)
+            return self._for_all(Outcome(exit_code=code))
+
+        self._observer.watch(Event(title="back up", happen=back_up))
+
+    def _restore(self) -> None:
+        """Restore each stack. It must keep all from before the backup, and nothing from after."""
+        backup, observer = self._backup, self._observer
+        later = {app: self._written_since(app, backup.ended_s) for app in self._apps if backup}
+
+        def restore(app: App) -> Outcome:
+            if backup is None:
+                return Outcome(notes=("there is no backup",))
+            done = self._bench.try_("backup", "restore", app.name, "--at", backup.name, "--yes")
+            return Outcome(exit_code=done.returncode, undone=(backup.began_s, time.monotonic()))
+
+        def amend(app: App, measure: Measure) -> Measure:
+            kept = later.get(app, set()) & self._written_since(app, 0)
+            note = f"{len(kept)} writes from after the backup are still there"
+            return evolve(measure, notes=(*measure.notes, note)) if kept else measure
+
+        event = Event(title="restore", happen=lambda: side_by_side(observer.living, restore))
+        observer.watch(event, amend)
+
+    def _written_since(self, app: App, since_s: float) -> set[Item]:
+        confirmed = self._observer.visitors[app].ledger.confirmed
+        return {item for item, at_s in confirmed.items() if at_s > since_s}

@@ -1,0 +1,136 @@
+"""The measures of a run as plain values, and the table that shows them."""
+
+import math
+from collections.abc import Mapping, Sequence
+
+from attrs import field, frozen
+
+
+@frozen(kw_only=True)
+class Promise:
+    """What `simulate` predicted just before a step."""
+
+    outage_s: float | None
+    """The longest outage of a service, without the app's own start; None if one stays down."""
+    loss_s: float | None = None
+    """The greatest loss of a takeover; None without a takeover."""
+
+
+@frozen(kw_only=True)
+class Report:
+    """What the cluster said after a step, and before anybody helped an app that stayed down."""
+
+    exit_code: int | None = None
+    """The exit code of the step's command; None if the step has none."""
+    loss_s: float | None = None
+    """The greatest loss of a takeover in `events`; None without a takeover."""
+    problems: tuple[str, ...] = ()
+    """The problems in `status` that name the app."""
+    may_have_more: bool = False
+    """Whether `status` has left problems out, or could not say."""
+
+
+@frozen(kw_only=True)
+class Writes:
+    """What became of an app's confirmed writes in one step."""
+
+    confirmed: int
+    lost: int = 0
+    """Writes of this or an earlier step that the app no longer has."""
+    lost_s: float = 0.0
+    """How long before the step's event the oldest of them was confirmed."""
+    without_file: int = 0
+    """Uploads that the app newly lists without their file."""
+    mails_lost: int | None = None
+    """Issues of this step whose mail never came; None for an app without a worker."""
+
+
+@frozen(kw_only=True)
+class Measure:
+    """One app in one step."""
+
+    step: str
+    app: str
+    back_s: float | None
+    """Seconds until the app worked again; None if it stayed down until somebody helped."""
+    lines_added: int | None = None
+    hit: tuple[str, ...] = ()
+    """The services that ran on the host that was cut or drained."""
+    failed: Mapping[str, int] | None = None
+    """Failed requests by cause; None if no visitor came."""
+    writes: Writes | None = None
+    """None if the data was not checked, or could not be read."""
+    promised: Promise | None = None
+    reported: Report | None = None
+    memory_bytes: Mapping[str, int] = field(factory=dict)
+    """The memory of meshswarm on each host that is on."""
+    notes: tuple[str, ...] = ()
+
+
+HEADINGS = (
+    *("STEP", "APP", "LINES", "HIT", "WORKS AFTER", "WRITES", "LOST", "NO FILE", "NO MAIL"),
+    *("FAILED", "PROMISED", "REPORTED", "MEMORY MiB", "NOTE"),
+)
+
+
+def table(measures: Sequence[Measure]) -> str:
+    """Return the table, with a line for each measure, and the numbered notes below it."""
+    rows: list[Sequence[str]] = [HEADINGS]
+    notes: list[str] = []
+    for before, one in zip((None, *measures), measures, strict=False):
+        is_first = before is None or before.step != one.step
+        causes = ", ".join(f"{count} x {cause}" for cause, count in (one.failed or {}).items())
+        if said := "; ".join((*one.notes, *([f"failed: {causes}"] if causes else []))):
+            notes.append(f"[{len(notes) + 1}] {said}")
+        memory = " ".join(f"{host} {size >> 20}" for host, size in one.memory_bytes.items())
+        step, memory = (one.step, memory) if is_first else ("", "")
+        rows.append((step, *_cells(one), memory, f"[{len(notes)}]" if said else ""))
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    lines = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
+    return "\n".join([*lines, *([""] if notes else []), *notes])
+
+
+def _cells(one: Measure) -> tuple[str, ...]:
+    return (
+        one.app,
+        _count(one.lines_added),
+        ",".join(one.hit) or "-",
+        "DOWN" if one.back_s is None else _seconds(one.back_s),
+        *_writes(one.writes),
+        _count(None if one.failed is None else sum(one.failed.values())),
+        _promise(one.promised) if one.promised else "-",
+        _report(one.reported) if one.reported else "-",
+    )
+
+
+def _writes(writes: Writes | None) -> tuple[str, ...]:
+    if writes is None:
+        return ("-",) * 4
+    lost = f"{writes.lost} ({_seconds(writes.lost_s)})" if writes.lost else "0"
+    return str(writes.confirmed), lost, str(writes.without_file), _count(writes.mails_lost)
+
+
+def _promise(promise: Promise) -> str:
+    outage = "down" if promise.outage_s is None else f"out {_seconds(promise.outage_s)}"
+    return ", ".join((outage, *_loss(promise.loss_s)))
+
+
+def _report(report: Report) -> str:
+    code = [] if report.exit_code is None else [f"exit {report.exit_code}"]
+    count = f"{len(report.problems)}{'+' if report.may_have_more else ''}"
+    problems = f"{count} problem{'' if count == '1' else 's'}"
+    return ", ".join((*code, *_loss(report.loss_s), problems))
+
+
+def _loss(loss_s: float | None) -> list[str]:
+    if loss_s is None:
+        return []
+    return ["loss unknown" if math.isinf(loss_s) else f"loss {_seconds(loss_s)}"]
+
+
+def _seconds(seconds: float) -> str:
+    return f"{seconds:.1f} s" if 0 < seconds < 10 else f"{seconds:.0f} s"
+
+
+def _count(count: int | None) -> str:
+    return "-" if count is None else str(count)

@@ -1,0 +1,94 @@
+"""Measure how long each app needs to start under plain Docker Compose, on one server."""
+
+import subprocess
+import sysconfig
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+from tools.apps.bench import COMMAND_S, Bench, side_by_side
+from tools.apps.browser import Browser
+from tools.apps.catalog import App
+from tools.apps.ledger import since_last_failure
+from tools.apps.measures import Measure
+from tools.apps.visitors import Visitors, holds_within
+from tools.rig.debian import CannotRun
+
+COMPOSE = Path(sysconfig.get_path("scripts"), "docker-compose")
+SERVER = "a"
+"""It has Debian 12, on which all the vendors' files work."""
+
+
+def measure(bench: Bench, apps: Sequence[App]) -> list[Measure]:
+    """Return the first start of each app, and its start after a crash. Leave the server empty.
+
+    The images are pulled beforehand, and only one app runs at a time.
+    """
+    bench.say("start the apps under Compose")
+    for app in apps:
+        bench.write_project(app, _folder(bench, app), app.image)
+    side_by_side(apps, lambda app: _compose(bench, app, "pull", "--quiet"))
+    first, again = zip(*(_starts(bench, app) for app in apps), strict=True)
+    # No host of the cluster may begin with the advantage of having the images.
+    bench.site[SERVER].run("docker image prune --all --force")
+    return [*first, *again]
+
+
+def _starts(bench: Bench, app: App) -> tuple[Measure, Measure]:
+    address = bench.site[SERVER].address
+    client = app.client(Browser(f"http://{address}:{app.port}", address))
+    began_s = time.monotonic()
+    _compose(bench, app, "up", "--detach")
+    if not holds_within(3 * bench.patience_s, client.answers):
+        raise _failure(bench, app)
+    first = Measure(step="Compose: new", app=app.name, back_s=time.monotonic() - began_s)
+    bench.install(client)
+
+    visitors = Visitors(client, bench.mailbox)
+    _first_write_s(bench, app, visitors)
+    _compose(bench, app, "kill")
+    _compose(bench, app, "rm", "--force")
+    began_s = time.monotonic()
+    _compose(bench, app, "up", "--detach")
+    back_s = _first_write_s(bench, app, visitors) - began_s
+    _compose(bench, app, "down", "--volumes", "--timeout", "0")
+    return first, Measure(step="Compose: crashed", app=app.name, back_s=back_s)
+
+
+def _first_write_s(bench: Bench, app: App, visitors: Visitors) -> float:
+    """Visit the app until it works, and return the time at which it began to."""
+    visitors.start()
+    try:
+        if not holds_within(bench.patience_s, lambda: visitors.works(since_s=0)):
+            bench.log(f"{app.name}: {visitors.visits[-10:]}")
+            raise _failure(bench, app)
+        return min(one.ended_s for one in since_last_failure(list(visitors.visits)))
+    finally:
+        visitors.finish()
+
+
+def _failure(bench: Bench, app: App) -> CannotRun:
+    logs = _compose(bench, app, "logs", "--tail", "30")
+    return CannotRun(f"{app.name} does not work under plain Compose:\n{logs}")
+
+
+def _folder(bench: Bench, app: App) -> Path:
+    return bench.site.home / "plain" / app.name
+
+
+def _compose(bench: Bench, app: App, *words: str) -> str:
+    engine = f"unix://{bench.site[SERVER].path('/run/docker.sock')}"
+    done = subprocess.run(
+        [COMPOSE, *words],
+        cwd=_folder(bench, app),
+        env=bench.site.variables | {"DOCKER_HOST": engine},
+        input="",
+        capture_output=True,
+        text=True,
+        timeout=COMMAND_S,
+        check=False,
+    )
+    bench.log(f"{app.name}$ docker-compose {' '.join(words)}: exit code {done.returncode}")
+    if done.returncode != 0:
+        raise CannotRun(f"`docker-compose {' '.join(words)}` failed for {app.name}:\n{done.stderr}")
+    return done.stdout

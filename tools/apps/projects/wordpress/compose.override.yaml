@@ -1,0 +1,8 @@
+services:
+  wordpress:
+    x-meshswarm:
+      http: {host: wordpress.example.org, port: 80, tls: self-signed}
+      volumes: {standby: true}
+  db:
+    x-meshswarm:
+      volumes: {standby: true}
