@@ -16,6 +16,7 @@ from meshswarm.client import Client
 from meshswarm.errors import Conflict, MeshswarmError, NotFound, WaitTimedOut
 from meshswarm.features.backup.decide.addresses import shown
 from meshswarm.features.backup.decide.rebuild import missing_images, needless_nodes, plan_rebuild
+from meshswarm.features.backup.decide.snapshots import newest_state
 from meshswarm.features.backup.repository import STATE_FILE, identify, snapshots
 from meshswarm.features.backup.restic import Restic, pieces_of
 from meshswarm.formats.wording import listed
@@ -155,16 +156,15 @@ async def saved_state(repository: Repository, until_ms: int | None) -> SavedStat
     with tempfile.TemporaryDirectory(prefix="meshswarm-") as folder:
         restic, url = Restic(repository, Path(folder)), shown(repository.url)
         await identify(restic)
-        states = {one.backup: one.id for one in await snapshots(restic, PartKind.STATE.value)}
+        states = await snapshots(restic, PartKind.STATE.value)
         if not states:
             raise NotFound(f"{url} has no backup of a cluster", hint="check the address")
-        early = [key for key in states if until_ms is None or key <= backup_id(max(0, until_ms))]
-        if not early:
-            raise NotFound(
-                f"{url} has no backup up to that time", hint=f"the oldest is --at {min(states)}"
-            )
-        arguments = ("--no-lock", "dump", states[max(early)], f"/{STATE_FILE}")
+        state = newest_state(states, None if until_ms is None else backup_id(max(0, until_ms)))
+        if state is None:
+            hint = f"the oldest is --at {min(one.backup for one in states)}"
+            raise NotFound(f"{url} has no backup up to that time", hint=hint)
+        arguments = ("--no-lock", "dump", state.id, f"/{STATE_FILE}")
         async with restic.running(*arguments) as process:
             file = b"".join([piece async for piece in pieces_of(process)])
     access = evolve(repository, known_hosts=restic.known_hosts)
-    return SavedState(repository=access, backup=max(early), file=file)
+    return SavedState(repository=access, backup=state.backup, file=file)

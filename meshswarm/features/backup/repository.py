@@ -81,7 +81,9 @@ async def snapshots(restic: Restic, *tags: str, superseded: int = 0) -> list[Sna
     """
     listing = Listing(superseded)
     arguments = ("snapshots", f"--tag={','.join((MARK, *tags))}")
-    await restic.read_each(lambda one: listing.add(snapshot_of(one["id"], one["tags"])), *arguments)
+    await restic.read_each(
+        lambda one: listing.add(snapshot_of(one["id"], one["tags"], one["time"])), *arguments
+    )
     return listing.snapshots
 
 

@@ -10,7 +10,7 @@ from meshswarm.errors import Conflict
 from meshswarm.features.backup.decide import wal
 from meshswarm.features.backup.decide.architectures import with_arch
 from meshswarm.formats import cron
-from meshswarm.model.backup import Backup, BackupPlan, Keep, Part, PartKind
+from meshswarm.model.backup import Backup, BackupPlan, Keep, Part, PartKind, backup_id
 from meshswarm.model.databases import database_of
 from meshswarm.store.lookups.backups import (
     data_in,
@@ -45,6 +45,8 @@ class Snapshot:
     backup: str
     is_state: bool = False
     batch: wal.Batch | None = None
+    saved: str = ""
+    """When a state was saved, by the clock of its host, in the form of a backup's id."""
 
 
 class Listing:
@@ -101,16 +103,32 @@ def tag_of(part: Part) -> str:
     return f"data={quote(part.name)}" if part.kind is PartKind.DATA else part.kind.value
 
 
-def snapshot_of(snapshot_id: str, tags: Sequence[str]) -> Snapshot:
-    """Read the tags of a snapshot."""
+def snapshot_of(snapshot_id: str, tags: Sequence[str], time: str = "") -> Snapshot:
+    """Read the tags and the time of a snapshot."""
     values = dict(tag.partition("=")[::2] for tag in tags)
+    is_dated = bool(time) and PartKind.STATE.value in tags
     return Snapshot(
         id=snapshot_id,
         series=values.get("cluster", ""),
         backup=values.get("backup", ""),
         is_state=PartKind.STATE.value in tags,
         batch=wal.batch_of(snapshot_id, values),
+        saved=backup_id(1_000 * int(datetime.fromisoformat(time).timestamp())) if is_dated else "",
     )
+
+
+def newest_state(states: Sequence[Snapshot], until: str | None) -> Snapshot | None:
+    """Return the newest state, or the newest up to the time that the backup id `until` names.
+
+    Either the id or the time of a snapshot may come from a clock that was ahead, so the earlier
+    one counts.
+    """
+
+    def date(one: Snapshot) -> str:
+        return min(one.backup, one.saved or one.backup)
+
+    early = (one for one in reversed(states) if until is None or date(one) <= until)
+    return max(early, key=lambda one: (one.backup == until, date(one)), default=None)
 
 
 def judged(view: View, backup: Backup, part: Part) -> Part:
