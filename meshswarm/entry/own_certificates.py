@@ -1,6 +1,7 @@
 """Check a certificate and a key that a user provides. Importing this module is slow."""
 
 from collections.abc import Set
+from contextlib import suppress
 from typing import NamedTuple
 
 from cryptography import x509
@@ -8,7 +9,7 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization as forms
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
-from meshswarm.entry.rules import wildcard_over
+from meshswarm.entry.rules import host_name, wildcard_over
 from meshswarm.errors import Invalid
 from meshswarm.formats.plain_text import plain_line
 from meshswarm.formats.wording import listed
@@ -63,9 +64,9 @@ def checked_certificate(chain: bytes, key: bytes, host: str, foreign: Set[str]) 
             f"it is only valid for {plain_line(listed(sorted(names), most=5)) or 'addresses'}"
         )
     # Traefik chooses among all certificates by these names, whichever router has brought them.
-    names |= {
-        str(x.value).lower() for x in leaf.subject.get_attributes_for_oid(x509.OID_COMMON_NAME)
-    }
+    for common in leaf.subject.get_attributes_for_oid(x509.OID_COMMON_NAME):
+        with suppress(Invalid):  # a title, such as "CloudFlare Origin Certificate"
+            names.add(host_name(str(common.value)))
     if taken := sorted(names & foreign):
         cure = "routes that share a certificate must name the same `external` secrets"
         raise Invalid(

@@ -41,6 +41,14 @@ def test_a_wrong_certificate_is_refused(given, words):
         checked_certificate(*given)
 
 
+def test_a_common_name_counts_only_if_it_is_a_host_name():
+    title = "CloudFlare Origin Certificate"
+    pair = site_certificate("b.test", common_name=title)
+    assert ("b.test",) == checked_certificate(*pair, "b.test", {"a.test", title.lower()}).names
+    with pytest.raises(Invalid, match=r"also names a\.test"):
+        checked_certificate(*site_certificate("b.test", common_name="A.test"), "b.test", {"a.test"})
+
+
 def test_a_certificate_ends_with_its_issuer_but_not_with_a_later_link():
     issuer, stranger = (site_certificate(one, days=(-9, -1))[0] for one in ("*.a.test", "root"))
     renewed = site_certificate("*.a.test")[0]

@@ -148,11 +148,14 @@ def self_signed(folder: Path, address: str) -> tuple[Path, Path]:
 
 
 def site_certificate(
-    *hosts: str, days: tuple[int, int] = (-1, 90), curve: type[ec.EllipticCurve] = ec.SECP256R1
+    *hosts: str,
+    days: tuple[int, int] = (-1, 90),
+    curve: type[ec.EllipticCurve] = ec.SECP256R1,
+    common_name: str = "",
 ) -> tuple[bytes, bytes]:
     """Return a self-signed certificate that is valid between these days from now, and its key."""
     key = ec.generate_private_key(curve())
-    name = x509.Name.from_rfc4514_string(f"CN={hosts[0]}")
+    name = x509.Name.from_rfc4514_string(f"CN={common_name or hosts[0]}")
     begin, end = (datetime.now(UTC) + timedelta(days=one) for one in days)
     made = x509.CertificateBuilder(
         name, name, key.public_key(), x509.random_serial_number(), begin, end
