@@ -43,6 +43,8 @@ class Counts:
     """Attempts that ended with 502. Traefik counts each retry, so they do not show the load."""
     errors: float = 0.0
     """Those of `requests` that got a status of 500 or more, or whose clients waited in vain."""
+    unknown: float = 0.0
+    """Those of `requests` that may have succeeded or failed: gRPC calls with the status 2."""
     busy_s: float = 0.0
     """The sum of the durations, without websockets and event streams."""
     buckets: tuple[tuple[float, float], ...] = ()

@@ -85,6 +85,13 @@ def test_a_grpc_call_is_an_error_if_its_status_blames_the_server():
     assert (31, 24) == seen_by_clients(*rows)
 
 
+def test_the_result_of_a_grpc_call_with_status_2_is_unknown():
+    line = 'traefik_service_request_duration_seconds_count{{protocol="grpc",code="{}",{}}} {}'
+    page = "\n".join(line.format(code, 'service="2+w-s@file"', 40 + code) for code in (0, 2))
+    grown = growth({}, {one[:2]: one[2] for one in answers_in(page)})
+    assert [(82, 42)] == [(one.requests, one.unknown) for _, key, one in grown if key == 2]
+
+
 def test_cancelled_requests_are_no_errors_where_the_buckets_do_not_show_the_wait():
     assert (60, 0) == seen_by_clients(*((of, "http", 499, 60) for of in ("router", "service")))
 

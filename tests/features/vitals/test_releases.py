@@ -57,6 +57,7 @@ def watch(shop, counts, seconds=400, first=()):
         ({1: answers(2), 2: answers(1, 1)}, 6, [1, 1, 2]),
         ({1: answers(20, 20), 2: answers(10, 10)}, 2, [2, 2, 2]),
         ({}, 15, [2, 2, 2]),
+        ({1: answers(20), 2: Counts(requests=40, unknown=40)}, 15, [2, 2, 2]),
         ({1: answers(20), 2: Counts(unreached=5)}, 301, [1, 1, 2]),
         (
             {CLIENTS: answers(30, 9), 1: answers(20), 2: Counts(requests=1, unreached=9)},
@@ -71,6 +72,7 @@ def watch(shop, counts, seconds=400, first=()):
         "bad and quiet",
         "database down",
         "no requests",
+        "unknown results",
         "never listens",
         "502",
         "retried",

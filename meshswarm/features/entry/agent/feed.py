@@ -59,8 +59,10 @@ _STARTED = re.compile(r"^process_start_time_seconds (\S+)$", re.MULTILINE)
 _FAILED = re.compile(r'code="(5\d\d|499)"')
 
 _GRPC_ERRORS = ("4", "13", "14", "15")
-"""Traefik gives a gRPC call its own status as the code. These say that the server has failed. It
-also writes 2, `UNKNOWN`, for each call whose status comes only after the data."""
+"""Traefik gives a gRPC call its own status as the code. These say that the server has failed."""
+
+_GRPC_UNKNOWN = "2"
+"""Traefik's code both for a call whose status follows the data, and for its own 502."""
 
 _STREAMS = ("websocket", "sse")
 """Protocols whose durations say nothing about load: an hour would count in one moment."""
@@ -199,8 +201,8 @@ class EntryFeed:
             counts = await asyncio.to_thread(counts_in, page, services)
             waiting: Mapping[ServiceId, int] = {} if entries else self._holds.waiting
             entries[f"{task_id} {started_at(page)}"] = {
-                # A leader of release 0.4 cannot decode `errors`.
-                key: evolve(one, held=waiting.get(key, 0), errors=0.0)
+                # A leader of release 0.4 cannot decode `errors`, nor one of 0.5 `unknown`.
+                key: evolve(one, held=waiting.get(key, 0), errors=0.0, unknown=0.0)
                 for key, one in counts.items()
             }
         if not entries:
@@ -299,6 +301,7 @@ def _counts(lines: list[str]) -> Counts:
         if kind == "count":
             sums["requests" if is_reached else "unreached"] += value
             sums["errors"] += value if is_reached and _is_error(labels) else 0
+            sums["unknown"] += value if labels["code"] == _GRPC_UNKNOWN else 0
         if labels["code"] == "499" and knows_waits and labels["protocol"] not in _STREAMS:
             sums["errors"] += value if kind == "count" else -value if _SOON in line else 0
         if not is_reached or labels["protocol"] in _STREAMS:
@@ -311,6 +314,7 @@ def _counts(lines: list[str]) -> Counts:
         requests=sums["requests"],
         unreached=sums["unreached"],
         errors=sums["errors"],
+        unknown=sums["unknown"],
         busy_s=sums["sum"],
         timed=sums["count"],
         buckets=tuple(sorted(buckets.items())),

@@ -30,7 +30,7 @@ SURE, WORSE = 3.5, 0.1
 and if it fails this share of its requests more than the old version would have."""
 
 PROOF = 20
-"""After this many answers without excess errors, a release goes on."""
+"""After this many answers without excess errors, a release goes on. Unknown ones do not count."""
 
 QUIET_S, DOUBT_S = 15.0, 60.0
 """How long a release waits for enough answers: without any error, and with errors or before
@@ -192,7 +192,7 @@ def verdict(view: View, service: Service, known: Evidence) -> JudgeRollout | Non
     is_good &= not known.is_left_out
     is_good &= known.is_checked or not has_option(service.spec, "healthcheck")
     is_over = known.waited_s >= (QUIET_S if is_good else DOUBT_S)
-    if rollout.awaits_answers and (is_over or (is_good and new.requests >= PROOF)):
+    if rollout.awaits_answers and (is_over or (is_good and new.requests - new.unknown >= PROOF)):
         return JudgeRollout(service_id=service.id, edition=rollout.edition)
     return None
 

@@ -42,6 +42,7 @@ def total(parts: Iterable[Counts], less: Counts = Counts()) -> Counts:  # noqa: 
     return Counts(
         requests=sum(sign * one.requests for sign, one in signed),
         errors=sum(sign * one.errors for sign, one in signed),
+        unknown=sum(sign * one.unknown for sign, one in signed),
         unreached=sum(sign * one.unreached for sign, one in signed),
         timed=sum(sign * one.timed for sign, one in signed),
         buckets=tuple(sorted(buckets.items())),
