@@ -21,6 +21,10 @@ PREFIX = 20
 
 DEFAULT_POOL = "10.208.0.0/12"
 
+SUBSTITUTES = "247.0.0.0/8"
+"""The addresses that stand for forwarded clients. They are reserved (RFC 1112), so they are neither
+in a private range nor used on the internet."""
+
 MAX_WIRED_NODES = 254
 """How many nodes can take part in networks across hosts."""
 
@@ -58,6 +62,11 @@ def subnet_of(pool: str, number: int) -> str:
 def node_address(pool: str, number: int) -> str:
     """Return the address at which other nodes reach this node's published ports."""
     return _at(pool, number)
+
+
+def substitutes_of(number: int) -> str:
+    """Return the subnet from which this node forwards outside clients."""
+    return f"{_at(SUBSTITUTES, number << 16)}/16"
 
 
 def tunnel_address(pool: str, number: int) -> str:

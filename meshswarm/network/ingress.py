@@ -5,11 +5,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from attrs import frozen
 
 from meshswarm.ids import ServiceId
-from meshswarm.model.addresses import node_address
+from meshswarm.model.addresses import node_address, substitutes_of
 from meshswarm.model.network import Protocol
 from meshswarm.network.endpoints import Endpoint, Standing, chosen
 from meshswarm.network.outlook import Inside, Outlook
-from meshswarm.network.served import Forward
+from meshswarm.network.served import Dialing, Forward, Inlet
 
 Target = tuple[str, int]
 PortKey = tuple[int, Protocol]
@@ -55,6 +55,23 @@ def ingresses_of(outlook: Outlook) -> tuple[Ingress, ...]:
     return tuple(sorted(found, key=lambda one: (one.port, one.protocol.value)))
 
 
+def dialing_of(outlook: Outlook, *, is_connected: bool) -> Dialing:
+    """Return how the node's netserver calls the targets of its published ports."""
+    inlets = (
+        Inlet(target=target, namespace=inlet[0], port=port.target, versions=inlet[1])
+        for one in outlook.own
+        if (inlet := outlook.containers.get(one.task_id, Inside()).inlet)
+        for key, port in one.ingress_ports.items()
+        for target in _here(outlook, [one], key, LOOPBACK)
+    )
+    outsiders = {one.wire.address for one in outlook.routes.nodes.values() if not one.number}
+    return Dialing(
+        inlets=tuple(inlets),
+        substitutes=substitutes_of(outlook.me.number) if is_connected else "",
+        outsiders=tuple(sorted(outsiders - {LOOPBACK})),
+    )
+
+
 def _publishers(outlook: Outlook) -> Mapping[PortKey, set[ServiceId]]:
     """Return the services that publish each port, now or in a revision that still runs."""
     found: dict[PortKey, set[ServiceId]] = {}
@@ -95,7 +112,7 @@ def _ingress(outlook: Outlook, key: PortKey, service_id: ServiceId, *, is_held: 
         port=number,
         protocol=protocol,
         near=tuple(_here(outlook, near, key, LOOPBACK)),
-        far=tuple(_elsewhere(outlook, far, key)),
+        far=tuple(_elsewhere(outlook, wired or far, key)),  # only the overlay keeps a substitute
     )
     return Ingress(
         port=number,

@@ -26,6 +26,8 @@ class Inside:
     """See `Held.is_walled`."""
     outpost: OpenNamespace | None = None
     """The namespace of a walled container, if the node can enter it."""
+    inlet: tuple[OpenNamespace, tuple[int, ...]] | None = None
+    """The namespace and the `Inlet.versions` of the entry's container, if the node can enter it."""
 
 
 @frozen(kw_only=True, slots=False)

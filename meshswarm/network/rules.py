@@ -12,7 +12,14 @@ from ipaddress import IPv4Address, IPv4Network
 
 from attrs import frozen
 
-from meshswarm.model.addresses import NODES, gateway_of, mac_of, node_address, subnet_of
+from meshswarm.model.addresses import (
+    NODES,
+    gateway_of,
+    mac_of,
+    node_address,
+    subnet_of,
+    substitutes_of,
+)
 from meshswarm.model.entry import CHALLENGE_PORT, ENTRY
 from meshswarm.model.network import Protocol
 from meshswarm.network.devices import BRIDGE, MARK, VXLAN_PORT, WIRE, tunnel_of
@@ -141,7 +148,7 @@ def host_rules(outlook: Outlook, ingresses: Sequence[Ingress], sources: Sources 
     return _table(
         *_sets(outlook, ingresses),
         *_ports(outlook, ingresses, sources),
-        *_translation(),
+        *_translation(substitutes_of(outlook.me.number)),
         *_return_path(),
         *_guards(outlook),
         *_untracked(),
@@ -240,7 +247,7 @@ def _spread(ingress: Ingress, targets: Sequence[Target], own: str, sources: Sour
     return [rule(own)] if targets else []
 
 
-def _translation() -> Iterator[str]:
+def _translation(substitutes: str) -> Iterator[str]:
     from_task = f'iifname "{BRIDGE}*" fib daddr . iif type local {_TRANSPORT}'
     yield _chain(
         "inbound",
@@ -261,6 +268,8 @@ def _translation() -> Iterator[str]:
         _hook("nat", "postrouting", 90),
         f'oifname "{WIRE}" ct status dnat ip saddr @hosts masquerade',
         f'oifname "{WIRE}" ct status dnat fib saddr type local masquerade',
+        # An engine without its userland proxy would masquerade these, as they are local.
+        f"ip saddr {substitutes} snat to ip saddr",
     )
 
 

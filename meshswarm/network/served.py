@@ -14,6 +14,8 @@ ENGINES_RESOLVER = "127.0.0.11"
 OUTPOST = "127.0.0.12"
 """The address in a container from which the netserver asks the engine's resolver."""
 
+LOOPBACKS = {4: "127.0.0.1", 6: "::1"}
+
 
 @frozen(kw_only=True)
 class OpenNamespace:
@@ -93,6 +95,29 @@ class Forward:
 
 
 @frozen(kw_only=True)
+class Inlet:
+    """A target that the netserver calls inside its container, from the client's own address."""
+
+    target: tuple[str, int]
+    namespace: OpenNamespace
+    port: int
+    """The port inside the container."""
+    versions: tuple[int, ...]
+    """The IP versions in which the container's answers come back to the netserver."""
+
+
+@frozen(kw_only=True)
+class Dialing:
+    """The addresses from which the netserver calls its targets."""
+
+    inlets: tuple[Inlet, ...] = ()
+    substitutes: str = ""
+    """The subnet whose addresses stand for outside clients; empty outside the overlay."""
+    outsiders: tuple[str, ...] = ()
+    """The addresses of the nodes outside the overlay, which cannot answer a substitute."""
+
+
+@frozen(kw_only=True)
 class Served:
     """Everything that a netserver serves."""
 
@@ -103,6 +128,7 @@ class Served:
     own_names: Mapping[str, tuple[str, ...]] = Factory(dict)
     """The names of each stack's services. For its tasks, they never mean another stack."""
     forwards: tuple[Forward, ...] = ()
+    dialing: Dialing = Dialing()
     shares_ports: bool = False
     """Whether other nodes on this host listen on the same ports."""
     cluster_id: str = ""

@@ -1,10 +1,14 @@
 """The HTTP entry on three hosts: Traefik in containers, and a private authority."""
 
+import http.client
 import json
+import socket
+import ssl
 import tempfile
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
+from ipaddress import ip_address, ip_network
 
 import pytest
 
@@ -20,6 +24,8 @@ pytestmark = [pytest.mark.engines, pytest.mark.traefik]
 
 NAMES = ("a", "b", "c")
 HOST = "shop.test"
+PROXY = 77
+"""The number of the IPv6 address of a trusted proxy."""
 
 SERVE = r"""
 mkdir -p /tmp/w/cgi-bin; cd /tmp/w; echo $$VERSION > index.html
@@ -60,6 +66,26 @@ def hosts() -> Iterator[Fleet]:
         yield made
 
 
+def check_clients_over_ipv6(hosts: Fleet, trust: ssl.SSLContext) -> None:
+    """The entry sees their addresses, or a substitute through `c`. Only the proxy is believed."""
+    a, b, c, me = (hosts.rig.add_ipv6(name) for name in (*NAMES, CLIENTS))
+    proxy = hosts.rig.add_ipv6(CLIENTS, PROXY)
+
+    def seen(node: str, source: str, preface: bytes = b"", **headers: str) -> str:
+        with socket.create_connection((node, 443), PATIENCE_S, (source, 0)) as plain:
+            plain.sendall(preface)
+            with closing(http.client.HTTPConnection(HOST)) as connection:
+                connection.sock = trust.wrap_socket(plain, server_hostname=HOST)
+                return ask(connection, "/cgi-bin/client", headers).body
+
+    claim, preface = {"X-Real-Ip": "10.1.2.3"}, b"PROXY TCP4 10.1.2.3 10.0.0.1 1 443\r\n"
+    assert [me, me, me] == [seen(a, me), seen(b, me), seen(a, me, **claim)]
+    assert ip_address(seen(c, me, **claim)) in ip_network("247.0.0.0/8")
+    assert ["10.1.2.3"] * 2 == [seen(a, proxy, **claim), seen(a, proxy, preface)]
+    with suppress(ssl.SSLError):  # Traefik either ignores the line or takes it for plain HTTP
+        assert me == seen(a, me, preface)
+
+
 def test_every_node_serves_https_through_updates_and_the_loss_of_the_leader(hosts: Fleet) -> None:
     dev, me = Dev(hosts.folder), hosts.rig.address(CLIENTS)
     a, b, c = addresses = [hosts.rig.address(name) for name in NAMES]
@@ -68,13 +94,15 @@ def test_every_node_serves_https_through_updates_and_the_loss_of_the_leader(host
         pebble.point(HOST, c)
         where = (f"--image={TRAEFIK}", "--constraint=node.hostname!=c")
         dev.run("cluster", "elect", "a")
-        dev.run("entry", "enable", *where, *pebble.options, "--detach")
+        trusted = f"--trusted-proxy=2001:db8::{PROXY}"
+        dev.run("entry", "enable", *where, trusted, *pebble.options, "--detach")
         dev.deploy(shop("1"), "--detach")
         secure = [partial(get, (one, 443), HOST, tls=pebble.trust) for one in addresses]
         eventually(lambda: [a, b] == dev.run("entry", "ls", "-o", "name").split())
         eventually(lambda: ["1"] * 3 == [request().body for request in secure])
         assert [301] * 3 == [get((one, 80), HOST).status for one in addresses]
         assert [me] * 3 == [request("/cgi-bin/client").body for request in secure]
+        check_clients_over_ipv6(hosts, pebble.trust)
         line = f"wget -qO- web && ! nc -w 1 t_web.{ENTRY} 80 -e true 2>&1"
         said = dev.run("run", "t_web", "--", "sh", "-c", line)
         assert ["1", "nc: timed out"] == said.splitlines(), "it stays out of the shared network"

@@ -9,9 +9,11 @@ import signal
 import socket
 import subprocess
 from contextlib import contextmanager
+from ipaddress import ip_address, ip_network
 
 import pytest
 
+from meshswarm.model.addresses import substitutes_of
 from tests.rig.test_services import are_ready, view
 from tests.support.dev import eventually
 from tests.support.firewalls import close_with_ufw
@@ -167,6 +169,21 @@ def test_every_node_answers_prefers_its_own_task_and_keeps_the_clients_address(s
     nodes = {host: {seen(host, WEB) for _ in range(40)} for host in "abc"}
     assert {"a": {"b", "c"}, "b": {"b"}, "c": {"c"}} == nodes
     assert ["a"] * 3 == [seen(host, PLAIN) for host in "abc"]
+
+
+@pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM], ids=["tcp", "udp"])
+def test_a_client_over_ipv6_has_one_substitute_on_each_node(shop, kind):
+    def seen(address, port):
+        with socket.socket(socket.AF_INET6, kind) as connection:
+            connection.settimeout(20)
+            connection.connect((address, port))
+            return ask_over(connection)["client"]
+
+    shop.rig.add_ipv6(CLIENTS)
+    for host in "ab":
+        address = shop.rig.add_ipv6(host)
+        (client,) = {seen(address, port) for port in (WEB, PLAIN)}
+        assert ip_address(client) in ip_network(substitutes_of(shop.node(host).number))
 
 
 def test_hosts_reach_published_ports_on_themselves_and_on_each_other(shop):

@@ -15,12 +15,14 @@ import pytest
 from meshswarm.agent.fence.processes import Finder
 from meshswarm.agent.network.resets import peers_of
 from meshswarm.model.addresses import mac_of
+from meshswarm.model.entry import ENTRY
 from meshswarm.network.devices import tunnel_of
 from tests.rig.test_services import are_ready
 from tests.support.dev import eventually
 from tests.support.firewalls import close_with_nftables, close_with_ufw
+from tests.support.http_entry import TRAEFIK, get, put_traefik
 from tests.support.shop_hosts import PATIENT, Shop
-from tools.rig.answerer import ask_over
+from tools.rig.answerer import ask, ask_over
 from tools.rig.engine import SUITE_VARIABLE
 from tools.rig.fleet import CLIENTS, fleet
 from tools.rig.traffic import service
@@ -119,7 +121,22 @@ def test_a_host_outside_the_overlay_says_why_and_still_has_all_ports(shop):
     assert "overlaps its route to 10.210.0.0/24 on eth0" in " ".join(shop.said.split())
     for host in "abc":
         assert ["b", "c"] == [shop.ask(host, port)["node"] for port in (WEB, APART)]
+    shop.rig.add_ipv6(CLIENTS)
+    assert "c" == ask(shop.rig.add_ipv6("a"), APART)["node"]
     assert [] == shop.ours_in_kernel("c")
+
+
+@pytest.mark.traefik
+def test_the_entry_on_a_host_outside_the_overlay_sees_its_clients_addresses(shop):
+    engine, rig = shop.hosts.engines["c"], shop.rig
+    put_traefik(shop.hosts.folder, engine.url)
+    options = (f"--image={TRAEFIK}", "--constraint=node.hostname==c", "--argument=--accesslog=true")
+    shop.run("entry", "enable", *options)
+    (entry,) = shop.hosts.running(ENTRY)
+    for address in (rig.address, rig.add_ipv6):
+        client, node = address(CLIENTS), address("c")
+        eventually(lambda node=node: 404 == get((node, 80), "shop.test").status)
+        eventually(lambda client=client: f"{client} - - " in engine.docker("logs", entry.id))
 
 
 def test_other_names_go_to_the_name_server_of_the_task(shop):

@@ -121,6 +121,12 @@ class Rig:
         """The host's IPv4 address."""
         return f"{SUBNET}.{self.hosts.index(host) + 1}"
 
+    def add_ipv6(self, host: str, number: int = 0) -> str:
+        """Give the host a public IPv6 address, by default with its own number, and return it."""
+        address = f"2001:db8::{number or self.hosts.index(host) + 1}"
+        self.run(host, "ip", "address", "replace", f"{address}/64", "dev", "eth0", "nodad")
+        return address
+
     @property
     def group(self) -> str:
         """The control group below which everything of this run's engines is."""

@@ -7,7 +7,7 @@ import socket
 import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 
 from attrs import frozen
@@ -16,8 +16,9 @@ from meshswarm.agent.network import programs, resets
 from meshswarm.agent.network.nftables import Nftables
 from meshswarm.ids import TaskId
 from meshswarm.network import rules
+from meshswarm.network.devices import BY_MARK, MARK
 from meshswarm.network.outlook import Inside, Outlook
-from meshswarm.network.served import DNS_PORT, ENGINES_RESOLVER, OpenNamespace
+from meshswarm.network.served import DNS_PORT, ENGINES_RESOLVER, LOOPBACKS, OpenNamespace
 
 log = logging.getLogger(__name__)
 
@@ -59,7 +60,20 @@ class Namespace:
             os.close(self.descriptor)
             raise
         path, inode = f"/proc/{os.getpid()}/fd/{self.descriptor}", os.stat(self.descriptor).st_ino
-        self.outpost = OpenNamespace(path=path, inode=inode) if is_walled else None
+        self._shared = OpenNamespace(path=path, inode=inode)
+        self.outpost = self._shared if is_walled else None
+
+    @cached_property
+    def inlet(self) -> tuple[OpenNamespace, tuple[int, ...]]:
+        """Prepare the namespace for calls from any address, and return `Inside.inlet`."""
+        versions = []
+        for version in LOOPBACKS:
+            try:
+                programs.inside(self.descriptor, partial(_keep_answers_inside, version))
+                versions.append(version)
+            except OSError as error:
+                log.warning("the entry cannot see forwarded IPv%d addresses: %s", version, error)
+        return self._shared, tuple(versions)
 
     def load(self, balancing: rules.Balancing, outlook: Outlook | None = None) -> None:
         """Replace the rules if they differ. Raises `OSError`."""
@@ -121,20 +135,25 @@ class Containers:
         self._newcomers: dict[str, Namespace] = {}
         """By the container's id."""
 
-    def follow(self, containers: Mapping[TaskId, Container]) -> dict[TaskId, Inside]:
-        """Open the namespaces of new containers, and close those of ended ones."""
+    def follow(
+        self, containers: Mapping[TaskId, Container], entries: Collection[TaskId] = ()
+    ) -> dict[TaskId, Inside]:
+        """Open the namespaces of new containers, and close those of ended ones. The containers of
+        the tasks in `entries` get inlets."""
         for task_id in [one for one in self._open if containers.get(one) != self._known.get(one)]:
             self._open.pop(task_id).close()
         for task_id, container in containers.items():
             if self._known.get(task_id) != container and (found := _namespace_of(container)):
                 self._open[task_id] = found
         self._known = dict(containers)
+        inlets = {key: one.inlet for key, one in self._open.items() if key in entries}
         return {
             task_id: Inside(
                 address=self._open.get(task_id, container).address,
                 is_balanced=task_id in self._open,
                 is_walled=container.is_walled,
                 outpost=self._open[task_id].outpost if task_id in self._open else None,
+                inlet=inlets.get(task_id),
             )
             for task_id, container in containers.items()
         }
@@ -229,6 +248,16 @@ def _resolver_ports() -> set[int]:
     address = int.from_bytes(socket.inet_aton(ENGINES_RESOLVER), sys.byteorder)
     table = Path("/proc/thread-self/net/udp").read_text()
     return {int(port, 16) for port in re.findall(rf": {address:08X}:(\w+) ", table)}
+
+
+def _keep_answers_inside(version: int) -> None:
+    """Deliver all that this namespace sends from its loopback address to its own sockets."""
+    if version == 6:  # engines before 26 turn it off
+        Path("/proc/sys/net/ipv6/conf/lo/disable_ipv6").write_text("0")
+    ip = partial(programs.run, "ip", f"-{version}")
+    ip(*f"route replace local default dev lo table {MARK}".split())
+    if not ip("rule", "show", "pref", str(BY_MARK)):
+        ip(*f"rule add pref {BY_MARK} from {LOOPBACKS[version]} lookup {MARK}".split())
 
 
 def _answering_address(own: str) -> str:

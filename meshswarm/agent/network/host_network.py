@@ -22,11 +22,12 @@ from meshswarm.agent.network.survey import Survey
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.settings import AgentIdentity
 from meshswarm.ids import TaskId
+from meshswarm.model.entry import ENTRY
 from meshswarm.model.network import Wire, about_closed_port
 from meshswarm.network import open_requests
 from meshswarm.network.devices import WIRE
 from meshswarm.network.endpoints import Endpoint
-from meshswarm.network.ingress import Ingress, PortKey, ingresses_of
+from meshswarm.network.ingress import Ingress, PortKey, dialing_of, ingresses_of
 from meshswarm.network.outlook import Inside, Outlook
 from meshswarm.network.served import Asker, Served
 from meshswarm.network.zones import askers_of, copy_of, own_names_of, zones_of
@@ -124,7 +125,10 @@ class HostNetwork:
     ) -> Outlook:
         is_wired = outlook.me.number > 0 and self._survey.owns_host
         insides = {task_id: Inside(address=one.address) for task_id, one in containers.items()}
-        insides |= self._kernel.containers.follow(containers if is_wired else {})
+        services = {key for key, one in outlook.routes.services.items() if one.name == ENTRY}
+        entries = {one.task_id for one in outlook.own if one.service_id in services}
+        entered = {key: one for key, one in containers.items() if is_wired or key in entries}
+        insides |= self._kernel.containers.follow(entered, entries)
         outlook = evolve(outlook, containers=insides)
         askers = self._askers(outlook)
         self._ingresses = ingresses_of(outlook)
@@ -145,6 +149,7 @@ class HostNetwork:
             askers=askers,
             own_names=own_names_of(outlook),
             forwards=tuple(one.forward for one in self._ingresses if one.forward is not None),
+            dialing=dialing_of(outlook, is_connected=self.is_connected),
             cluster_id=self._cluster_id,
             shares_ports=outlook.me.wire.is_loopback,
         )

@@ -5,7 +5,14 @@ from pathlib import Path
 
 from meshswarm.agent.network import programs
 from meshswarm.ids import NodeId
-from meshswarm.model.addresses import NODES, mac_of, node_address, tunnel_address
+from meshswarm.model.addresses import (
+    NODES,
+    SUBSTITUTES,
+    mac_of,
+    node_address,
+    substitutes_of,
+    tunnel_address,
+)
 from meshswarm.network import devices
 from meshswarm.network.devices import BY_MARK, FROM_WIRE, MARK, WIRE, Vxlan
 from meshswarm.network.outlook import Outlook
@@ -114,10 +121,24 @@ def _route(outlook: Outlook) -> None:
     numbers = [peer.number for peer in outlook.peers.values()]
     first = [] if has_first else [f"rule add {_FROM_WIRE} {devices.KEPT}"]
     programs.batch("ip", [*first, *devices.return_commands(pool, numbers, ruled)])
+    _route_substitutes(substitutes_of(outlook.me.number))
     _set("ip_forward", 1)
     _set(f"conf/{WIRE}/src_valid_mark", 1)  # for a strict `rp_filter`
     # A container must learn at once that a resolver is down, or it waits for seconds.
     _set("icmp_ratemask", int((_SETTINGS / "icmp_ratemask").read_text()) & ~_UNREACHABLE)
+
+
+def _route_substitutes(subnet: str) -> None:
+    """Make this subnet local, and no longer that of a number that the node had before.
+
+    A plain process needs some route to answer the substitutes of other nodes. The connection's mark
+    then picks the node.
+    """
+    rows = programs.listed("ip", "-4", "route", "show", "table", "local", "dev", WIRE)
+    former = {row["dst"] for row in rows if "/" in row["dst"]} - {subnet}
+    commands = [f"route del local {one} dev {WIRE}" for one in former]
+    commands += [f"route replace {one} dev {WIRE}" for one in (f"local {subnet}", SUBSTITUTES)]
+    programs.batch("ip", commands)
 
 
 def _address(name: str, address: str, *, has_mac: bool = False) -> None:

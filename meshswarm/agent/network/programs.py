@@ -9,6 +9,8 @@ from collections.abc import Callable, Collection, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
+from meshswarm.network.served import OpenNamespace
+
 T = TypeVar("T")
 
 TIMEOUT_S = 20.0
@@ -53,6 +55,15 @@ def listed(program: str, *arguments: str) -> list[dict[str, Any]]:
         return list(json.loads(run(program, "-json", *arguments) or "[]"))
     except ValueError as error:
         raise OSError(f"`{program}` prints no JSON; it must be of iproute2 5 or newer") from error
+
+
+def open_namespace(namespace: OpenNamespace) -> int:
+    """Return a new descriptor of a namespace that the agent holds open. Raises `OSError`."""
+    descriptor = os.open(namespace.path, os.O_RDONLY | os.O_NONBLOCK)
+    if os.stat(descriptor).st_ino != namespace.inode:
+        os.close(descriptor)
+        raise OSError("the container has ended")
+    return descriptor
 
 
 def inside(namespace: int | None, work: Callable[[], T]) -> T:

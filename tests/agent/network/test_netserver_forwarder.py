@@ -11,9 +11,10 @@ import pytest
 from attrs import evolve
 
 from meshswarm.agent.network.netserver import sockets, tcp, udp
+from meshswarm.agent.network.netserver.dialer import Dialer
 from meshswarm.agent.network.netserver.targets import AVOID_S, Targets
 from meshswarm.model.network import Protocol
-from meshswarm.network.served import Forward, Served
+from meshswarm.network.served import Dialing, Forward, Served
 from tests.agent.network.netserving import (
     HERE,
     accept,
@@ -48,6 +49,26 @@ async def expect_reset(port: int) -> None:
 async def exchange(client: socket.socket, data: bytes = b"") -> bytes:
     client.send(data)
     return await read(client)
+
+
+@pytest.mark.parametrize(
+    ("client", "target", "source"),
+    [
+        ("2001:db8::1", HERE, "127.7.230.128"),
+        ("2001:db8::2:1", HERE, "127.7.230.128"),
+        ("2001:db8:0:1::1", HERE, "127.7.214.22"),
+        ("fe80::1%lo", HERE, "127.7.51.227"),
+        ("::ffff:203.0.113.9", HERE, "127.7.70.8"),
+        ("::ffff:192.168.1.9", HERE, "0.0.0.0"),
+        ("::1", HERE, "0.0.0.0"),
+        ("2001:db8::1", "127.0.0.2", "0.0.0.0"),
+    ],
+)
+def test_an_outside_client_gets_a_substitute_if_the_target_can_answer_it(client, target, source):
+    dialer = Dialer()
+    dialer.change(Dialing(substitutes="127.7.0.0/16", outsiders=("127.0.0.2",)))
+    with dialer.calling(client, (target, 80), socket.SOCK_STREAM) as (server, address), server:
+        assert (source, (target, 80)) == (server.getsockname()[0], address)
 
 
 def test_a_silent_target_comes_last_for_a_while_and_the_port_itself_never() -> None:

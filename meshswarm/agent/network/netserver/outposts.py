@@ -28,10 +28,8 @@ class Outpost:
     ) -> None:
         self.inode = namespace.inode
         with ExitStack() as stack:
-            self._descriptor = os.open(namespace.path, os.O_RDONLY | os.O_NONBLOCK)
+            self._descriptor = programs.open_namespace(namespace)
             stack.callback(os.close, self._descriptor)
-            if os.stat(self._descriptor).st_ino != self.inode:
-                raise OSError("the container has ended")
             stack.callback(Receiver(self._listen(Protocol.UDP), take_datagram).close)
             stack.callback(Acceptor(self._listen(Protocol.TCP), take_connection).close)
             self.close = stack.pop_all().close

@@ -15,13 +15,14 @@ from typing import TYPE_CHECKING
 
 from meshswarm.agent import host_claims
 from meshswarm.agent.network.netserver import messages, sockets, tcp, udp
+from meshswarm.agent.network.netserver.dialer import Dialer
 from meshswarm.agent.network.netserver.directory import Directory
 from meshswarm.agent.network.netserver.messages import Taken
 from meshswarm.agent.network.netserver.sockets import Acceptor, Receiver
 from meshswarm.agent.network.netserver.targets import Targets
 from meshswarm.formats import codec
 from meshswarm.model.network import Protocol
-from meshswarm.network.served import Forward, Served
+from meshswarm.network.served import Dialing, Forward, Served
 from meshswarm.pacing.timeouts import time_limit
 
 if TYPE_CHECKING:
@@ -49,8 +50,10 @@ class Ports:
     ) -> None:
         # Traffic must leave descriptors for the listeners, the resolver and the agent.
         descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-        self.flows = udp.Flows(min(udp.MAX_FLOWS, descriptors // 8))
-        self._connections = tcp.Connections(group, min(tcp.MAX_CONNECTIONS, descriptors // 4))
+        self._dialer = Dialer()
+        self.flows = udp.Flows(min(udp.MAX_FLOWS, descriptors // 8), self._dialer)
+        limit = min(tcp.MAX_CONNECTIONS, descriptors // 4)
+        self._connections = tcp.Connections(group, limit, self._dialer)
         self._group = group
         self._dns_port = dns_port
         self._resolver = resolver
@@ -64,6 +67,7 @@ class Ports:
         before, self._served = self._served, served
         if (before.shares_ports, before.cluster_id) != (served.shares_ports, served.cluster_id):
             self.close()
+        self._dialer.change(served.dialing)
         forwards = {(x.port, x.protocol): self._targets_of(x) for x in served.forwards}
         resolving = self._change_names(served)
         self._clashes = dict.fromkeys(forwards.keys() & resolving, "The node's resolver has it")
@@ -91,6 +95,7 @@ class Ports:
         """Close all ports. TCP connections go on."""
         while self._open:
             self._open.popitem()[1].close()
+        self._dialer.change(Dialing())
 
     def _targets_of(self, forward: Forward) -> Targets:
         targets = self._wanted.get((forward.port, forward.protocol))

@@ -6,6 +6,7 @@ import time
 from collections import Counter
 
 from meshswarm.agent.network.netserver import sockets
+from meshswarm.agent.network.netserver.dialer import Dialer
 from meshswarm.agent.network.netserver.targets import Target, Targets
 from meshswarm.pacing.timeouts import time_limit
 
@@ -40,13 +41,14 @@ OPTIONS = (
 class Connections:
     """The forwarded connections of all ports."""
 
-    def __init__(self, group: asyncio.TaskGroup, limit: int) -> None:
+    def __init__(self, group: asyncio.TaskGroup, limit: int, dialer: Dialer) -> None:
+        self._dialer = dialer
         self._group = group
         self._limit = limit
         self._count = 0
         self._by_port: Counter[int] = Counter()
 
-    def take(self, targets: Targets, client: socket.socket, _source: object) -> None:
+    def take(self, targets: Targets, client: socket.socket, source: tuple[str, int]) -> None:
         """Forward a new connection, or reset it if there are too many."""
         if self._count >= self._limit or self._by_port[targets.port] >= self._limit * PORT_SHARE:
             sockets.warn("port %d resets new connections: %d are open", targets.port, self._count)
@@ -54,12 +56,12 @@ class Connections:
             return
         self._count += 1
         self._by_port[targets.port] += 1
-        self._group.create_task(self._forward(targets, client), name="connection")
+        self._group.create_task(self._forward(targets, client, source[0]), name="connection")
 
-    async def _forward(self, targets: Targets, client: socket.socket) -> None:
+    async def _forward(self, targets: Targets, client: socket.socket, source: str) -> None:
         server, is_complete = None, False
         try:
-            server = await _connect(targets)
+            server = await _connect(targets, self._dialer, source)
             is_complete = server is not None and await _Relay().run(client, server)
         finally:
             self._count -= 1
@@ -69,7 +71,7 @@ class Connections:
                 close(end)
 
 
-async def _connect(targets: Targets) -> socket.socket | None:
+async def _connect(targets: Targets, dialer: Dialer, source: str) -> socket.socket | None:
     """Return a connection to the first target that accepts one; None if no target does."""
     tried: set[Target] = set()
     deadline_s = time.monotonic() + CONNECT_S
@@ -77,9 +79,9 @@ async def _connect(targets: Targets) -> socket.socket | None:
         tried.add(target)
         patience_s = ATTEMPT_S if targets.has_other_than(tried) else deadline_s - now_s
         try:
-            with sockets.closed_on_error(sockets.family_of(target[0])) as server:
+            with dialer.calling(source, target, socket.SOCK_STREAM) as (server, address):
                 async with time_limit(patience_s):
-                    await asyncio.get_running_loop().sock_connect(server, target)
+                    await asyncio.get_running_loop().sock_connect(server, address)
                 if server.getsockname() == server.getpeername():
                     # Nobody listens, and the kernel chose the target as our source port.
                     raise ConnectionRefusedError

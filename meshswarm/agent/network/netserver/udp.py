@@ -9,6 +9,7 @@ from collections import OrderedDict
 from attrs import define
 
 from meshswarm.agent.network.netserver import sockets
+from meshswarm.agent.network.netserver.dialer import Dialer
 from meshswarm.agent.network.netserver.sockets import Receiver, Sender
 from meshswarm.agent.network.netserver.targets import Target, Targets
 
@@ -32,7 +33,8 @@ class _Flow:
 class Flows:
     """The flows of all ports."""
 
-    def __init__(self, limit: int) -> None:
+    def __init__(self, limit: int, dialer: Dialer) -> None:
+        self._dialer = dialer
         self._loop = asyncio.get_running_loop()
         self._limit = limit
         self._flows: OrderedDict[tuple[Receiver, Sender], _Flow] = OrderedDict()
@@ -70,8 +72,8 @@ class Flows:
         if len(self._flows) >= self._limit:
             self._close(next(iter(self._flows.values())))
         try:
-            with sockets.closed_on_error(sockets.family_of(target[0]), socket.SOCK_DGRAM) as server:
-                server.connect(target)
+            with self._dialer.calling(sender.source[0], target, socket.SOCK_DGRAM) as (server, to):
+                server.connect(to)
         except OSError as error:
             sockets.warn("UDP port %d cannot reach %s:%d: %s", targets.port, *target, error)
             targets.avoid(target, time.monotonic())
