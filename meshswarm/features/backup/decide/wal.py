@@ -43,7 +43,7 @@ class Batch:
 
     @property
     def key(self) -> tuple[str, int, int]:
-        """Return what it shares with the batches that it supersedes."""
+        """Return the key shared by batches that supersede each other."""
         return self.line, self.timeline, self.start
 
     @property

@@ -226,7 +226,10 @@ class TaskServer:
         self._source, self._psql = await self._do(describe), psql
 
     def _password(self) -> str:
-        """Return the standby's password. Release 0.5 has exposed the one in the file `password`."""
+        """Return the standby's password.
+
+        Release 0.5 leaked the password in the file `password`, so a new file is used.
+        """
         if not (self._live.path / "login").exists():
             self._live.save("login", secrets.token_hex(24).encode())
         return (self._live.path / "login").read_text()
