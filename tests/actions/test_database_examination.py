@@ -1,46 +1,119 @@
-"""What a change of a streamed database does with the answer of the node that has examined it."""
+"""What each kind of change does if the node finds another glibc in a database's new image."""
 
+import asyncio
 from types import SimpleNamespace
-from unittest import mock
 
 import pytest
 from attrs import evolve
 
 from meshswarm.actions.events import Recorder, ignore
-from meshswarm.actions.standby.examination import examine_databases
+from meshswarm.actions.registries.pins import pinned
+from meshswarm.actions.registries.updates import update_images
+from meshswarm.actions.standby import examination
 from meshswarm.errors import Conflict
+from meshswarm.features.image_updates import decide
 from meshswarm.mesh.requests import Reply
-from meshswarm.model.standby import StandbyPolicy
-from tests.support.set_world import SetWorld, stateful
+from meshswarm.model.postgres import EXAMINE
+from meshswarm.store.lookups.vitals import image_problem
+from tests.actions.registries.test_resolving import NEW, OLD, has
+from tests.actions.stacks import test_same_images
+from tests.support.set_world import pooled
 
 CHANGE = "glibc 2.36 to glibc 2.41"
+KEPT = f"t_db keeps its image, since postgres:17 has moved from {CHANGE}"
+CHANGED = f"t_db changes from {CHANGE}"
+AUTO = "image: {update: auto, window: '* * * * *'}"
 
 
-async def warnings_for(answer, image="db", **options):
-    """Give the database a new digest under this name, and return the warnings."""
-    world, spec = SetWorld(), stateful("db", "data", standby=StandbyPolicy(streams=True))
-    world.deploy(spec)
-    node = SimpleNamespace(call=mock.AsyncMock(return_value=Reply(answer)))
-    client = SimpleNamespace(
-        read=mock.AsyncMock(return_value=world.view), reach=mock.AsyncMock(return_value=node)
-    )
-    task, record = evolve(spec.task, image=image).pinned(f"sha256:{'1' * 64}"), Recorder(ignore)
-    await examine_databases(client, world.view, [evolve(spec, task=task)], record, **options)
-    node.call.assert_awaited_once()
-    return list(record.result.warnings)
+class Cluster(test_same_images.Cluster):
+    """`finding` is the node's answer to an examination, or the error that it raises."""
+
+    def __init__(self):
+        super().__init__()
+        self.finding, pool = "", pooled("a").description.volume_pool
+        for node in self.view.sorted_nodes():
+            able = evolve(node, description=evolve(node.description, volume_pool=pool))
+            self.view = evolve(self.view, nodes=self.view.nodes.set(node.id, able))
+
+    async def reach(self, node_id):
+        node = await super().reach(node_id)
+
+        async def call(method, *body, timeout_s):
+            if method != EXAMINE:
+                return await node.call(method, *body, timeout_s=timeout_s)
+            if isinstance(self.finding, Conflict):
+                raise self.finding
+            return Reply(self.finding)
+
+        return SimpleNamespace(call=call)
+
+    def up(self, image="postgres:17"):
+        db = f"image: '{image}', volumes: ['data:/var/lib/postgresql/data']"
+        db += f", x-meshswarm: {{{AUTO}, volumes: {{standby: postgres}}}}"
+        web = f"image: 'app:1', x-meshswarm: {{{AUTO}}}"
+        self.deploy(web, others=f"db: {{{db}}}", below="volumes: {data: {}}")
+        return self.digests
+
+    @property
+    def digests(self):
+        return {one.spec.name: one.spec.task.image_digest for one in self.view.services.values()}
 
 
-async def test_a_tag_that_has_moved_to_another_glibc_is_refused():
-    with pytest.raises(Conflict, match=CHANGE):
-        await warnings_for(CHANGE)
+@pytest.fixture
+def cluster(tmp_path, monkeypatch):
+    """Return a cluster in which the tags of `web` and `db` have moved since their deploy."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/none")
+    monkeypatch.setattr(examination, "_places", lambda *_: [("t_data", "ida", True)])
+    made = Cluster()
+    made.up()
+    made.answer, made.rebuilt, made.finding = has(NEW), "ab", CHANGE
+    return made
 
 
-@pytest.mark.parametrize("choice", [{"image": "db:trixie"}, {"is_rollback": True}])
-async def test_another_glibc_that_a_user_has_chosen_gets_a_warning(choice):
-    (warning,) = await warnings_for(CHANGE, **choice)
-    assert f"db changes from {CHANGE}" in warning
+def test_up_deploys_the_rest_and_keeps_the_database_as_the_plan_foretells(cluster, capsys):
+    assert 0 == cluster.run("plan")
+    assert "t_db keeps its image if the new one has another glibc" in capsys.readouterr().err
+    assert {"t_web": NEW, "t_db": OLD} == cluster.up()
+    assert KEPT in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("answer", ["", None], ids=["the same glibc", "a node of release 0.5"])
-async def test_a_moved_tag_passes_unless_the_node_names_a_change(answer):
-    assert [] == await warnings_for(answer)
+@pytest.mark.parametrize("finding", ["", None], ids=["the same glibc", "a node of release 0.5"])
+def test_a_moved_tag_passes_unless_the_node_names_a_change(cluster, finding):
+    cluster.finding = finding
+    assert NEW == cluster.up()["t_db"]
+
+
+def test_another_name_only_warns(cluster, capsys):
+    assert NEW == cluster.up("postgres:17-trixie")["t_db"]
+    assert CHANGED in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("is_rollback", [False, True], ids=["a build", "a rollback"])
+def test_a_chosen_image_with_the_same_name_only_warns(cluster, is_rollback):
+    view, record = cluster.view, Recorder(ignore)
+    if not is_rollback:
+        cluster.view = evolve(view, images=view.images.set(NEW, object()))
+    specs = [pinned(view.find_service("t_db").spec, NEW)]
+    call = examination.examine_databases(cluster, view, specs, record, is_rollback=is_rollback)
+    assert {} == asyncio.run(call)
+    (warning,) = record.result.warnings
+    assert CHANGED in warning
+
+
+def test_a_pull_of_the_database_alone_is_refused(cluster, capsys):
+    assert test_same_images.CONFLICT == cluster.run("service update t_db --pull --detach")
+    assert KEPT in capsys.readouterr().err
+    assert OLD == cluster.digests["t_db"]
+
+
+@pytest.mark.parametrize(("finding", "said"), [(CHANGE, KEPT), (Conflict("too new"), "too new")])
+def test_an_automatic_update_releases_the_rest(cluster, monkeypatch, finding, said):
+    monkeypatch.setattr(decide, "_is_calm", lambda *_: True)
+    cluster.finding = finding
+    asyncio.run(update_images(cluster, 30_000 * decide.DAY_MS, ignore))
+    web, db = (image_problem(cluster.view, cluster.view.find_service(x)) for x in ("t_web", "t_db"))
+    assert {"t_web": NEW, "t_db": OLD} == cluster.digests
+    assert "" == web
+    assert said in db

@@ -51,11 +51,20 @@ async def update_images(client: Client, now_ms: int, tell: Tell) -> None:
             try:
                 await _release(client, stack, now_ms, tell)
             except MeshswarmError as error:
-                cause = "; ".join((error.message, *error.details)) if error.details else ""
-                problem = f"its release could not begin: {cause or error.sentence}"[:MAX_PROBLEM]
-                tell(warning(f"stack {stack} has a new image, but {problem}"))
-                for service in due:
-                    await _note(client, service, image_problem=problem)
+                seen = await client.read(Table.OBSERVATIONS)
+                rest = [one for one in due if not observation_of(seen, one).image_problem]
+                await _hold(client, stack, rest, error, tell)
+
+
+async def _hold(
+    client: Client, stack: str, services: Sequence[Service], error: MeshswarmError, tell: Tell
+) -> None:
+    """Keep the services from their new images until the next check."""
+    cause = "; ".join((error.message, *error.details)) if error.details else ""
+    problem = f"its release could not begin: {cause or error.sentence}"[:MAX_PROBLEM]
+    tell(warning(f"stack {stack} has a new image, but {problem}"))
+    for service in services:
+        await _note(client, service, image_problem=problem)
 
 
 async def _check(
@@ -104,7 +113,7 @@ async def _release(client: Client, stack: str, now_ms: int, tell: Tell) -> None:
     view = await client.read()
     if not (due := due_releases(view, stack, now_ms)):
         return
-    spec, latest = _renewed(view, stack, due), latest_revision(view, stack)
+    latest = latest_revision(view, stack)
     note = evolve(latest.note, rollback_on_failure=False) if latest else RevisionNote()
     # A rollback must return to the stack as it is now, so changes by hand need a revision first.
     by_hand = evolve(note, message="with the changes by hand")
@@ -114,8 +123,18 @@ async def _release(client: Client, stack: str, now_ms: int, tell: Tell) -> None:
     await client.propose(put)
     if (await client.read(Table.STACKS)).stacks[stack].revision != put.builds_on:
         return
-    await prefetch_images(client, view, spec, FETCH_S, tell)
-    await examine_databases(client, view, spec.services)
+    await prefetch_images(client, view, _renewed(view, stack, due), FETCH_S, tell)
+    for one in tuple(due):
+        try:
+            new = pins.pinned(one.spec, new_digest(view, one))
+            if held := await examine_databases(client, view, [new]):
+                raise Conflict(held[new.name])
+        except MeshswarmError as error:
+            await _hold(client, stack, [one], error, tell)
+            due.remove(one)
+    if not due:
+        return
+    spec = _renewed(view, stack, due)
     await before_deploy(client, view, spec, {}, tell)
     if present_stack(await client.read(), stack) != put.spec:
         return  # the next round begins with that change

@@ -21,6 +21,7 @@ from meshswarm.actions.standby.snapshots import before_update
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
 from meshswarm.client import Client
+from meshswarm.errors import Conflict
 from meshswarm.features.autoscale.decide.limits import limits_at
 from meshswarm.formats.wording import span
 from meshswarm.model.service import ServiceSpec
@@ -108,12 +109,13 @@ async def _submit(
         await client.propose(binding)
     updates = [one.spec for one in commands if isinstance(one, PutService | PostService)]
     goes_back = any(isinstance(one, RollBackService) for one in commands)
-    await examine_databases(client, view, _new_specs(view, commands), tell, is_rollback=goes_back)
+    specs = _new_specs(view, commands)
+    if held := await examine_databases(client, view, specs, tell, is_rollback=goes_back):
+        raise Conflict("; ".join(held.values()), details=["nothing was changed"])
     await before_update(client, view, updates, tell)
     tell(Proposing())
     outcomes = [await client.propose(command) for command in commands]
     tell(Accepted(tuple(effect for outcome in outcomes for effect in outcome.effects)))
-    specs = _new_specs(view, commands)
     present = {row.spec.name: row.spec for one in specs if (row := view.service_named(one.name))}
     for spec in specs:
         if spec.autoscale and present.get(spec.name, spec).replicas != spec.replicas:

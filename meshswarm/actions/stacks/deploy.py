@@ -22,6 +22,7 @@ from meshswarm.actions.events import (
     warn,
 )
 from meshswarm.actions.registries.deploying import resolved_stack, take_logins, tell_of_digests
+from meshswarm.actions.registries.pins import present_digest, with_digests
 from meshswarm.actions.services.stopping import dependencies_first
 from meshswarm.actions.stacks import revisions
 from meshswarm.actions.stacks.changes import (
@@ -144,7 +145,11 @@ async def submit(
     await prefetch_images(client, before, with_rest(before, part, choices.only), fetch_s, tell)
     part = await with_kept_digests(client, before, part, fetch_s, tell)
     spec = with_rest(before, part, choices.only)
-    await examine_databases(client, before, spec.services, tell)
+    held = await examine_databases(client, before, spec.services, tell)
+    warn(tell, held.values())
+    spec = with_digests(
+        spec, lambda one: present_digest(before, one) if one.name in held else one.task.image_digest
+    )
     for line in _removals(effect_of(before, specs_of(spec), spec.name).removed, loaded.left_out):
         tell(info(line))
     put = await revisions.put_command(client, before, loaded, spec, choices, tell)

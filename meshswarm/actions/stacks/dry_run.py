@@ -19,6 +19,7 @@ from meshswarm.actions.stacks.prepare import USUAL, Choices, in_part, prepare
 from meshswarm.actions.stacks.same_images import with_kept_digests
 from meshswarm.actions.stacks.selection import part_of, with_rest
 from meshswarm.actions.stacks.stack_plan import SOURCES, StackPlan, plan_of
+from meshswarm.actions.standby.examination import has_moved_tag
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import Conflict, Invalid, MeshswarmError
@@ -32,6 +33,7 @@ from meshswarm.model.stack import specs_of
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.apply import apply_command
 from meshswarm.store.commands import Command, PutSecretsKey, PutStack
+from meshswarm.store.lookups.streams import streamed
 from meshswarm.store.view import View
 
 
@@ -92,6 +94,9 @@ async def dry_run(
         files = [*trial_commands(view, loaded), *await sealed_again(client, view, loaded)]
     except (Conflict, Invalid) as error:
         return Planned(refused=error)
+    for one in streamed(stack.services):
+        if has_moved_tag(view, one, view.images):
+            tell(note(f"{one.name} keeps its image if the new one has another glibc"))
     commands = (*files, *bindings, PutStack(spec=stack))
     own = (one for one in commands if not isinstance(one, PutSecretsKey))  # a manager adds that
     await check_rights(client, *own, is_plan=True)

@@ -1,6 +1,6 @@
 """Let a node examine each changed service with `standby: postgres`, before anything stops."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 
 from attrs import evolve
 
@@ -11,6 +11,7 @@ from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId, Version
+from meshswarm.model.image import familiar
 from meshswarm.model.postgres import EXAMINE, HELP, Examination
 from meshswarm.model.registry import images_needed
 from meshswarm.model.service import ServiceSpec, TaskSpec
@@ -21,6 +22,8 @@ from meshswarm.store.view import Table, View
 ANSWER_S = 300.0
 """The node may have to pull the image first."""
 
+_SEE = f"see `{HELP}` under `Another glibc`"
+
 
 async def examine_databases(
     client: Client,
@@ -29,18 +32,20 @@ async def examine_databases(
     tell: Tell = ignore,
     *,
     is_rollback: bool = False,
-) -> None:
+) -> dict[str, str]:
     """Raise `Conflict` if an image or existing data cannot have `standby: postgres`.
 
-    Another glibc is refused unless a user has chosen it, by another image name or a rollback.
+    Return the reason for each service that must keep its image, since its tag has moved to another
+    glibc. If a user has chosen that glibc, by a name, a build or a rollback, only warn.
     """
+    held: dict[str, str] = {}
     for spec in streamed(specs):
         present = view.service_named(spec.name)
         old = present.spec if present else None
         if old is not None and streamed([old]) and _shape(old) == _shape(spec):
             continue
         former = next(iter(images_needed(old.task)), None) if old else None
-        places = await client.read(Table.NODES, Table.HELD_VOLUMES)
+        places = await client.read(Table.NODES, Table.HELD_VOLUMES, Table.IMAGES)
         for volume, node_id, has_data in _places(places, spec):
             asked = codec.unstructure(Examination(volume=volume, task=_shape(spec), former=former))
             try:
@@ -54,20 +59,22 @@ async def examine_databases(
                     said = f"{spec.name} is not changed, since its node cannot examine the change"
                     raise Unavailable(said, details=[error.message], hint="try again") from None
                 continue
-            if change and former:
-                is_chosen = is_rollback or former.image != spec.task.image
-                _judge_glibc(spec, str(change), tell, is_chosen=is_chosen)
+            said = f"from {change!s:.60}, which may sort text differently"
+            if change and not is_rollback and has_moved_tag(view, spec, places.images):
+                kept = f"{spec.name} keeps its image, since {spec.task.image} has moved {said}"
+                held[spec.name] = f"{kept}; to change on purpose, name another tag, and {_SEE}"
+            elif change:
+                then = f"rebuild its indexes once it runs the new image, and {_SEE}"
+                tell(warning(f"{spec.name} changes {said}; {then}"))
+    return held
 
 
-def _judge_glibc(spec: ServiceSpec, change: str, tell: Tell, *, is_chosen: bool) -> None:
-    said = f"{spec.name} changes from {change:.60}, which may sort text differently"
-    section = f"`{HELP}` under `Another glibc`"
-    if not is_chosen:
-        raise Conflict(
-            f"with the new image of {spec.task.image}, {said}",
-            hint=f"name a tag with its Debian release, such as 17-bookworm; see {section}",
-        )
-    tell(warning(f"{said}; rebuild its indexes now, and see {section}"))
+def has_moved_tag(view: View, spec: ServiceSpec, pushed: Container[str]) -> bool:
+    """Return whether the service keeps the name of its image, but gets a registry's new digest."""
+    present, digest = view.service_named(spec.name), spec.task.image_digest
+    if present is None or digest in ("", present.spec.task.image_digest) or digest in pushed:
+        return False
+    return familiar(present.spec.task.image or "") == familiar(spec.task.image or "")
 
 
 def _shape(spec: ServiceSpec) -> TaskSpec:
