@@ -30,6 +30,8 @@ class HostClocks:
     wall_ms: Callable[[], int] = wall_clock.now_ms
     steady_ms: Callable[[], int] = wall_clock.steady_ms
     is_kept: Callable[[], bool | None] = wall_clock.is_clock_kept
+    written_ms: int = 0
+    """What the wall clock showed when an earlier process last wrote the journal."""
 
 
 class AgreedClock:
@@ -45,8 +47,9 @@ class AgreedClock:
         voters: Callable[[], Collection[NodeId]],
         settings: ClusterSettings,
         host: HostClocks,
+        log_ms: Callable[[], int] = lambda: 0,
     ) -> None:
-        self.host = host
+        self.host, self._log_ms = host, log_ms
         self._me, self._voters, self._settings = me, voters, settings
         self._readings: dict[NodeId, int | None] = {}
         """The offset of each manager's clock; None if its release reports no clock."""
@@ -59,14 +62,19 @@ class AgreedClock:
 
     @property
     def is_known(self) -> bool:
-        """Whether the clocks of a majority have been read since this process began."""
+        """Whether a majority of the voters has been heard since this process began."""
         return self._offset_ms is not None
 
     @property
     def is_settled(self) -> bool:
-        """Whether a majority of the clocks has shown the agreed time for `clock_settle_ms`."""
+        """Whether a majority of the clocks has shown the agreed time for `clock_settle_ms`.
+
+        A clock without a second witness is not believed while it is behind its own earlier reading.
+        """
         since_ms, wait_ms = self._agreed_since_ms, self._settings.clock_settle_ms
-        return since_ms is not None and self.host.steady_ms() - since_ms >= wait_ms
+        if since_ms is None or self.host.steady_ms() - since_ms < wait_ms:
+            return False
+        return self.now_ms() >= self.host.written_ms or self.has_second_witness
 
     @property
     def has_second_witness(self) -> bool:
@@ -88,13 +96,16 @@ class AgreedClock:
         """Read this host's clock, and follow the voters' clocks if a majority of them is known."""
         steady_ms = self.host.steady_ms()
         own = self._readings[self._me] = self.host.wall_ms() - steady_ms
-        voters = [one for one in self._voters() if self._readings.get(one, 0) is not None]
-        offsets = [offset for offset in map(self._readings.get, voters) if offset is not None]
-        if 2 * len(offsets) <= len(voters):
+        voters = self._voters()
+        heard = [self._readings[one] for one in voters if one in self._readings]
+        offsets = [offset for offset in heard if offset is not None]
+        if 2 * len(heard) <= len(voters) or not offsets:
             return
+        if not self._witnesses and median_low(offsets) < self._log_ms() - steady_ms - TOLERANCE_MS:
+            self._offset_ms = max(offsets)  # a clock that is behind the log does not decide a tie
         self._follow(_nearest(self._offset_ms, own, offsets), steady_ms)
         witnesses = sum(_agree(one, self._offset_ms or 0) for one in offsets)
-        if 2 * witnesses <= len(voters):
+        if 2 * witnesses <= len(offsets):
             self._agreed_since_ms = None
             return
         self._witnesses = witnesses

@@ -136,7 +136,7 @@ class ControlLoop:
             await self._sleep(watch, pause_s)
 
     async def _keep_time(self, clock: "LogClock") -> bool:
-        """Return whether the time is fit for a pass. Otherwise wait for it, or set it back.
+        """Return True if a pass may run. Otherwise wait for the clocks, or set the time back.
 
         That happens between two passes, so that no batch has times from before the correction.
         """

@@ -24,7 +24,13 @@ class LogClock:
 
     def __init__(self, driver: Driver, settings: ClusterSettings, host: HostClocks) -> None:
         self._driver, core = driver, driver.core
-        self.agreed = AgreedClock(core.id, lambda: core.status().conf.voters, settings, host)
+        self.agreed = AgreedClock(
+            core.id,
+            lambda: core.status().conf.voters,
+            settings,
+            host,
+            lambda: driver.feed.view.clock_ms,
+        )
         self._basis: object = None
         self._offset_ms = 0
         """The offset of the log time from the host's steady clock. It only grows with one basis."""
@@ -71,7 +77,7 @@ class LogClock:
 
     @contextmanager
     def correcting(self) -> Iterator[None]:
-        """Mark the block that appends a correction, and waits until the whole log is applied."""
+        """Stamp entries with the agreed time while the block appends and applies a correction."""
         self._is_correcting = True
         try:
             yield

@@ -36,7 +36,7 @@ from meshswarm.cluster.members.outdated_data import note_outdated, set_outdated_
 from meshswarm.cluster.members.reachability import Reachability
 from meshswarm.cluster.members.rosters import Rosters
 from meshswarm.cluster.members.version_filter import VersionFilter
-from meshswarm.cluster.recovered_data import epoch_of, log_damage, snapshot_view
+from meshswarm.cluster.recovered_data import epoch_of, last_written_ms, log_damage, snapshot_view
 from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.cluster.status import manager_status
 from meshswarm.errors import Unavailable
@@ -77,6 +77,7 @@ class Restored:
     journal: Journal
     recovered: Recovered
     view: View
+    written_ms: int = 0
 
 
 class ManagerNode:
@@ -123,7 +124,7 @@ class ManagerNode:
             recovered.snapshot,
             self._heard.has_room,
         )
-        self.proposals = self._proposals(clocks)
+        self.proposals = self._proposals(clocks or HostClocks(written_ms=restored.written_ms))
         self.encryption = SecretEncryption(
             keys,
             lambda: membership.managers,
@@ -152,7 +153,7 @@ class ManagerNode:
         self._answer_clients()
         self._join(endpoint, epoch_of(recovered))
 
-    def _proposals(self, clocks: HostClocks | None) -> Proposals:
+    def _proposals(self, clocks: HostClocks) -> Proposals:
         return Proposals(
             self.driver,
             self._endpoint,
@@ -313,6 +314,7 @@ class ManagerNode:
         """
         set_outdated_aside(directory)
         refuse_diverged(directory)
+        written_ms = last_written_ms(directory)
         journal, recovered = Journal.open(
             directory,
             cluster_id=identity.cluster_id,
@@ -323,7 +325,7 @@ class ManagerNode:
             reserved_bytes=settings.reserved_log_bytes,
         )
         journal.disk.manager = identity.name
-        return Restored(journal, recovered, snapshot_view(journal, recovered))
+        return Restored(journal, recovered, snapshot_view(journal, recovered), written_ms)
 
     async def run(self) -> None:
         """Run all parts until cancelled. If one fails, all end. Closes the journal."""

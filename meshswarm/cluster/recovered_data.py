@@ -1,6 +1,7 @@
 """Read what a starting manager needs from its recovered journal."""
 
 import logging
+from pathlib import Path
 
 from meshswarm.cluster.journal.journal import Journal, Recovered
 from meshswarm.cluster.snapshots.files import here_to_stay, read_slices
@@ -34,3 +35,9 @@ def snapshot_view(journal: Journal, recovered: Recovered) -> View:
     name = recovered.snapshot.name
     slices = read_slices(journal.directory / str(name), name, journal.ring)
     return view_of_slices(here_to_stay(slices))
+
+
+def last_written_ms(directory: Path) -> int:
+    """Return when a file of the journal was last written, by the host's clock; 0 if it has none."""
+    files = (one for one in directory.rglob("*") if one.is_file())
+    return max((one.stat().st_mtime_ns for one in files), default=0) // 1_000_000

@@ -14,14 +14,17 @@ SETTLE_S = ClusterSettings().clock_settle_ms // 1_000
 class Voters:
     """The clock of manager `a`, and the errors of all wall clocks. None is an earlier release."""
 
-    def __init__(self, silent=(), is_kept=False, **errors_ms):
+    def __init__(self, silent=(), is_kept=False, written_ms=0, **errors_ms):
         self.errors_ms, self.silent, self.true_ms = errors_ms, set(silent), NOW_MS
         host = HostClocks(
             wall_ms=lambda: self.true_ms + self.errors_ms["a"],
             steady_ms=lambda: self.true_ms - NOW_MS,
             is_kept=lambda: is_kept,
+            written_ms=written_ms,
         )
-        self.clock = AgreedClock("a", lambda: tuple(errors_ms), ClusterSettings(), host)
+        self.clock = AgreedClock(
+            "a", lambda: tuple(errors_ms), ClusterSettings(), host, lambda: NOW_MS - HOUR_MS
+        )
 
     def errors_during(self, seconds, **changes_ms):
         """Return each error that the agreed time has in these seconds, in order."""
@@ -58,6 +61,24 @@ def test_of_two_clocks_that_disagree_at_the_start_the_earlier_one_counts():
     voters = Voters(silent="c", a=HOUR_MS, b=0, c=0)
     assert [0] == voters.errors_during(2 * SETTLE_S)
     assert not voters.clock.is_settled
+
+
+def test_a_clock_that_is_behind_the_log_at_the_start_does_not_count():
+    voters = Voters(silent="c", a=0, b=-720 * HOUR_MS, c=0)
+    assert [0] == voters.errors_during(3)
+
+
+def test_a_manager_of_an_earlier_release_counts_towards_the_majority():
+    voters = Voters(silent="c", a=0, b=None, c=0)
+    voters.errors_during(1)
+    assert voters.clock.is_known
+
+
+@pytest.mark.parametrize("is_kept", [False, True])
+def test_the_only_clock_settles_behind_its_own_files_only_with_a_time_server(is_kept):
+    voters = Voters(is_kept=is_kept, written_ms=NOW_MS, a=-HOUR_MS)
+    voters.errors_during(10 * SETTLE_S)
+    assert is_kept == voters.clock.is_settled
 
 
 def test_a_clock_that_runs_fast_does_not_drag_the_time_along():

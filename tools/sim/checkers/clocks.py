@@ -16,7 +16,9 @@ class ClockChecker:
     def __init__(self) -> None:
         self._peaks_ms: dict[NodeId, int] = {}
         """The most by which each wall clock has been ahead of the simulation's clock."""
-        self._had_one_voter = False
+        self._log_offset_ms = 0
+        self._may_one_decide = False
+        """Whether there was only one voter, or a clock behind the log that could not count."""
         self._now_ms: Callable[[], int] = lambda: 0
 
     def clocks_of(self, host: Host) -> HostClocks:
@@ -25,6 +27,7 @@ class ClockChecker:
         def wall_ms() -> int:
             offset_ms = host.wall_ms() - host.clock.now_ms
             self._peaks_ms[host.id] = max(offset_ms, self._peaks_ms.get(host.id, offset_ms))
+            self._may_one_decide |= offset_ms < self._log_offset_ms - TOLERANCE_MS
             return host.wall_ms()
 
         self._now_ms = lambda: host.clock.now_ms
@@ -32,11 +35,12 @@ class ClockChecker:
 
     def applied(self, view: View, voters: Collection[NodeId]) -> None:
         """Check that two clocks have been as far ahead as the log is, unless one had to decide."""
-        self._had_one_voter |= len(voters) == 1
+        self._may_one_decide |= len(voters) == 1
+        self._log_offset_ms = view.clock_ms - self._now_ms()
         peaks_ms = sorted(self._peaks_ms.values(), reverse=True)
-        if self._had_one_voter or len(peaks_ms) < 2:
+        if self._may_one_decide or len(peaks_ms) < 2:
             return
-        if (ahead_ms := view.clock_ms - self._now_ms() - peaks_ms[1]) > TOLERANCE_MS:
+        if (ahead_ms := self._log_offset_ms - peaks_ms[1]) > TOLERANCE_MS:
             raise Violation(f"one clock has moved the log's time ahead by {ahead_ms} ms")
 
 
