@@ -141,7 +141,7 @@ BITES = (
         (Fault.CRASH, Fault.STUBBORN, Fault.RUNTIME_FAILS),
     ),
     Bite(tasks.lets_time_stand, "not settled", first=25),
-    Bite(tasks.believes_its_own_clock, "one clock has moved", (Fault.CLOCK_JUMP,)),
+    Bite(tasks.believes_its_own_clock, "one clock has moved", (Fault.CLOCK_JUMP,), first=16),
     Bite(tasks.keeps_a_wrong_time, "ahead of most clocks", (Fault.CLOCK_JUMP,), first=4),
     Bite(tasks.starts_successors_at_once, "still runs"),
 )
