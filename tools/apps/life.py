@@ -71,11 +71,11 @@ class Life:
         bench.say("start the apps")
         began_s = time.monotonic()
 
-        def start(app: App) -> tuple[int, float | None]:
+        def start(app: App) -> tuple[Outcome, float | None]:
             self._write_project(app, app.image)
-            code = bench.try_("up", "-d", app=app).returncode
+            outcome = Outcome.of(bench.try_("up", "-d", app=app))
             answers = holds_within(3 * bench.patience_s, observer.visitors[app].client.answers)
-            return code, time.monotonic() - began_s if answers else None
+            return outcome, time.monotonic() - began_s if answers else None
 
         starts = side_by_side(self._apps, start)
         down = (app for app in self._apps if starts[app][1] is None)
@@ -84,7 +84,8 @@ class Life:
 
         def settle() -> dict[App, Outcome]:
             notes = self._await_standbys()
-            return {app: Outcome(exit_code=starts[app][0], notes=notes) for app in observer.living}
+            outcomes = {app: starts[app][0] for app in observer.living}
+            return {app: evolve(one, notes=(*one.notes, *notes)) for app, one in outcomes.items()}
 
         def amend(app: App, measure: Measure) -> Measure:
             return evolve(
@@ -111,15 +112,16 @@ class Life:
             return claims.promise(bench.rows("simulate", "--deploy", folder), app.name)
 
         def release(app: App) -> Outcome:
-            code = bench.try_("up", "-d", "--rollback-on-failure", app=app).returncode
+            outcome = Outcome.of(bench.try_("up", "-d", "--rollback-on-failure", app=app))
             in_use = {one["image"] for one in bench.rows("service", "ls", is_logged=False)}
             is_live, is_bad = image_of(app) in in_use, image_of(app) == app.bad_image
             if is_live and not is_bad:
                 self._images[app] = image_of(app)
             self._write_project(app, self._images[app])
-            note = f"{image_of(app)} {'stayed' if is_live else 'was rolled back or refused'}"
-            notes = (note,) if is_live == is_bad else ()
-            return Outcome(exit_code=code, notes=notes, is_suspect=is_live and is_bad)
+            if is_live == is_bad:
+                note = "the bad version stayed" if is_bad else "the good version did not stay"
+                return evolve(outcome, notes=(note, *outcome.notes), is_suspect=is_bad)
+            return outcome
 
         event = Event(
             title=title,
@@ -161,7 +163,7 @@ class Life:
         host = max(RELEASES, key=lambda name: apps_on[name])
 
         def drain() -> dict[App, Outcome]:
-            return self._for_all(Outcome(exit_code=bench.try_("node", "drain", host).returncode))
+            return self._for_all(Outcome.of(bench.try_("node", "drain", host)))
 
         foresee = partial(self._simulate, "--drain", host)
         self._observer.watch(Event(title=f"drain {host}", host=host, foresee=foresee, happen=drain))
@@ -191,11 +193,11 @@ class Life:
             place = (storage.repository("apps"), "--passphrase-file", "passphrase.txt")
             bench.run("backup", "enable", *place)
             began_s = time.monotonic()
-            code = bench.try_("backup", "run").returncode
+            outcome = Outcome.of(bench.try_("backup", "run"))
             ended_s = time.monotonic()
             if last := bench.rows("backup", "status")["last_backup"]:
                 self._backup = _Backup(name=last["name"], began_s=began_s, ended_s=ended_s)
-            return self._for_all(Outcome(exit_code=code))
+            return self._for_all(outcome)
 
         self._observer.watch(Event(title="back up", happen=back_up))
 
@@ -208,7 +210,7 @@ class Life:
             if backup is None:
                 return Outcome(notes=("there is no backup",))
             done = self._bench.try_("backup", "restore", app.name, "--at", backup.name, "--yes")
-            return Outcome(exit_code=done.returncode, undone=(backup.began_s, time.monotonic()))
+            return evolve(Outcome.of(done), undone=(backup.began_s, time.monotonic()))
 
         def amend(app: App, measure: Measure) -> Measure:
             kept = later.get(app, set()) & self._written_since(app, 0)

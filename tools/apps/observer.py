@@ -1,6 +1,7 @@
 """Watch the apps through one event: visit them, help those that stay down, and check their data."""
 
 import json
+import re
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
@@ -8,7 +9,7 @@ from datetime import UTC, datetime
 from attrs import evolve, field, frozen
 
 from tools.apps import claims
-from tools.apps.bench import ADDRESS, Bench, side_by_side
+from tools.apps.bench import ADDRESS, Bench, Done, side_by_side
 from tools.apps.browser import Browser, RequestFailed
 from tools.apps.catalog import App
 from tools.apps.ledger import Found, Kind, failures, outage_s
@@ -32,6 +33,12 @@ class Outcome:
     """The period whose writes the event was meant to give up."""
     is_suspect: bool = False
     """Whether a bad version has been left running, so that `rollback` is the first remedy."""
+
+    @classmethod
+    def of(cls, done: Done) -> "Outcome":
+        """Return the exit code of a command, with its errors as notes."""
+        errors = re.findall(r"^error: .*", done.stderr, re.MULTILINE)
+        return cls(exit_code=done.returncode, notes=tuple(errors))
 
 
 @frozen(kw_only=True)
@@ -121,11 +128,9 @@ class Observer:
     # --- the outage -------------------------------------------------------------------------------
 
     def _await_return(self, event: Event, app: App, began_s: float, ended_s: float) -> Measure:
-        """Return the app's outage and its failed requests. If it works, its visitors go home."""
+        """Return the app's outage and its failed requests. Its visits end once it works."""
         visitors = self.visitors[app]
-        works = holds_within(self._bench.patience_s, lambda: visitors.works(ended_s))
-        if works:
-            visitors.finish()
+        works = holds_within(self._bench.patience_s, lambda: visitors.finish_if_working(ended_s))
         visits = [one for one in list(visitors.visits) if one.ended_s >= began_s]
         for one in visits:
             if one.failure:
@@ -205,12 +210,13 @@ class Observer:
         names = {one.name for one in visitors.visits}
         confirmed = sum(item.name in names for item in visitors.ledger.confirmed)
         verdict = visitors.ledger.judge(found, outcome.undone)
-        self._bench.log(f"{app.name}: {len(found)} items found, {verdict}")
-        times = (began_s, *verdict.lost.values())
+        for fate, items in (("lost", verdict.lost), ("no file", verdict.without_file)):
+            for item in sorted(items):
+                self._bench.log(f"{app.name}: {fate}: {item.kind} {item.name}")
         writes = Writes(
             confirmed=confirmed,
             lost=len(verdict.lost),
-            lost_s=began_s - min(times),
+            lost_s=began_s - min([began_s, *verdict.lost.values()]),
             without_file=len(verdict.without_file),
         )
         notes = [f"{len(verdict.given_up)} writes were undone"] if outcome.undone else []

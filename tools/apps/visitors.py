@@ -1,6 +1,7 @@
 """Keep visiting an app, and record each visit and each confirmed write."""
 
 import itertools
+import secrets
 import threading
 import time
 from collections.abc import Callable
@@ -19,8 +20,6 @@ OVERLAP_S = 1.0
 
 STEADY = 5
 """An app works once this many visits in a row have succeeded."""
-
-_numbers = itertools.count(1)
 
 
 def holds_within(seconds: float, holds: Callable[[], bool], pause_s: float = 0.2) -> bool:
@@ -41,7 +40,7 @@ class Visitors:
         self.visits: list[Visit] = []
         """The visits since `start` that have ended."""
         self._numbers = itertools.count(1)
-        self._series = next(_numbers)
+        self._series = secrets.token_hex(4)  # the apps under Compose use the same mailbox
         self._stopped = threading.Event()
         self._threads = ThreadPoolExecutor(int(4 * ANSWER_S / OVERLAP_S))
         self._running: list[Future[None]] = []
@@ -49,6 +48,9 @@ class Visitors:
     def start(self) -> None:
         """Begin a new list of visits."""
         self.visits = []
+        self._resume()
+
+    def _resume(self) -> None:
         self._stopped.clear()
         self._running = [self._threads.submit(self._keep_visiting)]
 
@@ -67,6 +69,15 @@ class Visitors:
         good = [one for one in since_last_failure(list(self.visits)) if one.began_s >= since_s]
         has_mail = any(one.name in self._mailbox.names for one in good)
         return len(good) >= STEADY and (has_mail or not self.client.sends_mail)
+
+    def finish_if_working(self, since_s: float) -> bool:
+        """Finish, and return True, if the app works and the visits under way do not refute that."""
+        if not self.works(since_s):
+            return False
+        self.finish()
+        if not (works := self.works(since_s)):
+            self._resume()
+        return works
 
     def _keep_visiting(self) -> None:
         while not self._stopped.is_set():
