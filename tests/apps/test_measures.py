@@ -104,12 +104,10 @@ def test_a_reported_loss_is_read_from_the_clusters_words(lost_ms, expected_s):
     assert expected_s == claims.loss_s(["the copy is behind", said])
 
 
-def test_the_last_word_on_each_volume_counts():
-    first = "b has taken shop_data over from a, with a loss of at most 13 s of writes"
-    other = "c has taken shop_files over from a, with a loss of at most 2 s of writes"
-    corrected = "b has taken shop_data over from a, with all writes that had reached its disk"
-    stories = ([], [first, other], [first, other, corrected], [first, corrected])
-    assert [None, 13, 2, 0] == [claims.loss_s(one) for one in stories]
+def test_a_later_move_without_loss_hides_no_loss():
+    lossy = "b has taken shop_data over from a, with a loss of at most 13 s of writes"
+    moved = "c has taken shop_data over from b (a task kept failing there), without loss"
+    assert [None, 0, 13] == [claims.loss_s(one) for one in ([], [moved], [lossy, moved])]
 
 
 def test_the_table_has_a_line_for_each_app_and_step():

@@ -10,7 +10,7 @@ from tools.apps.measures import Promise, Report
 Row = Mapping[str, Any]
 
 _UNITS_S = {"s": 1, "min": 60, "h": 3_600, "d": 86_400}
-_TAKEOVER = re.compile(r"has taken (.+?) over from")
+_TAKEOVER = re.compile(r"has taken .+ over from")
 _BOUND = re.compile(r"at most ((?:[\d.]+ \w+ )+)of writes")
 _NO_LOSS = re.compile(r"without loss|with all writes")
 
@@ -18,11 +18,10 @@ _NO_LOSS = re.compile(r"without loss|with all writes")
 def loss_s(sentences: Iterable[str]) -> float | None:
     """Return the greatest loss that these sentences admit for a takeover; None if there is none.
 
-    A later sentence about the same volumes corrects an earlier one. Without a bound, the loss is
-    infinite. The cluster gives these figures only in words.
+    Without a bound, the loss is infinite. The cluster gives these figures only in words, and
+    corrects a figure by rewriting its event.
     """
-    latest = {found[1]: one for one in sentences if (found := _TAKEOVER.search(one))}
-    return max(map(_bound_s, latest.values()), default=None)
+    return max((_bound_s(one) for one in sentences if _TAKEOVER.search(one)), default=None)
 
 
 def _bound_s(sentence: str) -> float:
