@@ -211,39 +211,42 @@ def check_addresses(facts: ClusterFacts) -> Iterator[Finding]:
 
 def clocks_of(facts: ClusterFacts) -> dict[str, ClockReading]:
     """Return the clock of each host. That of this machine is the reference."""
+    read = {name: host.clock for name, host in facts.hosts.items() if host.clock is not None}
+    return {**read, **manager_clocks(facts.answers)}
+
+
+def manager_clocks(answers: Sequence[Answer]) -> dict[str, ClockReading]:
+    """Return the clocks of this machine and of the managers that answered."""
     clocks = {THIS_MACHINE: ClockReading(ahead_ms=0.0, within_ms=0.0)}
-    for answer in facts.answers:
+    for answer in answers:
         if answer.status is not None and answer.status.clock_ms is not None:
             clocks[answer.name] = ClockReading.of(
                 answer.status.clock_ms, answer.asked_ms, answer.answered_ms
             )
-    read = {name: host.clock for name, host in facts.hosts.items() if host.clock is not None}
-    return {**read, **clocks}
+    return clocks
 
 
 def check_clocks(
-    clocks: Mapping[str, ClockReading], log_ahead_ms: float = -math.inf
+    clocks: Mapping[str, ClockReading], log_ahead_ms: float = -math.inf, limit_ms: float = CLOCK_MS
 ) -> Iterator[Finding]:
-    """Judge whether the clocks agree, also with the log's last entry. Most clocks are taken to be
-    right."""
-    usual_ms = median_low(clock.ahead_ms for clock in clocks.values())
+    """Judge whether the clocks agree within `limit_ms`, also with the log's last entry. Most clocks
+    are taken to be right; of two, the earlier one."""
+    usual_ms, usual = median_low((clock.ahead_ms, name) for name, clock in clocks.items())
+    reference = "most clocks" if len(clocks) > 2 else f"the clock of {usual}"
     wrong = False
     for name, clock in clocks.items():
         off_ms = clock.ahead_ms - usual_ms
-        if abs(off_ms) - clock.within_ms <= CLOCK_MS:
+        if abs(off_ms) - clock.within_ms <= limit_ms:
             continue
-        wrong = True
-        what = f"the clock of {name} is {_lag(off_ms)} most others"
+        wrong, side = True, "ahead of" if off_ms > 0 else "behind"
+        what = f"the clock of {name} is {span(abs(off_ms))} {side} {reference}"
         yield warning("clock", what, "" if name == THIS_MACHINE else name, clock_hint(HOST))
-    if log_ahead_ms - usual_ms > AHEAD_MS + CLOCK_MS:
-        what = f"the cluster's time is {span(log_ahead_ms - usual_ms)} ahead of most clocks"
-        yield warning("clock", f"{what}, so jobs and backups run early", hint=TIME_HINT)
+    if log_ahead_ms - usual_ms > AHEAD_MS + limit_ms:
+        what = f"the cluster's time is {span(log_ahead_ms - usual_ms)} ahead of {reference}"
+        hint = f"correct the clock first, then {TIME_HINT}" if wrong else TIME_HINT
+        yield warning("clock", f"{what}, so jobs and backups run early", hint=hint)
     elif not wrong:
         yield ok("clock", f"the clocks of {count(len(clocks), 'host')} agree")
-
-
-def _lag(off_ms: float) -> str:
-    return f"{abs(off_ms) / 1_000:.1f} s {'ahead of' if off_ms > 0 else 'behind'}"
 
 
 def check_versions(facts: ClusterFacts) -> Iterator[Finding]:

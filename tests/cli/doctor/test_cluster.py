@@ -153,13 +153,13 @@ def test_a_clock_that_is_off_by_more_than_a_second() -> None:
         (
             "warning",
             "clock",
-            "the clock of n4 is 8.0 s behind most others",
+            "the clock of n4 is 8 s behind most clocks",
             "timedatectl set-ntp true",
         ),
         (
             "warning",
             "clock",
-            "the clock of n5 is 1.6 s ahead of most others",
+            "the clock of n5 is 1.6 s ahead of most clocks",
             "timedatectl set-ntp true",
         ),
     ]
@@ -172,11 +172,21 @@ def test_a_log_that_is_ahead_of_the_clocks_is_named() -> None:
     assert "the cluster's time is 3 h ahead of most clocks, so jobs and backups run early" == what
 
 
+def test_a_single_manager_is_compared_with_this_machine() -> None:
+    ahead_ms = 40 * 86_400_000
+    clocks = {"this machine": ClockReading(ahead_ms=0, within_ms=0)}
+    clocks["n1"] = ClockReading(ahead_ms=ahead_ms, within_ms=1)
+    of_host, of_cluster = check_clocks(clocks, ahead_ms)
+    assert "the clock of n1 is 40 d ahead of the clock of this machine" == of_host.what
+    assert of_cluster.what.startswith("the cluster's time is 40 d ahead of the clock of this mach")
+    assert of_cluster.hint.startswith("correct the clock first, then wait 10 minutes")
+
+
 def test_the_clocks_of_workers_count_too() -> None:
     late = HostReading(clock=ClockReading.of(40_000, 100_000.0, 100_004.0), free_bytes=9 << 30)
     assert late.clock == ClockReading(ahead_ms=-60_002.0, within_ms=2.0)
     found = troubles(check_cluster(evolve(CLUSTER, hosts={"w1": late})))
-    assert [each[2] for each in found] == ["the clock of w1 is 60.0 s behind most others"]
+    assert [each[2] for each in found] == ["the clock of w1 is 60 s behind most clocks"]
 
 
 def test_mixed_releases_are_listed() -> None:
