@@ -260,3 +260,16 @@ def test_the_stack_and_the_volumes_of_the_file_are_not_called_missing(cluster, l
     assert 0 == cluster.deploy("plan", db=PLAIN)
     assert 5 == cluster.run(line)
     assert cluster.err.endswith("is not deployed hint: meshswarm up -d")
+
+
+def test_status_names_a_clock_that_is_off_by_more_than_a_minute(cluster):
+    def said(clock_ahead_ms, log_ahead_ms=0):
+        at_ms = cluster.view.clock_ms - log_ahead_ms
+        [one] = managers("n1", leader="n1")
+        status = evolve(one.status, clock_ms=at_ms + clock_ahead_ms)
+        answer = evolve(one, status=status, asked_ms=at_ms, answered_ms=at_ms)
+        return "\n".join(summary(cluster.view, [answer], at_ms))
+
+    assert said(30_000, 30_000).startswith("all is well")
+    assert "- the clock of n1 is 3 h ahead of the clock of this machine" in said(10_800_000)
+    assert "- the cluster's time is 3 h ahead" in said(0, 10_800_000)

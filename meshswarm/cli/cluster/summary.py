@@ -6,7 +6,9 @@ from collections.abc import Container, Iterator, Mapping, Sequence
 
 import typer
 
+from meshswarm.actions.doctor.cluster_checks import check_clocks, manager_clocks
 from meshswarm.actions.doctor.data_checks import check_services
+from meshswarm.actions.doctor.finding import Level
 from meshswarm.actions.vitals import requests_now
 from meshswarm.answers import Answer, leader_of
 from meshswarm.cli.cluster import commands
@@ -37,6 +39,9 @@ from meshswarm.store.lookups.vitals import image_problem, new_digest
 from meshswarm.store.view import View
 
 MOST_TOLD = 10
+
+WRONG_CLOCK_MS = 60_000
+"""A clock that differs by more than this is a problem. `doctor` names smaller differences too."""
 
 ELECTION_S, LOOK_S = 3.0, 0.1
 """How long to wait for an election, and the pause between two looks at it."""
@@ -150,5 +155,7 @@ def _troubles(
             yield f"manager {node.name} does not answer"
     yield from (f"{name}: {text}" for name, text in network_problems(view) if name not in told)
     yield from (f"the state of manager {name} differs" for _, name, _ in differences(answers))
+    clocks = check_clocks(manager_clocks(answers), view.clock_ms - at_ms, WRONG_CLOCK_MS)
+    yield from (one.what for one in clocks if one.level is not Level.OK)
     if is_held(view):
         yield ON_HOLD
