@@ -35,6 +35,7 @@ from tests.support.fake_cluster import (
     with_stack,
     with_task,
 )
+from tests.support.turn_limit import expire_by_turns
 
 Capture = pytest.CaptureFixture[str]
 
@@ -113,7 +114,7 @@ def test_a_dry_run_proposes_nothing(client: FakeClient, compose: Path, capsys: C
 
 
 def test_a_wait_that_ends_says_why_for_each_slot(
-    client: FakeClient, compose: Path, capsys: Capture
+    client: FakeClient, compose: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def stuck(view: View) -> View:
         row = view.service_named("blog_web")
@@ -125,6 +126,7 @@ def test_a_wait_that_ends_says_why_for_each_slot(
         )
 
     client.on_change = stuck
+    expire_by_turns(monkeypatch, 0.05)
     arguments = ["deploy", str(compose), "--name", "blog", "--timeout", "0.05"]
     assert main(arguments, client.connect) == 8
     assert capsys.readouterr().err.splitlines()[-4:] == [

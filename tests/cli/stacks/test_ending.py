@@ -18,6 +18,7 @@ from meshswarm.model.service import RuntimeKind
 from meshswarm.store.commands import PutConfig, PutService, PutStack
 from meshswarm.store.topics.entry import ConfigureEntry
 from tests.support.fake_cluster import FakeClient, cluster_of, running, then
+from tests.support.turn_limit import expire_by_turns
 
 WEB = "web: {image: 'web:1'}"
 CRASH = "web: {image: 'web:1', command: [crash], deploy: {update_config: {failure_action: %s}}}"
@@ -123,9 +124,10 @@ def test_a_stack_that_is_rolled_back_reports_the_revision_that_failed(shop):
     assert row["error"]["message"].startswith("stack shop was rolled back to revision 1: ")
 
 
-def test_a_timeout_has_the_reasons_of_the_service_that_waits(shop):
+def test_a_timeout_has_the_reasons_of_the_service_that_waits(shop, monkeypatch):
     shop.deploy(WEB)
     shop.on_change = None
+    expire_by_turns(monkeypatch, 0.05)
     code, [db, web] = shop.rows(f"{WEB}, db: {{image: db}}", "--timeout", "0.05")
     assert (code, db["outcome"], web["reasons"]) == (8, "timeout", [])
     assert db["reasons"] == db["error"]["details"] != []

@@ -16,6 +16,7 @@ from meshswarm.store.lookups.stack_revisions import revisions_of
 from meshswarm.store.view import View
 from tests.support.builders import service_spec
 from tests.support.fake_cluster import FakeClient, cluster_of, running, then
+from tests.support.turn_limit import expire_by_turns
 
 PROCESS = "x-meshswarm: {runtime: process}"
 GOES_BACK = "--rollback-on-failure"
@@ -253,9 +254,10 @@ def test_the_name_of_a_service_leads_to_both_rollbacks(shop):
     assert "rollback shop_web, or for its whole stack: meshswarm rollback -p shop\n" in shop.err
 
 
-def test_a_deploy_that_times_out_names_the_way_back(shop):
+def test_a_deploy_that_times_out_names_the_way_back(shop, monkeypatch):
     shop.released(1)
     shop.client.on_change = lambda view: view
+    expire_by_turns(monkeypatch, 0.2)
     assert shop.deploy(2, GOES_BACK, "--timeout", "0.2") == 8
     assert shop.err.endswith("meshswarm rollback -p shop\n")
 
