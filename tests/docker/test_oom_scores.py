@@ -29,7 +29,9 @@ async def scores(runtime):
     return (await runtime.execute(T1, argv, PATIENCE_S)).output.split()
 
 
-@pytest.mark.parametrize(("service", "score"), [(SERVICE, "500"), (ENTRY, "0")])
+@pytest.mark.parametrize(
+    ("service", "score"), [(SERVICE, "500"), (ENTRY, "0")], ids=["app", "entry"]
+)
 async def test_a_task_and_its_commands_start_with_their_score(ground, service, score):
     async with ground.running() as runtime:
         made = assignment(runs=ground.spec(SLEEP), service=SERVICE)
