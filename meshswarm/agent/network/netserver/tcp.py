@@ -41,8 +41,8 @@ OPTIONS = (
 class Connections:
     """The forwarded connections of all ports."""
 
-    def __init__(self, group: asyncio.TaskGroup, limit: int, dialer: Dialer) -> None:
-        self._dialer = dialer
+    def __init__(self, group: asyncio.TaskGroup, limit: int, dialer: Dialer | None = None) -> None:
+        self._dialer = dialer or Dialer()
         self._group = group
         self._limit = limit
         self._count = 0

@@ -33,8 +33,8 @@ class _Flow:
 class Flows:
     """The flows of all ports."""
 
-    def __init__(self, limit: int, dialer: Dialer) -> None:
-        self._dialer = dialer
+    def __init__(self, limit: int, dialer: Dialer | None = None) -> None:
+        self._dialer = dialer or Dialer()
         self._loop = asyncio.get_running_loop()
         self._limit = limit
         self._flows: OrderedDict[tuple[Receiver, Sender], _Flow] = OrderedDict()
