@@ -12,7 +12,6 @@ from meshswarm.cli.contexts.connection import connect
 from meshswarm.cli.terminal.options import Options
 from meshswarm.contexts.files import everything, file_named
 from meshswarm.errors import MeshswarmError
-from meshswarm.pacing.timeouts import time_limit
 
 if TYPE_CHECKING:
     from meshswarm.client import Client
@@ -125,6 +124,8 @@ def _view(ctx: typer.Context, *tables: str) -> "View":
 def _asked(ctx: typer.Context, work: "Callable[[Client], Awaitable[T]]") -> "T | None":
     """Return the result of `work`, or None if the cluster does not answer at once."""
     import asyncio
+
+    from meshswarm.pacing.timeouts import time_limit
 
     options = ctx.find_object(Options)
     context: str | None = ctx.find_root().params.get("context")
