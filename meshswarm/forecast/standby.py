@@ -1,7 +1,7 @@
 """Stand in for the owners and standbys of volume sets, and say what became of each set.
 
 No data is copied. A copy has the lag that its node has reported, and a node that reports an
-obstacle keeps it.
+obstacle keeps it, also one to the start of the services.
 """
 
 from collections.abc import Container, Iterator, Mapping, Sequence
@@ -21,7 +21,7 @@ from meshswarm.model.task import TaskState
 from meshswarm.store.apply import Applied
 from meshswarm.store.assignments import SetAssignment
 from meshswarm.store.commands import Command
-from meshswarm.store.lookups.standby import sets_of, sorted_sets
+from meshswarm.store.lookups.standby import sets_of, sorted_sets, why_cannot_start
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
 from meshswarm.store.topics.standby import (
     ReportDropped,
@@ -70,7 +70,7 @@ class SimulatedSets:
         """Return why no task may start with the set's volumes now; "" if tasks may start."""
         row = self._ideal.view.volume_sets.get(set_id)
         if row is not None and row.is_ready and row.takeover is None:
-            return ""
+            return why_cannot_start(self._ideal.view, row, row.owner)
         return (row.obstacle if row else "") or "its volumes are being set up"
 
     def alone_ms(self, set_id: str) -> None:
@@ -178,6 +178,8 @@ class SimulatedSets:
                 is_back = meter.short.since_ms is None and meter.short.longest_ms > 0
                 back = f"; the service is back after about {span(meter.short.longest_ms)}"
                 yield switched(view, row, switch) + (back if is_back else "")
+                if against := why_cannot_start(view, row, row.owner):
+                    yield f"the service stays down, since {against}"
             elif known and known.stream.sync and known.stream.sync not in self._up:
                 yield (
                     f"commits to {row.title} pause for about {span(STALL_MS)}; then only one disk "

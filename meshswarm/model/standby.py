@@ -287,6 +287,9 @@ class VolumeSet:
     obstacle: str = ""
     """Why the owner cannot do its work."""
     standbys: tuple[Standby, ...] = ()
+    start_obstacles: Mapping[NodeId, str] = Factory(dict)
+    """Why nodes could not start the set's services. Each node keeps checking until it can, also
+    after it has been replaced as a standby."""
     dropped: tuple[NodeId, ...] = ()
     """Former standbys and owners that have yet to remove their copies."""
     moves_to: NodeId | None = None

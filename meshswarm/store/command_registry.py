@@ -292,6 +292,9 @@ REGISTRY: Mapping[type, Row] = {
     set_commands.ReportStandby: Row(
         takeovers.report_standby, "the copy of {set} on {node_id} is {state}"
     ),
+    set_commands.ReportStartCheck: Row(
+        volume_sets.report_start_check, "{node_id} has checked whether it could take {set} over"
+    ),
     node_commands.ReportSymptoms: Row(agents.report_symptoms, "{node_id} reports its symptoms"),
     set_commands.ReportFenced: Row(takeovers.report_fenced, "{node_id} has fenced {set}"),
     set_commands.ReportLastWrite: Row(

@@ -38,6 +38,7 @@ def _commands(row: VolumeSet) -> tuple[st.SearchStrategy[Command], ...]:
         st.builds(sets.DropSnapshot, id=key, name=names),
         st.builds(sets.RestoreSnapshot, id=key, name=names),
         st.builds(sets.SetStandbys, id=key, node_ids=st.lists(nodes, max_size=2).map(tuple)),
+        st.builds(sets.ReportStartCheck, id=key, node_id=nodes, obstacle=names),
         st.builds(sets.ReportDropped, id=key, node_id=nodes),
         st.builds(
             sets.ShapeSet,

@@ -15,7 +15,13 @@ from meshswarm.store.commands import Command, PutService
 from meshswarm.store.lookups.standby import set_of, sorted_sets
 from meshswarm.store.lookups.volume_transfers import tasks_using
 from meshswarm.store.topics.nodes import ReportSymptoms
-from meshswarm.store.topics.standby import ReportDropped, ReportOwner, ReportStandby, SetReport
+from meshswarm.store.topics.standby import (
+    ReportDropped,
+    ReportOwner,
+    ReportStandby,
+    ReportStartCheck,
+    SetReport,
+)
 from tests.support.builders import node, service_spec
 from tests.support.model_world import ModelWorld
 
@@ -79,6 +85,10 @@ class SetWorld(ModelWorld):
     def sicken(self, one: Node, *kinds: AilmentKind) -> None:
         """Let the node report these ailments, and no others."""
         self.do(symptoms_report(one, *kinds))
+
+    def check(self, one: Node, obstacle: str = "db: there is no /etc/timezone") -> None:
+        """Let the node report the result of its check whether it could start the only set."""
+        self.do(ReportStartCheck(id=self.row.id, node_id=one.id, obstacle=obstacle))
 
     def wait(self, duration_ms: int) -> None:
         """Let time pass. The leader wakes up only when it has asked for that."""

@@ -28,7 +28,7 @@ from meshswarm.model.volume import LostNode, MountKind
 from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
 from meshswarm.store.lookups.disks import can_mean
 from meshswarm.store.lookups.standby import sets_by_volume, sorted_sets
-from meshswarm.store.lookups.standby_prospects import copies_in_words
+from meshswarm.store.lookups.standby_prospects import copies_in_words, start_warnings
 from meshswarm.store.lookups.streams import can_keep, streamed, why_no_sets
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import name_for, places_of
@@ -288,7 +288,9 @@ def tell_of_protection(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> 
     if bare:
         said = f"the standby copy of {listed(bare, most=MOST_NAMED)} is not whole yet"
         tell(note(f"{said}, so no node can take over; `meshswarm volume ls` shows its state"))
-    for text in (text for row in rows for text in weaknesses(view, row)):
+    for text in (
+        text for row in rows for text in (*weaknesses(view, row), *start_warnings(view, row))
+    ):
         tell(warning(text))
     covered = {name for row in rows for name in row.services}
     tasks = (task for name in covered & names for task in tasks_named(view, name) if task.is_live)

@@ -26,6 +26,7 @@ from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.commands import UpdateNode
 from meshswarm.store.lookups.backups import restores_under_way
 from meshswarm.store.lookups.standby import set_of, sorted_sets
+from meshswarm.store.lookups.standby_prospects import start_warnings
 from meshswarm.store.view import Table, View
 
 LOOK_S, STEADY_S = 1.0, 5.0
@@ -129,6 +130,8 @@ def unrest(health: Health, before: View, rebooted: NodeId | None = None) -> Iter
         whole = sum(one.state is CopyState.WHOLE and not one.obstacle for one in row.standbys)
         if row.takeover or whole < min(row.policy.copies, len(view.nodes) - 1):
             yield f"{row.title} lacks a whole copy"
+        elif warnings := start_warnings(view, row):
+            yield warnings[0]
         elif len(row.standbys) > row.policy.copies:  # no set moves to a drained node's copy
             yield f"a standby of {row.title} is being replaced"
     if restores_under_way(view):

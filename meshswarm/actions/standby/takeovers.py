@@ -34,6 +34,7 @@ from meshswarm.store.lookups.standby import (
     members_of,
     sets_by_volume,
     way_back_of,
+    why_cannot_start,
 )
 from meshswarm.store.lookups.standby_prospects import doubt_of_fence
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
@@ -180,6 +181,8 @@ def _check_move(view: View, row: VolumeSet, target: Node, *, force: bool) -> Non
 def _check_target(view: View, row: VolumeSet, target: Node, cannot: str, *, force: bool) -> None:
     if against := why_unfit(target, members_of(view, row)):
         raise Conflict(f"{cannot}: {against}")
+    if against := why_cannot_start(view, row, target.id):
+        raise Conflict(f"{cannot}: {against}", hint=f"{target.name} checks again within a minute")
     if lack := lack_of_room(view, row, target.id):
         raise Conflict(f"{cannot}: {lack}", hint=f"meshswarm node ps {target.name}")
     if row.policy.streams and target.id != row.stream.sync:
@@ -248,6 +251,8 @@ async def plan_takeover(client: Client, volume: str) -> PlannedTakeover:
     )
     if lack := lack_of_room(view, row, node_id):
         kept += f"; {lack}, so the tasks wait for room"
+    if against := why_cannot_start(view, row, node_id):
+        kept += f"; {against}"
     return PlannedTakeover(
         row=row,
         command=command,

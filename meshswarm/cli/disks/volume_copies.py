@@ -20,7 +20,7 @@ from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.task import Task
 from meshswarm.model.volume import FILES_VOLUME, HeldVolumes
 from meshswarm.store.lookups.disks import Needs, claims, engine_name, tasks_with
-from meshswarm.store.lookups.standby import set_among
+from meshswarm.store.lookups.standby import set_among, why_cannot_start
 from meshswarm.store.lookups.volumes import RESTORED, names_on, places_of, slot_of
 from meshswarm.store.view import View
 
@@ -165,7 +165,7 @@ class Copies:
             "state": standby.state.value,
             "lag_ms": status.lag_ms if status else None,
             "received_bytes": status.received_bytes if status else None,
-            "message": standby.obstacle,
+            "message": standby.obstacle or why_cannot_start(self._view, row, standby.node_id),
         }
 
     def _copies_cell(self, row: Row) -> str:

@@ -49,8 +49,14 @@ from meshswarm.model.standby import (
 from meshswarm.model.standby_messages import CopyStatus, Statuses
 from meshswarm.model.task import TaskState
 from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
-from meshswarm.store.lookups.standby import can_start_sets, needs_room, sets_by_volume, sorted_sets
-from meshswarm.store.lookups.standby_prospects import IF_ROOM, doubt_of_fence
+from meshswarm.store.lookups.standby import (
+    can_start_sets,
+    needs_room,
+    sets_by_volume,
+    sorted_sets,
+    why_cannot_start,
+)
+from meshswarm.store.lookups.standby_prospects import IF_ROOM, doubt_of_fence, start_warnings
 from meshswarm.store.lookups.streams import can_keep
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
 from meshswarm.store.lookups.volumes import owner_of, places_of
@@ -147,6 +153,9 @@ def _of_set(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
     if not is_lost(view, row.owner):
         yield from (_of_stream if row.policy.streams else _of_copies)(view, row, now_ms)
         yield from (SetFinding(volume, text, HELP) for text in weaknesses(view, row))
+        for text in start_warnings(view, row):
+            alert = None if _gets_new_copy(view, row) else AlertKind.STANDBY_MISSING
+            yield SetFinding(volume, f"{text}; see", HELP, alert)
 
 
 def _of_loss(view: View, row: VolumeSet, last: Switch, now_ms: int) -> SetFinding:
@@ -404,7 +413,7 @@ def _line(view: View, row: VolumeSet, one: Standby, status: CopyStatus | None) -
     owner = view.nodes.get(row.owner)
     if owner and owner.state is NodeState.SUSPECT and row.stream.sync and not row.services:
         said += f" when {owner.name} was last heard"
-    return f"{said}, {one.obstacle}" if one.obstacle else said
+    return ", ".join(filter(None, (said, one.obstacle, why_cannot_start(view, row, one.node_id))))
 
 
 def _unformed(view: View, wanted: Wanted) -> Iterator[SetFinding]:

@@ -17,6 +17,7 @@ from meshswarm.model.node import Availability, NodeState
 from meshswarm.model.service import RuntimeKind, Service
 from meshswarm.model.standby import VolumeSet
 from meshswarm.model.task import TaskState
+from meshswarm.store.lookups.standby import why_cannot_start
 from meshswarm.store.lookups.streams import why_no_sets
 from meshswarm.store.topics.standby import CloseWayBack
 from meshswarm.store.versions import WITH_AILMENTS, managers_know
@@ -43,6 +44,8 @@ def cause_to_leave(view: View, row: VolumeSet, now_ms: int) -> str:
         return "it went down again and again"
     if lack_on_owner(view, row) and managers_know(view, WITH_AILMENTS):
         return CROWDED
+    if why_cannot_start(view, row, row.owner) and is_failing(view, row):
+        return "it could not start the tasks"
     was_tried = any(one.cause == FAILING and now_ms < one.at_ms + TRIAL_MS for one in row.history)
     is_due = not was_tried and any(_fails_here(view, row, *one) for one in _slots(view, row))
     return FAILING if is_due and managers_know(view, WITH_AILMENTS) else ""

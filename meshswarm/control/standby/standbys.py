@@ -24,6 +24,7 @@ from meshswarm.store.lookups.standby import (
     members_of,
     needs_room,
     sorted_sets,
+    why_cannot_start,
 )
 from meshswarm.store.lookups.streams import streamed, why_no_sets
 from meshswarm.store.topics.standby import GuideStream, SetStandbys
@@ -131,9 +132,10 @@ def _chosen(
     while left and len(best) < row.policy.copies:
         zones = {node.labels.get(ZONE_LABEL) for node in (view.nodes[row.owner], *best)}
         left.sort(key=lambda node: _rank(row, node, zones, vital, copies))
-        roomy = (node for node in left if not any_lack(view, row, node.id))
-        tight = (node for node in left if not lack_after_loss(view, row, node.id))
-        best.append(next(chain(roomy, tight, left)))
+        passing = [node for node in left if not why_cannot_start(view, row, node.id)] or left
+        roomy = (node for node in passing if not any_lack(view, row, node.id))
+        tight = (node for node in passing if not lack_after_loss(view, row, node.id))
+        best.append(next(chain(roomy, tight, passing)))
         left.remove(best[-1])
     chosen = {node.id for node in best} | ({row.moves_to} & {node.id for node in able})
     present = [one for one in row.standbys if one.node_id in view.nodes]

@@ -45,6 +45,7 @@ from meshswarm.store.lookups.standby import (
     gives_no_snapshot,
     members_of,
     needs_room,
+    why_cannot_start,
 )
 from meshswarm.store.lookups.streams import archived_by_ms
 from meshswarm.store.lookups.volume_transfers import (
@@ -196,7 +197,10 @@ def _switch_to_best(state: PassState, row: VolumeSet, takeover: Takeover) -> Non
 
 
 def best_offer(view: View, row: VolumeSet) -> tuple[NodeId, Offer] | None:
-    """Return the standby with the newest copy among those that are up and have made an offer."""
+    """Return the standby with the newest copy among those that are up and have made an offer.
+
+    If that standby cannot start the tasks, prefer one that can and whose loss is bearable.
+    """
 
     def worth(node_id: NodeId, offer: Offer) -> tuple[object, ...]:
         has_space = not view.nodes[node_id].description.low_volume_pool
@@ -205,7 +209,9 @@ def best_offer(view: View, row: VolumeSet) -> tuple[NodeId, Offer] | None:
 
     offers = [(one.node_id, one.offer) for one in row.standbys if one.offer is not None]
     up = [(node_id, offer) for node_id, offer in offers if _is_up(view, node_id)]
-    return max(up, key=lambda one: worth(*one), default=None)
+    up.sort(key=lambda one: worth(*one), reverse=True)
+    usable = (one for one in up if one is up[0] or is_bearable(row, one[1]))
+    return min(usable, key=lambda one: bool(why_cannot_start(view, row, one[0])), default=None)
 
 
 def is_bearable(row: VolumeSet, offer: Offer) -> bool:
@@ -290,7 +296,9 @@ def _plan(state: PassState, row: VolumeSet) -> None:
     if row.moves_to is not None and not can_start_sets(view, row.moves_to):
         state.do(CancelTakeover(id=row.id, takeover=0, message=_dropped_out(view, row.moves_to)))
         return
-    if row.moves_to is not None and (lack := lack_of_room(view, row, row.moves_to)):
+    if (to := row.moves_to) and (
+        lack := why_cannot_start(view, row, to) or lack_of_room(view, row, to)
+    ):
         state.do(CancelTakeover(id=row.id, takeover=0, message=lack))
         return
     sick_ms = max((one.at_ms for one in owner.events if one.event == SICK), default=0)
@@ -324,19 +332,23 @@ def _takes_set(view: View, row: VolumeSet, node: Node) -> bool:
     """Return whether the set may move to the node. A drained one is better than an outage."""
     is_needed = _cannot_serve(view, row)
     opened = evolve(node, availability=Availability.ACTIVE) if is_needed else node
-    return is_open(opened) and not _is_too_full(view, row, node.id)
+    return is_open(opened) and not _why_kept_off(view, row, node.id)
 
 
-def _is_too_full(view: View, row: VolumeSet, node_id: NodeId) -> bool:
-    """Return whether a lack of room keeps the set off the node.
+def _why_kept_off(view: View, row: VolumeSet, node_id: NodeId) -> str:
+    """Return why the set must not move to the node, where its tasks could not start; else "".
 
-    If the owner is about to go off, a node without room is better than a loss of the last writes.
-    The set moves on from there once another node has room. A streamed set stays, since its
+    If the owner is about to go off, such a node is better than a loss of the last writes. The set
+    moves on from there once another node can start the tasks. A streamed set stays, since its
     synchronous copy has the last writes already.
     """
     owner = view.nodes[row.owner]
-    goes_off = owner.is_shutting_down or owner.suffers(AilmentKind.STOPPING)
-    return (row.policy.streams or not goes_off) and bool(lack_of_room(view, row, node_id))
+    if not row.policy.streams and (owner.is_shutting_down or owner.suffers(AilmentKind.STOPPING)):
+        return ""
+    is_rescue = not row.policy.streams and gives_no_snapshot(owner, row)  # no new copy can be made
+    return lack_of_room(view, row, node_id) or (
+        "" if is_rescue else why_cannot_start(view, row, node_id)
+    )
 
 
 def _stream_stays(state: PassState, row: VolumeSet, cause: str) -> bool:
@@ -379,6 +391,7 @@ def target_of(view: View, row: VolumeSet) -> NodeId | None:
     nodes = (view.nodes.get(one.node_id) for one in copies)
     able = [node.id for node in nodes if node and _takes_set(view, row, node) and is_able(node)]
     able.sort(key=lambda one: (bool(lack_of_room(view, row, one)), not is_open(view.nodes[one])))
+    able.sort(key=lambda one: bool(why_cannot_start(view, row, one)))
     if row.moves_to in able:
         return row.moves_to
     takes_any = row.moves_to is None or owner.is_sick_for_sets or owner.is_shutting_down
@@ -430,9 +443,9 @@ def _hand_over(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
             message = _dropped_out(view, target)
         state.do(CancelTakeover(id=row.id, takeover=takeover.number, message=message))
         return
-    if is_move and _is_too_full(view, row, target):
+    if is_move and (why := _why_kept_off(view, row, target)):
         # Without a message there is no pause, so the set may go to another standby at once.
-        message = "" if target_of(view, row) else lack_of_room(view, row, target)
+        message = "" if target_of(view, row) else why
         state.do(CancelTakeover(id=row.id, takeover=takeover.number, message=message))
         return
     state.wake(takeover.began_ms + allowed_ms)

@@ -14,6 +14,7 @@ from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.standby import SetPeer, Switch, VolumeSet, order_of
 from meshswarm.model.task import Task
 from meshswarm.model.volume import MountKind
+from meshswarm.store.versions import WITH_START_CHECKS, is_earlier
 from meshswarm.store.view import View
 
 _recent: tuple[object, Mapping[str, VolumeSet]] = (None, {})
@@ -92,6 +93,22 @@ def can_start_sets(view: View, node_id: NodeId) -> bool:
     return not node.suffers(AilmentKind.ENGINE, AilmentKind.BROKEN_POOL)
 
 
+def why_cannot_start(view: View, row: VolumeSet, node_id: NodeId) -> str:
+    """Return why the node could not start the set's services, as a clause with what helps.
+
+    The result is "" unless the node has reported an obstacle. Only standbys begin to check.
+    """
+    obstacle, node = row.start_obstacles.get(node_id), view.nodes.get(node_id)
+    if obstacle is None or node is None or is_earlier(node, WITH_START_CHECKS):
+        return ""
+    return f"{node.name} cannot start {obstacle}"
+
+
+def is_candidate(view: View, row: VolumeSet, node_id: NodeId) -> bool:
+    """Return whether the node is a standby, or has failed its check and so keeps checking."""
+    return row.standby(node_id) is not None or bool(why_cannot_start(view, row, node_id))
+
+
 def gives_no_snapshot(owner: Node, row: VolumeSet) -> bool:
     """Return whether the owner is unable to take the last snapshot of a planned takeover."""
     return row.is_gone or owner.suffers(AilmentKind.BROKEN_POOL)
@@ -138,8 +155,8 @@ def needs_room(view: View, row: VolumeSet) -> bool:
 
 
 def specs_standing_by(view: View, node_id: NodeId) -> list[TaskSpec]:
-    """Return the specs whose images a node needs because it is a standby."""
-    rows = (row for row in sorted_sets(view) if row.standby(node_id) is not None)
+    """Return the specs whose images a node needs because it is a failover candidate."""
+    rows = (row for row in sorted_sets(view) if is_candidate(view, row, node_id))
     return [spec.task for row in rows for spec in members_of(view, row)]
 
 

@@ -1,6 +1,7 @@
 """Say how a volume set gets off its owner, and which sets keep a node in the cluster."""
 
 from collections.abc import Callable, Iterator
+from itertools import islice
 
 from attrs import frozen
 
@@ -16,6 +17,7 @@ from meshswarm.store.lookups.standby import (
     needs_room,
     sets_by_volume,
     sorted_sets,
+    why_cannot_start,
 )
 from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.lookups.volume_transfers import name_of
@@ -23,6 +25,9 @@ from meshswarm.store.view import View
 
 IF_ROOM = "provided that it has room for the tasks"
 """Qualifies the promise of a takeover. A limited key may not see the tasks that fill a node."""
+
+MOST_CAUSES = 2
+"""How many nodes' failed checks are named for one set."""
 
 
 @frozen
@@ -51,6 +56,9 @@ def prospect_of_data(view: View, row: VolumeSet) -> Prospect:
         return Prospect("its standby takes no tasks", f"meshswarm node activate {nodes[0].name}")
     if all(view.nodes[one].is_sick_for_sets for one in active):
         return Prospect(f"its standby on {_names(view, active)} is sick; see", "meshswarm doctor")
+    obstacle = why_cannot_start(view, row, active[0])
+    if not (active := [one for one in active if not why_cannot_start(view, row, one)]):
+        return Prospect(f"its standby on {obstacle}; see", "meshswarm help standby")
     if row.failure:
         again = f"meshswarm volume move {min(row.volumes)} --to {name_of(view, active[0])}"
         return Prospect(f"the last move failed ({row.failure}); to try again", again)
@@ -90,6 +98,18 @@ def prospect_if_room(view: View, row: VolumeSet) -> Prospect:
     if way.command or not needs_room(view, row):
         return way
     return Prospect(f"{way.text}, {IF_ROOM}")
+
+
+def start_warnings(view: View, row: VolumeSet) -> list[str]:
+    """Return the causes if failed checks leave the set with too few copies that can take over."""
+    copies = [one.node_id for one in row.standbys if one.state is not CopyState.COPYING]
+    if sum(not why_cannot_start(view, row, one) for one in copies) >= row.policy.copies:
+        return []
+    others = [one for one in row.start_obstacles if one != row.owner]
+    others.sort(key=lambda one: (row.standby(one) is None, name_of(view, one)))
+    causes = filter(None, (why_cannot_start(view, row, one) for one in others))
+    said = f"{row.title} lacks a standby that can take over"
+    return [f"{said}, since {cause}" for cause in islice(causes, MOST_CAUSES)]
 
 
 def doubt_of_fence(view: View, row: VolumeSet) -> str:

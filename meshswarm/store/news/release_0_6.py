@@ -2,8 +2,10 @@
 
 from meshswarm.model.backup import Part
 from meshswarm.model.node import NodeDescription
+from meshswarm.model.standby import VolumeSet
 from meshswarm.store.news.news import News
 from meshswarm.store.topics.clock import SetClockBack
+from meshswarm.store.topics.standby import ReportStartCheck
 
 NEWS = News()
 
@@ -14,3 +16,8 @@ NEWS |= News(attributes={NodeDescription: frozenset({"ran_out_of_memory"})})
 NEWS |= News(classes=frozenset({SetClockBack}))
 # The CPU architecture of a backup of PostgreSQL.
 NEWS |= News(attributes={Part: frozenset({"arch"})})
+
+# The check whether a standby could start its services.
+NEWS |= News(
+    classes=frozenset({ReportStartCheck}), attributes={VolumeSet: frozenset({"start_obstacles"})}
+)

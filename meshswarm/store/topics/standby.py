@@ -194,6 +194,16 @@ class ReportStandby:
 
 
 @frozen(kw_only=True)
+class ReportStartCheck:
+    """Report whether a node could start the services of a set."""
+
+    id: str
+    node_id: NodeId
+    obstacle: str = ""
+    """The service that could not start, and why, as in `shop_db: there is ...`; "" if all can."""
+
+
+@frozen(kw_only=True)
 class ReportDropped:
     """Report that a former standby or owner has removed its copy."""
 
@@ -259,6 +269,7 @@ UserSetCommand = (
 SetReport = (
     ReportOwner
     | ReportStandby
+    | ReportStartCheck
     | ReportDropped
     | ReportFenced
     | ReportLastWrite

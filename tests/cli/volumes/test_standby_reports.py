@@ -10,7 +10,9 @@ from meshswarm.api.metrics.facts import Facts
 from meshswarm.api.metrics.metric import exposition
 from meshswarm.api.metrics.table import OF_MANAGER
 from meshswarm.model.standby import PoolFacts
+from meshswarm.store.topics.standby import ReportStartCheck
 from tests.api.test_metrics import parsed
+from tests.cli.volumes.standby_cluster import DB
 from tests.support.clusters_shown import LED
 
 
@@ -46,3 +48,25 @@ def test_metrics_and_the_dashboard_have_the_lag_of_a_node_that_answers(guarded):
     assert ([1.5], ["n2 whole, lag 1.5 s"]) == shown(None)
     guarded.hanging = {"n2"}
     assert ([], ["n2 whole, no answer"]) == shown(0)
+
+
+def test_commands_say_that_no_standby_could_start_the_service(guarded):
+    for node in ("idn3", "idn2"):
+        obstacle = "t_db: there is no /etc/timezone"
+        guarded.apply(ReportStartCheck(id=guarded.set.id, node_id=node, obstacle=obstacle))
+    started, cause = list(guarded.started), "n2 cannot start t_db: there is no /etc/timezone"
+
+    def said(line):
+        code = guarded.run(line)
+        assert cause in " ".join(f"{guarded.out} {guarded.err}".split()), line
+        return code
+
+    assert 0 == guarded.deploy(db=DB)
+    assert f"t_data lacks a standby that can take over, since {cause}" in guarded.err
+    said("why t_db")
+    said("volume ls -o json")
+    said("simulate --kill n1 --for 20s")
+    assert "is back" not in guarded.out
+    assert 0 != said("volume move t_data --to n2")
+    assert 0 != said("node drain n1")
+    assert ("n1", 0, started) == (guarded.owner, guarded.set.takeovers, guarded.started)

@@ -36,6 +36,7 @@ from meshswarm.store.topics.standby import (
     ReportDropped,
     ReportOwner,
     ReportStandby,
+    ReportStartCheck,
     SetStandbys,
     ShapeSet,
 )
@@ -190,6 +191,15 @@ def report_owner(transaction: Transaction, command: ReportOwner) -> Effects:
     if row.is_ended:  # each volume has left the set, or was deleted
         row = evolve(row, spare_epoch=row.epoch, dropped=(*row.dropped, row.owner))
     return put_set(transaction, row)
+
+
+def report_start_check(transaction: Transaction, command: ReportStartCheck) -> Effects:
+    """Record why a node could not start the set's services, or that it could."""
+    view = transaction.view
+    row = find_set(view, command.id)
+    found = {**row.start_obstacles, command.node_id: command.obstacle[:MAX_MESSAGE]}
+    obstacles = {one: why for one, why in sorted(found.items()) if why and one in view.nodes}
+    return put_set(transaction, evolve(row, start_obstacles=obstacles))
 
 
 def report_dropped(transaction: Transaction, command: ReportDropped) -> Effects:

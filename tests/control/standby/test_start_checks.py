@@ -1,0 +1,143 @@
+"""A standby counts only if its node could start the services."""
+
+import pytest
+from attrs import evolve
+
+from meshswarm.control.explain.standby import findings
+from meshswarm.model.ailment import AilmentKind
+from meshswarm.model.alert import AlertKind
+from meshswarm.model.node import Availability
+from meshswarm.model.standby import DATA_GONE, StandbyPolicy
+from meshswarm.model.task import Reason, TaskState, TaskStatus
+from meshswarm.store.commands import ReportTasks, TaskReport, UpdateNode
+from meshswarm.store.lookups.standby import why_cannot_start
+from meshswarm.store.topics.nodes import AnnounceShutdown
+from meshswarm.store.topics.standby import MoveSet, ReportFenced, ReportSync
+from tests.support.set_world import TWO_COPIES, A, B, C, SetWorld, owner_report
+
+DRAIN = UpdateNode(node_id=A.id, availability=Availability.DRAIN)
+STREAMS = StandbyPolicy(streams=True)
+CAUSE = "cannot start db: there is no /etc/timezone"
+
+
+def without_heir() -> SetWorld:
+    """Return a world in which no other node could start `db`. Only `b` has a copy."""
+    world = SetWorld.with_db()
+    world.check(C)
+    world.check(B)
+    return world
+
+
+def name_sync(world, node):
+    row = world.row
+    world.do(ReportSync(id=row.id, node_id=row.owner, round=row.stream.round, sync=node.id))
+
+
+def test_a_standby_that_fails_the_check_keeps_its_copy_until_another_is_whole():
+    world = SetWorld.with_db()
+    world.slow = {C.id}
+    world.check(B)
+    assert "bc" == world.standbys()
+    assert [] == [one for one in findings(world.view, world.now_ms) if one.alert]
+    world.slow = set()
+    world.work()
+    assert ("c", []) == (world.standbys(), list(findings(world.view, world.now_ms)))
+
+
+def test_if_all_nodes_fail_one_copy_stays_until_a_node_passes():
+    world = SetWorld.with_db()
+    world.slow = {C.id}
+    world.check(B)
+    world.check(C)
+    world.slow = set()
+    world.wait(600_000)
+    assert ("b", ()) == (world.standbys(), world.row.dropped)
+    said = "data lacks a standby that can take over, since"
+    assert [(f"{said} {one} {CAUSE}", AlertKind.STANDBY_MISSING) for one in "bc"] == [
+        (one.statement, one.alert) for one in findings(world.view, world.now_ms)
+    ]
+    world.check(C, "")
+    assert "c" == world.standbys()
+
+
+def test_the_synchronous_copy_goes_to_a_node_that_passes():
+    world = SetWorld.with_db(STREAMS)
+    name_sync(world, B)
+    world.check(B)
+    assert ("bc", C.id) == (world.standbys(), world.row.stream.heir)
+    name_sync(world, C)
+    assert "c" == world.standbys()
+
+
+@pytest.mark.parametrize("policy", [StandbyPolicy(), STREAMS])
+def test_a_drain_stops_nothing_until_a_node_passes(policy):
+    world = SetWorld.with_db(policy)
+    if policy.streams:
+        name_sync(world, B)
+    world.check(C)
+    world.check(B)
+    world.do(DRAIN)
+    world.wait(600_000)
+    assert (0, {"db.1": "a"}) == (world.row.takeovers, world.running())
+    world.check(B, "")
+    assert B.id == world.row.takeover.target
+
+
+def test_a_move_is_given_up_when_its_target_fails_the_check():
+    world = SetWorld.with_db()
+    world.slow = {C.id}
+    world.do(MoveSet(id=world.row.id, node_id=C.id))
+    world.check(C)
+    assert (f"c {CAUSE}", 0, "b") == (world.row.failure, world.row.takeovers, world.standbys())
+
+
+def test_a_late_report_ends_a_move_that_has_begun():
+    world = SetWorld.with_db()
+    world.do(MoveSet(id=world.row.id, node_id=B.id))
+    assert {} == world.running()
+    world.check(B)
+    assert (f"b {CAUSE}", {"db.1": "a"}) == (world.row.failure, world.running())
+
+
+@pytest.mark.parametrize(("age_ms", "heir"), [(2_000, C), (100_000, B)])
+def test_a_takeover_prefers_a_copy_that_can_start_within_max_loss(age_ms, heir):
+    world = SetWorld.with_db(TWO_COPIES)
+    world.check(B)
+    world.kill(A)
+    world.wait(15_000)
+    world.offer(B, 8)
+    world.offer(C, 7, age_ms)
+    assert heir.id == world.row.owner
+
+
+def test_a_set_that_was_saved_from_a_shutdown_moves_on_at_its_first_failure():
+    world = without_heir()
+    world.do(AnnounceShutdown(node_id=A.id, incarnation=1))
+    world.take_last_snapshot()
+    world.offer(B)
+    world.kill(A)
+    world.check(C, "")
+    world.wait(600_000)
+    assert (B.id, "c", None) == (world.row.owner, world.standbys(), world.row.takeover)
+    (task,) = (one for one in world.view.tasks_on(B.id) if one.is_live)
+    status = TaskStatus(state=TaskState.FAILED, reason=Reason.MOUNT_FAILED, since_ms=world.now_ms)
+    world.do(ReportTasks(node_id=B.id, reports=(TaskReport(task_id=task.id, status=status),)))
+    takeover = world.row.takeover
+    assert (C.id, "it could not start the tasks") == (takeover.target, takeover.cause)
+
+
+def test_the_last_copy_takes_over_from_an_owner_whose_data_is_gone():
+    world = without_heir()
+    world.do(owner_report(world.row, obstacle=f"{DATA_GONE} data"))
+    world.sicken(A, AilmentKind.POOL)
+    world.do(ReportFenced(id=world.row.id, node_id=A.id, takeover=world.row.takeovers))
+    world.offer(B)
+    assert B.id == world.row.owner
+
+
+def test_a_node_that_went_back_to_an_earlier_release_counts_again():
+    view, row = (world := without_heir()).view, world.row
+    node = view.nodes[B.id]
+    older = evolve(node, description=evolve(node.description, meshswarm_version="0.5.13"))
+    assert f"b {CAUSE}" == why_cannot_start(view, row, B.id)
+    assert "" == why_cannot_start(evolve(view, nodes=view.nodes.set(B.id, older)), row, B.id)
