@@ -10,6 +10,7 @@ from functools import partial
 from tools.sim import ideal_run, run
 from tools.sim._batch import run_seeds
 from tools.sim.faults.drawing import Fault
+from tools.sim.placement import run as placement_run
 from tools.sim.postgres.world import CAST
 from tools.sim.standby import run as standby_run
 
@@ -25,25 +26,28 @@ def main() -> int:
     began, reported_at, tally = time.monotonic(), time.monotonic(), Tally()
     for result, cpu_s in run_seeds(runner_for(arguments), _seeds(arguments), arguments.jobs):
         tally.add(result, cpu_s)
-        if result.violation is not None:
+        if result.violation is not None and arguments.keep_going:
+            print(f"seed {result.seed}: {result.violation}", flush=True)
+        elif result.violation is not None:
             print(_describe(result))
             print(f"repeat it with: {_command(result.seed, arguments)}")
             return 1
-        if arguments.seed is not None:
+        elif arguments.seed is not None:
             print(_describe(result))
         if time.monotonic() - reported_at > PROGRESS_EVERY_S:
             reported_at = time.monotonic()
             print(tally.describe(reported_at - began), flush=True)
     print(tally.describe(time.monotonic() - began))
     print(f"  {_listed(tally.counts)}")
-    return 0
+    return 1 if tally.failures else 0
 
 
 class Tally:
-    """The totals of all runs without a violation."""
+    """The totals of all runs."""
 
     def __init__(self) -> None:
         self.counts: Counter[str] = Counter()
+        self.failures = 0
         self._runs = 0
         self._simulated_ms: Counter[str] = Counter()
         self._cpu_s: defaultdict[str, float] = defaultdict(float)
@@ -51,6 +55,7 @@ class Tally:
     def add(self, result: run.Result, cpu_s: float) -> None:
         """Add the result of one run, which took `cpu_s` seconds of processor time."""
         self._runs += 1
+        self.failures += result.violation is not None
         self.counts.update(result.counts)
         self._simulated_ms[result.world] += result.simulated_ms
         self._cpu_s[result.world] += cpu_s
@@ -61,7 +66,8 @@ class Tally:
             f"{_speed(self._simulated_ms[world], cpu_s)} ({world} worlds)"
             for world, cpu_s in sorted(self._cpu_s.items())
         ]
-        return f"{self._runs} runs in {took_s:.0f} s, nothing broke: {', '.join(speeds)}"
+        broke = self.failures or "nothing"
+        return f"{self._runs} runs in {took_s:.0f} s, {broke} broke: {', '.join(speeds)}"
 
 
 # --- the command line ---------------------------------------------------------------------------
@@ -110,10 +116,14 @@ def parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--world",
-        choices=("bare", "whole", "ideal", "standby", "postgres"),
+        choices=("bare", "whole", "ideal", "standby", "postgres", "placement"),
         help="bare: only managers; whole: also agents and tasks; ideal: no consensus; "
-        "standby: volumes with standby copies; postgres: a database that streams "
+        "standby: volumes with standby copies; postgres: a database that streams; "
+        "placement: full nodes, moves and priorities "
         "(default: bare or whole, by chance)",
+    )
+    parser.add_argument(
+        "--keep-going", action="store_true", help="list each seed that fails, and go on"
     )
     parser.add_argument("--verbose", action="store_true", help="print each event")
     return parser
@@ -124,6 +134,8 @@ def runner_for(arguments: argparse.Namespace) -> Callable[[int], run.Result]:
     listener = print if arguments.verbose else None
     if arguments.world == "ideal":
         return partial(ideal_run.run, safety_ms=arguments.ms, listener=listener)
+    if arguments.world == "placement":
+        return partial(placement_run.run, shrinks=not arguments.keep_going, listener=listener)
     if arguments.world == "postgres":
         return partial(standby_run.run, safety_ms=arguments.ms, listener=listener, cast=CAST)
     if arguments.world == "standby":
@@ -139,6 +151,8 @@ def runner_for(arguments: argparse.Namespace) -> Callable[[int], run.Result]:
 
 
 def _command(seed: int, arguments: argparse.Namespace) -> str:
+    if arguments.world == "placement":
+        return f"python3 tools/run.py sim --seed {seed} --world placement --verbose"
     command = f"python3 tools/run.py sim --seed {seed} --ms {arguments.ms}"
     command += f" --managers {arguments.managers}"
     if arguments.faults is not None:

@@ -39,7 +39,7 @@ class Result:
 
     seed: int
     world: str
-    """`bare`, `whole`, `ideal`, `standby` or `postgres`."""
+    """`bare`, `whole`, `ideal`, `standby`, `postgres` or `placement`."""
     violation: str | None
     """The rule that was broken; None if none was."""
     digest: str
