@@ -91,6 +91,9 @@ class Agents:
             report = self._report(task, TaskState.REJECTED, Reason.MOUNT_FAILED, obstacle)
             slow_ms = SLOW_REJECTION_MS if task.attempt >= QUICK_REJECTIONS else 0
             return report if self._has_taken((task.id, "start"), slow_ms) else None
+        anchor = view.tasks.get(task.network_task) if task.network_task else None
+        if not task.is_ahead and anchor and anchor.status.state is not TaskState.RUNNING:
+            return None
         goal = TaskState.RUNNING if task.desired is DesiredState.RUNNING else TaskState.READY
         return self._report(task, goal) if state < goal else None
 

@@ -107,7 +107,7 @@ class Play:
                 self._watch()
             else:
                 # The leader asks for a pass every two seconds. Longer gaps save time.
-                idle_ms = cluster.now_ms - cluster.view.clock_ms
+                idle_ms = cluster.now_ms - max(cluster.view.clock_ms, self._changed_ms)
                 wake_ms = max(cluster.wake_at_ms or end_ms, cluster.now_ms + 2 * idle_ms)
                 next_ms = min(wake_ms, self._agents.due_ms or end_ms, end_ms)
                 cluster.now_ms = max(cluster.now_ms + TICK_MS, next_ms)

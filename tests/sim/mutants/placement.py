@@ -1,0 +1,57 @@
+"""Mistakes that leave a service without a node, or that misreport where it can run."""
+
+from typing import Any
+
+import pytest
+
+from meshswarm.actions.volumes import transfers
+from meshswarm.control import decide
+from meshswarm.control.explain import standby, why
+from meshswarm.control.standby import standbys
+from meshswarm.features.volume_transfers.decide import MovePlan
+from meshswarm.model.service import TaskSpec
+
+
+def moves_to_a_full_node(patch: pytest.MonkeyPatch) -> None:
+    """A plain move does not ask whether the tasks fit on its target."""
+
+    def plan_move(view: Any, volume: str, source: Any, target: Any) -> MovePlan:
+        return MovePlan(names=(volume,), services=(), unnamed=())
+
+    patch.setattr(transfers, "plan_move", plan_move)
+
+
+def hides_a_full_standby(patch: pytest.MonkeyPatch) -> None:
+    """No report says that the tasks of a set fit on no standby."""
+    patch.setattr(standby, "weaknesses", lambda view, row: ())
+
+
+def explains_without_memory(patch: pytest.MonkeyPatch) -> None:
+    """`why` leaves out that a node lacks memory."""
+    right = why.SlotReport
+
+    def report(*, refusals: dict[str, tuple[str, ...]], **fields: Any) -> why.SlotReport:
+        rest = {node: tuple(x for x in said if "GiB" not in x) for node, said in refusals.items()}
+        return right(refusals=rest, **fields)
+
+    patch.setattr(why, "SlotReport", report)
+
+
+def never_tries_again(patch: pytest.MonkeyPatch) -> None:
+    """A service with a waiting task is not visited when a node becomes free."""
+    right = decide.services_to_visit
+
+    def to_visit(view: Any, changed: Any) -> list[Any]:
+        return [one for one in right(view, changed) if one not in view.unplaced]
+
+    patch.setattr(decide, "services_to_visit", to_visit)
+
+
+def ignores_host_ports(patch: pytest.MonkeyPatch) -> None:
+    """A task takes no port of its node."""
+    patch.setattr(TaskSpec, "host_port", lambda spec, port: 0)
+
+
+def prefers_new_standbys(patch: pytest.MonkeyPatch) -> None:
+    """A node without a copy is a better standby than one with a copy."""
+    patch.setattr(standbys, "_rank", lambda row, node, *_: row.standby(node.id) is not None)

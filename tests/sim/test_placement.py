@@ -1,0 +1,60 @@
+"""Each judge of the world `placement` finds a planted mistake, and tells a short story of it."""
+
+from collections.abc import Callable
+
+import pytest
+
+from tests.sim.mutants import placement
+from tools.sim.placement.run import Play, Rule, run, shrunk
+from tools.sim.placement.story import Verb, draw
+
+SEEDS = 200
+"""Each mistake must show within this number of seeds."""
+
+Mistake = Callable[[pytest.MonkeyPatch], None]
+
+BITES: dict[Mistake, tuple[int, Rule]] = {
+    placement.moves_to_a_full_node: (3, Rule.STAYS),
+    placement.hides_a_full_standby: (2, Rule.TAKES_OVER),
+    placement.explains_without_memory: (2, Rule.WHY),
+    placement.never_tries_again: (41, Rule.PLACES),
+    placement.ignores_host_ports: (6, Rule.CAPACITY),
+    placement.prefers_new_standbys: (5, Rule.RESTS),
+}
+"""For each mistake: a seed that has shown it, which is tried first, and the rule that it breaks."""
+
+
+def _breaks(seed: int, rule: Rule) -> bool:
+    return rule in Play(draw(seed)).until(rule).objections
+
+
+def _shows(mistake: Mistake, seed: int, rule: Rule) -> bool:
+    with pytest.MonkeyPatch.context() as patch:
+        mistake(patch)
+        is_broken = _breaks(seed, rule)
+    return is_broken and not _breaks(seed, rule)
+
+
+@pytest.mark.parametrize("mistake", BITES, ids=lambda one: one.__name__)
+def test_a_mistake_is_found(mistake: Mistake) -> None:
+    first, rule = BITES[mistake]
+    assert any(_shows(mistake, seed, rule) for seed in (first, *range(1, SEEDS + 1)))
+
+
+def test_every_mistake_and_every_rule_has_its_bite() -> None:
+    made = vars(placement).values()
+    assert {one for one in made if getattr(one, "__module__", "") == placement.__name__} == {*BITES}
+    assert {rule for _, rule in BITES.values()} == set(Rule)
+
+
+def test_a_story_shrinks_to_the_steps_that_matter(monkeypatch: pytest.MonkeyPatch) -> None:
+    placement.ignores_host_ports(monkeypatch)
+    story = shrunk(draw(BITES[placement.ignores_host_ports][0]), Rule.CAPACITY)
+    assert {(step.verb, step.app.port, step.app.gib) for step in story.steps} == {
+        (Verb.DEPLOY, 8080, 0)
+    }
+
+
+def test_equal_seeds_give_equal_runs() -> None:
+    first, again, other = (run(seed, shrinks=False).digest for seed in (3, 3, 4))
+    assert first == again != other
