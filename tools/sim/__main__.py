@@ -13,6 +13,7 @@ from tools.sim.faults.drawing import Fault
 from tools.sim.placement import run as placement_run
 from tools.sim.postgres.world import CAST
 from tools.sim.standby import run as standby_run
+from tools.sim.standby.joins import JOINS
 
 PROGRESS_EVERY_S = 60
 """Seconds between two progress lines of a long batch."""
@@ -116,10 +117,10 @@ def parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--world",
-        choices=("bare", "whole", "ideal", "standby", "postgres", "placement"),
+        choices=("bare", "whole", "ideal", "standby", "joins", "postgres", "placement"),
         help="bare: only managers; whole: also agents and tasks; ideal: no consensus; "
-        "standby: volumes with standby copies; postgres: a database that streams; "
-        "placement: full nodes, moves and priorities "
+        "standby: volumes with standby copies; joins: their sets become one; "
+        "postgres: a database that streams; placement: full nodes, moves and priorities "
         "(default: bare or whole, by chance)",
     )
     parser.add_argument(
@@ -136,10 +137,9 @@ def runner_for(arguments: argparse.Namespace) -> Callable[[int], run.Result]:
         return partial(ideal_run.run, safety_ms=arguments.ms, listener=listener)
     if arguments.world == "placement":
         return partial(placement_run.run, shrinks=not arguments.keep_going, listener=listener)
-    if arguments.world == "postgres":
-        return partial(standby_run.run, safety_ms=arguments.ms, listener=listener, cast=CAST)
-    if arguments.world == "standby":
-        return partial(standby_run.run, safety_ms=arguments.ms, listener=listener)
+    for cast in (standby_run.SNAPSHOTS, JOINS, CAST):
+        if arguments.world == cast.name:
+            return partial(standby_run.run, safety_ms=arguments.ms, listener=listener, cast=cast)
     return partial(
         run.run,
         safety_ms=arguments.ms,

@@ -6,11 +6,18 @@ from itertools import filterfalse
 from meshswarm.actions.checks.ties import MOST_NAMED, has_several_hosts
 from meshswarm.actions.events import Tell, note, warning
 from meshswarm.control.explain.standby import weaknesses
+from meshswarm.control.explain.standby_joins import divisions
 from meshswarm.control.scheduling.filters import BY_NODE, first_refusal, offers_runtime
 from meshswarm.control.scheduling.loads import Load
 from meshswarm.control.standby.standbys import can_run
-from meshswarm.control.standby.wanted import Wanted, volumes_in, wishes_of
-from meshswarm.control.ties.finding import Group, groups_of, most_replicas
+from meshswarm.control.standby.wanted import (
+    Wanted,
+    has_own_snapshots,
+    sets_with,
+    volumes_in,
+    wishes_of,
+)
+from meshswarm.control.ties.finding import Group, groups_of, most_replicas, partners_of
 from meshswarm.control.ties.groups import specs_in, tasks_named
 from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.errors import Conflict
@@ -25,7 +32,9 @@ from meshswarm.model.node import Node
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.standby import CopyState, VolumeSet
 from meshswarm.model.volume import LostNode, MountKind
+from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
+from meshswarm.store.handlers.volumes import bound_by
 from meshswarm.store.lookups.disks import can_mean
 from meshswarm.store.lookups.standby import sets_by_volume, sorted_sets
 from meshswarm.store.lookups.standby_prospects import copies_in_words, start_warnings
@@ -43,7 +52,8 @@ class _Layout:
     def __init__(self, view: View, specs: Sequence[ServiceSpec]) -> None:
         found = groups_of(specs, view.networks.keys())
         self.groups: Mapping[str, Group] = {name: one for one in found for name in one.names}
-        self.view, self.specs, self.wishes = view, specs, wishes_of(specs, self.groups)
+        self.view, self.specs = view, specs
+        self.wishes = wishes_of(specs, self.groups).settled(view, self._is_released)
         self.holders: dict[str, set[NodeId]] = {}
         """The nodes that have data of each volume."""
         for held in view.held_volumes.values():
@@ -51,6 +61,16 @@ class _Layout:
                 self.holders.setdefault(name, set()).add(node_id)
         for name, row in sets_by_volume(view).items():
             self.holders.setdefault(name, set()).add(row.owner)
+
+    def _is_released(self, spec: ServiceSpec) -> bool:
+        present = self.view.service_named(spec.name)
+        return not is_as_asked(spec.task, present.spec.task) if present else not spec.mode.is_job
+
+    def joins(self) -> Iterator[tuple[VolumeSet, VolumeSet]]:
+        """Yield each set that is to hand its volumes over, with the set that adopts them."""
+        for wanted in self.wishes.sets:
+            rows = [row for row in sets_with(self.view, wanted) if _is_alike(row, wanted)]
+            yield from ((row, rows[0]) for row in rows[1:])
 
     def rows_of(self, wanted: Wanted) -> list[VolumeSet]:
         """Return the present sets that have some of these volumes."""
@@ -64,7 +84,7 @@ class _Layout:
         for wanted in self.wishes.sets:
             own = {spec.name: spec for spec in wanted.members}
             for group in filter(None, map(self.groups.get, list(own))):
-                own |= {spec.name: spec for spec in group.members}
+                own |= {spec.name: spec for spec in group.members if group.is_of_host}
             asker = next(spec.name for spec in wanted.members if spec.standby)
             for spec in own.values():
                 who = spec.name if spec.standby else f"{spec.name}, which moves with {asker},"
@@ -72,6 +92,28 @@ class _Layout:
                     yield own, Conflict(f"{who} {text}", hint=hint)
             yield from ((own, one) for one in _faults_of_stream(wanted))
             yield from ((own, one) for one in self._faults_of_set(wanted, asker))
+        yield from self._faults_of_joins()
+
+    def _faults_of_joins(self) -> Iterator[tuple[Collection[str], Conflict]]:
+        for row, first in self.joins():
+            if has_own_snapshots(row):
+                text = f"{row.title} would join {first.title}, which deletes its snapshots"
+                hint = f"save or remove them first: meshswarm volume snapshot ls {min(row.volumes)}"
+                yield row.services, Conflict(text, hint=hint)
+        for unit in self.wishes.units:
+            rows = sets_with(self.view, unit)
+            for row in (one for one in rows if one.owner != rows[0].owner):
+                slots, to = bound_by(self.view, row.owner, row.volumes), rows[0].owner
+                if unnamed := [one.key for one in slots if one.unnamed_of in self.view.services]:
+                    text = (
+                        f"{row.title} would move without the unnamed volumes of {listed(unnamed)}"
+                    )
+                    move = f"meshswarm volume move {min(row.volumes)} --to {name_of(self.view, to)}"
+                    yield row.services, Conflict(text, hint=f"to give them up: {move} --force")
+            if len(bound := [x.name for x in streamed(unit.members) if partners_of(x)]) > 1:
+                text = f"{listed(bound)} have `standby: postgres` and an affinity, so neither could"
+                hint = "keep the affinity of only one of them, or use `standby: true`"
+                yield bound, Conflict(f"{text} start and follow the other's takeover", hint=hint)
 
     def _faults_of_set(self, wanted: Wanted, asker: str) -> Iterator[Conflict]:
         view, rows = self.view, self.rows_of(wanted)
@@ -82,12 +124,6 @@ class _Layout:
                         f"{spec.name} is global and mounts {source}, which has a standby",
                         hint="only one node may use that volume: give the service one replica",
                     )
-        if len(rows) > 1:
-            yield Conflict(
-                f"{asker} would join {rows[0].title} and {rows[1].title}, which have their own "
-                "standbys",
-                hint="first deploy without `standby` for one of them, which deletes its snapshots",
-            )
         yield from self._faults_of_data(wanted, has_set=any(_is_alike(row, wanted) for row in rows))
         if len(wanted.names.union(*(row.volumes for row in rows))) > MAX_VOLUMES:
             yield Conflict(f"{asker} moves with more than {MAX_VOLUMES} volumes, the limit")
@@ -106,7 +142,9 @@ class _Layout:
     def _faults_of_data(self, wanted: Wanted, *, has_set: bool) -> Iterator[Conflict]:
         places = sorted((name, on) for name in wanted.names for on in self.holders.get(name, ()))
         said = [f"{name} on {name_of(self.view, on)}" for name, on in places]
-        if len({on for _, on in places}) > 1:
+        sets = sets_by_volume(self.view)
+        can_meet = all(name in sets and sets[name].owner == on for name, on in places)
+        if len({on for _, on in places}) > 1 and not (can_meet and has_set):
             yield Conflict(
                 f"volumes with one standby must be on one node, but there is {listed(said)}",
                 hint="bring them together with `meshswarm volume move`, or remove an outdated one "
@@ -226,6 +264,7 @@ def check_standby(
     for text in dict.fromkeys(own):
         tell(warning("; ".join(text)))
     _tell_of_joining(old, new, tell)
+    _tell_of_units(new, names, tell)
     for wanted in (one for one in new.wishes.sets if one not in old.wishes.sets):
         for row in (one for one in new.rows_of(wanted) if not _is_alike(one, wanted)):
             lost = copies_in_words(view, row)
@@ -244,14 +283,41 @@ def volumes_changing(view: View, specs: Sequence[ServiceSpec], gone: Collection[
     if not view.volume_sets and not any(spec.standby for spec in specs):
         return []
     replaced, pooled = {*gone, *(spec.name for spec in specs)}, sets_by_volume(view).keys()
-    wishes = _Layout(view, [*(x for x in specs_in(view) if x.name not in replaced), *specs]).wishes
+    layout = _Layout(view, [*(x for x in specs_in(view) if x.name not in replaced), *specs])
+    wishes = layout.wishes
     own = (one for one in wishes.sets if any(spec.name in replaced for spec in one.members))
     rows = ((one, name, sets_by_volume(view).get(name)) for one in own for name in one.names)
     joining = {name for one, name, row in rows if row is None or not _is_alike(row, one)}
+    joining |= {x for row, _ in layout.joins() if replaced & {*row.services} for x in row.names}
     leaving = wishes.plain & pooled
     if leaving:  # leave out the volumes that are leaving already, such as another stack's
         leaving -= _Layout(view, specs_in(view)).wishes.plain
     return sorted(joining | leaving)
+
+
+def _tell_of_units(new: _Layout, names: set[str], tell: Tell) -> None:
+    """Say what becomes of the sets of the named services, if they must share a node with others."""
+    for row, first in new.joins():
+        if not names.isdisjoint((*row.services, *first.services)):
+            lost, where = copies_in_words(new.view, row), name_of(new.view, first.owner)
+            tell(
+                warning(
+                    f"{row.title} joins {first.title} on {where}: {listed(row.services)} will be "
+                    f"restarted once, and keep the data{lost and f'; this deletes {lost}'}; no "
+                    "node can take them over until their common copy is in sync"
+                )
+            )
+    for unit in (one for one in new.wishes.units if one not in new.wishes.sets):
+        if not names.isdisjoint(spec.name for spec in unit.members):
+            for _, text, is_trouble in divisions(new.view, unit, new.wishes):
+                tell((warning if is_trouble else note)(text))
+    stacks = {spec.name: spec.stack for spec in new.specs}
+    for spec in (x for one in new.wishes.sets for x in one.members if x.name in names):
+        for other in (x for x in partners_of(spec) if stacks.get(x, spec.stack) != spec.stack):
+            said = (
+                f"{spec.name} waits if a takeover parts it from {other}, which is in another stack"
+            )
+            tell(warning(f"{said}; `meshswarm volume move` brings them together again"))
 
 
 def _tell_of_joining(old: _Layout, new: _Layout, tell: Tell) -> None:

@@ -31,6 +31,7 @@ from meshswarm.model.host_data import (
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.volume import LostNode
 from meshswarm.reports.wording import node_name
+from meshswarm.store.lookups.standby import sets_by_volume
 from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.view import View
 
@@ -147,7 +148,7 @@ def _against(view: View, group: Group) -> str:
     places = "; ".join(
         f"{listed(names)} on {_names(view, [on])}" for on, names in sorted(named.items())
     )
-    if len(named) > 1:
+    if len(named) > 1 and not all(x in sets_by_volume(view) for on in named for x in named[on]):
         return f"their data is on several nodes ({places})"
     if any(on in view.nodes and not suits_all(group)(view.nodes[on]) for on in named):
         return f"their constraints exclude the node of their data ({places})"

@@ -246,6 +246,12 @@ def snapshots_for(
                 details=_revisions_in_words(own),
                 hint="meshswarm backup ls",
             )
+        protected = {name for one in stack.services if one.standby for name in volumes_in(one, 1)}
+        if joined := sorted(protected.intersection(newer_volumes(row, own[number]))):
+            raise Conflict(
+                f"{joined[0]} has joined another set since revision {number}, and would be empty",
+                hint="leave --with-data out, or restore a backup: meshswarm help restore",
+            )
         found.append((row, own[number]))
     if not found:
         raise Conflict(

@@ -18,6 +18,7 @@ from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.control.standby.room import lack_of_room, lack_on_owner
 from meshswarm.control.standby.standbys import can_own, is_open
 from meshswarm.control.standby.takeovers import best_offer, takers_of
+from meshswarm.control.standby.wanted import leaders_in
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.errors import Conflict, MeshswarmError, NotFound, WaitTimedOut
 from meshswarm.formats.wording import listed, seconds
@@ -175,6 +176,9 @@ def _check_move(view: View, row: VolumeSet, target: Node, *, force: bool) -> Non
     if target.id == row.owner:
         hint = f"meshswarm volume move {row.names[0]} --cancel"
         raise Conflict(f"{row.title} is being moved away from {target.name}", hint=hint)
+    if (first := leaders_in(view).get(row.id)) is not None and first.owner != target.id:
+        hint = f"to move both: meshswarm volume move {min(first.volumes)} --to {target.name}"
+        raise Conflict(f"{cannot}: it must stay with {first.title}", hint=hint)
     _check_target(view, row, target, cannot, force=force)
 
 

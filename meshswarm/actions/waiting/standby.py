@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterator
 
 from meshswarm.control.standby.prospects import prospect_of
-from meshswarm.control.standby.wanted import volumes_in, wishes_in
+from meshswarm.control.standby.wanted import sets_with, volumes_in, wishes_in
 from meshswarm.ids import NodeId
 from meshswarm.model.service import Service
 from meshswarm.model.standby import VolumeSet
@@ -26,6 +26,8 @@ def work_on_sets(view: View, service: Service) -> str:
         if row is not None and row.takeover is not None and not row.is_lost:
             return f"the takeover of {row.title} is under way"
         own = set(volumes_in(service.spec, task.slot))
+        if any(len(sets_with(view, one)) > 1 for one in wishes.sets if one.names & own):
+            return "its volumes are becoming one set with others"
         is_able = node is not None and can_keep(node, [service.spec])
         changing = (own & wanted) - sets.keys() if is_able else set()
         if row is not None:

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 from attrs import frozen
 
+from meshswarm.control.explain.standby_joins import divisions
 from meshswarm.control.explain.standby_losses import (
     LOSS_ALERT_MS,
     LOSS_TOLD_MS,
@@ -116,9 +117,14 @@ def findings(view: View, now_ms: int, service: str | None = None) -> Iterator[Se
     for row in sorted_sets(view):
         if not row.is_ended and service in (None, *row.services):
             yield from _of_set(view, row, now_ms)
-    for wanted in wishes_in(view).sets:
+    wishes = wishes_in(view)
+    for wanted in wishes.sets:
         if service in (None, *(spec.name for spec in wanted.members)):
             yield from _unformed(view, wanted)
+    for unit in wishes.units:
+        if service in (None, *(spec.name for spec in unit.members)):
+            for volume, text, is_trouble in divisions(view, unit, wishes):
+                yield SetFinding(volume, text, is_trouble=is_trouble)
 
 
 def tell_sets(view: View, service: Service, now_ms: int) -> list[str]:

@@ -1,12 +1,25 @@
-"""Create volume sets where their data is, and let volumes join and leave them as the specs ask."""
+"""Create volume sets where their data is, and let volumes join and leave them as the specs ask.
+
+Two sets become one on a common node: one releases its volumes, and the leading one adopts them.
+"""
 
 from collections.abc import Iterable
 
+from attrs import evolve
+
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.standby.wanted import Wanted, Wishes, wishes_in
+from meshswarm.control.standby.wanted import (
+    Wanted,
+    Wishes,
+    has_own_snapshots,
+    is_being_joined,
+    sets_with,
+    volumes_in,
+    wishes_in,
+)
 from meshswarm.control.ties.groups import tasks_named
 from meshswarm.ids import NodeId, digest_id
-from meshswarm.model.node import NodeState
+from meshswarm.model.node import Availability, NodeState
 from meshswarm.model.standby import Change, VolumeSet
 from meshswarm.model.task import DesiredState, Reason, Task
 from meshswarm.store.commands import SetDesired
@@ -28,8 +41,14 @@ def shape_sets(state: PassState) -> None:
     """Bring the sets in line with the specs, and stop the tasks whose volumes change."""
     wishes = wishes_in(state.view)
     for wanted in wishes.sets:
-        if sets_by_volume(state.view).keys().isdisjoint(wanted.names):
+        if not (rows := sets_with(state.view, wanted)):
             _create(state, wanted)
+        elif not wanted.policy.streams:
+            # A takeover between release and adoption leaves volumes behind. A set brings them over.
+            plain = wanted.names - sets_by_volume(state.view).keys()
+            if left := frozenset(x for x in plain if holders_of(state, x) - {rows[0].owner}):
+                own = (x for x in wanted.members if left.intersection(volumes_in(x, 1)))
+                _create(state, evolve(wanted, names=left, members=tuple(own)))
     for row in sorted_sets(state.view):
         if not row.is_ended and _is_ready(state.view, row.owner):
             _reshape(state, row, wishes)
@@ -108,19 +127,39 @@ def _reshape(state: PassState, row: VolumeSet, wishes: Wishes) -> None:
     unlike = [one for one in own if one.policy.streams != row.policy.streams]
     own = [] if unlike else own
     names = {name for one in own for name in one.names}
-    leaving = row.names if unlike else wishes.plain.intersection(row.names)
+    leaving = {name for name in row.names if unlike or name in wishes.plain}
+    led = [(one, first) for one in own if (first := sets_with(state.view, one)[0]).id != row.id]
+    for one, first in led:
+        if _can_join(state.view, row, first, one):
+            leaving |= one.names.intersection(row.names)
     changes: dict[str, Change] = {}
     if not is_switching(row) and not is_being_restored(state.view, row):
-        new = names - sets_by_volume(state.view).keys()
-        new |= {name for name in names if row.changes.get(name) is Change.RELEASE}
+        new = names.difference(sets_by_volume(state.view), *(one.names for one, _ in led))
+        if not is_being_joined(state.view, row):
+            new |= {name for name in names if row.changes.get(name) is Change.RELEASE}
         if len(new | row.volumes) <= (1 if row.policy.streams else MAX_VOLUMES):
             changes = _joining(state, row.owner, new)
         changes |= dict.fromkeys(sorted(leaving), Change.RELEASE)
     policy = own[0].policy if own else row.policy
-    services = tuple(sorted({spec.name for one in own for spec in one.members}))
+    members = {spec.name for one in own for spec in one.members}
+    if len(led) == len(own):  # the leading set's tasks must not count as moving to their own node
+        members &= set(row.services)
+    services = tuple(sorted(members))
     if changes or (policy, services) != (row.policy, row.services):
         state.do(
             ShapeSet(
                 id=row.id, node_id=row.owner, policy=policy, services=services, changes=changes
             )
         )
+
+
+def _can_join(view: View, row: VolumeSet, first: VolumeSet, wanted: Wanted) -> bool:
+    """Return whether the leading set could adopt this set's volumes now, and get them copied."""
+    owner = view.nodes[row.owner]
+    is_low = owner.description.low_disk or owner.description.low_volume_pool
+    is_well = owner.availability is not Availability.DRAIN and not (owner.ailments or is_low)
+    is_busy = first.moves_to or is_switching(first) or is_being_restored(view, first)
+    is_copied = any(_is_ready(view, one.node_id) for one in first.standbys)
+    fits = len(first.volumes | wanted.names) <= (1 if first.policy.streams else MAX_VOLUMES)
+    is_near = first.owner == row.owner and not (owner.is_shutting_down or first.obstacle)
+    return is_near and is_well and is_copied and fits and not is_busy and not has_own_snapshots(row)

@@ -12,6 +12,7 @@ from meshswarm.control.scheduling.filters import offers_runtime, suits
 from meshswarm.control.scheduling.loads import Load
 from meshswarm.control.standby.room import any_lack, lack_after_loss
 from meshswarm.control.standby.shapes import holders_of
+from meshswarm.control.standby.wanted import leaders_in, sets_with, wishes_in
 from meshswarm.ids import NodeId
 from meshswarm.model.addresses import MAX_ADDRESSED_TASKS
 from meshswarm.model.ailment import AilmentKind
@@ -27,7 +28,7 @@ from meshswarm.store.lookups.standby import (
     why_cannot_start,
 )
 from meshswarm.store.lookups.streams import streamed, why_no_sets
-from meshswarm.store.topics.standby import GuideStream, SetStandbys
+from meshswarm.store.topics.standby import GuideStream, MoveSet, SetStandbys
 from meshswarm.store.view import View
 
 ZONE_LABEL = "zone"
@@ -45,9 +46,14 @@ shorter."""
 HOLD_MS = 20_000
 """How long new connections wait for a streamed set that moves."""
 
+FOLLOW_AGAIN_MS = 60_000
+"""The pause after a set has failed to follow its leading set."""
+
 
 def choose_standbys(state: PassState) -> None:
     """Give each set its standbys, unless its owner cannot send them anything now."""
+    for set_id, first in leaders_in(state.view).items():
+        _follow(state, state.view.volume_sets[set_id], first)
     rows = sorted_sets(state.view)
     copies = Counter(one.node_id for row in rows for one in row.standbys)
     for row in rows:
@@ -64,6 +70,19 @@ def choose_standbys(state: PassState) -> None:
             state.wake(state.now_ms)  # a takeover may wait for the room that this pass has freed
         if row.policy.streams and row.id in state.view.volume_sets:
             _guide(state, state.view.volume_sets[row.id], heir)
+
+
+def _follow(state: PassState, row: VolumeSet, first: VolumeSet) -> None:
+    """Move the set to the node of its leading set, once that has a node where it stays."""
+    node = state.view.nodes.get(first.owner)
+    stays = node and is_open(node) and not (first.takeover or first.moves_to)
+    is_due = node and stays and node.id != row.owner and can_own(state.view, row)(node)
+    target = first.owner if is_due else None
+    if row.takeover is None and row.moves_to != target:
+        if target and row.failure and state.now_ms < row.failed_ms + FOLLOW_AGAIN_MS:
+            state.wake(row.failed_ms + FOLLOW_AGAIN_MS)
+        else:
+            state.do(MoveSet(id=row.id, node_id=target))
 
 
 def _guide(state: PassState, row: VolumeSet, heir: NodeId | None) -> None:
@@ -129,9 +148,10 @@ def _chosen(
     managers = {node.id for node in view.nodes.values() if node.role is NodeRole.MANAGER}
     vital = managers if len(managers) < 3 else set()
     best: list[Node] = []
+    parting = _parting(view, row, left)
     while left and len(best) < row.policy.copies:
         zones = {node.labels.get(ZONE_LABEL) for node in (view.nodes[row.owner], *best)}
-        left.sort(key=lambda node: _rank(row, node, zones, vital, copies))
+        left.sort(key=lambda node: (parting[node.id], _rank(row, node, zones, vital, copies)))
         passing = [node for node in left if not why_cannot_start(view, row, node.id)] or left
         roomy = (node for node in passing if not any_lack(view, row, node.id))
         tight = (node for node in passing if not lack_after_loss(view, row, node.id))
@@ -146,6 +166,17 @@ def _chosen(
         chosen |= {one.node_id for one in present if _is_worth_keeping(view, row, one)}
     heir = row.moves_to if row.moves_to in chosen else next((node.id for node in best), None)
     return {node_id for node_id in chosen if node_id is not None}, heir
+
+
+def _parting(view: View, row: VolumeSet, nodes: list[Node]) -> dict[NodeId, tuple[bool, bool]]:
+    """Return for each node whether it is unfit for the services that must run beside the set, and
+    whether it lacks the leading set's data."""
+    units = (one for one in wishes_in(view).units if not one.names.isdisjoint(row.names))
+    unit = next(units, None)
+    fits = can_run(list(unit.company) if unit else [], streams=row.policy.streams)
+    first = sets_with(view, unit)[0] if unit else row
+    near = () if first.id == row.id else (first.owner, *(one.node_id for one in first.standbys))
+    return {x.id: (not fits(x), x.id not in near) for x in nodes}
 
 
 def may_have_to_take_over(view: View, row: VolumeSet, node_id: NodeId) -> bool:

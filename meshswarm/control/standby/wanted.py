@@ -1,20 +1,23 @@
 """Find the volumes that must have a standby together, from the specs of services and jobs.
 
-Slots that share a volume, a namespace or a group of tied services run on one node. If one of them
-asks for a standby, all their volumes form one set: otherwise a takeover would leave some behind.
+If one of the slots that must share a node asks for a standby, all their volumes form one set:
+otherwise a takeover would leave some behind. Where they are in several sets, one set leads. The
+others follow it to its node, and hand their volumes over to it unless the sets must stay apart.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 
-from attrs import frozen
+from attrs import evolve, frozen
 
-from meshswarm.control.ties.finding import Group, most_replicas
+from meshswarm.control.ties.finding import Group, partners_of, slots_in, units_of
 from meshswarm.control.ties.groups import groups_in, specs_in
 from meshswarm.model.host_data import is_shared
 from meshswarm.model.service import RuntimeKind, ServiceSpec
-from meshswarm.model.standby import StandbyPolicy
+from meshswarm.model.standby import StandbyPolicy, VolumeSet
 from meshswarm.model.volume import MountKind
-from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, NAME
+from meshswarm.store.handlers.standby.volume_sets import NAME
+from meshswarm.store.lookups.standby import is_switching, sets_by_volume
 from meshswarm.store.lookups.volumes import name_for
 from meshswarm.store.view import View
 
@@ -28,6 +31,10 @@ class Wanted:
     """The services and jobs that move with the volumes, by name."""
     policy: StandbyPolicy
     """The strictest of the members' requests."""
+    company: tuple[ServiceSpec, ...] = ()
+    """The members, and the services without volumes that affinities keep on their node."""
+    parts: tuple["Wanted", ...] = ()
+    """If only affinities join some of the volumes: the sets that they would form without these."""
 
 
 @frozen(kw_only=True)
@@ -37,6 +44,18 @@ class Wishes:
     sets: Sequence[Wanted] = ()
     plain: frozenset[str] = frozenset()
     """The volumes that services mount without a standby."""
+    units: Sequence[Wanted] = ()
+    """Like `sets`, but the sets that stay apart on one node count as one."""
+
+    def settled(self, view: View, is_released: Callable[[ServiceSpec], bool]) -> "Wishes":
+        """Return the wishes with the parts of those sets that cannot become one now."""
+        apart = [x for x in self.sets if x.parts and _stays_apart(view, x, is_released)]
+        if not apart:
+            return self
+        parts = [part for one in apart for part in one.parts]
+        bare = {name for one in apart for name in one.names}.difference(*(x.names for x in parts))
+        sets = [*(one for one in self.sets if not any(one is x for x in apart)), *parts]
+        return evolve(self, sets=sets, plain=self.plain | bare)
 
 
 _recent: tuple[object, object, object, Wishes] = (None, None, None, Wishes())
@@ -50,24 +69,90 @@ def wishes_in(view: View) -> Wishes:
     if services is not view.services or jobs is not view.jobs or networks is not view.networks:
         found = wishes_of(specs_in(view), groups_in(view))
         _recent = view.services, view.jobs, view.networks, found
-    return found
+    return found.settled(view, partial(_is_released, view))
 
 
 def wishes_of(specs: Sequence[ServiceSpec], groups: Mapping[str, Group]) -> Wishes:
     """Return the wishes of these specs. `groups` has the group of each tied service."""
-    able = sorted(filter(_can_move, specs), key=lambda spec: spec.name)
+    able = list(filter(_can_move, specs))
     sets: list[Wanted] = []
-    if any(spec.standby for spec in able):
-        for slots in _connected(able, groups):
-            members = tuple({spec.name: spec for spec, _ in slots}.values())
-            names = frozenset(name for spec, slot in slots for name in volumes_in(spec, slot))
-            if names and (asked := [spec.standby for spec in members if spec.standby]):
-                copies, loss_s = max(p.copies for p in asked), min(p.max_loss_s for p in asked)
-                policy = StandbyPolicy(copies=copies, max_loss_s=loss_s)
-                policy = next((one for one in asked if one.streams), policy)
-                sets.append(Wanted(names=names, members=members, policy=policy))
-    mounted = {name for spec in able for slot in _slots(spec) for name in volumes_in(spec, slot)}
-    return Wishes(sets=sets, plain=frozenset(mounted).difference(*(one.names for one in sets)))
+    for unit in units_of(able, groups) if any(spec.standby for spec in able) else ():
+        company = tuple({spec.name: spec for spec, _ in unit}.values())
+        own = {(spec.name, slot) for spec, slot in unit if volumes_in(spec, slot)}
+        is_mixed = any(map(partners_of, company))
+        parts = units_of(company, groups, by_affinity=False) if is_mixed else [unit]
+        parts = [part for part in parts if any((x.name, slot) in own for x, slot in part)]
+        for whole in _wanted([slot for part in parts for slot in part]):
+            several = tuple(one for part in parts for one in _wanted(part) if len(parts) > 1)
+            sets.append(evolve(whole, company=company, parts=several))
+    mounted = {name for spec in able for slot in slots_in(spec) for name in volumes_in(spec, slot)}
+    plain = frozenset(mounted).difference(*(one.names for one in sets))
+    return Wishes(sets=sets, plain=plain, units=sets)
+
+
+def _wanted(slots: Sequence[tuple[ServiceSpec, int]]) -> Iterator[Wanted]:
+    """Yield the set of these slots, if one of them asks for a standby."""
+    members = tuple(spec for _, spec in sorted({spec.name: spec for spec, _ in slots}.items()))
+    if asked := [spec.standby for spec in members if spec.standby]:
+        copies, loss_s = max(p.copies for p in asked), min(p.max_loss_s for p in asked)
+        policy = next(
+            (p for p in asked if p.streams), StandbyPolicy(copies=copies, max_loss_s=loss_s)
+        )
+        names = frozenset(name for spec, slot in slots for name in volumes_in(spec, slot))
+        yield Wanted(names=names, members=members, policy=policy)
+
+
+def _stays_apart(view: View, whole: Wanted, is_released: Callable[[ServiceSpec], bool]) -> bool:
+    """Return whether the parts keep their sets. Joining them restarts tasks, so it waits for a
+    release. From then on, the leading set names all members."""
+    rows, members = sets_with(view, whole), {spec.name for spec in whole.members}
+    pooled = (whole.names & row.volumes for row in rows)
+    is_parted = all(any(names <= part.names for part in whole.parts) for names in pooled)
+    has_begun = len(members) > 1 and any(members <= set(row.services) for row in rows)
+    is_due = not rows or has_begun or any(map(is_released, whole.company))
+    has_snapshots = sum(map(has_own_snapshots, rows)) > 1
+    return whole.policy.streams or (is_parted and (has_snapshots or not is_due))
+
+
+def _is_released(view: View, spec: ServiceSpec) -> bool:
+    """Return whether the service is getting other tasks, or its first."""
+    if (service_id := view.service_ids.get(spec.name)) is None:
+        return False
+    if (rollout := view.rollouts.get(service_id)) is not None:
+        return rollout.is_under_way
+    return service_id not in view.tasks_by_service and spec.replicas > 0
+
+
+def has_own_snapshots(row: VolumeSet) -> bool:
+    """Return whether the set has snapshots that a user has taken by hand."""
+    return any(not one.stack_revision for one in row.kept)
+
+
+def sets_with(view: View, wanted: Wanted) -> list[VolumeSet]:
+    """Return the present sets that have some of these volumes, the leading one first."""
+    rows = {row.id: row for row in map(sets_by_volume(view).get, wanted.names) if row}
+
+    def rank(row: VolumeSet) -> tuple[object, ...]:
+        users = (one for one in wanted.members if row.volumes.intersection(volumes_in(one, 1)))
+        # PostgreSQL is copied only while it runs, so it cannot move to a service that it needs.
+        stays = any(map(partners_of, users)) == row.policy.streams
+        is_alike, own = row.policy.streams == wanted.policy.streams, wanted.names & {*row.names}
+        return bool(own), is_alike, has_own_snapshots(row), stays, len(row.names), row.id
+
+    return sorted(rows.values(), key=rank, reverse=True) if len(rows) > 1 else [*rows.values()]
+
+
+def leaders_in(view: View) -> dict[str, VolumeSet]:
+    """Return, by their ids, which set the other sets must follow to its node."""
+    rows = (sets_with(view, unit) for unit in wishes_in(view).units)
+    return {row.id: some[0] for some in rows for row in some[1:]}
+
+
+def is_being_joined(view: View, row: VolumeSet) -> bool:
+    """Return whether the set has just reached its leading set, or hands its volumes over to it."""
+    sets = wishes_in(view).sets if row.changes or is_switching(row) else ()
+    firsts = (sets_with(view, one)[0] for one in sets if not one.names.isdisjoint(row.volumes))
+    return any(first.id != row.id and first.owner == row.owner for first in firsts)
 
 
 def volumes_in(spec: ServiceSpec, slot: int) -> list[str]:
@@ -81,40 +166,3 @@ def volumes_in(spec: ServiceSpec, slot: int) -> list[str]:
 def _can_move(spec: ServiceSpec) -> bool:
     is_container = spec.task.runtime is RuntimeKind.DOCKER and spec.backup is None
     return is_container and not spec.mode.is_global
-
-
-def _slots(spec: ServiceSpec) -> range:
-    """Return the slots to look at. A service that is scaled to zero keeps its first slot's data."""
-    differ = any("{{" in (one.source or "") for one in spec.task.mounts)
-    return range(1, 1 + max(1, min(most_replicas(spec), MAX_SETS) if differ else 1))
-
-
-def _bonds(spec: ServiceSpec, slot: int, groups: Mapping[str, Group]) -> Iterator[tuple[str, ...]]:
-    """Yield keys that the slot has in common with each slot that must run on its node."""
-    yield ("slot", spec.name, str(slot))
-    yield from (("volume", name) for name in volumes_in(spec, slot))
-    if spec.task.anchor_service is not None:
-        yield ("slot", spec.task.anchor_service, str(slot))
-    if spec.name in groups:
-        yield ("group", groups[spec.name].names[0])
-
-
-def _connected(
-    specs: Sequence[ServiceSpec], groups: Mapping[str, Group]
-) -> Iterator[list[tuple[ServiceSpec, int]]]:
-    """Yield each list of slots that bonds connect, in the order of the specs."""
-    slots = [(spec, slot) for spec in specs for slot in _slots(spec)]
-    bonds = [list(_bonds(spec, slot, groups)) for spec, slot in slots]
-    sharing: dict[tuple[str, ...], list[int]] = {}
-    for number, keys in enumerate(bonds):
-        for key in keys:
-            sharing.setdefault(key, []).append(number)
-    for first, keys in enumerate(bonds):
-        found, open_keys = {first}, list(keys) if keys[0] in sharing else []
-        if not open_keys:
-            continue
-        while open_keys:
-            new = set(sharing.pop(open_keys.pop(), ())) - found
-            found |= new
-            open_keys += (key for number in new for key in bonds[number])
-        yield [slots[number] for number in sorted(found)]

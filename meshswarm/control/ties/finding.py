@@ -1,7 +1,11 @@
-"""Find what ties services to each other: paths, networks and addresses of one host."""
+"""Define which services must share a node.
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
-from functools import cached_property
+The scheduler follows volumes, namespaces and affinities by rules of its own. It places a `Group` as
+a whole. `units_of` gives the result of both, slot by slot.
+"""
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from functools import cached_property, partial
 from itertools import groupby
 from operator import attrgetter
 from typing import Any
@@ -19,6 +23,8 @@ from meshswarm.model.host_data import (
 from meshswarm.model.network import NetworkMode
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.volume import MountKind
+from meshswarm.store.handlers.standby.volume_sets import MAX_SETS
+from meshswarm.store.lookups.volumes import name_for
 
 _OF_ENGINE = frozenset(mode.value for mode in NetworkMode)
 """The networks that every engine has. Files for Swarm name them as external networks."""
@@ -31,6 +37,8 @@ class Tie:
     services: tuple[str, ...]
     reason: str
     """The end of a sentence that begins with "they"."""
+    is_of_host: bool = True
+    """Whether they meet at a path, network or address of their host."""
 
 
 @frozen(kw_only=True)
@@ -46,6 +54,11 @@ class Group:
     def names(self) -> tuple[str, ...]:
         """The names of the members, sorted."""
         return tuple(one.name for one in self.members)
+
+    @cached_property
+    def is_of_host(self) -> bool:
+        """Whether some members meet at a path, network or address of their host."""
+        return any(one.is_of_host for one in self.ties)
 
     def reasons(self, name: str | None = None) -> str:
         """Return the reasons of all ties, or of those of one member, as a part of a sentence."""
@@ -72,16 +85,49 @@ def groups_of(specs: Iterable[ServiceSpec], spanning: Collection[str] = ()) -> l
     stacks = [list(some) for _, some in groupby(by_stack, key=_stack_of)]
     ties = [*_by_networks(able, {*spanning, *_defined_networks(everyone)})]
     ties += [tie for stack in stacks for tie in (*_by_paths(stack), *_by_host_network(stack))]
-    if not ties:
+    if not ties and not any(one.standby for one in able):
         return []
     # The scheduler has rules of its own for these pairs. They join a group so that both agree.
     further = [tie for stack in stacks for tie in _by_other_rules(stack)]
-    tied, by_name = {name for tie in ties for name in tie.services}, {s.name: s for s in able}
-    return [
+    by_name = {one.name: one for one in able}
+    found = (
         Group(members=tuple(by_name[name] for name in sorted(names)), ties=tuple(own))
         for names, own in _connected([*ties, *further])
-        if not tied.isdisjoint(names)
-    ]
+    )
+    return [one for one in found if one.is_of_host or _follows_takeovers(one.members)]
+
+
+def _follows_takeovers(specs: Sequence[ServiceSpec]) -> bool:
+    """Return whether a takeover must take the target of an affinity along to its node."""
+    needed = {name for one in specs for name in partners_of(one)}
+    askers = [one for one in specs if one.standby]
+    is_pulled = any(one.name in needed and not one.standby for one in specs)
+    return is_pulled and bool(askers) and all(map(_is_single, askers))
+
+
+def units_of(
+    specs: Sequence[ServiceSpec], groups: Mapping[str, Group], *, by_affinity: bool = True
+) -> list[list[tuple[ServiceSpec, int]]]:
+    """Return each list of slots that must share a node. `groups` has each tied service's group."""
+    slots = {f"{spec.name} {slot:05}": (spec, slot) for spec in specs for slot in slots_in(spec)}
+    single = {(_stack_of(one), one.name) for one in specs if by_affinity and _is_single(one)}
+    ties = []
+    for key, (spec, slot) in slots.items():
+        met = [f"volume:{name_for(one, spec.name, str(slot))}" for one in _local_volumes(spec)]
+        met += (f"{one} {1:05}" for one in partners_of(spec) if (_stack_of(spec), one) in single)
+        if spec.task.anchor_service is not None:
+            met.append(f"{spec.task.anchor_service} {slot:05}")
+        if spec.name in groups and groups[spec.name].is_of_host:
+            met.append(f"group:{groups[spec.name].names[0]}")
+        ties.append(Tie(services=(key, *met), reason=""))
+    units = sorted(sorted(one for one in keys if one in slots) for keys, _ in _connected(ties))
+    return [[slots[key] for key in keys] for keys in units]
+
+
+def slots_in(spec: ServiceSpec) -> range:
+    """Return the slots that differ in their mounts. A service without replicas keeps its first."""
+    differ = any("{{" in (one.source or "") for one in spec.task.mounts)
+    return range(1, 1 + max(1, min(most_replicas(spec), MAX_SETS) if differ else 1))
 
 
 def _stack_of(spec: ServiceSpec) -> str:
@@ -168,18 +214,27 @@ def _by_other_rules(stack: Sequence[ServiceSpec]) -> Iterator[Tie]:
     """Yield the ties by shared namespaces, required affinities and named volumes."""
     names, single = {one.name for one in stack}, {one.name for one in stack if _is_single(one)}
     volumes: dict[str, dict[str, None]] = {}
+    tie = partial(Tie, is_of_host=False)
     for spec in stack:
         if (anchor := spec.task.anchor_service) is not None and anchor in names:
-            yield Tie(services=(spec.name, anchor), reason=f"share their {spec.task.shared}")
-        for rule in spec.task.placement.affinities:
-            if rule.is_required and not rule.is_apart and rule.service in single:
-                yield Tie(services=(spec.name, rule.service), reason="have an affinity")
-        for mount in spec.task.mounts if spec.name in single else ():
-            if mount.kind is MountKind.VOLUME and mount.source and not is_shared(mount):
-                volumes.setdefault(mount.source, {})[spec.name] = None
+            yield tie(services=(spec.name, anchor), reason=f"share their {spec.task.shared}")
+        for name in filter(single.__contains__, partners_of(spec)):
+            yield tie(services=(spec.name, name), reason="have an affinity")
+        for volume in _local_volumes(spec) if spec.name in single else ():
+            volumes.setdefault(volume, {})[spec.name] = None
     for volume, users in sorted(volumes.items()):
         if len(users) > 1 and "{{" not in volume:
-            yield Tie(services=tuple(users), reason=f"share the volume {volume}")
+            yield tie(services=tuple(users), reason=f"share the volume {volume}")
+
+
+def partners_of(spec: ServiceSpec) -> list[str]:
+    """Return the services for which this one has a required affinity."""
+    return [x.service for x in spec.task.placement.affinities if x.is_required and not x.is_apart]
+
+
+def _local_volumes(spec: ServiceSpec) -> list[str]:
+    mounts = (one for one in spec.task.mounts if one.kind is MountKind.VOLUME)
+    return [one.source for one in mounts if one.source and not is_shared(one)]
 
 
 def _is_single(spec: ServiceSpec) -> bool:

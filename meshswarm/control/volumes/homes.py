@@ -17,6 +17,7 @@ from meshswarm.control.scheduling.followers import followers_of
 from meshswarm.control.scheduling.loads import Load, shunned_by
 from meshswarm.control.scheduling.low_disks import waits_for_space
 from meshswarm.control.standby.prospects import prospect_of
+from meshswarm.control.standby.wanted import is_being_joined
 from meshswarm.control.ties.choice import first_node, node_in_use
 from meshswarm.control.ties.finding import Group
 from meshswarm.control.ties.groups import common_nodes, company_in_words, data_of, group_of
@@ -36,6 +37,8 @@ from meshswarm.store.lookups.volumes import owner_of, places_of, slot_of
 from meshswarm.store.view import View
 
 FIRST_SLOT = 1
+
+JOINING = "its volumes to become one set"
 
 MOST_NODES = 5
 """How many nodes a sentence names that do not take a slot."""
@@ -163,6 +166,8 @@ def _own_home(state: PassState, service: Service, slot: int, spec: TaskSpec) -> 
     is_firm |= is_used and any(awaits_restore(view, one) for one in nodes)
     places = tuple(sorted(found.items()))
     home = Home(places=places, nodes=nodes, is_firm=is_firm, is_own=is_own, unnamed=unnamed)
+    if len({sets[name].id for name in found if name in sets}) > 1:  # a task has only one lease
+        return evolve(home, is_firm=True, transfer=JOINING)
     return _with_transfer(view, home) if view.volume_transfers or sets else home
 
 
@@ -178,7 +183,8 @@ def _with_transfer(view: View, home: Home) -> Home:
     for name, nodes in home.places:
         in_set = sets_by_volume(view).get(name)
         if in_set is not None and in_set.owner in nodes:
-            waits_for = f"the takeover of {in_set.title}" if in_set.takeover else home.transfer
+            waits_for = JOINING if is_being_joined(view, in_set) else home.transfer
+            waits_for = f"the takeover of {in_set.title}" if in_set.takeover else waits_for
             home = evolve(home, is_firm=True, transfer=waits_for)
         for node_id in sorted(nodes):
             if (row := transfer_using(view, node_id, name)) is not None:

@@ -9,6 +9,7 @@ from meshswarm.actions.checks import standby as checks
 from meshswarm.actions.standby import snapshots
 from meshswarm.errors import Denied
 from meshswarm.model.access import Access, AccessRole
+from meshswarm.model.placement import Affinity, Placement
 from meshswarm.model.standby import CopyState, PoolFacts, StandbyPolicy
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.store.command_access import check_command
@@ -103,12 +104,63 @@ def test_a_deploy_warns_of_late_writes_to_shared_storage(cluster):
     assert [("t_db", "/wal"), ("t_writer", "/files")] == warned
 
 
-def test_two_sets_do_not_merge(cluster):
-    two = DB.replace("data:", "more:")
-    assert 0 == cluster.deploy(db=DB, two=two)
-    both = "image: web, volumes: ['data:/a', 'more:/b']"
-    assert CONFLICT == cluster.deploy(db=DB, two=two, web=both)
-    assert "which have their own standbys" in cluster.err
+TWO = DB.replace("data:", "more:")
+BOTH = "image: web, volumes: ['data:/a', 'more:/b']"
+NEAR = TWO.replace("{volumes:", "{placement: {affinity: [db]}, volumes:")
+
+
+@pytest.mark.parametrize("services", [{"two": TWO, "web": BOTH}, {"two": NEAR}])
+def test_one_deploy_joins_the_sets_of_two_nodes_and_waits_for_that(cluster, services):
+    assert 0 == cluster.deploy(db=DB, two=TWO)
+    assert 2 == len({row.owner for row in cluster.view.volume_sets.values()})
+    assert 0 == cluster.deploy(db=DB, **services), cluster.err
+    assert re.search(r"t_\w+ joins t_\w+ on n\d: t_\w+ will be restarted once", cluster.err)
+    assert "no node can take them over until their common copy is in sync" in cluster.err
+    assert ("t_data", "t_more") == cluster.set.names
+    assert 2 + len(services) == len(cluster.started)
+    assert CONFLICT == cluster.run("stack rollback t --with-data --yes")
+    assert "has joined another set since revision 1, and would be empty" in cluster.err
+
+
+def test_a_join_that_would_delete_snapshots_is_refused(cluster):
+    assert 0 == cluster.deploy(db=DB, two=TWO)
+    for volume in ("t_data", "t_more"):
+        assert 0 == cluster.run(f"volume snapshot create {volume}")
+    assert CONFLICT == cluster.deploy(db=DB, two=TWO, web=BOTH)
+    assert "which deletes its snapshots" in cluster.err
+    assert 2 == len(cluster.started)
+
+
+def test_a_join_that_would_leave_unnamed_volumes_behind_is_refused(cluster):
+    assert 0 == cluster.deploy(db=DB, two=TWO)
+    held = cluster.view.held_volumes["t_two.1"]
+    held = evolve(held, unnamed_of=cluster.view.service_ids["t_two"])
+    cluster.view = evolve(cluster.view, held_volumes=cluster.view.held_volumes.set(held.key, held))
+    assert CONFLICT == cluster.deploy(db=DB, two=NEAR)
+    assert "t_more would move without the unnamed volumes of t_two.1" in cluster.err
+
+
+def test_a_set_that_follows_another_does_not_move_alone(cluster):
+    assert 0 == cluster.deploy(db=DB, two=TWO)
+    for volume in ("t_data", "t_more"):
+        assert 0 == cluster.run(f"volume snapshot create {volume}")
+    assert 0 == cluster.deploy(db=DB, two=NEAR), cluster.err
+    assert "copied separately while t_more has snapshots" in cluster.err
+    assert CONFLICT == cluster.run("volume move t_more --to n3")
+    assert "meshswarm volume move t_data --to n3" in cluster.err
+
+
+def test_only_one_of_two_streamed_databases_may_have_an_affinity(cluster):
+    assert 0 == cluster.deploy(db=DB, two=TWO)
+    db, two = (one.spec for one in cluster.view.services_of("t"))
+    near = Placement(affinities=(Affinity(service="t_web"),))
+    specs = [
+        evolve(one, standby=StandbyPolicy(streams=True), task=evolve(one.task, placement=near))
+        for one in (db, two)
+    ]
+    web = evolve(db, name="t_web", standby=None, task=evolve(db.task, mounts=()))
+    faults = checks._Layout(cluster.view, [*specs, web]).faults()
+    assert any("have `standby: postgres` and an affinity" in one.message for _, one in faults)
 
 
 def test_a_running_set_is_not_scaled_but_can_be_deployed_without_its_nodes(guarded):

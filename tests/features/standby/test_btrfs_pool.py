@@ -443,3 +443,19 @@ async def test_no_snapshot_has_a_part_of_the_files_that_fill_a_volume(host):
     await asyncio.to_thread(filling.fill, pieces, is_large=True)
     engine.close()
     assert b"a\nb\n" == host.shell("ls /data", remove=True)
+
+
+async def test_a_volume_passes_from_one_set_to_another_across_a_reboot(host):
+    pool = await host.owner()
+    fill(host.data(pool))
+    before = facts_of(host.data(pool))
+    leaving = {host.name: Change.RELEASE}
+    row = VolumeSet(id=SET, names=(), owner="a", changes=leaving, revision=2, started_epoch=1)
+    await Owner("a", pool, dict, int).work(row)
+    await pool.retire(SET, keeps=False)
+    host.unmount()
+    pool = host.pool()
+    row = VolumeSet(id="other", names=(host.name,), owner="a", changes={host.name: Change.ADOPT})
+    await Owner("a", pool, dict, int).work(row)
+    folder = Path(host.volume()["Options"]["device"])
+    assert ("other", before) == (folder.parents[2].name, facts_of(folder))

@@ -102,6 +102,7 @@ def _unsettled(world: SetWorld, user: SetUser) -> Iterator[str]:
                 yield f"{name} has no standby"
     if (command := user.next_chore(view)) is not None:
         yield f"the user has yet to send {command}"
+    yield from user.unsettled(view)
     yield from slot_faults(view, world.hosts)
     yield from world.ledger.unsettled()
 

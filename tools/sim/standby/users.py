@@ -1,5 +1,6 @@
 """Deploy services with standbys, and then drain, move, snapshot, restore and accept losses."""
 
+from collections.abc import Iterable
 from contextlib import suppress
 
 from attrs import evolve
@@ -16,7 +17,7 @@ from meshswarm.store.topics import standby as commands
 from meshswarm.store.view import View
 from tools.sim.standby.world import SetWorld
 
-VOLUMES = {"db": ("data", "wal"), "dump": ("data",), "queue": ("mail",)}
+VOLUMES = {"db": ("data", "wal"), "dump": ("data",), "queue": ("mail",), "web": ("files",)}
 """The volumes of each service. The first two share one, so they form one set."""
 
 LOOK_MS = 500
@@ -72,12 +73,16 @@ class SetUser:
             return None
         for spec in self.specs.values():
             service = view.service_named(spec.name)
-            if service is None or service.spec.standby != spec.standby:
+            if service is None or service.spec != spec:
                 return PutService(spec=spec)
         for node in view.sorted_nodes():
             if node.availability is not Availability.ACTIVE:
                 return UpdateNode(node_id=node.id, availability=Availability.ACTIVE)
         return None
+
+    def unsettled(self, view: View) -> Iterable[str]:
+        """Return what this user still expects of the cluster."""
+        return ()
 
     def _wish(self, view: View) -> Command | None:
         rng, rows = self._rng, sorted_sets(view)

@@ -1,0 +1,28 @@
+"""Say how the volumes of services that must share a node differ from one set."""
+
+from collections.abc import Iterator
+
+from meshswarm.control.standby.wanted import Wanted, Wishes, has_own_snapshots, sets_with
+from meshswarm.formats.wording import listed
+from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.view import View
+
+
+def divisions(view: View, unit: Wanted, wishes: Wishes) -> Iterator[tuple[str, str, bool]]:
+    """Yield a volume, a sentence about it, and whether that describes a problem."""
+    who, rows = listed([one.name for one in unit.members], most=3), sets_with(view, unit)
+    if bare := sorted(unit.names & wishes.plain):
+        text = f"{who} must share a node, but {bare[0]} cannot follow a takeover"
+        yield bare[0], f"{text}: give its service `standby: true`", True
+    for row in rows[1:]:
+        where, is_apart = name_of(view, rows[0].owner), row.owner != rows[0].owner
+        text = f"{row.title} follows {rows[0].title}{f' to {where}' * is_apart}, since {who} must"
+        if unit.policy.streams:
+            why = "PostgreSQL is copied separately"
+        elif has_own_snapshots(row):
+            why = f"they are copied separately while {row.title} has snapshots"
+        elif any(one is unit for one in wishes.sets):
+            why = f"they become one set once {where} has both, a standby and free disk space"
+        else:
+            why = "their next release or restart makes them one set"
+        yield min(row.volumes), f"{text} share a node; {why}", is_apart
