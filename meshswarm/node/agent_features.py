@@ -12,6 +12,7 @@ from attrs import evolve
 from meshswarm.agent.agent import Agent
 from meshswarm.agent.memory_watch import MemoryWatch
 from meshswarm.agent.volumes.data import VolumeData
+from meshswarm.agent.volumes.standby import CheckStart
 from meshswarm.entry.traffic import ANSWERING
 from meshswarm.features.autoscale.agent import LoadServer
 from meshswarm.features.backup.agent.archiving import Archiver
@@ -163,6 +164,11 @@ def _add_prefetching(agent: Agent) -> Fetch | None:
     return prefetcher.fetch
 
 
+def _start_check(agent: Agent) -> CheckStart | None:
+    trials = getattr(agent.runtimes.get(RuntimeKind.DOCKER), "trials", None)
+    return None if trials is None else trials.obstacle
+
+
 def _add_volumes(agent: Agent, fetch: Fetch | None) -> VolumeData:
     """Add the transfers of volumes."""
     me, space = agent.identity, agent.space
@@ -175,6 +181,7 @@ def _add_volumes(agent: Agent, fetch: Fetch | None) -> VolumeData:
         agent.reach,
         lambda what, size: space.require(what, engine_bytes=size),
         fetch,
+        _start_check(agent),
     )
     agent.parts["volumes"] = transfers.run
     return data
@@ -205,7 +212,13 @@ def _add_standby(
     containers.engine.await_log = logs.await_copy
     servers = PostgresServers(agent, containers, folders, pool)
     keeper = SetKeeper(
-        agent, pool, datagrams, fetch, is_supervised=systemd.is_supervised(), servers=servers
+        agent,
+        pool,
+        datagrams,
+        fetch,
+        is_supervised=systemd.is_supervised(),
+        servers=servers,
+        check_start=_start_check(agent),
     )
     add_servers(agent, servers, keeper.rows)
     keeper.on_sets = datagrams.take

@@ -8,14 +8,14 @@ from attrs import evolve, frozen
 from meshswarm.formats import codec
 from meshswarm.ids import Index, NodeId, ServiceId, TaskId
 from meshswarm.model.host_data import fenced
-from meshswarm.model.registry import NeededImage, images_needed
 from meshswarm.model.service import ServiceSpec, TaskSpec
-from meshswarm.model.standby import SetPeer, VolumeSet
 from meshswarm.model.task import DesiredState, Task, TaskState
 from meshswarm.model.volume import LostNode
 from meshswarm.store.commands import RegisterNode
-from meshswarm.store.lookups.standby import has_moved, members_of, peers_of, set_of, sorted_sets
+from meshswarm.store.lookups.standby import has_moved, set_of
 from meshswarm.store.lookups.volumes import kept_for, running_spec
+from meshswarm.store.set_assignments import SetAssignment as SetAssignment
+from meshswarm.store.set_assignments import set_assignments_of
 from meshswarm.store.view import Key, Table, View, task_order
 
 PART = 50
@@ -41,16 +41,6 @@ class Assignment:
     """Volumes and paths that have held data on this node. The task waits if one of them is gone."""
     volume_set: str = ""
     """The set that has volumes of the task. The task starts only while this node owns the set."""
-
-
-@frozen(kw_only=True)
-class SetAssignment:
-    """A volume set that a node owns, is a standby of, or has yet to remove."""
-
-    row: VolumeSet
-    images: tuple[NeededImage, ...] = ()
-    """The images that a standby needs for a takeover."""
-    peers: tuple[SetPeer, ...] = ()
 
 
 @frozen(kw_only=True)
@@ -128,7 +118,7 @@ class SentAssignments:
         self, view: View, task_ids: Sequence[TaskId], *, full: bool
     ) -> Iterator[AssignmentChange]:
         """Yield the changes of these tasks, in at least one part."""
-        sets = _sets_of(view, self._node_id)
+        sets = set_assignments_of(view, self._node_id)
         first = self._part(view, task_ids[:PART], full=full)
         yield first if sets == self._sets else evolve(first, volume_sets=sets)
         self._sets = sets
@@ -207,16 +197,6 @@ def _assignment_of(view: View, task: Task) -> Assignment:
 def _set_id(view: View, task: Task) -> str:
     row = set_of(view, task)
     return "" if row is None else row.id
-
-
-def _sets_of(view: View, node_id: NodeId) -> tuple[SetAssignment, ...]:
-    found = []
-    for row in sorted_sets(view):
-        if row.concerns(node_id):
-            members = members_of(view, row) if row.standby(node_id) else ()
-            images = dict.fromkeys(one for spec in members for one in images_needed(spec.task))
-            found.append(SetAssignment(row=row, images=tuple(images), peers=peers_of(view, row)))
-    return tuple(found)
 
 
 def concerns_all_nodes(before: View, after: View, changed: Iterable[Key]) -> bool:

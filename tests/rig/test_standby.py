@@ -136,6 +136,36 @@ def test_a_new_volume_is_measured_restored_and_removed_like_a_plain_one(scene: S
     assert "" == "".join(scene.in_pool(one, "sets/*/*/epoch") for one in scene.hosts.names)
 
 
+def test_only_a_host_that_could_start_the_service_gets_its_data(scene: Scene) -> None:
+    """Each host has its own /run. At first, only `a` and `c` have the file."""
+    hosts, cli = scene.hosts, scene.cli
+    cli.run("node", "activate", *hosts.names)
+    for host in "ac":
+        hosts.engines[host].shell("echo UTC > /run/timezone")
+    text = DB.replace("VOLUMES", "new:/new, '/run/timezone:/etc/timezone:ro'")
+    cause = "b cannot start t_db: there is no /run/timezone on node b"
+
+    def is_refused() -> bool:
+        before = hosts.running("t_db")
+        said = " ".join(cli.try_("volume", "move", "t_new", "--to", "b").stderr.split())
+        return cause in said and before == hosts.running("t_db") != []
+
+    cli.run("node", "pause", "b", "c")
+    cli.deploy(text.replace("STANDBY", "false"))
+    cli.run("node", "activate", "b")
+    assert is_refused()
+
+    cli.deploy(text.replace("STANDBY", "true"))
+    assert ("a", "b") == scene.protected()
+    assert cause in " ".join(cli.try_("status").stderr.split())
+    assert is_refused()
+    cli.run("node", "activate", "c")
+    eventually(lambda: ("a", "c") == scene.protected())
+
+    scene.deploy("new", standby=True)  # `b` is no standby any more, and checks the new spec
+    eventually(lambda: not scene.sets()[0].start_obstacles)
+
+
 def test_promises_keep_a_task_running_while_no_manager_can_be_reached(scene: Scene) -> None:
     def filter_all(verb: str, protocol: str) -> None:
         for host in hosts.names:

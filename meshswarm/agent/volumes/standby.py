@@ -1,10 +1,15 @@
 """Define what the agent asks of the feature that keeps volume sets, about each task of a set."""
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Protocol
 
 from meshswarm.agent.task_record import TaskRecord
+from meshswarm.model.service import TaskSpec
 from meshswarm.store.assignments import SetAssignment
+
+CheckStart = Callable[[Mapping[str, TaskSpec], Collection[str]], Awaitable[str]]
+"""Returns which of these services could not start on this node once these volumes are here, and
+why; "" if all could. Raises `Unavailable` if the engine does not answer."""
 
 
 class VolumeSets(Protocol):

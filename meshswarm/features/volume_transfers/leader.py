@@ -14,9 +14,11 @@ from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.mesh.node_links import NodeLink
 from meshswarm.model.registry import images_needed
+from meshswarm.model.service import TaskSpec
 from meshswarm.model.volume_transfer import WORK, VolumeTransfer
 from meshswarm.pacing.waiting import wait_at_most
-from meshswarm.store.lookups.volume_transfers import specs_moved_by, unfinished
+from meshswarm.store.lookups.volume_transfers import specs_moved_by, tasks_moved_by, unfinished
+from meshswarm.store.versions import WITH_START_CHECKS, is_earlier
 from meshswarm.store.view import Table
 
 log = logging.getLogger("meshswarm.transfers")
@@ -44,11 +46,16 @@ class TransferReminders:
                 await wait_at_most(REPEAT_S if rows else None, watch.wait())
 
     async def _remind(self, node_id: NodeId, row: VolumeTransfer) -> None:
-        specs = specs_moved_by(self._driver.feed.view, row)
+        view = self._driver.feed.view
+        specs = specs_moved_by(view, row)
         images = list(dict.fromkeys(one for spec in specs for one in images_needed(spec)))
-        payloads = (codec.encode(images),) if images else ()
+        payloads = [codec.encode(images)] if images else []
+        node = view.nodes.get(node_id)
+        if images and node is not None and not is_earlier(node, WITH_START_CHECKS):
+            named = {one.service_name: view.spec_of(one).task for one in tasks_moved_by(view, row)}
+            payloads.append(codec.encode(named, dict[str, TaskSpec]))
         try:
             link = await self._reach(node_id)
-            await link.call(WORK, codec.unstructure(row), payloads, timeout_s=ANSWER_S)
+            await link.call(WORK, codec.unstructure(row), tuple(payloads), timeout_s=ANSWER_S)
         except MeshswarmError as error:  # the next round tries again
             log.debug("transfer=%s: %s", row.id, error.message)

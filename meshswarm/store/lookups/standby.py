@@ -106,7 +106,8 @@ def why_cannot_start(view: View, row: VolumeSet, node_id: NodeId) -> str:
 
 def is_candidate(view: View, row: VolumeSet, node_id: NodeId) -> bool:
     """Return whether the node is a standby, or has failed its check and so keeps checking."""
-    return row.standby(node_id) is not None or bool(why_cannot_start(view, row, node_id))
+    has_failed = not row.is_ended and bool(why_cannot_start(view, row, node_id))
+    return has_failed or row.standby(node_id) is not None
 
 
 def gives_no_snapshot(owner: Node, row: VolumeSet) -> bool:

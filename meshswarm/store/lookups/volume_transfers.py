@@ -82,10 +82,14 @@ def tasks_beside(
 
 def specs_moved_by(view: View, row: VolumeTransfer) -> list[TaskSpec]:
     """Return the specs of the running tasks that a move has yet to stop."""
+    return [view.spec_of(task).task for task in tasks_moved_by(view, row)]
+
+
+def tasks_moved_by(view: View, row: VolumeTransfer) -> list[Task]:
+    """Return the running tasks that a move has yet to stop."""
     if row.kind is not TransferKind.MOVE or row.phase is not TransferPhase.CHECKING:
         return []
-    running = (one for one in tasks_to_stop(view, row) if one.status.state is TaskState.RUNNING)
-    return [view.spec_of(task).task for task in running]
+    return [one for one in tasks_to_stop(view, row) if one.status.state is TaskState.RUNNING]
 
 
 def specs_moving_to(view: View, node_id: NodeId) -> list[TaskSpec]:

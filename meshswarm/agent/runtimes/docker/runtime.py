@@ -12,7 +12,7 @@ import contextlib
 import logging
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -36,6 +36,7 @@ from meshswarm.agent.runtimes.docker.containers.pre_start import PreStart
 from meshswarm.agent.runtimes.docker.containers.pre_start_spec import Step, spec_of, steps_of
 from meshswarm.agent.runtimes.docker.containers.start_interval import EarlyChecks
 from meshswarm.agent.runtimes.docker.containers.start_permits import StartPermits, finds_revived
+from meshswarm.agent.runtimes.docker.containers.trials import Trials
 from meshswarm.agent.runtimes.docker.engine import descriptions
 from meshswarm.agent.runtimes.docker.engine.calls import Engine, Json
 from meshswarm.agent.runtimes.docker.engine.cli_settings import proxies_for
@@ -51,7 +52,7 @@ from meshswarm.agent.runtimes.interface import Board, Executed, LogLine, Pipe, R
 from meshswarm.agent.task_record import Held, HeldState
 from meshswarm.ids import ClusterId, NodeId, ServiceId, TaskId
 from meshswarm.model.pipe import PipeKind, PipeRequest
-from meshswarm.model.service import RuntimeKind
+from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.model.task import Reason
 from meshswarm.store.assignments import Assignment
 
@@ -153,6 +154,7 @@ class DockerRuntime:
                 "containers of `pre_start`": self._pre_start.sweep,
                 "containers of `run`": self.one_offs.sweep,
                 "tasks of `run`": self._attached.sweep,
+                "containers of trials": self.trials.sweep,
                 "networks": self.networks.sweep,
                 "volumes": self.volumes.sweep,
                 "files of projects": self.seeds.sweep,
@@ -167,6 +169,12 @@ class DockerRuntime:
         self._open_streams = 0
         self.adjust: Callable[[Assignment, Json], Awaitable[None]] | None = None
         """Changes the configuration of a container whose volumes have a standby."""
+
+    @cached_property
+    def trials(self) -> Trials:
+        """Return the part that checks whether a service could start on this node."""
+        used = (self._engine, self._change, self.pinned, self.volumes, self._check, self._config_of)
+        return Trials(*used, (self._cluster_id, self._node_id, self._node_name))
 
     async def run(self) -> None:
         """Follow the engine's events, and list containers regularly, until cancelled."""
@@ -305,24 +313,18 @@ class DockerRuntime:
             is_walled = resolv_conf.is_walled(assignment.spec, traits)
             return evolve(descriptions.created(assignment, made.id, warnings), is_walled=is_walled)
         found = await self._looks.run(self._engine.inspect, task.name)
-        if found is None:
-            message = f"the engine has no container {task.name}, but does not release its name"
-            raise RuntimeFailure(Reason.RUNTIME_UNAVAILABLE, message)
-        held = descriptions.held_of(found)
         labels = container_spec.labels_of(assignment, self._cluster_id, self._node_id)
-        if held is None or not descriptions.is_same(found, labels):
-            message = (
-                f"a container named {task.name} is there already, and is not ours: "
-                f"`docker rm {found['Id'][:12]}` removes it"
-            )
-            raise RuntimeFailure(Reason.CREATE_FAILED, message)
-        return held
+        return descriptions.own_container(task.name, found, labels)
+
+    async def _check(self, spec: TaskSpec) -> None:
+        """Fail if the engine would ignore a part of the spec, or if this node forbids one."""
+        limits.check(spec, await self._change(self._engine.traits))
+        limits.check_powers(spec, self._forbidden)
 
     async def _config(self, assignment: Assignment) -> Json:
         """Return the container's configuration for the engine."""
         task, traits = assignment.task, await self._change(self._engine.traits)
-        limits.check(assignment.spec, traits)
-        limits.check_powers(assignment.spec, self._forbidden)
+        await self._check(assignment.spec)
         await self._images.get_mounted(assignment.spec, self._report(assignment))
         self.early.want(task.id, assignment.spec, traits)
         labels = container_spec.labels_of(assignment, self._cluster_id, self._node_id)

@@ -18,6 +18,7 @@ from meshswarm.agent.agent import Agent
 from meshswarm.agent.part_restarts import keep_up
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.saved.last_contact import ContactFile
+from meshswarm.agent.volumes.standby import CheckStart
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.features.standby import decide
 from meshswarm.features.standby.agent.copies import ATTEMPTS, Copies
@@ -25,6 +26,7 @@ from meshswarm.features.standby.agent.deputy import Charge
 from meshswarm.features.standby.agent.owner import Owner
 from meshswarm.features.standby.agent.pool import LivePool, Pool
 from meshswarm.features.standby.agent.promises import Datagrams, Promises, binding_of
+from meshswarm.features.standby.agent.start_checks import StartChecks
 from meshswarm.features.standby.agent.streams.copies import StreamCopies
 from meshswarm.features.standby.agent.streams.owner import StreamOwner
 from meshswarm.features.standby.agent.streams.servers import Servers
@@ -94,6 +96,7 @@ class SetKeeper:
         *,
         is_supervised: bool = False,
         servers: Servers | None = None,
+        check_start: CheckStart | None = None,
     ) -> None:
         me, host = agent.identity.node_id, agent.host
         self._agent, self._me, self._fetch, self._boot_ms = agent, me, fetch, host.boot_ms
@@ -107,6 +110,7 @@ class SetKeeper:
         self._images: tuple[NeededImage, ...] = ()
         self._news, self._new_images = asyncio.Event(), asyncio.Event()
         self._seizures = asyncio.Event()
+        self._starts = StartChecks(me, check_start, self._propose)
         self._nudges: defaultdict[str, asyncio.Event] = defaultdict(asyncio.Event)
         incarnation = agent.identity.incarnation
         self._promises = Promises(me, incarnation, self.rows, host.boot_ms, datagrams)
@@ -143,6 +147,8 @@ class SetKeeper:
 
     def take(self, sets: Sequence[SetAssignment]) -> None:
         """Note all sets that concern this node, as a manager has sent them."""
+        self._starts.take(sets)
+        sets = [one for one in sets if one.row.concerns(self._me)]  # the others are only checked
         self._latest = {one.row.id: one.row for one in sets}
         self._news.set()
         self._seizures.set()
@@ -205,7 +211,7 @@ class SetKeeper:
             group.create_task(self._keep_asking(), name="promises")
             group.create_task(self._keep_images(), name="images of standbys")
             group.create_task(self._keep_giving_up(), name="seized sets")
-            if self._latest:
+            if self._latest or self._starts.sets:
                 self._news.set()
             while True:
                 await self._news.wait()
@@ -239,6 +245,9 @@ class SetKeeper:
                 # A poll from before a planned takeover may hang, and must not delay it.
                 hurried = tuple(one.id for one in self._polled(row.owner) if one.takeover)
                 wanted["polls", row.owner] = hurried, partial(self._keep_polling, row.owner)
+        for set_id, one in sorted(self._starts.sets.items()):
+            checked = one.specs, one.row.volumes
+            wanted["start check", set_id] = checked, partial(self._starts.keep_checking, one)
         return wanted
 
     def _nudge_all(self) -> None:
@@ -278,7 +287,9 @@ class SetKeeper:
         if self._me in row.dropped or row.owner != self._me:
             owner.forget(row.id)
         if row.standby(self._me) is not None:
-            return await copies.work(row) or await self._last_write(row)
+            of_copy = await copies.work(row)
+            is_due = of_copy is not None and not self._starts.holds_back(of_copy)
+            return of_copy if is_due else await self._last_write(row)
         copies.forget(row.id)
         if self._me in row.dropped:
             await copies.drop(row)

@@ -61,6 +61,8 @@ class Step:
     ) -> None:
         self._row, self._data, self._reach, self._require = row, data, reach, require
         self._fetch, self._images = fetch, images
+        self.find_obstacle: Callable[[], Awaitable[str]] | None = None
+        """Returns which of the moving services could not start on this node, and why."""
         self.is_fetching = False
         self.size_bytes = 0
         self.warning = ""
@@ -77,6 +79,9 @@ class Step:
             await self._check_received()
         if self._row.phase is TransferPhase.CHECKING and self._fetch and self._images:
             await self._get_images(self._fetch)
+            if self.find_obstacle is not None and (obstacle := await self.find_obstacle()):
+                message = f"{self._data.node_name} cannot start {obstacle}"
+                raise Conflict(message, hint="no task was stopped")
 
     async def _get_images(self, fetch: Fetch) -> None:
         """Get the images of the tasks that will move, while these still run on the source."""

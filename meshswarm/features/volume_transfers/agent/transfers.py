@@ -7,11 +7,13 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from itertools import count
 
 from attrs import evolve
 
 from meshswarm.agent.volumes.data import VolumeData
+from meshswarm.agent.volumes.standby import CheckStart
 from meshswarm.errors import Denied, MeshswarmError, Unavailable
 from meshswarm.features.volume_transfers.agent.sending import serve_volumes
 from meshswarm.features.volume_transfers.agent.steps import Fetch, Reach, Require, Step
@@ -20,6 +22,7 @@ from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import serve_call
 from meshswarm.mesh.requests import Reply, Request
 from meshswarm.model.registry import NeededImage
+from meshswarm.model.service import TaskSpec
 from meshswarm.model.volume_transfer import WORK, VolumeTransfer
 from meshswarm.store.commands import Command
 from meshswarm.store.topics.volume_transfers import ClaimTransfer, ReportTransfer
@@ -48,13 +51,16 @@ class Transfers:
         reach: Reach,
         require: Require,
         fetch: Fetch | None = None,
+        check_start: CheckStart | None = None,
     ) -> None:
         self.data = data
         self._endpoint = endpoint
         self._propose, self._reach, self._require = propose, reach, require
-        self._fetch = fetch
+        self._fetch, self._check_start = fetch, check_start
         self._images: dict[str, list[NeededImage]] = {}
         """The images that the latest reminder of each transfer has named."""
+        self._specs: dict[str, dict[str, TaskSpec]] = {}
+        """The services that it has named, which must be able to start here."""
         self._rows: dict[str, VolumeTransfer] = {}
         """The newest known row of each transfer that is being worked on."""
         self._new: asyncio.Queue[str] = asyncio.Queue()
@@ -69,14 +75,16 @@ class Transfers:
                     transfer_id = await self._new.get()
                     group.create_task(self._work(transfer_id), name="volume transfer")
         finally:
-            self._rows, self._images, self._new = {}, {}, asyncio.Queue()
+            self._rows, self._images, self._specs, self._new = {}, {}, {}, asyncio.Queue()
             self.data.close()
 
     async def _reminded(self, request: Request) -> Reply:
         row: VolumeTransfer = codec.structure(request.body, VolumeTransfer, lenient=True)
-        if request.payloads:
-            encoded = b"".join(request.payloads)
-            self._images[row.id] = codec.decode(encoded, list[NeededImage], lenient=True)
+        images, specs, *_ = (*map(bytes, request.payloads), b"", b"")
+        if images:
+            self._images[row.id] = codec.decode(images, list[NeededImage], lenient=True)
+        if specs:
+            self._specs[row.id] = codec.decode(specs, dict[str, TaskSpec], lenient=True)
         known = self._rows.get(row.id)
         if known is None:
             self._new.put_nowait(row.id)
@@ -95,6 +103,7 @@ class Transfers:
                 log.info("transfer=%s: %s", row.id, errors.exceptions[0])
         del self._rows[transfer_id]
         self._images.pop(transfer_id, None)
+        self._specs.pop(transfer_id, None)
 
     async def _attempt(self, row: VolumeTransfer) -> None:
         node_id, attempt = self._endpoint.id, row.attempt + 1
@@ -104,6 +113,8 @@ class Transfers:
         report = ReportTransfer(id=row.id, node_id=node_id, phase=row.phase, attempt=attempt)
         images = self._images.get(row.id, ())
         step = Step(row, self.data, self._reach, self._require, self._fetch, images)
+        if self._check_start is not None and row.id in self._specs:
+            step.find_obstacle = partial(self._check_start, self._specs[row.id], row.names)
         async with asyncio.TaskGroup() as group:
             progress = group.create_task(self._tell_progress(report, step), name="progress")
             result = await _result(report, step)

@@ -21,12 +21,13 @@ from meshswarm.agent.runtimes.docker.containers.spec import (
     WALLED_LABEL,
     hooks_text,
 )
+from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.task_record import Exit, Held, HeldState
 from meshswarm.ids import Index, ServiceId, TaskId, Term
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.node import ARCHITECTURES
 from meshswarm.model.service import RuntimeKind
-from meshswarm.model.task import Fencing, Health
+from meshswarm.model.task import Fencing, Health, Reason
 from meshswarm.store.assignments import Assignment
 
 _EXITED = re.compile(r"Exited \((\d+)\)")
@@ -38,6 +39,21 @@ def is_same(container: Mapping[str, Any], labels: Mapping[str, str]) -> bool:
     found = container["Config"]["Labels"] or {}
     names = (f"{PREFIX}{key}" for key in ("cluster", "node", "task"))
     return all(found.get(name) == labels[name] for name in names)
+
+
+def own_container(name: str, found: Mapping[str, Any] | None, labels: Mapping[str, str]) -> Held:
+    """Return the state of the container that has a task's name; fail unless it is that task's."""
+    if found is None:
+        message = f"the engine has no container {name}, but does not release its name"
+        raise RuntimeFailure(Reason.RUNTIME_UNAVAILABLE, message)
+    held = held_of(found)
+    if held is None or not is_same(found, labels):
+        message = (
+            f"a container named {name} is there already, and is not ours: "
+            f"`docker rm {found['Id'][:12]}` removes it"
+        )
+        raise RuntimeFailure(Reason.CREATE_FAILED, message)
+    return held
 
 
 def image_for(image: str, platform: str | None) -> str:

@@ -12,7 +12,15 @@ content of any volume.
 
 import posixpath
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Collection,
+    Iterable,
+    Iterator,
+    Mapping,
+)
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from pathlib import Path
@@ -114,6 +122,14 @@ class Volumes:
                     self._without_data.add(assignment.task.id)
             finally:
                 self._promised.subtract(names)
+
+    async def check_sources(self, assignment: Assignment, moving: Collection[str]) -> None:
+        """Make the checks of `promised` that hold before the volumes in `moving` have arrived."""
+        for mount in assignment.spec.mounts:
+            if mount.kind is MountKind.BIND:
+                await self._check_path(mount)
+            elif mount.kind is MountKind.VOLUME and mount.source and mount.source not in moving:
+                await self._check(mount, assignment)
 
     @contextmanager
     def _expecting(self, paths: Mapping[str, str]) -> Iterator[None]:

@@ -1,0 +1,39 @@
+"""Tell an agent the volume sets with which its node has work."""
+
+from collections.abc import Mapping
+
+from attrs import Factory, frozen
+
+from meshswarm.ids import NodeId
+from meshswarm.model.registry import NeededImage, images_needed
+from meshswarm.model.service import TaskSpec
+from meshswarm.model.standby import SetPeer, VolumeSet
+from meshswarm.store.lookups.standby import is_candidate, members_of, peers_of, sorted_sets
+from meshswarm.store.view import View
+
+
+@frozen(kw_only=True)
+class SetAssignment:
+    """A volume set that a node owns, is a failover candidate for, or has yet to remove."""
+
+    row: VolumeSet
+    images: tuple[NeededImage, ...] = ()
+    """The images that a standby needs for a takeover."""
+    peers: tuple[SetPeer, ...] = ()
+    specs: Mapping[str, TaskSpec] = Factory(dict)
+    """The services, by name, of which the node must check whether it could start them."""
+
+
+def set_assignments_of(view: View, node_id: NodeId) -> tuple[SetAssignment, ...]:
+    """Return the node's sets, by id."""
+    found = []
+    for row in sorted_sets(view):
+        must_check = is_candidate(view, row, node_id)
+        if must_check or row.concerns(node_id):
+            members = members_of(view, row) if row.standby(node_id) else ()
+            images = dict.fromkeys(one for spec in members for one in images_needed(spec.task))
+            services = filter(None, map(view.service_named, row.services)) if must_check else ()
+            specs = {one.spec.name: one.spec.task for one in services}
+            peers = peers_of(view, row)
+            found.append(SetAssignment(row=row, images=tuple(images), peers=peers, specs=specs))
+    return tuple(found)
