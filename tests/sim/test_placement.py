@@ -15,10 +15,10 @@ Mistake = Callable[[pytest.MonkeyPatch], None]
 
 BITES: dict[Mistake, tuple[int, Rule]] = {
     placement.moves_to_a_full_node: (3, Rule.STAYS),
-    placement.hides_a_full_standby: (2, Rule.TAKES_OVER),
-    placement.explains_without_memory: (2, Rule.WHY),
+    placement.hides_a_full_standby: (11, Rule.TAKES_OVER),
+    placement.explains_without_memory: (5, Rule.WHY),
     placement.never_tries_again: (41, Rule.PLACES),
-    placement.ignores_host_ports: (6, Rule.CAPACITY),
+    placement.ignores_host_ports: (9, Rule.CAPACITY),
     placement.prefers_new_standbys: (5, Rule.RESTS),
 }
 """For each mistake: a seed that has shown it, which is tried first, and the rule that it breaks."""

@@ -156,7 +156,9 @@ class Stays:
         return has_paths and fits(host, needs, present)
 
     def _comes_first(self, other: Need, right: _Right) -> bool:
-        return may_outrank(self._apps, other.service, right.need.service)
+        """Return whether the other slot may take the place. Replicas of a service are alike."""
+        name = right.need.service
+        return other.service == name or may_outrank(self._apps, other.service, name)
 
     def _is_settled(self, task: Task) -> bool:
         """Return whether the task is as its user wants it, on a node that the user wants to use."""

@@ -6,6 +6,7 @@ service or node is missing does nothing.
 
 from collections.abc import Iterator
 from enum import Enum
+from itertools import count
 from random import Random
 
 from attrs import evolve, frozen
@@ -119,6 +120,8 @@ class Step:
     app: App
     node: int = 0
     """The node, counted from that of the app: 0 is the app's own, 1 the next one."""
+    rival_of: App | None = None
+    """In a deploy: `node` counts from this app's node, and the new service wants most of it."""
     then_s: int | None = None
     """The time until the next step; None if the cluster comes to rest first."""
 
@@ -171,15 +174,17 @@ def draw(seed: int) -> Story:
         for name in "abcd"[: rng.choice((2, 2, 2, 3, 3, 4))]
     )
     copy_s = rng.choice((1, 4, 20))
-    return Story(hosts=hosts, copy_s=copy_s, steps=tuple(_Author(rng, hosts).steps()))
+    author = _Author(rng, hosts, has_rivals=seed % 2 == 0)
+    return Story(hosts=hosts, copy_s=copy_s, steps=tuple(author.steps()))
 
 
 class _Author:
     """Draws steps, and remembers the services that they have deployed."""
 
-    def __init__(self, rng: Random, hosts: tuple[Host, ...]) -> None:
-        self._rng, self._hosts = rng, hosts
+    def __init__(self, rng: Random, hosts: tuple[Host, ...], *, has_rivals: bool) -> None:
+        self._rng, self._hosts, self._has_rivals = rng, hosts, has_rivals
         self._apps: dict[str, App] = {}
+        self._numbers = count(1)
         # Each story favours some features, so that rare ones meet (swarm testing).
         self._shares = {
             feature: rng.choice((0, 0, 0.2, 0.6))
@@ -192,7 +197,7 @@ class _Author:
         """Yield the first deploys, some episodes, and the loss of a database's node."""
         rng = self._rng
         yield self._deploy(self._new("db"), 2)
-        for left in reversed(range(rng.randint(1, len(self._hosts)))):
+        for left in reversed(range(1 if self._has_rivals else rng.randint(1, len(self._hosts)))):
             yield self._deploy(self._new(), rng.choice((0, 2)) if left else None)
         for _ in range(EPISODES):
             yield from self._episode()
@@ -205,7 +210,11 @@ class _Author:
         verbs = rng.choices(list(FIRST), list(FIRST.values()))
         verbs += rng.choices(list(MEANWHILE), list(MEANWHILE.values()), k=rng.randrange(3))
         steps = [self._step(verb, subject, is_first=not at) for at, verb in enumerate(verbs)]
+        if self._has_rivals:
+            steps.insert(0, self._rival(subject, 0, rng.choice((0, 2, 4))))
         yield from (*steps[:-1], evolve(steps[-1], then_s=None))
+        for step in (one for one in steps if one.rival_of):
+            yield Step(verb=Verb.REMOVE, app=step.app, then_s=2)
         for verb, undo in UNDONE_BY.items():
             if verb in verbs and rng.random() < 0.9:
                 yield Step(verb=undo, app=subject)
@@ -213,6 +222,8 @@ class _Author:
     def _step(self, verb: Verb, subject: App, *, is_first: bool) -> Step:
         rng = self._rng
         then_s, app = rng.choice((0, 1, 2, 3, 4, 6, 12)), subject
+        if verb is Verb.DEPLOY and self._has_rivals:
+            return self._rival(subject, rng.randrange(len(self._hosts)), then_s)
         if verb is Verb.DEPLOY:
             return self._deploy(self._new() if rng.random() < 0.7 else self._changed(), then_s)
         if verb in (Verb.REMOVE, Verb.RESTART, Verb.CRASH):
@@ -224,6 +235,13 @@ class _Author:
     def _deploy(self, app: App, then_s: int | None) -> Step:
         self._apps[app.name] = app
         return Step(verb=Verb.DEPLOY, app=app, then_s=then_s)
+
+    def _rival(self, subject: App, node: int, then_s: int | None) -> Step:
+        """Return the deploy of a service that cannot share a node with the subject."""
+        priority = subject.priority + self._rng.choice((0, 0, 1))
+        name = f"rival{next(self._numbers)}"
+        app = App(name=name, priority=priority, is_global=self._rng.random() < 0.5)
+        return Step(verb=Verb.DEPLOY, app=app, node=node, rival_of=subject, then_s=then_s)
 
     def _has(self, feature: str) -> bool:
         return self._rng.random() < self._shares[feature]

@@ -39,7 +39,7 @@ class User:
         self._said = ""
         try:
             if step.verb is Verb.DEPLOY:
-                self._deploy(step.app)
+                self._deploy(self._sized(step))
             elif step.verb in (Verb.DRAIN, Verb.ACTIVATE, Verb.LOSE, Verb.RETURN):
                 self._on_node(step.verb, self._node_of(step))
             elif step.app.name not in self.apps:
@@ -70,9 +70,17 @@ class User:
 
     def _node_of(self, step: Step) -> NodeId:
         cluster, nodes = self._cluster, list(self._cluster.hosts)
-        own = (one.node_id for one in cluster.running() if one.service_name == step.app.name)
-        home = cluster.holder_of(step.app.volume) or next(own, None) or nodes[0]
+        app = step.rival_of or step.app
+        own = (one.node_id for one in cluster.running() if one.service_name == app.name)
+        home = cluster.holder_of(app.volume) or next(own, None) or nodes[0]
         return nodes[(nodes.index(home) + step.node) % len(nodes)]
+
+    def _sized(self, step: Step) -> App:
+        """Return the step's app. A rival asks for one GiB more than the other app leaves free."""
+        if step.rival_of is None:
+            return step.app
+        host = self._cluster.hosts[self._node_of(step)]
+        return evolve(step.app, only_on=host.name, gib=host.gib - max(0, step.rival_of.gib - 1))
 
     def _deploy(self, app: App) -> None:
         values = ((one, getattr(app, one.name)) for one in fields(App)[1:])
