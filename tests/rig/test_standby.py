@@ -211,3 +211,34 @@ def test_a_release_is_rolled_back_with_its_data_and_the_later_writes_are_kept_as
         assert [b"after\n"] == [archive.extractfile(one).read() for one in archive if one.isfile()]
     cli.run("volume", "aside", "rm", aside["name"], "--yes")
     assert aside not in cli.rows("volume", "aside", "ls")
+
+
+def test_the_sets_of_two_hosts_become_one_and_take_over_together(scene: Scene) -> None:
+    def shell(service: str, command: str) -> str:
+        (one,) = hosts.running(service)
+        return hosts.engines[one.host].docker("exec", one.id, "sh", "-c", command)
+
+    def places() -> list[str]:
+        return [one.host for name in ("t_app", "t_db") for one in hosts.running(name)]
+
+    hosts, cli = scene.hosts, scene.cli
+    cli.try_("node", "activate", *hosts.names)
+    db = DB.replace("STANDBY", "true")
+    app = db[db.index("  db:") : db.index("\nvolumes:")].replace("db:", "app:")
+    db, app = db.replace("VOLUMES", "new:/new"), app.replace("VOLUMES", "old:/old")
+    cli.deploy(db.replace("services:", f"services:\n{app}"))
+    cli.run("volume", "move", "t_old", "--to", min({*hosts.names} - {places()[1]}))
+    shell("t_app", "echo files > /old/file")
+    shell("t_db", "echo rows > /new/file")
+    before = hosts.running("t_db")
+
+    app = app.replace("{volumes:", "{placement: {affinity: [db]}, volumes:")
+    cli.deploy(db.replace("services:", f"services:\n{app}"))
+    assert [("t_new", "t_old")] == [row.names for row in scene.sets() if row.names]
+    eventually(lambda: len(scene.sets()) == 1)
+    owner, standby = scene.protected()
+    assert ([owner] * 2, before) == (places(), hosts.running("t_db"))
+
+    hosts.crash(owner)
+    eventually(lambda: [standby] * 2 == places())
+    assert ("files", "rows") == (shell("t_app", "cat /old/file"), shell("t_db", "cat /new/file"))
