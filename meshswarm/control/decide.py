@@ -1,6 +1,6 @@
 """Make one pass of the control loop. The package's docstring gives the order of its steps."""
 
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Callable, Iterable, Mapping, Set
 
 from attrs import frozen
 
@@ -16,13 +16,11 @@ from meshswarm.control.owners import record_owners
 from meshswarm.control.pass_cache import Kept
 from meshswarm.control.pass_cause import cause_of
 from meshswarm.control.pass_state import MAX_COMMANDS, PassState
-from meshswarm.control.restarts import just_ended, keeping_room
-from meshswarm.control.scheduling.priorities import priority_of
+from meshswarm.control.scheduling.occupancy import watch_claims
 from meshswarm.control.scheduling.schedule import explain_waiting, place
 from meshswarm.control.services.reaper import reap
 from meshswarm.control.services.reconcile import reconcile
 from meshswarm.control.stack_revisions import settle_revisions
-from meshswarm.control.standby.kept_room import keep_ways_out, room_for_arrivals
 from meshswarm.control.standby.shapes import shape_sets
 from meshswarm.control.standby.standbys import choose_standbys
 from meshswarm.control.standby.takeovers import drive_takeovers, sets_rest
@@ -116,38 +114,44 @@ def _run_steps(
     note_volumes(state, dirty)
     judged = judge(state, liveness, policy)
     judge_ailments(state)
-    if not sets_rest(state):
-        drive_takeovers(state, judged.silent_ms, liveness, policy)
-        shape_sets(state)
-    with room_for_arrivals(state):
-        give_up_tasks(state, dirty, judged.silent_ms, liveness, policy)
-    keep_ways_out(state)
-    changed = None if dirty is None else dirty | state.changed
-    move_misfits(state, changed)
+    _drive_sets(state, judged.silent_ms, liveness, policy)
+    give_up_tasks(state, dirty, judged.silent_ms, liveness, policy)
+    move_misfits(state, _changed(state, dirty))
     drive_transfers(state)
     fire_jobs(state)
-    if changed is not None:
-        changed |= state.changed
-    keep_networks(state, changed)
-    if any(map(decides_place_of_data, state.commands)):
-        state.end()
-    visited = services_to_visit(state.view, changed)
-    if ended := just_ended(state, visited):
-        visited = in_turn(state.view, visited, ended)
-    order = for_successors(state, visited) if state.successors_first else visited
-    _each(_settle, state, keeping_room(state, order, ended) if ended else order)
-    visited = _settle_by_rank(state, visited)
+    keep_networks(state, _changed(state, dirty))
+    visited = _settle_services(state, _changed(state, dirty))
     revisit_replaced(state)
-    if state.commands:  # new tasks that fit only a sick node leave it as soon as they can
-        mark_misfits_on(state, state.sick_nodes)
-    # The nodes' free resources are final only now.
-    waiting = services_waiting(state.view)
-    _each(explain_waiting, state, [service_id for service_id in visited if service_id in waiting])
+    _explain(state, visited)
+    _protect_sets(state)
+    settle_revisions(state)
+    watch_claims(state)
+    return judged.suspects
+
+
+def _changed(state: PassState, dirty: frozenset[Key] | None) -> frozenset[Key] | None:
+    """Return the rows that have changed before the pass or in it; None means all."""
+    return None if dirty is None else dirty | state.changed
+
+
+def _drive_sets(
+    state: PassState, silent_ms: Mapping[NodeId, int], liveness: Liveness, policy: LivenessPolicy
+) -> None:
+    if not sets_rest(state):
+        drive_takeovers(state, silent_ms, liveness, policy)
+        shape_sets(state)
+
+
+def _protect_sets(state: PassState) -> None:
     if not sets_rest(state):
         shape_sets(state)  # again, for the tasks that have just got a node
         choose_standbys(state)
-    settle_revisions(state)
-    return judged.suspects
+
+
+def _explain(state: PassState, visited: list[ServiceId]) -> None:
+    """Write why tasks wait. The nodes' free resources are final only now."""
+    waiting = services_waiting(state.view)
+    _each(explain_waiting, state, [service_id for service_id in visited if service_id in waiting])
 
 
 def _each(
@@ -161,11 +165,15 @@ def _each(
             state.look_again(service_id, state.now_ms)
 
 
-def _settle_by_rank(state: PassState, visited: list[ServiceId]) -> list[ServiceId]:
-    """Replace preempted tasks, and retry the services for which they made way.
+def _settle_services(state: PassState, changed: frozenset[Key] | None) -> list[ServiceId]:
+    """Settle the services that the change concerns, and return all that were visited.
 
-    Repeat until nothing changes. Return all services that were visited.
+    Preempted tasks are replaced, and those that preempt try again, until nothing changes.
     """
+    if any(map(decides_place_of_data, state.commands)):
+        state.end()
+    visited = services_to_visit(state.view, changed)
+    _each(_settle, state, for_successors(state, visited) if state.successors_first else visited)
     while True:
         before = len(state.commands)
         outranking = services_promised(state.view)
@@ -173,26 +181,17 @@ def _settle_by_rank(state: PassState, visited: list[ServiceId]) -> list[ServiceI
         _each(_settle, state, in_turn(state.view, displaced | outranking))
         visited = in_turn(state.view, {*visited, *displaced, *outranking})
         if state.is_full or (len(state.commands) == before and not displaced):
-            return visited
+            break
+    if state.commands:  # new tasks that fit only a sick node leave it as soon as they can
+        mark_misfits_on(state, state.sick_nodes)
+    return visited
 
 
 def _settle(state: PassState, service_id: ServiceId) -> None:
     """Work on one service until it needs no more commands at this instant."""
     while not state.is_full:
-        before, disturbed = len(state.commands), len(state.disturbed)
+        before = len(state.commands)
         place(state, service_id, reconcile(state, service_id))
-        if len(state.disturbed) > disturbed:
-            keep_ways_out(state)
-        _place_by_rank(state, service_id)
         reap(state, service_id)
         if len(state.commands) == before:
             return
-
-
-def _place_by_rank(state: PassState, service_id: ServiceId) -> None:
-    """Let tasks that fit nowhere else take the room that is kept for a less important set."""
-    service, waiting = state.view.services.get(service_id), state.view.unplaced.get(service_id, ())
-    if service is not None and any(task_id not in state.promised for task_id in waiting):
-        with state.outranking(priority_of(state.view, service)) as has_freed:
-            if has_freed:
-                place(state, service_id, ())

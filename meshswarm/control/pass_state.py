@@ -9,8 +9,16 @@ from attrs import evolve
 from meshswarm.control.nodes.liveness import ALWAYS_MS
 from meshswarm.control.pass_cache import Kept
 from meshswarm.control.scheduling.filters import BY_RUNTIME, first_refusal
-from meshswarm.control.scheduling.holds import Holds
-from meshswarm.control.scheduling.loads import Load, by_node, followed, load_of, more_of, part_of
+from meshswarm.control.scheduling.loads import (
+    Claim,
+    Load,
+    More,
+    by_node,
+    followed,
+    load_of,
+    more_of,
+    part_of,
+)
 from meshswarm.control.services.idle_slots import GONE, ServiceSlots, drained_nodes
 from meshswarm.control.volumes.home import Home
 from meshswarm.control.volumes.users import VolumeUsers
@@ -45,7 +53,7 @@ MAX_REFUSED = 10
 """How many refusals of the store a pass reports; further ones are usually alike."""
 
 
-class PassState(Holds):
+class PassState:
     """The view as it will be after the pass, and the commands that lead to it.
 
     A full pass takes no more commands and sets `is_full`; the service in progress must then be
@@ -57,6 +65,10 @@ class PassState(Holds):
     """When this manager became the leader. `decide` sets it."""
     successors_first = False
     """Whether to place successors before handling what depends on the replaced tasks."""
+    has_met_claims = False
+    """Whether a claim has counted against a task in this pass."""
+    _ready_in: Map[NodeId, Node] | None = None
+    _drained_in: Map[NodeId, Node] | None = None
 
     def __init__(
         self,
@@ -68,7 +80,6 @@ class PassState(Holds):
         replaceable: Set[TaskId] | None = None,
         spared: Set[ServiceId] = frozenset(),
     ) -> None:
-        super().__init__()
         self.now_ms = now_ms
         self.commands: list[Simple] = []
         self.refused: list[str] = []
@@ -78,6 +89,16 @@ class PassState(Holds):
         self.replaced: set[TaskId] = set()
         """Tasks that this pass replaces only because their successors seemed to find a node."""
         self._replaceable, self._spared = replaceable, spared
+        self.loads: dict[NodeId, Load] = {}
+        """The loads of the nodes' tasks that were computed already."""
+        self.nominated: dict[NodeId, dict[TaskId, Claim]] = {}
+        """The claims of the waiting tasks for which this pass preempts others."""
+        self.promised: set[TaskId] = set()
+        """Those waiting tasks."""
+        self.disturbed: set[ServiceId] = set()
+        """Services to visit again: they are preempted, or their main container has a node."""
+        self.without_offer: dict[tuple[ServiceId, int], set[NodeId]] = {}
+        """The nodes on which a service cannot preempt, by the number of commands at that time."""
         self.reverted: set[ServiceId] = set()
         """Services whose spec this pass has changed. Their tasks are left to the next pass."""
         self.leaving: Mapping[str, Collection[ServiceId]] | None = None
@@ -95,13 +116,11 @@ class PassState(Holds):
         self._most = most
         self._kept = Kept() if kept is None else kept
         self._slots: dict[ServiceId, tuple[ServiceSlots, int]] = {}
-        self._drained_in: Map[NodeId, Node] | None = None
         self._drained: frozenset[NodeId] = frozenset()
         self._changed_on: dict[NodeId, set[TaskId]] = {}
         """The tasks that this pass has written, by node."""
         self._sorted_in = 0
         """How many of the written rows `_changed_on` covers."""
-        self._ready_in: Map[NodeId, Node] | None = None
         self._ready: dict[RuntimeKind, list[Node]] = {}
         self._as_stopping: Mapping[TaskId, Task] = {}
 
@@ -282,14 +301,26 @@ class PassState(Holds):
         self.revisit.add((Table.SERVICES, service_id))
 
     def load_of(self, node_id: NodeId) -> Load:
-        """Return the node's load, including the resources that are kept free for waiting tasks."""
+        """Return the load of the node's tasks. To judge by it, use `scheduling.occupancy`."""
         load = self.loads.get(node_id)
         if load is None:
-            load = self._load_of_tasks(node_id)
-            for more in self.held_on(node_id):
-                load = load.plus(more)
-            self.loads[node_id] = load
+            load = self.loads[node_id] = self._load_of_tasks(node_id)
         return load
+
+    def hold(self, node_id: NodeId, task_id: TaskId, more: More) -> None:
+        """Claim the node for a waiting task, for the rest of the pass."""
+        claim = Claim(more.name, "by its priority", Load().claiming(more))
+        self.nominated.setdefault(node_id, {})[task_id] = claim
+
+    def held_on(self, node_id: NodeId) -> Collection[Claim]:
+        """Return the claims that `hold` has made on the node."""
+        return self.nominated.get(node_id, {}).values()
+
+    def release(self, task_ids: Collection[TaskId]) -> None:
+        """End the claims that `hold` has made for these tasks."""
+        for claims in self.nominated.values():
+            for task_id in claims.keys() & task_ids:
+                del claims[task_id]
 
     def _load_of_tasks(self, node_id: NodeId) -> Load:
         """Return the load of the node's tasks: as it was before the pass, with this pass's changes.
@@ -311,10 +342,7 @@ class PassState(Holds):
         """Return the node's load except for these tasks."""
         load = self.load_of(node_id).minus(part_of(self.view, node_id, task_ids))
         if load is None:
-            load = load_of(self.view, node_id, without=task_ids)
-            for more in self.held_on(node_id):
-                load = load.plus(more)
-            return load
+            return load_of(self.view, node_id, without=task_ids)
         for task_id in task_ids:
             if (task := self._as_stopping.get(task_id)) is not None and task.node_id == node_id:
                 load = load.with_one_stopping(task.service_name, -1)

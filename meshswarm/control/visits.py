@@ -13,7 +13,6 @@ from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.host_data import TOGETHER
 from meshswarm.model.rollout import RolloutReason
 from meshswarm.model.service import Service
-from meshswarm.store.lookups.standby import just_arrived
 from meshswarm.store.view import Key, Table, View
 
 
@@ -31,29 +30,18 @@ def services_to_visit(view: View, changed: frozenset[Key] | None) -> list[Servic
     return in_turn(view, found)
 
 
-def in_turn(
-    view: View, service_ids: Iterable[ServiceId], restarting: Collection[ServiceId] = ()
-) -> list[ServiceId]:
+def in_turn(view: View, service_ids: Iterable[ServiceId]) -> list[ServiceId]:
     """Sort services by priority, the highest first, then by id.
 
-    Within a priority, the `restarting` services come first, to get their own room back. Followers
-    and services with a standby are next, starting with databases for which others make way. An
-    earlier pass may have chosen a node for their needs, so others must not take those resources.
-    For the same reason, the database of a set that has just got a new owner comes before all
-    priorities.
+    Within a priority, those that have preempted others come first, to claim their node again.
+    Services with a standby are next.
     """
-    names = {name for row in just_arrived(view) for name in row.services}
 
-    def turn(service_id: ServiceId) -> tuple[bool, int, bool, bool, bool, ServiceId]:
-        service = view.services.get(service_id)
-        if service is None:
-            return True, 0, True, True, True, service_id
-        spec = service.spec
-        has_choice = spec.task.anchor_service is None and spec.standby is None
-        is_later = has_choice or spec.name not in names
-        has_claim = spec.standby is not None and is_made_way_for(view, service)
-        rank = -priority_of(view, service)
-        return is_later, rank, service_id not in restarting, has_choice, not has_claim, service_id
+    def turn(service_id: ServiceId) -> tuple[int, bool, bool, ServiceId]:
+        if (service := view.services.get(service_id)) is None:
+            return 0, True, True, service_id
+        is_later = not is_made_way_for(view, service)
+        return -priority_of(view, service), is_later, service.spec.standby is None, service_id
 
     return sorted(service_ids, key=turn)
 
@@ -62,13 +50,14 @@ def _services_touched(view: View, changed: frozenset[Key]) -> set[ServiceId]:
     """Return the services that the changed rows may concern."""
     found: set[ServiceId] = set()
     placed: set[str] = set()
-    may_fit = claims_change = False
+    may_fit = ranks_change = False
     ranking = _ranking(view)
     for table, key in changed:
         match table:
             case Table.SERVICES | Table.ROLLOUTS | Table.RUNS:
                 found.add(ServiceId(key))
-                claims_change |= ServiceId(key) in ranking or ServiceId(key) not in view.services
+                ranks_change |= ServiceId(key) in ranking
+                may_fit |= table is Table.SERVICES and _may_have_claimed(view, ServiceId(key))
             case Table.TASKS:
                 task = view.tasks.get(TaskId(key))
                 if task is not None:
@@ -88,7 +77,7 @@ def _services_touched(view: View, changed: frozenset[Key]) -> set[ServiceId]:
     may_fit |= _moves_groups(view, changed, placed)
     may_fit |= any(table is Table.VOLUME_SETS for table, _ in changed)
     waiting = services_waiting(view)
-    if may_fit or claims_change:
+    if may_fit or ranks_change:
         found |= waiting | _services_staying(view)
     if may_fit:
         found |= {s.id for s in view.services.values() if _has_no_choice(s)}
@@ -106,6 +95,12 @@ def _moves_groups(view: View, changed: frozenset[Key], placed: Collection[str]) 
         return any(table in tables for table, _ in changed) or not groups.keys().isdisjoint(placed)
     rows = (view.services.get(ServiceId(key)) for table, key in changed if table is Table.SERVICES)
     return any(row is not None and TOGETHER in row.spec.labels for row in rows)
+
+
+def _may_have_claimed(view: View, service_id: ServiceId) -> bool:
+    """Return whether a change of the service may have ended a claim without ending a task."""
+    service = view.services.get(service_id)
+    return service is None or service_id in view.unplaced or _has_no_choice(service)
 
 
 def _has_no_choice(service: Service) -> bool:

@@ -107,6 +107,18 @@ class Map(Mapping[K, V_co]):
         mutation.update(rows, **named)
         return mutation.finish()
 
+    def differing(self, other: "Map[K, Any]") -> Iterator[K]:
+        """Yield the keys that only one map has, or whose values are not the same object.
+
+        That is fast if one map was made from the other by a few changes.
+        """
+        is_alike = len(self._parts) == len(other._parts)
+        pairs = zip(self._parts, other._parts, strict=True) if is_alike else [(self, other)]
+        for own, its in pairs:
+            if own is not its:
+                yield from [key for key, value in own.items() if its.get(key, own) is not value]
+                yield from its.keys() - own.keys()
+
     def mutate(self) -> "MapMutation[K, V_co]":
         """Return a draft for many changes, which copies each part at most once."""
         return MapMutation(self)

@@ -102,13 +102,14 @@ def test_held_room_does_not_part_services_that_must_run_together(step):
     assert {"db.1": "a", "web.1": "a"} == world.running()
 
 
-def test_a_database_comes_before_another_task_if_a_takeover_has_taken_the_room_of_one():
+def test_a_waiting_takeover_takes_nothing_from_tasks_that_restart():
     own = [reserving(stateful("db", "data"), 3), reserving(WEB, 3)]
     world = _two_nodes([reserving(stateful("other", "other"), 4)], own)
     world.kill(A)
     world.wait(30_000)
     assert "a" == world.running()["other.1"]
-    assert {"db", "other"} == _end(world, "db", "web")
+    assert {"db", "web", "other"} == _end(world, "db", "web")
+    assert "a" == world.running()["other.1"]
 
 
 def test_why_tells_what_a_new_follower_without_a_task_waits_for():

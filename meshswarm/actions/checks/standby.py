@@ -9,7 +9,7 @@ from meshswarm.control.explain.standby import weaknesses
 from meshswarm.control.explain.standby_joins import divisions
 from meshswarm.control.scheduling.filters import BY_NODE, first_refusal, offers_runtime
 from meshswarm.control.scheduling.loads import Load
-from meshswarm.control.standby.standbys import can_run
+from meshswarm.control.standby.candidates import can_run
 from meshswarm.control.standby.wanted import (
     Wanted,
     has_own_snapshots,

@@ -25,6 +25,7 @@ from meshswarm.actions.stacks.revisions import (
     runs_again,
     secrets_in_words,
 )
+from meshswarm.actions.stacks.rollback_capacity import lack_for_stack
 from meshswarm.actions.standby.examination import examine_databases
 from meshswarm.actions.standby.snapshots import (
     loss_in_words,
@@ -35,7 +36,6 @@ from meshswarm.actions.standby.snapshots import (
 from meshswarm.actions.standby.takeovers import follow, switched
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
 from meshswarm.client import Client
-from meshswarm.control.standby.room import lack_for_stack
 from meshswarm.errors import Conflict, Denied, NotFound
 from meshswarm.formats.wording import listed
 from meshswarm.model.stack import StackSpec

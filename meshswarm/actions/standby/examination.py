@@ -6,7 +6,7 @@ from attrs import evolve
 
 from meshswarm.actions.events import Tell, ignore, warning
 from meshswarm.client import Client
-from meshswarm.control.standby.standbys import can_run, is_open
+from meshswarm.control.standby.candidates import can_run, is_open
 from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.formats import codec

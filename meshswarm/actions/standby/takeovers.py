@@ -14,10 +14,10 @@ from meshswarm.client import Client
 from meshswarm.control.explain import standby_losses
 from meshswarm.control.explain.standby import is_deputised
 from meshswarm.control.explain.standby_losses import lack_of, return_in_words, writes_in_words
+from meshswarm.control.standby.candidates import can_own, is_open, takers_of
 from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.control.standby.room import lack_of_room, lack_on_owner
-from meshswarm.control.standby.standbys import can_own, is_open
-from meshswarm.control.standby.takeovers import best_offer, takers_of
+from meshswarm.control.standby.takeovers import best_offer
 from meshswarm.control.standby.wanted import leaders_in
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.errors import Conflict, MeshswarmError, NotFound, WaitTimedOut

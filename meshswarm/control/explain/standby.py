@@ -18,6 +18,7 @@ from meshswarm.control.explain.standby_losses import (
     way_back,
 )
 from meshswarm.control.nodes.liveness import LivenessPolicy
+from meshswarm.control.standby.candidates import takers_of
 from meshswarm.control.standby.leaving import is_failing
 from meshswarm.control.standby.prospects import prospect_of, without_room
 from meshswarm.control.standby.room import any_lack, lack_everywhere, lack_on_owner
@@ -26,7 +27,6 @@ from meshswarm.control.standby.takeovers import (
     best_offer,
     is_bearable,
     patience_ms,
-    takers_of,
 )
 from meshswarm.control.standby.wanted import Wanted, wishes_in
 from meshswarm.control.volumes.host_volumes import is_lost

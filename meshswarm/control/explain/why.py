@@ -20,17 +20,22 @@ from meshswarm.control.nodes.mass_outage import tell_mass_outage
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.rollouts.turns import began_ms
 from meshswarm.control.scheduling.beside import next_beside
-from meshswarm.control.scheduling.filters import refusals
+from meshswarm.control.scheduling.fit import fit
 from meshswarm.control.scheduling.followers import tasks_beside
-from meshswarm.control.scheduling.loads import load_of
+from meshswarm.control.scheduling.loads import part_of
 from meshswarm.control.scheduling.low_disks import tell_low_disks
 from meshswarm.control.scheduling.max_skew import Skew, skew_of
 from meshswarm.control.scheduling.nowhere import spec_to_place, why_nowhere
+from meshswarm.control.scheduling.occupancy import Occupancy
+from meshswarm.control.scheduling.schedule import place
+from meshswarm.control.scheduling.units import single
 from meshswarm.control.services.crash_loops import failures, is_stable, last_failure
 from meshswarm.control.services.dependencies import unmet
+from meshswarm.control.services.reconcile import reconcile
 from meshswarm.control.services.restart import restart_of, stays_down
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.services.slots import Slot, is_halted
+from meshswarm.control.visits import in_turn, services_promised
 from meshswarm.control.volumes.homes import home_of, opened, waits_there
 from meshswarm.control.volumes.host_volumes import held_by
 from meshswarm.control.volumes.transfer_locks import tell_transfers
@@ -123,12 +128,13 @@ def why(view: View, service: Service, now_ms: int) -> WhyReport:
         other = ". The entry answers 503 if all tasks fail Traefik's `healthcheck`" * is_checked
         summary.insert(0, f"{failing}; see `meshswarm logs {service.spec.name}`{other}")
     summary[:0] = (text for name, text in second_writers(view) if name == service.spec.name)
+    state = _amid_preemptions(view, service, now_ms) if listed else PassState(view, now_ms)
     return WhyReport(
         service=service.spec.name,
         desired=len(slots),
         healthy=len(slots) - len(broken),
         summary=(*outage, *losses, *(line for line in summary if line not in losses)),
-        slots=tuple(_report(view, service, slot, now_ms) for slot in listed),
+        slots=tuple(_report(state, service, slot) for slot in listed),
     )
 
 
@@ -240,7 +246,17 @@ def _none_wanted(service: Service) -> str:
     return "it is scaled to 0"
 
 
-def _report(view: View, service: Service, slot: Slot, now_ms: int) -> SlotReport:
+def _amid_preemptions(view: View, service: Service, now_ms: int) -> PassState:
+    """Return a pass without commands, but with the claims of other services that preempt."""
+    trial, state = PassState(view, now_ms), PassState(view, now_ms)
+    for other in in_turn(view, services_promised(view) - {service.id}):
+        place(trial, other, reconcile(trial, other))
+    state.nominated = trial.nominated
+    return state
+
+
+def _report(state: PassState, service: Service, slot: Slot) -> SlotReport:
+    view, now_ms = state.view, state.now_ms
     task = slot.live or slot.latest
     node_id = slot.node_id or (task.node_id if task else None)
     reason, message = reason_of(view, service, slot, now_ms)
@@ -253,7 +269,7 @@ def _report(view: View, service: Service, slot: Slot, now_ms: int) -> SlotReport
         reason=reason,
         message=message,
         since_ms=task.status.since_ms if task else None,
-        refusals=_refusals(view, service, slot),
+        refusals=_refusals(state, service, slot),
         exits=tuple(_exit(view, dead) for dead in reversed(slot.dead[-MAX_EXITS:])),
         failures=failures(slot),
     )
@@ -359,19 +375,18 @@ def _stays_down(view: View, service: Service, slot: Slot) -> str | None:
     return stays_down(slot, policy, service.revision)
 
 
-def _refusals(view: View, service: Service, slot: Slot) -> dict[str, tuple[str, ...]]:
+def _refusals(state: PassState, service: Service, slot: Slot) -> dict[str, tuple[str, ...]]:
     """Return why each node refuses the slot; empty if the slot's task keeps its node."""
-    task = slot.live
+    view, task, name = state.view, slot.live, service.spec.name
     if (task is not None and _keeps_its_node(view, task)) or _stays_down(view, service, slot):
         return {}
     spec = view.spec_of(task).task if task else service.spec.task
     if (beside := next_beside(view, service, slot)) is not None:
         node = beside.node
-        return {} if node is None else {node.name: _against(view, service, slot, spec, node, None)}
+        return {} if node is None else {node.name: _against(state, service, slot, spec, node, None)}
     if slot.node_id is not None:
         node = view.nodes[slot.node_id]
-        return {node.name: _against(view, service, slot, spec, node, None)}
-    state, name = PassState(view, view.clock_ms), service.spec.name
+        return {node.name: _against(state, service, slot, spec, node, None)}
     home = home_of(state, service, slot.number, spec)
     spec = spec_to_place(state, spec, name, tasks_beside(view, name, slot.number), home)
     if home is not None and home.transfer:
@@ -381,14 +396,14 @@ def _refusals(view: View, service: Service, slot: Slot) -> dict[str, tuple[str, 
         apart = (f"is not the node of its group: it {home.company}",)
         as_home = partial(opened, home, now_ms=view.clock_ms, view=view, name=name)
         return {
-            node.name: _against(view, service, slot, spec, as_home(node), None)
+            node.name: _against(state, service, slot, spec, as_home(node), None)
             if node.id in home.nodes
             else _without_data(view, node, names) or apart
             for node in view.sorted_nodes()
         }
     skew = skew_of(state, spec, name)
     return {
-        node.name: _against(view, service, slot, spec, node, skew) for node in view.sorted_nodes()
+        node.name: _against(state, service, slot, spec, node, skew) for node in view.sorted_nodes()
     }
 
 
@@ -416,12 +431,16 @@ def _keeps_its_node(view: View, task: Task) -> bool:
 
 
 def _against(
-    view: View, service: Service, slot: Slot, spec: TaskSpec, node: Node, skew: Skew | None
+    state: PassState, service: Service, slot: Slot, spec: TaskSpec, node: Node, skew: Skew | None
 ) -> tuple[str, ...]:
     """Return every reason why the node may not take the slot's task."""
-    own = {task.id for task in slot.tasks}.union(tasks_beside(view, service.spec.name, slot.number))
-    load = load_of(view, node.id, without=own)
-    found = [*refusals(node, spec, load, service.spec.name)]
+    view, name = state.view, service.spec.name
+    own = {task.id for task in slot.tasks}.union(tasks_beside(view, name, slot.number))
+    unit, others = single(view, name, spec, [slot.key]), dict[str, list[TaskId]]()
+    for task in (one for one in view.tasks_on(node.id) if one.id not in own):
+        others.setdefault(task.service_name, []).append(task.id)
+    holders = {other: part_of(view, node.id, ids) for other, ids in others.items()}
+    found = [*fit(unit, node, Occupancy(state, unit, own).of(node.id), holders=holders)]
     if skew is not None and (ahead := skew.against(node)) is not None:
         found.append(ahead)
     return tuple(str(refusal) for refusal in found)

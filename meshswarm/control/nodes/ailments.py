@@ -13,7 +13,9 @@ from collections.abc import Sequence
 from attrs import evolve
 
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.scheduling.filters import refusal
+from meshswarm.control.scheduling.fit import fits
+from meshswarm.control.scheduling.occupancy import Occupancy
+from meshswarm.control.scheduling.units import single
 from meshswarm.ids import NodeId
 from meshswarm.model.ailment import Ailment, AilmentKind, Symptoms
 from meshswarm.model.node import Node, NodeRole, NodeState
@@ -76,7 +78,8 @@ def ailments_of(nodes: Sequence[Node]) -> list[tuple[Ailment, ...]]:
 def has_sound_place(state: PassState, spec: TaskSpec, name: str) -> bool:
     """Return whether a node that is not sick would take a task of the named service."""
     sound = (node for node in state.candidates(spec) if not node.is_sick_for(spec.runtime))
-    return any(refusal(node, spec, state.load_of(node.id), name) is None for node in sound)
+    occupancy = Occupancy(state, unit := single(state.view, name, spec))
+    return any(fits(unit, node, occupancy.of(node.id)) for node in sound)
 
 
 def better_leaders(view: View, leader: NodeId) -> list[NodeId]:

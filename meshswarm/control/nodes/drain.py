@@ -19,17 +19,19 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.company import is_left_behind, missing
 from meshswarm.control.scheduling.filters import (
     filters_by_load,
-    first_refusal,
     holds,
     suits,
     value_of,
 )
+from meshswarm.control.scheduling.fit import fits
 from meshswarm.control.scheduling.followers import with_followers
 from meshswarm.control.scheduling.max_skew import skew_of
 from meshswarm.control.scheduling.nowhere import why_nowhere
-from meshswarm.control.scheduling.preempt import budget_of
+from meshswarm.control.scheduling.occupancy import Occupancy
+from meshswarm.control.scheduling.priorities import budget_of
 from meshswarm.control.scheduling.schedule import home_of_task
 from meshswarm.control.scheduling.score import shunned
+from meshswarm.control.scheduling.units import single
 from meshswarm.control.services.slots import Slot
 from meshswarm.control.ties.groups import is_apart
 from meshswarm.control.volumes.homes import waits_there
@@ -252,12 +254,13 @@ def is_better_elsewhere(state: PassState, service: Service, task: Task) -> bool:
         return False
     spec, name = state.view.spec_of(task).task, service.spec.name
     suited, checks = suits(spec), filters_by_load(spec)
+    occupancy = Occupancy(state, unit := single(state.view, name, spec, ()))
     is_further, skew = _further_than(state, service, here), skew_of(state, spec, name)
     return any(
         is_further(node)
         and (suited is None or suited(node))
         and (skew is None or skew.against(node) is None)
-        and first_refusal(checks, node, spec, state.load_of(node.id), name) is None
+        and fits(unit, node, occupancy.of(node.id), checks)
         for node in state.candidates(spec)
     )
 

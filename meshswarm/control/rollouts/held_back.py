@@ -4,17 +4,13 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.beside import place_beside
 from meshswarm.control.scheduling.followers import anchor_of, tasks_beside
 from meshswarm.control.scheduling.nowhere import why_nowhere
-from meshswarm.control.scheduling.preempt import can_make_room, is_made_way_for
+from meshswarm.control.scheduling.preempt import can_make_room
 from meshswarm.control.services.dependencies import runs_to_its_end
 from meshswarm.control.services.fallback_spec import needs_more, old_spec
 from meshswarm.control.services.slots import Slot
 from meshswarm.control.volumes.homes import home_of
 from meshswarm.model.service import Service, TaskSpec
-from meshswarm.model.standby import VolumeSet
 from meshswarm.model.task import Task
-from meshswarm.store.lookups.standby import just_arrived, sorted_sets
-from meshswarm.store.lookups.volume_transfers import tasks_using
-from meshswarm.store.view import View
 
 
 def why_held_back(state: PassState, service: Service, slot: Slot) -> str:
@@ -23,8 +19,6 @@ def why_held_back(state: PassState, service: Service, slot: Slot) -> str:
     old = old_spec(view, service, slot)
     if old is None or runs_to_its_end(view, service):
         return ""
-    if needs_more(new, old) and (other := _arriving_beside(view, service)):
-        return f"the tasks with {other.title} have yet to get their room on the same node"
     if not (against := why_no_node(state, service, slot, new)):
         return ""
     home = home_of(state, service, slot.number, new)
@@ -37,29 +31,8 @@ def why_held_back(state: PassState, service: Service, slot: Slot) -> str:
     own = [*(task.id for task in slot.tasks), *tasks_beside(view, service.spec.name, slot.number)]
     if not is_moving and can_make_room(state, service, only, without=own):
         return ""
-    # In the pass that places a task, its node's load also has the room for its followers.
-    is_fresh = bool(slot.live and slot.live.node_id and slot.live.id not in state.before.tasks)
-    has_chance = is_fresh or needs_more(new, old) or not why_no_node(state, service, slot, old)
+    has_chance = needs_more(new, old) or not why_no_node(state, service, slot, old)
     return against if has_chance else ""
-
-
-def _arriving_beside(view: View, service: Service) -> VolumeSet | None:
-    """Return a set that has reached the node of the service's set, and has no task there yet.
-
-    Its takeover has counted on the room that the old versions leave.
-    """
-    rows, name = sorted_sets(view), service.spec.name
-    nodes = {row.owner for row in rows if name in row.services}
-    others = [row for row in rows if row.owner in nodes and name not in row.services]
-    arrived = {row.id: row for row in just_arrived(view)}
-    together = arrived if any(name in row.services for row in arrived.values()) else {}
-    due = (row for row in others if row.id in together or _is_made_way_for(view, row))
-    return next((row for row in due if not tasks_using(view, row.owner, row.volumes)), None)
-
-
-def _is_made_way_for(view: View, row: VolumeSet) -> bool:
-    services = filter(None, map(view.service_named, row.services))
-    return any(is_made_way_for(view, one) for one in services)
 
 
 def why_no_node(
@@ -74,4 +47,4 @@ def why_no_node(
         return place_beside(state, service, slot, spec, without).against
     without |= frozenset(tasks_beside(state.view, name, slot.number))
     home = home_of(state, service, slot.number, spec)
-    return why_nowhere(state, spec, name, without, only=slot.node_id, home=home)
+    return why_nowhere(state, spec, name, without, only=slot.node_id, home=home, slot=slot.key)

@@ -5,9 +5,13 @@ from collections.abc import Collection
 from attrs import evolve, frozen
 
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.scheduling.filters import refusal
+from meshswarm.control.scheduling.filters import Refusal
+from meshswarm.control.scheduling.fit import misfit
 from meshswarm.control.scheduling.followers import anchor_of, is_cut_off
-from meshswarm.control.scheduling.loads import Load, load_of
+from meshswarm.control.scheduling.loads import ClaimedLoad, Load
+from meshswarm.control.scheduling.occupancy import Occupancy
+from meshswarm.control.scheduling.preempt import outranked_by
+from meshswarm.control.scheduling.units import single
 from meshswarm.control.services.restart import restart_of, stays_down
 from meshswarm.control.services.slots import Slot
 from meshswarm.control.volumes.homes import home_of
@@ -59,14 +63,13 @@ def place_beside(
     without: Collection[TaskId] = (),
 ) -> Beside:
     """Return where the slot's next task with this spec runs; ignore the tasks in `without`."""
-    view, name = state.view, service.spec.name
+    view = state.view
     anchor = anchor_of(view, spec, slot.number, slot.node_id)
     if anchor is None or anchor.node_id is None:
         return _without_anchor(view, spec, slot)
     # A paused or drained node takes no new tasks, but a follower must be beside its anchor.
     node = evolve(view.nodes[anchor.node_id], availability=Availability.ACTIVE)
-    load = load_of(view, node.id, without=without)
-    found = refusal(node, spec, load, name)
+    load, found = judge_on(state, service, slot, spec, node, without)
     against = "" if found is None else f"it runs beside {anchor.name} on {node.name}, which {found}"
     home = home_of(state, service, slot.number, spec)
     if not against and home is not None and home.is_firm and node.id not in home.nodes:
@@ -77,6 +80,22 @@ def place_beside(
             f"`meshswarm service restart {spec.anchor_service}`"
         )
     return Beside(anchor=anchor, node=node, load=load, against=against)
+
+
+def judge_on(
+    state: PassState,
+    service: Service,
+    slot: Slot,
+    spec: TaskSpec,
+    node: Node,
+    without: Collection[TaskId],
+) -> tuple[Load, Refusal | None]:
+    """Return the load of the only node that a slot can have, and why that node refuses its task."""
+    unit = single(state.view, service.spec.name, spec, [slot.key])
+    load = Occupancy(state, unit, without).of(node.id)
+    if isinstance(load, ClaimedLoad):
+        load = Occupancy(state, unit, without, outranked_by(state.view, service)).of(node.id)
+    return load, misfit(unit, node, load)
 
 
 def _without_anchor(view: View, spec: TaskSpec, slot: Slot) -> Beside:

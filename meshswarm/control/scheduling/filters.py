@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from meshswarm.control.scheduling.loads import Load, shunned_by
 from meshswarm.control.scheduling.low_disks import cannot_get_image
@@ -18,7 +18,7 @@ from meshswarm.control.scheduling.port_clashes import needs_forwarding, taken_po
 from meshswarm.formats.wording import size
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import ARCHITECTURES, Availability, Node, NodeState
-from meshswarm.model.placement import Affinity
+from meshswarm.model.placement import Affinity, Placement
 from meshswarm.model.powers import forbidden_in, powers_of
 from meshswarm.model.resources import DeviceGrant, DeviceOffer, DeviceRequest
 from meshswarm.model.service import Comparison, Constraint, RuntimeKind, TaskSpec
@@ -205,6 +205,13 @@ def keeps_company(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal 
             return Refusal(one="runs", many="run", rest=rest)
         return Refusal(one="runs", many="run", rest=f"no task of {rule.service}")
     return None
+
+
+def keeps_apart(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal | None:
+    """Refuse a node as `keeps_company` does, but only for a task that this one must avoid."""
+    if not (rules := tuple(rule for rule in spec.placement.affinities if rule.is_apart)):
+        return None
+    return keeps_company(node, evolve(spec, placement=Placement(affinities=rules)), load, name)
 
 
 def is_let_in(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal | None:

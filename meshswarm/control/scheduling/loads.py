@@ -5,10 +5,11 @@ of a pass does not grow with the number of tasks on a node.
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Container, Iterable
+from collections.abc import Collection, Container, Iterable, Sequence
+from functools import reduce
 from typing import TypeVar
 
-from attrs import evolve, frozen
+from attrs import asdict, evolve, frozen
 
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.network import Port, Protocol
@@ -58,7 +59,7 @@ class Load:
         """Return the load with `times` more tasks of this kind."""
         name = more.name
         return Load(
-            tasks=self.tasks + times * more.tasks,
+            tasks=self.tasks + times,
             nano_cpus=self.nano_cpus + times * more.nano_cpus,
             memory_bytes=self.memory_bytes + times * more.memory_bytes,
             weighed_nano_cpus=self.weighed_nano_cpus + times * more.weighed_nano_cpus,
@@ -109,6 +110,11 @@ class Load:
             devices=_rest(self.devices, part.devices),
         )
 
+    def claiming(self, more: "More", devices: tuple[DeviceGrant, ...] = ()) -> "Load":
+        """Return the load with the capacity for one more task, which no score or spread counts."""
+        weightless = evolve(more, weighed_nano_cpus=0, weighed_memory_bytes=0)
+        return evolve(self.plus(weightless, devices), tasks=self.tasks).with_one_stopping(more.name)
+
     def with_one_stopping(self, name: str, times: int = 1) -> "Load":
         """Return the load with one more stopping task of the named service; with -1, one less."""
         return evolve(self, stopping=_sum(self.stopping, Map({name: 1}), times))
@@ -116,6 +122,34 @@ class Load:
     def live_of(self, name: str) -> int:
         """Return how many tasks of the named service are there and not stopping."""
         return self.services.get(name, 0) - self.stopping.get(name, 0)
+
+
+@frozen
+class Claim:
+    """Capacity of a node that counts as taken, for tasks that cannot start there yet."""
+
+    claimant: str
+    """The name of the service. The claim has its priority."""
+    purpose: str
+    load: Load
+    slots: frozenset[tuple[str, str]] = frozenset()
+    until_ms: int | None = None
+
+
+@frozen(kw_only=True)
+class ClaimedLoad(Load):
+    """The load of a node's tasks together with some claims."""
+
+    of_tasks: Load
+    claims: Sequence[Claim]
+
+
+def with_claims(load: Load, claims: Sequence[Claim]) -> Load:
+    """Return the load together with these claims."""
+    if not claims:
+        return load
+    total = reduce(Load.and_of, (one.load for one in claims), load)
+    return ClaimedLoad(**asdict(total, recurse=False), of_tasks=load, claims=claims)
 
 
 def _sum(counts: Map[T, int], others: Map[T, int], times: int = 1) -> Map[T, int]:
@@ -148,11 +182,6 @@ class More:
     ports: tuple[Port, ...]
     ingress: Map[SharedPort, int]
     shunned: frozenset[str]
-    tasks: int = 1
-
-    def only_room(self) -> "More":
-        """Return the same reservations and ports, as no task that a score or an affinity counts."""
-        return evolve(self, name="", tasks=0, weighed_nano_cpus=0, weighed_memory_bytes=0)
 
 
 def more_of(spec: TaskSpec, name: str) -> More:

@@ -3,10 +3,12 @@
 from collections.abc import Collection
 
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.scheduling.filters import Refusal, in_one_sentence, refusal
+from meshswarm.control.scheduling.filters import Refusal, in_one_sentence
+from meshswarm.control.scheduling.fit import misfit
 from meshswarm.control.scheduling.followers import followers_of, with_followers
-from meshswarm.control.scheduling.loads import Load
 from meshswarm.control.scheduling.max_skew import skew_of
+from meshswarm.control.scheduling.occupancy import Occupancy
+from meshswarm.control.scheduling.units import ANY_SLOT, single
 from meshswarm.control.volumes.home import Home
 from meshswarm.control.volumes.homes import why_not_home
 from meshswarm.ids import NodeId, TaskId
@@ -23,15 +25,20 @@ def why_nowhere(
     without: Collection[TaskId] = (),
     only: NodeId | None = None,
     home: Home | None = None,
+    slot: str = ANY_SLOT,
 ) -> str:
     """Return why no node takes a task of the named service; empty if one does.
 
     `only` limits the question to one node. The tasks in `without` count as gone. If `home` is firm,
-    no other nodes count.
+    no other nodes count. The claims of `slot` do not count against the task.
     """
     whole = spec_to_place(state, spec, name, without, home)
-    why = _why_nowhere(state, whole, name, without, only, home)
-    if not why or whole is spec or why == _why_nowhere(state, spec, name, without, only, home):
+    why = _why_nowhere(state, whole, name, without, only, home, slot)
+    if (
+        not why
+        or whole is spec
+        or why == _why_nowhere(state, spec, name, without, only, home, slot)
+    ):
         return why[:MAX_MESSAGE]
     others = ", ".join(one.spec.name for one in followers_of(state.view, name))
     beside = f" (a node must suit {others} too: they run beside it)"
@@ -55,37 +62,21 @@ def _why_nowhere(
     without: Collection[TaskId],
     only: NodeId | None,
     home: Home | None,
+    slot: str = ANY_SLOT,
 ) -> str:
+    unit = single(state.view, name, spec, [slot])
+    occupancy = Occupancy(state, unit, without)
     if home is not None and home.is_firm:
-        aside = nodes_of(state, without)
-        loads = {node_id: load_but_for(state, node_id, without, aside) for node_id in home.nodes}
+        loads = {node_id: occupancy.of(node_id) for node_id in home.nodes}
         return why_not_home(state.view, home, spec, name, loads, state.now_ms)
     nodes = state.view.sorted_nodes() if only is None else [state.view.nodes[only]]
-    aside = nodes_of(state, without)
     skew = skew_of(state, spec, name, without) if only is None else None
     found: list[Refusal] = []
     for node in nodes:
-        against = refusal(node, spec, load_but_for(state, node.id, without, aside), name)
+        against = misfit(unit, node, occupancy.of(node.id))
         if against is None and skew is not None:
             against = skew.against(node)
         if against is None:
             return ""
         found.append(against)
     return in_one_sentence(found)
-
-
-def nodes_of(state: PassState, task_ids: Collection[TaskId]) -> Collection[NodeId | None]:
-    """Return the nodes of these tasks."""
-    return {state.view.tasks[task_id].node_id for task_id in task_ids}
-
-
-def load_but_for(
-    state: PassState,
-    node_id: NodeId,
-    without: Collection[TaskId],
-    aside: Collection[NodeId | None],
-) -> Load:
-    """Return the node's load without some tasks. `aside` are the nodes of these tasks."""
-    if aside and node_id in aside:
-        return state.load_without(node_id, without)
-    return state.load_of(node_id)

@@ -5,29 +5,30 @@ without data, and as few as possible. No service loses more tasks than its budge
 that nothing would replace is never stopped, and neither is a streamed database that is about to get
 a synchronous copy.
 
-The freed resources are kept for the waiting task. Tasks that are being preempted or removed count
-as gone, so that no second task is stopped for the same waiting one. The successor of a preempted
-task has no claim on the old place.
+The waiting task claims the node for the rest of the pass, and again in each later one. Tasks that
+are being preempted or removed count as gone, so that no second task is stopped for the same one.
 """
 
 import heapq
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from attrs import frozen
 
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.scheduling.filters import filters_by_load, first_refusal, suits
+from meshswarm.control.scheduling.filters import filters_by_load, suits
+from meshswarm.control.scheduling.fit import fits
 from meshswarm.control.scheduling.followers import anchors_of, with_followers
 from meshswarm.control.scheduling.loads import more_of
 from meshswarm.control.scheduling.max_skew import Skew, skew_of
-from meshswarm.control.scheduling.priorities import priority_of
+from meshswarm.control.scheduling.occupancy import Occupancy
+from meshswarm.control.scheduling.priorities import budget_of, lesser, priority_of
+from meshswarm.control.scheduling.units import single
 from meshswarm.control.volumes.host_volumes import held_by
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.node import Node
-from meshswarm.model.service import Mode, RestartCondition, Service, ServiceSpec, TaskSpec
+from meshswarm.model.service import RestartCondition, Service, TaskSpec
 from meshswarm.model.task import DesiredState, Reason, Task
 from meshswarm.store.commands import SetDesired
-from meshswarm.store.lookups.standby import can_start_sets, is_switching
 from meshswarm.store.view import View
 
 
@@ -57,7 +58,7 @@ def make_room(
     `only` limits the search to these nodes. A global service has no waiting tasks: an id in
     `waiting` then stands for a slot.
     """
-    outranked = _outranked(state.view, service)
+    outranked = outranked_by(state.view, service)
     if not outranked:
         return
     state.promised.difference_update(waiting)
@@ -85,7 +86,7 @@ def can_make_room(
     state: PassState, service: Service, only: Collection[NodeId] | None, without: Collection[TaskId]
 ) -> bool:
     """Return whether `make_room` would find a node for one task, once those in `without` end."""
-    if not (outranked := _outranked(state.view, service)):
+    if not (outranked := outranked_by(state.view, service)):
         return False
     spec = with_followers(state.view, service.spec.name, service.spec.task)
     preemption = _Preemption(state, service.spec.name, spec, outranked, without)
@@ -104,8 +105,8 @@ def is_made_way_for(view: View, service: Service) -> bool:
     return any(task.status.reason is Reason.WAITS_FOR_ROOM for task in waiting)
 
 
-def _outranked(view: View, service: Service) -> frozenset[ServiceId]:
-    # A follower's anchors never make way: it could not start without their network.
+def outranked_by(view: View, service: Service) -> frozenset[ServiceId]:
+    """Return the services whose tasks and claims yield to this one. Its main container does not."""
     anchors = {one.id for one in anchors_of(view, service)}
     return lesser(view, priority_of(view, service)) - anchors
 
@@ -155,25 +156,6 @@ def _next_best(
     return None
 
 
-def lesser(view: View, priority: int) -> frozenset[ServiceId]:
-    """Return the services that make way for this priority."""
-    found = frozenset(s.id for s in view.services.values() if priority_of(view, s) < priority)
-    return found and found.difference(immovable(view))
-
-
-def immovable(view: View) -> Iterator[ServiceId]:
-    """Yield the streamed databases that are about to get a synchronous copy, and their anchors.
-
-    A stream moves only to a synchronous copy, and gets one only while its server runs.
-    """
-    for row in view.volume_sets.values():
-        if row.stream.sync or row.obstacle or not (row.stream.heir or is_switching(row)):
-            continue
-        has_heir = any(can_start_sets(view, x.node_id) and not x.obstacle for x in row.standbys)
-        if has_heir and (service := view.service_named(row.stream.service)):
-            yield from (one.id for one in (service, *anchors_of(view, service)))
-
-
 class _Preemption:
     """The search for tasks to stop, on nodes as they will be once all stopping tasks have
     stopped."""
@@ -187,8 +169,9 @@ class _Preemption:
         without: Collection[TaskId] = (),
     ) -> None:
         self._state = state
-        self._name, self._spec = name, spec
-        self._lesser, self._without = lesser, without
+        self._unit = single(state.view, name, spec)
+        self._lesser = lesser
+        self._occupancy = Occupancy(state, self._unit, without, lesser)
         self._filters = filters_by_load(spec)
         self._more = more_of(spec, name)
         self._budgets: dict[ServiceId, float] = {}
@@ -246,8 +229,7 @@ class _Preemption:
         """Return whether the node takes one more task once the victims, and tasks that leave
         anyway, are gone."""
         gone = {task.id for task in victims} | {task.id for task in tasks if _leaves_room(task)}
-        load = self._state.load_without(node.id, gone.union(self._without))
-        return first_refusal(self._filters, node, self._spec, load, self._name) is None
+        return fits(self._unit, node, self._occupancy.of(node.id, gone), self._filters)
 
     def _worth(self, task: Task) -> tuple[int, bool, int, str]:
         """Sort tasks by who makes way first.
@@ -275,45 +257,3 @@ def _leaves_room(task: Task) -> bool:
     return task.desired is DesiredState.REMOVE or (
         task.desired > DesiredState.RUNNING and task.ending is Reason.PREEMPTED
     )
-
-
-def budget_of(view: View, service: Service, *, with_handovers: bool = True) -> float:
-    """Return how many more slots of the service may be left without a healthy task.
-
-    Infinite if the service has no limit. A slot that has two healthy tasks during a move does not
-    make up for another slot. `with_handovers` counts a task as missing already if it will stop as
-    soon as its successor is fetched.
-    """
-    spec = service.spec
-    if spec.max_unavailable is None and spec.max_unavailable_percent is None:
-        return float("inf")
-    tasks = [view.tasks[task_id] for task_id in view.tasks_by_service.get(service.id, ())]
-    work = {task.slot or task.node_id for task in tasks if task.is_live and task.is_healthy}
-    if with_handovers:
-        work -= {task.slot or task.node_id for task in tasks if task.is_ahead}
-    wanted = _wanted(spec, tasks)
-    return most_missing(spec, wanted) - max(0, wanted - len(work))
-
-
-def most_missing(spec: ServiceSpec, wanted: int) -> float:
-    """Return how many of `wanted` tasks the controllers may stop at a time; infinite without a
-    limit.
-
-    A percentage is rounded down, but to no less than 1, unless it is 0: otherwise no task of a
-    small service could ever be moved.
-    """
-    if spec.max_unavailable_percent is not None:
-        return wanted * spec.max_unavailable_percent // 100 or min(1, spec.max_unavailable_percent)
-    return float("inf") if spec.max_unavailable is None else spec.max_unavailable
-
-
-def _wanted(spec: ServiceSpec, tasks: Iterable[Task]) -> int:
-    """Return how many slots should have a task.
-
-    In a global service, slots whose task was preempted count too.
-    """
-    if spec.mode is Mode.REPLICATED:
-        return spec.replicas
-    if spec.mode is Mode.GLOBAL:
-        return len({task.node_id for task in tasks if task.desired is not DesiredState.REMOVE})
-    return len({task.slot or task.node_id for task in tasks if task.is_live})

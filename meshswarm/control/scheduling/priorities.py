@@ -1,17 +1,21 @@
-"""Find the priority with which a service is scheduled: a database inherits that of its app.
+"""Find the priority with which a service is scheduled, and the tasks that it may preempt.
 
-Otherwise an important app would displace the data without which it cannot work. A negative
-priority marks a service as dispensable, so such a service inherits none. Only the specs count, not
-what runs: a priority that changed during a takeover could take away the room that it counted on.
+A database inherits the priority of its app, which would otherwise displace the data that it needs.
+A negative priority marks a service as dispensable, so such a service inherits none. Only the specs
+count, not what runs: a priority that changed during a takeover could end the takeover's claim.
 """
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
+from meshswarm.control.scheduling.followers import anchors_of
 from meshswarm.control.volumes.host_volumes import volumes_of
+from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.host_data import data_paths
-from meshswarm.model.service import Service, ServiceSpec
+from meshswarm.model.service import Mode, RestartCondition, Service, ServiceSpec
 from meshswarm.model.standby import VolumeSet
+from meshswarm.model.task import DesiredState, Reason, Task
+from meshswarm.store.lookups.standby import can_start_sets, is_switching, members_of
 from meshswarm.store.view import View
 
 Links = Mapping[str, Sequence[str]]
@@ -94,3 +98,86 @@ def _streams(spec: ServiceSpec) -> bool:
 def _is_heir(spec: ServiceSpec) -> bool:
     """Return whether the service keeps data, and is not dispensable."""
     return spec.priority >= 0 and bool(spec.standby or volumes_of(spec.task) or data_paths(spec))
+
+
+def lesser(view: View, priority: int) -> frozenset[ServiceId]:
+    """Return the services that make way for this priority."""
+    found = frozenset(s.id for s in view.services.values() if priority_of(view, s) < priority)
+    return found and found.difference(immovable(view))
+
+
+def immovable(view: View) -> Iterator[ServiceId]:
+    """Yield the streamed databases that are about to get a synchronous copy, and their anchors.
+
+    A stream moves only to a synchronous copy, and gets one only while its server runs.
+    """
+    for row in view.volume_sets.values():
+        if row.stream.sync or row.obstacle or not (row.stream.heir or is_switching(row)):
+            continue
+        has_heir = any(can_start_sets(view, x.node_id) and not x.obstacle for x in row.standbys)
+        if has_heir and (service := view.service_named(row.stream.service)):
+            yield from (one.id for one in (service, *anchors_of(view, service)))
+
+
+def budget_of(view: View, service: Service, *, with_handovers: bool = True) -> float:
+    """Return how many more slots of the service may be left without a healthy task.
+
+    Infinite if the service has no limit. A slot that has two healthy tasks during a move does not
+    make up for another slot. `with_handovers` counts a task as missing already if it will stop as
+    soon as its successor is fetched.
+    """
+    spec = service.spec
+    if spec.max_unavailable is None and spec.max_unavailable_percent is None:
+        return float("inf")
+    tasks = [view.tasks[task_id] for task_id in view.tasks_by_service.get(service.id, ())]
+    work = {task.slot or task.node_id for task in tasks if task.is_live and task.is_healthy}
+    if with_handovers:
+        work -= {task.slot or task.node_id for task in tasks if task.is_ahead}
+    wanted = _wanted(spec, tasks)
+    return most_missing(spec, wanted) - max(0, wanted - len(work))
+
+
+def most_missing(spec: ServiceSpec, wanted: int) -> float:
+    """Return how many of `wanted` tasks the controllers may stop at a time; infinite without a
+    limit.
+
+    A percentage is rounded down, but to no less than 1, unless it is 0: otherwise no task of a
+    small service could ever be moved.
+    """
+    if spec.max_unavailable_percent is not None:
+        return wanted * spec.max_unavailable_percent // 100 or min(1, spec.max_unavailable_percent)
+    return float("inf") if spec.max_unavailable is None else spec.max_unavailable
+
+
+def _wanted(spec: ServiceSpec, tasks: Iterable[Task]) -> int:
+    """Return how many slots should have a task.
+
+    In a global service, slots whose task was preempted count too.
+    """
+    if spec.mode is Mode.REPLICATED:
+        return spec.replicas
+    if spec.mode is Mode.GLOBAL:
+        return len({task.node_id for task in tasks if task.desired is not DesiredState.REMOVE})
+    return len({task.slot or task.node_id for task in tasks if task.is_live})
+
+
+def making_way(view: View, node_id: NodeId, outranks: Collection[ServiceId]) -> Iterator[TaskId]:
+    """Yield the node's tasks that are leaving it, and those of `outranks` that may be stopped."""
+    victims: defaultdict[ServiceId, list[TaskId]] = defaultdict(list)
+    for task in view.tasks_on(node_id):
+        is_replaced = view.spec_of(task).task.restart.condition is not RestartCondition.NONE
+        if not task.is_live:
+            if task.ending is not Reason.VOLUME_TRANSFER or task.service_id in outranks:
+                yield task.id
+        elif task.service_id in outranks and is_replaced:
+            victims[task.service_id].append(task.id)
+    for service_id, task_ids in victims.items():
+        budget = budget_of(view, view.services[service_id])
+        yield from (task_id for spent, task_id in enumerate(task_ids) if spent < budget)
+
+
+def turn_of(view: View, row: VolumeSet) -> tuple[int, int, str]:
+    """Sort sets in the order in which they get scarce capacity: the most important first."""
+    own = max((spec.priority for spec in members_of(view, row)), default=0)
+    services = filter(None, map(view.service_named, row.services))
+    return -max([own, *(priority_of(view, one) for one in services)]), -own, row.id

@@ -16,10 +16,13 @@ from attrs import frozen
 
 from meshswarm.control.nodes.drain import is_leaving, is_misplaced, runs_alone, shunned_by
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.scheduling.filters import filters_by_load, first_refusal, suits, value_of
+from meshswarm.control.scheduling.filters import filters_by_load, suits, value_of
+from meshswarm.control.scheduling.fit import fits
 from meshswarm.control.scheduling.followers import followers_of
 from meshswarm.control.scheduling.loads import Load, More, more_of
+from meshswarm.control.scheduling.occupancy import Occupancy
 from meshswarm.control.scheduling.score import MEMORY_BYTES, NANO_CPUS, WHOLE
+from meshswarm.control.scheduling.units import Unit
 from meshswarm.control.ties.groups import group_of
 from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.ids import NodeId, ServiceId, TaskId
@@ -162,6 +165,7 @@ class _Loads:
 
     def __init__(self, state: PassState) -> None:
         self._state = state
+        self._occupancy = Occupancy(state, Unit())
         self._changed: dict[NodeId, Load] = {}
         self._less: dict[NodeId, tuple[int, int]] = {}
 
@@ -170,7 +174,7 @@ class _Loads:
 
         Tasks that leave still count, since they run until their successors have started.
         """
-        return self._changed.get(node_id) or self._state.load_of(node_id)
+        return self._changed.get(node_id) or self._occupancy.of(node_id)
 
     def used(self, node_id: NodeId, more: More | None = None) -> int:
         """Return how much of the node is used after all planned moves, plus one `more` if given."""
@@ -292,8 +296,8 @@ class _Board:
 
     def _takes(self, loads: _Loads, node_id: NodeId) -> bool:
         spec, name = self._service.spec.task, self._service.spec.name
-        node = self._nodes[node_id]
-        if first_refusal(filters_by_load(spec), node, spec, loads.of(node_id), name) is not None:
+        unit = Unit(tasks=((name, spec),))
+        if not fits(unit, self._nodes[node_id], loads.of(node_id), filters_by_load(spec)):
             return False
         return not spec.placement.max_skew or not self._depth or self._stays_even(node_id)
 

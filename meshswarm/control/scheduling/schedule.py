@@ -5,12 +5,13 @@ n nodes cost n + k log n.
 """
 
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 
 from attrs import evolve, frozen
 
 from meshswarm.control.pass_state import PassState
+from meshswarm.control.scheduling.claims import claims_in
 from meshswarm.control.scheduling.filters import (
     BY_RUNTIME,
     filters_by_load,
@@ -22,15 +23,18 @@ from meshswarm.control.scheduling.filters import (
     suits,
     value_of,
 )
+from meshswarm.control.scheduling.fit import fits
 from meshswarm.control.scheduling.followers import followers_of, tasks_beside
 from meshswarm.control.scheduling.loads import Load, more_of
 from meshswarm.control.scheduling.max_skew import skew_of
-from meshswarm.control.scheduling.nowhere import load_but_for, nodes_of, spec_to_place, why_nowhere
+from meshswarm.control.scheduling.nowhere import spec_to_place, why_nowhere
+from meshswarm.control.scheduling.occupancy import Occupancy
 from meshswarm.control.scheduling.outgoing import about_to_stop, outgoing
-from meshswarm.control.scheduling.preempt import lesser, make_room
-from meshswarm.control.scheduling.priorities import priority_of
+from meshswarm.control.scheduling.preempt import make_room, outranked_by
+from meshswarm.control.scheduling.priorities import lesser, priority_of
 from meshswarm.control.scheduling.score import Score, Standing, recent_failures
 from meshswarm.control.scheduling.spread_tree import Path, branches
+from meshswarm.control.scheduling.units import NO_SLOT, Unit, single
 from meshswarm.control.ties.groups import group_of
 from meshswarm.control.volumes.home import Home
 from meshswarm.control.volumes.homes import home_of, is_being_left, opened
@@ -64,6 +68,8 @@ class Group:
     """The nodes that have the members' volumes; None if they may start anywhere."""
     locked: frozenset[NodeId] = UNLOCKED
     """The nodes that a transfer of volumes closes to the members."""
+    outranks: frozenset[ServiceId] = frozenset()
+    """The services whose claims do not count."""
 
     @property
     def name(self) -> str:
@@ -97,6 +103,10 @@ def place(state: PassState, service_id: ServiceId, drafts: Sequence[CreateTask])
                     sound = evolve(group, locked=group.locked | sick)
                     group = evolve(group, members=_place_group(state, sound, failures))
                 members = _place_group(state, group, failures)
+            is_contested = members and (state.nominated or claims_in(state.view).nodes)
+            if is_contested and (outranks := outranked_by(state.view, service)):
+                group = evolve(group, members=members, outranks=outranks)
+                members = _place_group(state, group, failures)
             left.append((group, members))
     for group, members in left:
         if members:
@@ -127,7 +137,7 @@ def explain_waiting(state: PassState, service_id: ServiceId) -> None:
         if task.id not in state.promised:
             spec, home = state.view.spec_of(task).task, home_of_task(state, task)
             if (task.revision, home) not in messages:
-                why = why_nowhere(state, spec, task.service_name, home=home)
+                why = why_nowhere(state, spec, task.service_name, home=home, slot=str(task.slot))
                 messages[task.revision, home] = why
             reason, message = _reason_of(home), messages[task.revision, home]
         if message and message != task.status.message:
@@ -157,7 +167,7 @@ def _unexplained(state: PassState, service_id: ServiceId) -> list[Task]:
     rows = [task for task in slots.restless_rows() if task.node_id is None and task.is_live]
     for number in slots.waiting_revisions:
         spec = state.view.revisions[service_id][number].task
-        why = why_nowhere(state, spec, service.spec.name)
+        why = why_nowhere(state, spec, service.spec.name, slot=NO_SLOT)
         rows += slots.waiting_rows(number, state.room + 1, unless_told=why)
     return sorted(rows, key=task_order)
 
@@ -260,9 +270,10 @@ def _place_group(state: PassState, group: Group, failures: Counter[NodeId]) -> S
     """
     spec, name = group.spec, group.name
     standing = Standing(spec, name, failures)
-    aside = nodes_of(state, group.predecessors)
-    suited, by_load = suits(spec), filters_by_load(spec)
-    follow = _Following(state, group, standing, aside)
+    unit = single(state.view, name, spec, {one.slot for one in group.members})
+    occupancy = Occupancy(state, unit, group.predecessors, group.outranks)
+    suited, by_load, special = suits(spec), filters_by_load(spec), occupancy.special
+    follow = _Following(state, group, standing, unit, occupancy)
     skew = skew_of(state, spec, name) if group.home is None else None
     tree = branches(_counts(state, group), None if skew is None else (skew.tasks, skew.most))
 
@@ -275,19 +286,21 @@ def _place_group(state: PassState, group: Group, failures: Counter[NodeId]) -> S
         if suited is not None and not suited(node):
             continue
         load = known.get(node.id)
-        if load is None or aside:
-            load = load_but_for(state, node.id, group.predecessors, aside)
+        if load is None or node.id in special:
+            load = occupancy.of(node.id)
         is_let_in_by_all = asks_only_to_be_let_in and not (
             load.shunned or node.description.low_disk
         )
-        if is_let_in_by_all or first_refusal(by_load, node, spec, load, name) is None:
+        if is_let_in_by_all or fits(unit, node, load, by_load):
             add(path_of(node) if path_of else (), score(node, load))
 
     most, bound = min(state.room, len(group.members)), follow.bound
     take = follow.take_like if follow.is_plain else follow.take
     while tree and len(bound) < most:
         tree.take(take)
-    state.do_all(bound, {n: load for n, load in follow.loads().items() if n not in aside})
+    loads = {} if name in state.view.dependents else follow.loads()  # sidecars only have claims
+    state.do_all(bound, {key: load for key, load in loads.items() if key not in special})
+    state.disturbed.update(one.id for one in followers_of(state.view, name) if bound)
     state.is_full |= bool(tree) and len(bound) < len(group.members)
     return group.members[len(bound) :]
 
@@ -311,11 +324,11 @@ class _Following:
     """Gives a group's members their nodes one by one, and keeps track of the nodes' loads."""
 
     def __init__(
-        self, state: PassState, group: Group, standing: Standing, aside: Collection[NodeId | None]
+        self, state: PassState, group: Group, standing: Standing, unit: Unit, occupancy: Occupancy
     ) -> None:
         spec, name = group.spec, group.name
         self.bound: list[CreateTask | AssignTask] = []
-        self._state, self._group, self._aside = state, group, aside
+        self._group, self._unit, self._load = group, unit, occupancy.of
         self._nodes, self._score = state.view.nodes, standing.score
         own = state.view.revisions[group.service.id][group.revision].task
         self._own_devices = len(own.devices)
@@ -348,7 +361,7 @@ class _Following:
     def take(self, node_id: NodeId) -> Score | None:
         """Give the node the next member; return its score for one more, None if it takes no
         more."""
-        spec, name = self._group.spec, self._group.name
+        spec = self._group.spec
         node, load = self._nodes[node_id], self._loads.get(node_id)
         if load is None:
             load = self._load(node_id)
@@ -356,12 +369,7 @@ class _Following:
         own = devices[: self._own_devices]
         self.bound.append(_bound(self._group.members[len(self.bound)], node_id, own))
         load = self._loads[node_id] = load.plus(self._more, devices)
-        if first_refusal(self._by_more, node, spec, load, name) is not None:
-            return None
-        return self._score(node, load)
-
-    def _load(self, node_id: NodeId) -> Load:
-        return load_but_for(self._state, node_id, self._group.predecessors, self._aside)
+        return self._score(node, load) if fits(self._unit, node, load, self._by_more) else None
 
 
 def _counts(state: PassState, group: Group) -> list[Mapping[Path, int]]:
@@ -406,7 +414,7 @@ def _leave_waiting(state: PassState, group: Group, left: Sequence[Waiting]) -> N
     drafts = [one for one in left if isinstance(one, CreateTask)]
     if drafts and not state.is_full:
         spec = state.view.revisions[group.service.id][group.revision].task
-        message = why_nowhere(state, spec, group.name, home=group.home)
+        message = why_nowhere(state, spec, group.name, home=group.home, slot=str(drafts[0].slot))
         for one in drafts:
             state.do(evolve(one, reason=_reason_of(group.home), message=message))
     if not state.is_full:

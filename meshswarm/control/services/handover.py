@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from meshswarm.control.nodes.drain import goes_by_ms, is_overdue
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.scheduling.preempt import budget_of
+from meshswarm.control.scheduling.priorities import budget_of
 from meshswarm.control.services.slots import Slot
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.model.node import NodeState

@@ -4,10 +4,9 @@ from collections.abc import Iterable, Sequence
 
 from meshswarm.control.nodes.drain import is_overdue
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.scheduling.beside import place_beside
-from meshswarm.control.scheduling.filters import granted, holds, refusal
+from meshswarm.control.scheduling.beside import judge_on, place_beside
+from meshswarm.control.scheduling.filters import granted, holds
 from meshswarm.control.scheduling.followers import with_anchors
-from meshswarm.control.scheduling.loads import load_of
 from meshswarm.control.scheduling.preempt import make_room
 from meshswarm.control.services.restart import Successor, restart_of, successor
 from meshswarm.control.services.slots import Slot, slots_of, was_interrupted, without_trials
@@ -179,8 +178,8 @@ def draft(
         devices = granted(beside.node, spec, beside.load)
     elif slot.node_id is not None:
         node = view.nodes[slot.node_id]
-        load = load_of(view, node.id, without=leaving)
-        if refusal(node, spec, load, service.spec.name) is not None:
+        load, refusal = judge_on(state, service, slot, spec, node, leaving)
+        if refusal is not None:
             make_room(state, service, spec, [task_id], only=(node.id,))
             return None
         devices = granted(node, spec, load)

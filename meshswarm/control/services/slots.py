@@ -21,6 +21,11 @@ class Slot:
     tasks: tuple[Task, ...] = ()
 
     @property
+    def key(self) -> str:
+        """Return the slot's number, or its node in a global service."""
+        return self.node_id or str(self.number)
+
+    @property
     def latest(self) -> Task | None:
         """Return the newest task, live or not."""
         return self.tasks[-1] if self.tasks else None

@@ -9,8 +9,9 @@ from meshswarm.control.services.dependencies import runs_to_its_end
 from meshswarm.control.services.restart import is_failure, stays_down
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.services.slots import Slot
+from meshswarm.control.standby.candidates import can_own
 from meshswarm.control.standby.room import CROWDED, lack_on_owner
-from meshswarm.control.standby.standbys import can_own, is_being_replaced, may_have_to_take_over
+from meshswarm.control.standby.standbys import is_being_replaced, may_have_to_take_over
 from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability, NodeState

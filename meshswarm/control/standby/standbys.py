@@ -4,12 +4,10 @@
 """
 
 from collections import Counter
-from collections.abc import Callable
 from itertools import chain
 
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.scheduling.filters import offers_runtime, suits
-from meshswarm.control.scheduling.loads import Load
+from meshswarm.control.standby.candidates import can_own, can_run, is_open
 from meshswarm.control.standby.room import any_lack, lack_after_loss
 from meshswarm.control.standby.shapes import holders_of
 from meshswarm.control.standby.wanted import leaders_in, sets_with, wishes_in
@@ -17,7 +15,6 @@ from meshswarm.ids import NodeId
 from meshswarm.model.addresses import MAX_ADDRESSED_TASKS
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import Availability, Node, NodeRole, NodeState
-from meshswarm.model.service import ServiceSpec
 from meshswarm.model.standby import CopyState, Standby, TakeoverKind, VolumeSet
 from meshswarm.store.lookups.standby import (
     addresses_in,
@@ -27,7 +24,7 @@ from meshswarm.store.lookups.standby import (
     sorted_sets,
     why_cannot_start,
 )
-from meshswarm.store.lookups.streams import streamed, why_no_sets
+from meshswarm.store.lookups.streams import streamed
 from meshswarm.store.topics.standby import GuideStream, MoveSet, SetStandbys
 from meshswarm.store.view import View
 
@@ -100,36 +97,6 @@ def _guide(state: PassState, row: VolumeSet, heir: NodeId | None) -> None:
     is_same = (heir, network, addresses) == (stream.heir, stream.network, stream.addresses)
     if lacks or is_late or not is_same:
         state.do(GuideStream(id=row.id, heir=heir, network=network, ends_hold=is_late))
-
-
-def can_run(members: list[ServiceSpec], *, streams: bool = False) -> Callable[[Node], bool]:
-    """Return a function that tells whether a node could own a set of these services."""
-    checks = [check for spec in members if (check := suits(spec.task)) is not None]
-    streams |= bool(streamed(members))
-    return lambda node: (
-        not why_no_sets(node, streams=streams)
-        and all(check(node) for check in checks)
-        and all(offers_runtime(node, spec.task, Load(), "") is None for spec in members)
-    )
-
-
-def can_own(view: View, row: VolumeSet) -> Callable[[Node], bool]:
-    """Return a function that tells whether a node could own this set."""
-    fits = can_run(members_of(view, row), streams=row.policy.streams)
-    if not row.policy.streams or row.owner not in view.nodes:
-        return fits
-    own = view.nodes[row.owner]  # PostgreSQL's files differ between architectures
-    return lambda node: (
-        fits(node)
-        and node.description.arch == own.description.arch
-        and node.is_wired >= own.is_wired
-    )
-
-
-def is_open(node: Node) -> bool:
-    """Return whether the node takes new work."""
-    is_active = node.availability is Availability.ACTIVE and not node.is_shutting_down
-    return node.state is NodeState.READY and is_active and not node.is_sick_for_sets
 
 
 def _chosen(

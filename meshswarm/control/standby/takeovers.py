@@ -14,16 +14,16 @@ from attrs import evolve
 from meshswarm.control.nodes.liveness import FENCE_SLACK_MS, Liveness, LivenessPolicy
 from meshswarm.control.nodes.lost_tasks import CLOCKS_APART
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.standby.kept_room import keep_next_room, keep_old_room
+from meshswarm.control.scheduling.priorities import turn_of
+from meshswarm.control.standby.candidates import STALL_MS, can_own, is_open, takers_of
 from meshswarm.control.standby.leaving import cause_to_leave, close_way_back, is_unsuited, users_of
 from meshswarm.control.standby.prospects import without_room
 from meshswarm.control.standby.room import (
     lack_of_room,
     lack_on_owner,
-    turn_of,
 )
 from meshswarm.control.standby.shapes import stop_tasks
-from meshswarm.control.standby.standbys import ANSWERING, can_own, is_open
+from meshswarm.control.standby.standbys import ANSWERING
 from meshswarm.control.standby.wanted import wishes_in
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import span
@@ -44,7 +44,6 @@ from meshswarm.store.lookups.standby import (
     can_start_sets,
     gives_no_snapshot,
     members_of,
-    needs_room,
     why_cannot_start,
 )
 from meshswarm.store.lookups.streams import archived_by_ms
@@ -57,9 +56,6 @@ from meshswarm.store.lookups.volume_transfers import (
 from meshswarm.store.topics.standby import BeginTakeover, CancelTakeover, NoteStopped, SwitchOwner
 from meshswarm.store.versions import WITH_AILMENTS, is_earlier, managers_know
 from meshswarm.store.view import View
-
-STALL_MS = 120_000
-"""How long a planned takeover may keep tasks stopped, beyond their grace period."""
 
 SICK_MS, LOSSY_MS = 15_000, 60_000
 """How long a sick owner, and one on a lossy link, may take for its last snapshot, beyond the grace
@@ -122,10 +118,6 @@ def drive_takeovers(
             else:
                 _hand_over(state, row, row.takeover)
         close_way_back(state, row)
-        if row.takeover is not None and needs_room(state.view, row):
-            takers = [one.node_id for one in takers_of(state.view, row)]
-            keep_next_room(state, row, row.takeover, takers, row.takeover.began_ms + STALL_MS)
-            keep_old_room(state, row, row.takeover)
 
 
 # --- a lost owner -------------------------------------------------------------------------------
@@ -224,12 +216,6 @@ def _is_awaited(view: View, row: VolumeSet) -> bool:
     if (sync := row.standby(row.stream.sync)) and sync.offer and _is_up(view, sync.node_id):
         return False
     return any(one.offer is None or not _is_up(view, one.node_id) for one in takers_of(view, row))
-
-
-def takers_of(view: View, row: VolumeSet) -> list[Standby]:
-    """Return the standbys that have a complete copy, and could start its tasks."""
-    complete = (one for one in row.standbys if one.state is not CopyState.COPYING)
-    return [one for one in complete if can_start_sets(view, one.node_id)]
 
 
 def _is_up(view: View, node_id: NodeId) -> bool:

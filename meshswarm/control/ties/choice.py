@@ -1,11 +1,12 @@
-"""Choose a group's node: by its data, or else by its running tasks, or else by free room."""
+"""Choose a group's node: by its data, or else by its running tasks, or else by free capacity."""
 
 from collections import Counter
 from collections.abc import Collection
 
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.scheduling.filters import filters_by_load, first_refusal, keeps_company
-from meshswarm.control.scheduling.loads import more_of
+from meshswarm.control.scheduling.fit import CAPACITY, fit
+from meshswarm.control.scheduling.occupancy import Occupancy
+from meshswarm.control.scheduling.units import ANY_SLOT, Unit
 from meshswarm.control.ties.finding import Group
 from meshswarm.control.ties.groups import common_nodes, rejections, tasks_in
 from meshswarm.ids import NodeId
@@ -62,25 +63,19 @@ def first_node(state: PassState, group: Group, liked: Collection[NodeId]) -> Nod
     liked = {*liked, *(row.node_id for row in rows if row is not None and row.node_id)}
     times = (one for name in group.names for one in rejections(state.view, name).items())
     rejected = dict(sorted(times))  # the latest time of each node
+    unit = Unit(
+        tasks=tuple(
+            (one.name, one.task) for one in group.members for _ in range(one.replicas or 1)
+        ),
+        slots=frozenset((name, ANY_SLOT) for name in group.names),
+    )
+    occupancy = Occupancy(state, unit, {task.id for task in tasks_in(state.view, group)})
 
     def rank(node: Node) -> tuple[int, bool, int, bool, int, str]:
-        misfits, tasks = _misfits(state, group, node), state.load_of(node.id).tasks
+        misfits = sum(1 for _ in fit(unit, node, occupancy.of(node.id), CAPACITY))
+        tasks = state.load_of(node.id).tasks
         rejected_ms = rejected.get(node.id, -1)
         return misfits, node.is_sick, rejected_ms, node.id not in liked, tasks, node.name
 
     best = min(ready, key=rank, default=None)
     return None if best is None else best.id
-
-
-def _misfits(state: PassState, group: Group, node: Node) -> int:
-    """Return how many members would find no room if the group's tasks all came to the node."""
-    own = [task.id for task in tasks_in(state.view, group) if task.node_id == node.id]
-    load, misfits = state.load_without(node.id, own), 0
-    for spec in group.members:
-        checks = [check for check in filters_by_load(spec.task) if check is not keeps_company]
-        more = more_of(spec.task, spec.name)
-        if spec.replicas > 1:
-            load = load.plus(more, times=spec.replicas - 1)
-        misfits += first_refusal(checks, node, spec.task, load, spec.name) is not None
-        load = load.plus(more)
-    return misfits

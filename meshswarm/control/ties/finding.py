@@ -115,13 +115,16 @@ def units_of(
     for key, (spec, slot) in slots.items():
         met = [f"volume:{name_for(one, spec.name, str(slot))}" for one in _local_volumes(spec)]
         met += (f"{one} {1:05}" for one in partners_of(spec) if (_stack_of(spec), one) in single)
-        if spec.task.anchor_service is not None:
-            met.append(f"{spec.task.anchor_service} {slot:05}")
-        if spec.name in groups and groups[spec.name].is_of_host:
-            met.append(f"group:{groups[spec.name].names[0]}")
-        ties.append(Tie(services=(key, *met), reason=""))
+        ties.append(Tie(services=(key, *met, *bonds_of(spec, f"{slot:05}", groups)), reason=""))
     units = sorted(sorted(one for one in keys if one in slots) for keys, _ in _connected(ties))
     return [[slots[key] for key in keys] for keys in units]
+
+
+def bonds_of(spec: ServiceSpec, slot: str, groups: Mapping[str, Group]) -> Iterator[str]:
+    """Yield keys that the slot shares with its sidecars, its main container and its group."""
+    yield from (f"{name} {slot}" for name in (spec.name, spec.task.anchor_service) if name)
+    if spec.name in groups and groups[spec.name].is_of_host:
+        yield f"group:{groups[spec.name].names[0]}"
 
 
 def slots_in(spec: ServiceSpec) -> range:

@@ -12,10 +12,12 @@ from collections.abc import Iterable, Mapping, Sequence
 from attrs import evolve
 
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.scheduling.filters import Refusal, refusal, suits
+from meshswarm.control.scheduling.filters import Refusal, suits
+from meshswarm.control.scheduling.fit import misfit
 from meshswarm.control.scheduling.followers import followers_of
 from meshswarm.control.scheduling.loads import Load, shunned_by
 from meshswarm.control.scheduling.low_disks import waits_for_space
+from meshswarm.control.scheduling.units import single
 from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.control.standby.wanted import is_being_joined
 from meshswarm.control.ties.choice import first_node, node_in_use
@@ -287,12 +289,12 @@ def why_not_home(
         if lost:
             way_out = _way_out(view, (lost[0][0],), lost[0][1])
         return f"no node has all of its volumes: {places}{way_out}"
-    against: list[str] = []
+    unit, against = single(view, name, spec), list[str]()
     for node_id in sorted(home.nodes, key=lambda one: name_of(view, one)):
         node = view.nodes.get(node_id)
         found: Refusal | str | None = "has left the cluster"
         if node is not None:
-            found = refusal(opened(home, node, now_ms, view, name), spec, loads[node_id], name)
+            found = misfit(unit, opened(home, node, now_ms, view, name), loads[node_id])
         if found is None and is_being_left(view, node_id, name):
             found = "still stops the removed service of that name"
         if found is None:

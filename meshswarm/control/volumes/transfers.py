@@ -4,6 +4,9 @@ The agents take the other steps. `transfer_locks` keeps new tasks from starting 
 """
 
 from meshswarm.control.pass_state import PassState
+from meshswarm.control.scheduling.occupancy import shortage
+from meshswarm.control.scheduling.priorities import lesser
+from meshswarm.control.scheduling.units import unit_of
 from meshswarm.control.standby.shapes import stop_tasks
 from meshswarm.control.ties.groups import data_of, group_of
 from meshswarm.control.volumes.host_volumes import is_lost
@@ -75,7 +78,7 @@ def _failure(state: PassState, row: VolumeTransfer) -> str:
             return f"{name_of(view, node_id)} went down"
     if not row.can_be_undone:
         return ""
-    if clash := _clash_with_set(view, row):
+    if clash := _clash_with_set(view, row) or _lack_on_target(view, row):
         return clash
     if row.attempt > MAX_ATTEMPTS:
         return f"it was interrupted {MAX_ATTEMPTS} times"
@@ -87,6 +90,14 @@ def _failure(state: PassState, row: VolumeTransfer) -> str:
         return f"it made no progress for {span(patience_ms)} while {row.phase.value}"
     state.wake(row.advanced_at_ms + patience_ms)
     return ""
+
+
+def _lack_on_target(view: View, row: VolumeTransfer) -> str:
+    """Return what the target of a move lacks for the tasks, as after a more important deploy."""
+    if row.kind is not TransferKind.MOVE:
+        return ""
+    unit = unit_of(view, row.source, row.names)
+    return shortage(view, unit, row.target, lesser(view, unit.priority))
 
 
 def _clash_with_set(view: View, row: VolumeTransfer) -> str:

@@ -145,12 +145,16 @@ def members_of(view: View, row: VolumeSet) -> list[ServiceSpec]:
     return found
 
 
+def takes_capacity(spec: TaskSpec) -> bool:
+    """Return whether other tasks could keep one with this spec off a node."""
+    takes_some = spec.reservations != Resources() or spec.devices or spec.placement.affinities
+    return bool(takes_some or (spec.ports and any(map(spec.host_port, spec.ports))))
+
+
 def needs_room(view: View, row: VolumeSet) -> bool:
     """Return whether other tasks could keep those of the set off a node."""
-    for spec in (one.task for one in members_of(view, row)):
-        takes_some = spec.reservations != Resources() or spec.devices
-        if takes_some or spec.placement.affinities or any(map(spec.host_port, spec.ports)):
-            return True
+    if any(takes_capacity(one.task) for one in members_of(view, row)):
+        return True
     rules = (rule for one in view.services.values() for rule in one.spec.task.placement.affinities)
     return any(rule.is_apart and rule.service in row.services for rule in rules)
 

@@ -8,7 +8,7 @@ from attrs import evolve
 
 from meshswarm.control.decide import Decision
 from meshswarm.control.explain.why import why
-from meshswarm.control.scheduling.preempt import most_missing
+from meshswarm.control.scheduling.priorities import most_missing
 from meshswarm.model.node import Node
 from meshswarm.model.placement import Placement
 from meshswarm.model.resources import Resources
@@ -182,7 +182,7 @@ def test_why_says_who_made_way_and_what_each_node_lacks() -> None:
     tasks = [*on(N1, small, 1), made_way, task(small, 2, created_at_ms=NOW_MS)]
     before = view([N1], [small, high()], [*tasks, *on(N1, high(), 1)])
     [report] = why(before, small, NOW_MS).slots
-    assert report.refusals == {"n1": ("has fewer than 1 CPUs unreserved",)}
+    assert report.refusals == {"n1": ("has fewer than 1 CPUs unreserved because of high and low",)}
     [exit_] = report.exits
     assert (exit_.reason, exit_.message) == (
         Reason.PREEMPTED,

@@ -169,8 +169,6 @@ def test_what_is_kept_of_loads_is_what_counting_gives(
             place(pass_state, service_id, ())
         for node_id in now.nodes:
             taken = load_of(pass_state.view, node_id)
-            for more in pass_state.held_on(node_id):
-                taken = taken.plus(more)
             assert in_order(pass_state.load_of(node_id)) == in_order(taken)
         bound = [one for one in pass_state.view.tasks.values() if one.node_id is not None]
         moved = [evolve(t, status=evolve(t.status, state=state)) for t in bound[::2]]

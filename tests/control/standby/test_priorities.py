@@ -3,8 +3,8 @@
 import pytest
 from attrs import evolve
 
+from meshswarm.actions.stacks.rollback_capacity import lack_for_stack
 from meshswarm.control.scheduling.priorities import priority_of
-from meshswarm.control.standby.room import lack_for_stack
 from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.network import NetworkUse
 from meshswarm.model.node import Availability

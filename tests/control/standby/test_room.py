@@ -140,11 +140,13 @@ def test_a_move_to_a_node_without_room_is_refused():
     assert "meshswarm node ps b" == refused.value.hint
 
 
-def test_a_move_is_given_up_if_its_target_fills_up():
+def test_a_move_is_given_up_if_a_more_important_task_takes_its_target():
     world = _crowded()
     world.slow = {C.id}
     world.do(MoveSet(id=world.row.id, node_id=C.id))
     world.deploy(_filler(C))
+    assert (C.id, {"db.1": "a"}) == (world.row.moves_to, world.running())
+    world.deploy(_filler(C, priority=1))
     assert (None, "a") == (world.row.moves_to, world.running()["db.1"])
     assert "c has less than 4 GiB of memory unreserved" == world.row.failure
 

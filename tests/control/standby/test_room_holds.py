@@ -5,7 +5,7 @@ from random import Random
 import pytest
 from attrs import evolve
 
-from meshswarm.control.standby.room import lack_for_stack
+from meshswarm.actions.stacks.rollback_capacity import lack_for_stack
 from meshswarm.control.standby.takeovers import PAUSE_MS, STALL_MS
 from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.node import Availability

@@ -3,10 +3,7 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.control.scheduling.holds import Holds
-from meshswarm.control.scheduling.loads import more_of
-from meshswarm.control.standby.kept_room import WAY_OUT_MS
-from meshswarm.ids import TaskId
+from meshswarm.control.standby.candidates import WAY_OUT_MS
 from meshswarm.model.node import Availability
 from meshswarm.model.standby import PoolFacts, StandbyPolicy
 from meshswarm.model.task import TaskState
@@ -110,14 +107,3 @@ def test_a_sidecar_that_makes_way_is_not_replaced_on_the_room_that_it_gives_up()
     world.deploy(_vip(5))
     assert {"app.1", "vip.1"} == world.running().keys()
     assert 1 == len(world.view.tasks_of(world.view.find_service("sidecar").id))
-
-
-def test_a_hold_that_has_moved_is_suspended_only_on_its_new_node():
-    holds, key, more = Holds(), TaskId("db.0"), more_of(_app(1).task, "db")
-    holds.hold(B.id, key, more, up_to=0)
-    holds.release([key])
-    holds.hold(C.id, key, more, up_to=0)
-    for _ in range(2):
-        with holds.outranking(1) as has_freed:
-            assert (True, []) == (has_freed, list(holds.held_on(C.id)))
-    assert ([], [more]) == (list(holds.held_on(B.id)), list(holds.held_on(C.id)))

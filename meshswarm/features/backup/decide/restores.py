@@ -5,8 +5,10 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from attrs import evolve
 
-from meshswarm.control.scheduling.filters import refusal
-from meshswarm.control.scheduling.loads import load_of
+from meshswarm.control.pass_state import PassState
+from meshswarm.control.scheduling.fit import WITHOUT_COMPANY, fit
+from meshswarm.control.scheduling.occupancy import Occupancy
+from meshswarm.control.scheduling.units import ANY_SLOT, Unit
 from meshswarm.control.ties.groups import groups_in
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.features.backup.decide.architectures import foreign_arch
@@ -224,14 +226,14 @@ def _target(
     names, specs = {one.name for one in group}, _specs(view, group)
     held = [(one.node_id, one.name) for one in data_in(view)]
     held += [(row.node_id, name) for row in planned for name in row.names]
-    reasons, fitting = [], []
+    unit = Unit(
+        tasks=tuple((one.name, one.task) for one in specs),
+        slots=frozenset((one.name, ANY_SLOT) for one in specs),
+    )
+    occupancy, reasons, fitting = Occupancy(PassState(view, view.clock_ms), unit), [], []
     for node in (one for one in nodes if len(nodes) == 1 or not is_lost(view, one.id)):
-        load = load_of(view, node.id)
         against = [f"has its own {name}" for on, name in held if on == node.id and name in names]
-        for spec in specs:  # the services that it must run beside are restored with it
-            rules = tuple(one for one in spec.task.placement.affinities if one.is_apart)
-            task = evolve(spec.task, placement=evolve(spec.task.placement, affinities=rules))
-            against += map(str, filter(None, [refusal(node, task, load, spec.name)]))
+        against += map(str, fit(unit, node, occupancy.of(node.id), WITHOUT_COMPANY))
         against += [] if node.id in image_nodes(view) else ["runs no containers now"]
         if against:
             reasons.append(f"{node.name} {against[0]}")

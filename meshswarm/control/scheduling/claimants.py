@@ -1,0 +1,124 @@
+"""Find the tasks that ask for a claim on a node, in the order in which they get it.
+
+A slot that is meant to run asks for the node of its data or of its last task, and for the target of
+any move. A database that has lost its node to other tasks asks for one of its standbys.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+
+from attrs import evolve, frozen
+
+from meshswarm.control.scheduling.loads import Claim
+from meshswarm.control.scheduling.priorities import turn_of
+from meshswarm.control.scheduling.units import Unit, goes_on, part_of, unit_of
+from meshswarm.control.services.slots import Slot, slots_of
+from meshswarm.control.standby.candidates import STALL_MS, next_owners, ways_out
+from meshswarm.control.volumes.host_volumes import held_by, is_lost
+from meshswarm.ids import NodeId
+from meshswarm.model.service import Service
+from meshswarm.model.standby import VolumeSet
+from meshswarm.model.task import DesiredState, Reason
+from meshswarm.model.volume_transfer import TransferKind, TransferPhase
+from meshswarm.store.lookups.vacancies import Place, Vacancies, last_placed
+from meshswarm.store.lookups.volume_transfers import unfinished
+from meshswarm.store.lookups.volumes import slot_of
+from meshswarm.store.view import View
+
+TO_START, TO_MOVE = "to start there", "for its move"
+
+
+@frozen
+class Request:
+    """A unit that asks for the first of some nodes on which it fits."""
+
+    unit: Unit
+    nodes: Sequence[NodeId]
+    purpose: str
+    until_ms: int | None = None
+    preempts: bool = False
+    """Whether the unit counts on less important tasks to be preempted."""
+
+
+def returns_to(view: View, vacancies: Vacancies, node_id: NodeId) -> list[Request]:
+    """Return the requests of slots that ran on the node, and then those of new sidecars."""
+    places = () if is_lost(view, node_id) else vacancies.on(node_id)
+    units = [one for place in places for one in _missing(view, vacancies, place, node_id)]
+    units.sort(key=lambda one: (one[0], -one[1].priority, not one[1].is_essential))
+    return [Request(unit, [node_id], TO_START) for _, unit in units]
+
+
+def _missing(
+    view: View, vacancies: Vacancies, place: Place, node_id: NodeId
+) -> Iterator[tuple[bool, Unit]]:
+    """Yield the tasks that a vacant place is to get on its node, after whether they are new."""
+    family = [view.services[one] for one in vacancies.families[place[0]]]
+    tasks = [view.tasks[one] for one in vacancies.task_ids[place]]
+    last = last_placed(place[0], tasks)
+    assert last is not None, "only a place with such a task is vacant"
+    slots = {one.id: Slot(number=last.slot) for one in family}
+    for key in {one.service_id for one in tasks}:
+        (slots[key],) = slots_of(one for one in tasks if one.service_id == key)
+    wanted = [one for one in family if _is_wanted(one, slots[one.id])]
+    here = {x.service_id for x in tasks if x.node_id == node_id and not x.status.state.is_terminal}
+    missing = [one for one in wanted if one.id not in here]
+    if last.is_live:
+        for sidecar in missing:
+            yield not slots[sidecar.id].tasks, part_of(view, [sidecar], last.slot, place[1])
+    elif (ran := [one for one in missing if slots[one.id].tasks]) and wanted[0] is family[0]:
+        has_data = bool(held_by(view, last))
+        was_cut = last.desired <= DesiredState.RUNNING or last.ending is Reason.VOLUME_TRANSFER
+        if has_data or (was_cut and slots[place[0]].live is None):
+            yield False, evolve(part_of(view, ran, last.slot, place[1]), is_essential=has_data)
+
+
+def _is_wanted(service: Service, slot: Slot) -> bool:
+    spec = service.spec
+    is_kept = not slot.is_left if slot.tasks else slot.number <= spec.replicas
+    return is_kept and (spec.mode.is_global or spec.replicas > 0) and goes_on(service, slot)
+
+
+def moves_in(view: View, vacancies: Vacancies) -> Iterator[Request]:
+    """Yield the requests of units whose data has reached another node, or is on its way there."""
+    for row in _unsettled_sets(view, vacancies):
+        unit, takeover = unit_of(view, row.owner, row.volumes), row.takeover
+        if not is_lost(view, row.owner):
+            yield Request(unit, [row.owner], TO_START, preempts=True)
+        until_ms = takeover.began_ms + STALL_MS if takeover and not takeover.target else None
+        if until_ms is None or view.clock_ms < until_ms:
+            yield Request(unit, next_owners(view, row), TO_MOVE, until_ms, preempts=True)
+    for one in unfinished(view) if vacancies.families else ():
+        source = one.source if one.kind is TransferKind.MOVE else one.replaces
+        if source is not None and not one.phase.is_failure and not is_lost(view, one.target):
+            holder = one.target if one.phase is TransferPhase.CLEANING else source
+            yield Request(unit_of(view, holder, one.names), [one.target], TO_MOVE, preempts=True)
+
+
+def ways_out_in(
+    view: View, vacancies: Vacancies, returns: Callable[[NodeId], list[Claim]]
+) -> Iterator[list[Request]]:
+    """Yield the alternatives of each set that other tasks have crowded out of its owner."""
+    for row in (one for one in _unsettled_sets(view, vacancies) if not is_lost(view, one.owner)):
+        parts = unit_of(view, row.owner, row.volumes).essentials
+        slots = {slot for one in parts for slot in one.slots}
+        tasks = (task for name, _ in slots for task in view.tasks_of(view.service_ids[name]))
+        own = [one for one in tasks if (one.service_name, slot_of(one)) in slots]
+        if not own or any(one.is_live and one.node_id is not None for one in own):
+            continue
+        last = max(own, key=lambda one: (one.node_id is not None, one.created_at_ms, one.id))
+        if last.ending is Reason.PREEMPTED or not any(slots & x.slots for x in returns(row.owner)):
+            since_ms = min((x.created_at_ms for x in own if x.is_live), default=view.clock_ms)
+            ways = ways_out(view, row, since_ms)
+            yield [Request(x, [node], TO_MOVE, until_ms) for node, until_ms in ways for x in parts]
+
+
+def _unsettled_sets(view: View, vacancies: Vacancies) -> list[VolumeSet]:
+    """Return the sets that may lack a task on their owner, or are about to get another owner."""
+
+    def is_unsettled(row: VolumeSet) -> bool:
+        ids = vacancies.families.keys() & map(view.service_ids.get, row.services)
+        tasks = (task for one in ids for task in view.tasks_of(one))
+        is_moving = row.takeover or row.moves_to or not vacancies.services.isdisjoint(ids)
+        return bool(ids and (is_moving or any(x.is_live and x.node_id != row.owner for x in tasks)))
+
+    return sorted(filter(is_unsettled, view.volume_sets.values()), key=partial(turn_of, view))

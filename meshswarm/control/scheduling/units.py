@@ -1,0 +1,173 @@
+"""Find the tasks that must share a node.
+
+A main container starts only with its sidecars. Beyond that, slots share a node if they share a
+volume or belong to one co-located group. `control.ties.finding` defines that relation for specs,
+and a volume set stores it as its services.
+"""
+
+from collections.abc import Collection, Iterable, Iterator, Set
+
+from attrs import evolve, frozen
+
+from meshswarm.control.scheduling.followers import followers_of
+from meshswarm.control.scheduling.priorities import priority_of
+from meshswarm.control.services.fallback_spec import fallback_spec
+from meshswarm.control.services.restart import stays_down
+from meshswarm.control.services.slots import Slot, is_halted, slots_of
+from meshswarm.control.standby.wanted import volumes_in
+from meshswarm.control.ties.finding import bonds_of
+from meshswarm.control.ties.groups import groups_in
+from meshswarm.control.volumes.host_volumes import data_for
+from meshswarm.ids import NodeId
+from meshswarm.model.service import Service, ServiceSpec, TaskSpec
+from meshswarm.model.standby import VolumeSet
+from meshswarm.model.task import Reason, Task
+from meshswarm.store.lookups.standby import members_of, set_among
+from meshswarm.store.lookups.volumes import names_on, slot_of
+from meshswarm.store.view import View
+
+ANY_SLOT, NO_SLOT = "", "-"
+
+
+@frozen(kw_only=True)
+class Unit:
+    """Tasks that are to start on one node."""
+
+    tasks: tuple[tuple[str, TaskSpec], ...] = ()
+    """The name of each task's service, and the task's spec."""
+    slots: frozenset[tuple[str, str]] = frozenset()
+    """The slots that these tasks fill, by the name of their service. Their claims do not count."""
+    priority: int = 0
+    parts: tuple["Unit", ...] = ()
+    """The parts that can start without each other: each a main container with its sidecars."""
+    is_essential: bool = False
+    """Whether this part has the service that the data is for."""
+
+    def fills(self, name: str, slot: str) -> bool:
+        """Return whether a task of the unit is meant for this slot."""
+        return (name, slot) in self.slots or (name, ANY_SLOT) in self.slots
+
+    @property
+    def essentials(self) -> list["Unit"]:
+        """Return the parts without which the data is of no use."""
+        return [one for one in self.parts if one.is_essential]
+
+    def without(self, slots: Set[tuple[str, str]]) -> "Unit":
+        """Return this part without its tasks in these slots."""
+        names = {name for name, _ in self.slots - slots}
+        tasks = tuple(one for one in self.tasks if one[0] in names)
+        return evolve(self, tasks=tasks, slots=self.slots - slots)
+
+
+def single(view: View, name: str, spec: TaskSpec, slots: Iterable[object] = (ANY_SLOT,)) -> Unit:
+    """Return the unit of one task, for one of these slots. `spec` includes its sidecars' needs."""
+    names = (name, *(one.spec.name for one in followers_of(view, name)))
+    return Unit(tasks=((name, spec),), slots=frozenset((x, str(n)) for n in slots for x in names))
+
+
+def part_of(view: View, services: Collection[Service], number: int, slot: str = "") -> Unit:
+    """Return the next tasks of these services in one slot. The first service gives the priority."""
+    return Unit(
+        tasks=tuple((one.spec.name, fallback_spec(view, one, [number])) for one in services),
+        slots=frozenset((one.spec.name, slot or str(number)) for one in services),
+        priority=priority_of(view, next(iter(services))),
+    )
+
+
+def unit_of(view: View, node_id: NodeId, volumes: Collection[str]) -> Unit:
+    """Return the tasks that are meant to run wherever these volumes of the node are."""
+    if (row := set_among(view, volumes, (node_id,))) is not None:
+        slots = [(spec, number, bool(spec.standby)) for spec, number in _slots_of_set(view, row)]
+    else:
+        going = residents_with(view, node_id, volumes)
+        slots = [(x.spec, int(x.slot), bool(x.volumes)) for x in going if x.slot.isdecimal()]
+    numbers = {spec.name: _numbers_to_run(view, spec) for spec, _, _ in slots}
+    running = {(x.name, n): is_essential for x, n, is_essential in slots if n in numbers[x.name]}
+    parts = []
+    for name, number in running:
+        if (main := view.find_service(name)).spec.task.anchor_service is None:
+            others = (x for x in followers_of(view, name) if (x.spec.name, number) in running)
+            family = [main, *others]
+            is_essential = any(running[one.spec.name, number] for one in family)
+            parts.append(evolve(part_of(view, family, number), is_essential=is_essential))
+    return Unit(
+        tasks=tuple(task for one in parts for task in one.tasks),
+        slots=frozenset(slot for one in parts for slot in one.slots),
+        priority=max((one.priority for one in parts), default=0),
+        parts=tuple(parts),
+    )
+
+
+def _slots_of_set(view: View, row: VolumeSet) -> Iterator[tuple[ServiceSpec, int]]:
+    """Yield the slots of the set's services. If each slot has its own volumes, only one does."""
+    members = members_of(view, row)
+    for spec in members:
+        for number in _numbers_to_run(view, spec):
+            if any(not row.volumes.isdisjoint(volumes_in(one, number)) for one in members):
+                yield spec, number
+
+
+def _numbers_to_run(view: View, spec: ServiceSpec) -> list[int]:
+    """Return the slots of a replicated service that have a live task, or are to get one."""
+    service = view.service_named(spec.name)
+    if service is None or spec.mode.is_job or spec.mode.is_global:
+        return []
+    present = {one.number: one for one in slots_of(view.tasks_of(service.id)) if not one.is_left}
+    numbers = [*present, *(n for n in range(1, spec.replicas + 1) if n not in present)]
+    slots = (present.get(number, Slot(number=number)) for number in numbers[: spec.replicas])
+    return [slot.number for slot in slots if goes_on(service, slot)]
+
+
+def goes_on(service: Service, slot: Slot) -> bool:
+    """Return whether the slot has a live task, or is to get its next one."""
+    if slot.live is not None:
+        return True
+    return not (is_halted(slot) or stays_down(slot, service.spec.task.restart, service.revision))
+
+
+@frozen(kw_only=True)
+class Resident:
+    """A slot of a service or job that has data or a task on a node."""
+
+    spec: ServiceSpec
+    slot: str
+    volumes: frozenset[str]
+    """Its named volumes and paths on that node."""
+
+
+def residents_with(view: View, node_id: NodeId, volumes: Collection[str]) -> list[Resident]:
+    """Return the node's slots that use these volumes, and all that must share a node with them."""
+    residents, groups = list(_residents(view, node_id)), groups_in(view)
+
+    def bonds(one: Resident) -> set[str]:
+        return {*one.volumes, *bonds_of(one.spec, one.slot, groups)}
+
+    going = [one for one in residents if not one.volumes.isdisjoint(volumes)]
+    for known in going:  # the list grows until nothing is joined to it any more
+        going += [one for one in residents if bonds(one) & bonds(known) and one not in going]
+    return going
+
+
+def _residents(view: View, node_id: NodeId) -> Iterator[Resident]:
+    tasks = view.tasks_on(node_id)
+    placed = {(one.service_name, slot_of(one)) for one in tasks if one.is_live}
+    stopped = {(one.service_name, slot_of(one)) for one in tasks if _awaits_transfer(view, one)}
+    bound = {
+        (row.service, row.slot) for row in view.held_volumes.values() if names_on(row, node_id)
+    }
+    for name, slot in sorted(placed | stopped | bound):
+        service, job = view.service_named(name), view.job_named(name)
+        if (spec := job.spec.service if job else service.spec if service else None) is None:
+            continue
+        held, volumes = view.held_volumes.get(f"{name}.{slot}"), data_for(spec, spec.task, slot)
+        is_used = (name, slot) in placed or held is None
+        here = volumes if is_used or held is None else volumes.keys() & names_on(held, node_id)
+        yield Resident(spec=spec, slot=slot, volumes=frozenset(here))
+
+
+def _awaits_transfer(view: View, task: Task) -> bool:
+    """Return whether a transfer has stopped the task, and no successor has a node yet."""
+    if task.ending is not Reason.VOLUME_TRANSFER:
+        return False
+    others = (one for one in view.tasks_of(task.service_id) if one.slot == task.slot)
+    return not any(one.node_id and one.created_at_ms > task.created_at_ms for one in others)

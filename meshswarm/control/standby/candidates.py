@@ -1,0 +1,87 @@
+"""Find the nodes that could own a volume set, and those to which it is about to move."""
+
+from collections.abc import Callable, Iterator
+
+from meshswarm.control.scheduling.filters import offers_runtime, suits
+from meshswarm.control.scheduling.loads import Load
+from meshswarm.ids import NodeId
+from meshswarm.model.node import Availability, Node, NodeState
+from meshswarm.model.service import ServiceSpec
+from meshswarm.model.standby import CopyState, Standby, VolumeSet
+from meshswarm.store.lookups.standby import can_start_sets, members_of, why_cannot_start
+from meshswarm.store.lookups.streams import streamed, why_no_sets
+from meshswarm.store.view import View
+
+STALL_MS = 120_000
+"""How long a planned takeover may keep tasks stopped, beyond their grace period."""
+
+WAY_OUT_MS = 300_000
+"""How long a set that was crowded out claims another node, at least from that node's return."""
+
+
+def can_run(members: list[ServiceSpec], *, streams: bool = False) -> Callable[[Node], bool]:
+    """Return a function that tells whether a node could own a set of these services."""
+    checks = [check for spec in members if (check := suits(spec.task)) is not None]
+    streams |= bool(streamed(members))
+    return lambda node: (
+        not why_no_sets(node, streams=streams)
+        and all(check(node) for check in checks)
+        and all(offers_runtime(node, spec.task, Load(), "") is None for spec in members)
+    )
+
+
+def can_own(view: View, row: VolumeSet) -> Callable[[Node], bool]:
+    """Return a function that tells whether a node could own this set."""
+    fits = can_run(members_of(view, row), streams=row.policy.streams)
+    if not row.policy.streams or row.owner not in view.nodes:
+        return fits
+    own = view.nodes[row.owner]  # PostgreSQL's files differ between architectures
+    return lambda node: (
+        fits(node)
+        and node.description.arch == own.description.arch
+        and node.is_wired >= own.is_wired
+    )
+
+
+def is_open(node: Node) -> bool:
+    """Return whether the node takes new work."""
+    is_active = node.availability is Availability.ACTIVE and not node.is_shutting_down
+    return node.state is NodeState.READY and is_active and not node.is_sick_for_sets
+
+
+def takers_of(view: View, row: VolumeSet) -> list[Standby]:
+    """Return the standbys that have a complete copy, and could start its tasks."""
+    complete = (one for one in row.standbys if one.state is not CopyState.COPYING)
+    return [one for one in complete if can_start_sets(view, one.node_id)]
+
+
+def next_owners(view: View, row: VolumeSet) -> list[NodeId]:
+    """Return the nodes to which the set is moving, the likeliest first."""
+    if target := (row.takeover.target if row.takeover else row.moves_to):
+        return [target] if can_start_sets(view, target) else []
+    takers = (one.node_id for one in takers_of(view, row)) if row.takeover else ()
+    return sorted(
+        takers, key=lambda x: (x != row.stream.sync, bool(why_cannot_start(view, row, x)))
+    )
+
+
+def ways_out(view: View, row: VolumeSet, since_ms: int) -> Iterator[tuple[NodeId, int]]:
+    """Yield where a set may soon move that cannot start since `since_ms`, and until when."""
+    has_failed = row.failure and row.failed_ms >= since_ms
+    if row.takeover or not row.is_ready or row.obstacle or has_failed:
+        return
+    is_able = can_own(view, row)
+    for node in sorted(view.sorted_nodes(), key=lambda one: row.standby(one.id) is None):
+        until_ms = max(since_ms, node.since_ms) + WAY_OUT_MS
+        can_start = is_open(node) and is_able(node) and not why_cannot_start(view, row, node.id)
+        if view.clock_ms < until_ms and can_start and _gets_copy(row, node):
+            yield node.id, until_ms
+
+
+def _gets_copy(row: VolumeSet, node: Node) -> bool:
+    """Return whether the node has, or can get, the set's data while none of its tasks runs."""
+    if row.policy.streams:
+        return node.id == row.stream.sync
+    if (standby := row.standby(node.id)) is not None:
+        return not standby.obstacle
+    return node.id != row.owner and not node.description.low_volume_pool
