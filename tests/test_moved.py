@@ -47,6 +47,27 @@ WITHDRAWN = {
 }
 """Names of release 0.3 that only shortened pauses of a node's event loop, or that nothing used."""
 
+REPLACED_BY_FIT = {
+    "meshswarm.control.restarts",
+    "meshswarm.control.scheduling.holds",
+    "meshswarm.control.scheduling.loads.More.only_room",
+    "meshswarm.control.scheduling.loads.More.tasks",
+    "meshswarm.control.scheduling.nowhere.load_but_for",
+    "meshswarm.control.scheduling.nowhere.nodes_of",
+    "meshswarm.control.standby.kept_room",
+    "meshswarm.control.standby.room.BY_SUM",
+    "meshswarm.control.standby.room.BY_TASK",
+    "meshswarm.control.standby.room.Demand",
+    "meshswarm.control.standby.room.demand_for_return",
+    "meshswarm.control.standby.room.demand_on",
+    "meshswarm.control.standby.room.demands_of_arrivals",
+    "meshswarm.control.standby.room.is_stranded",
+    "meshswarm.control.standby.room.least_demand_on",
+    "meshswarm.control.standby.room.moving_with",
+    "meshswarm.control.visits.in_turn(restarting)",
+}
+"""Internals of release 0.5 that counted and held the capacity of nodes."""
+
 
 def lacking(statements, owner, renamed):
     """Yield the public names, members and arguments of these definitions that `owner` lacks."""
@@ -108,7 +129,7 @@ def has_left_the_package(module: str) -> bool:
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("commit", "withdrawn"),
-    [("1ccc3a87", WITHDRAWN), ("378bb76a", set()), ("78622f10", set())],
+    [("1ccc3a87", WITHDRAWN), ("378bb76a", set()), ("78622f10", REPLACED_BY_FIT)],
     ids=["0.3", "0.4", "0.5"],
 )
 def test_every_name_and_argument_of_the_release_is_there(tmp_path, commit, withdrawn):

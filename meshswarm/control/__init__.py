@@ -14,6 +14,7 @@ each waiting task; finally the nodes of `standby` copies, and the outcomes of `s
   in one batch. But a pass that switches a set's owner, or gives up a transfer, places no tasks.
 - A second pass over the result decides nothing, unless the first one was cut short.
 - A slot has at most one live task, or an old and a new one if its service starts first.
+- Claims on a node's capacity are derived from the view, and `scheduling.fit` judges by them.
 - The cost of a pass follows the size of the change, not of the cluster.
 
 `pass_cache` keeps results for the next pass, to save time. It never changes a decision.
