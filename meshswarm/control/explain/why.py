@@ -3,13 +3,13 @@
 All is computed from the view, by the same filters and rules that make the decisions.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from functools import partial
 
 from attrs import frozen
 
 from meshswarm.control.explain.outages import outage_of
-from meshswarm.control.explain.rollout import tell_rollout, tell_run
+from meshswarm.control.explain.rollout import tell_rollout, tell_run, why_rollout_waits
 from meshswarm.control.explain.sick_nodes import tell_sick_nodes
 from meshswarm.control.explain.standby import findings_of, if_silent, is_deputised, tell_sets
 from meshswarm.control.explain.warnings import warnings_of
@@ -20,13 +20,15 @@ from meshswarm.control.nodes.mass_outage import tell_mass_outage
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.rollouts.turns import began_ms
 from meshswarm.control.scheduling.beside import next_beside
-from meshswarm.control.scheduling.fit import fit
-from meshswarm.control.scheduling.followers import tasks_beside
-from meshswarm.control.scheduling.loads import part_of
+from meshswarm.control.scheduling.fit import WITHOUT_COMPANY, fit, fits
+from meshswarm.control.scheduling.followers import tasks_beside, with_followers
+from meshswarm.control.scheduling.loads import Load, part_of
 from meshswarm.control.scheduling.low_disks import tell_low_disks
 from meshswarm.control.scheduling.max_skew import Skew, skew_of
 from meshswarm.control.scheduling.nowhere import spec_to_place, why_nowhere
-from meshswarm.control.scheduling.occupancy import Occupancy
+from meshswarm.control.scheduling.occupancy import Occupancy, shortage
+from meshswarm.control.scheduling.preempt import outranked_by
+from meshswarm.control.scheduling.priorities import immovable, priority_of
 from meshswarm.control.scheduling.schedule import place
 from meshswarm.control.scheduling.units import single
 from meshswarm.control.services.crash_loops import failures, is_stable, last_failure
@@ -46,7 +48,7 @@ from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RestartCondition, Service, TaskSpec
 from meshswarm.model.standby import CopyState
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
-from meshswarm.store.lookups.standby import set_among, set_of, sets_by_volume
+from meshswarm.store.lookups.standby import set_among, set_of, sets_by_volume, sorted_sets
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.lookups.vitals import about_failures, about_image
 from meshswarm.store.lookups.volumes import running_spec, second_writers
@@ -225,6 +227,7 @@ def summary_of(
     lines += tell_leaving(view, service, now_ms)
     lines += tell_transfers(view, service, [slot.number for slot in slots])
     lines += tell_sets(view, service, now_ms)
+    lines += _tell_awaited_copies(view, service, slots, now_ms)
     lines += warnings_of(view, service)
     lines += tell_low_disks(view, service)
     lines += filter(None, [about_image(view, service)])
@@ -233,6 +236,30 @@ def summary_of(
     if broken and (outage := tell_mass_outage(view)):
         lines.append(outage)
     return lines
+
+
+def _tell_awaited_copies(
+    view: View, service: Service, slots: list[Slot], now_ms: int
+) -> Iterator[str]:
+    """Yield the databases that the service would preempt if they had a synchronous copy."""
+    name, rank = service.spec.name, priority_of(view, service)
+    spared = {one for one in immovable(view) if priority_of(view, view.services[one]) < rank}
+    if spared and not why_rollout_waits(view, service, now_ms):
+        slots = [
+            x for x in slots if reason_of(view, service, x, now_ms)[0] is Reason.NO_SUITABLE_NODE
+        ]
+    if not spared or not slots:
+        return
+    spec = with_followers(view, name, service.spec.task)
+    unit, lower = single(view, name, spec, [x.key for x in slots]), outranked_by(view, service)
+    for row in sorted_sets(view):
+        node, database = view.nodes.get(row.owner), row.stream.service
+        if node is None or view.service_ids.get(database) not in spared:
+            continue
+        lack = partial(shortage, view, unit, node.id)
+        if fits(unit, node, Load(), WITHOUT_COMPANY) and lack(lower) and not lack(lower | spared):
+            said = f"it waits until {database} has a synchronous copy"
+            yield f"{said}, and can be preempted on {node.name}"
 
 
 def _none_wanted(service: Service) -> str:

@@ -6,6 +6,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.actions.stacks.rollback_capacity import lack_for_stack
+from meshswarm.control.explain.why import why
 from meshswarm.control.standby.takeovers import PAUSE_MS, STALL_MS
 from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.node import Availability
@@ -366,6 +367,22 @@ def test_a_stream_makes_way_only_once_it_can_move():
     world.names_copies = True
     world.work()
     assert {"one.1": "b", "app.1": "a"} == world.running()
+
+
+@pytest.mark.parametrize(
+    ("gibibytes", "priority", "node", "waits"),
+    [(5, 1, A, True), (5, 0, A, False), (50, 1, A, False), (50, 1, B, False)],
+)
+@pytest.mark.parametrize("is_release", [False, True])
+def test_why_says_that_a_task_waits_for_a_synchronous_copy(
+    gibibytes, priority, node, waits, is_release
+):
+    world = _without_synchronous_copy()
+    for size in (1, gibibytes) if is_release else (gibibytes,):
+        world.deploy(_app(size, "web", priority=priority, constraints=_only_on(node)))
+    summary = why(world.view, world.view.find_service("web"), world.now_ms).summary
+    said = "it waits until one has a synchronous copy, and can be preempted on a"
+    assert waits == any(line.startswith(said) for line in summary), summary
 
 
 @pytest.mark.parametrize("event", ["crash", "release"])
