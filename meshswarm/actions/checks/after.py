@@ -14,9 +14,13 @@ from meshswarm.actions.checks.network_warnings import (
 from meshswarm.actions.checks.ties import warn_of_apart
 from meshswarm.actions.events import Tell, warn, warning
 from meshswarm.control.explain.warnings import warnings_of
+from meshswarm.control.standby.candidates import takers_of
+from meshswarm.control.standby.room import lack_after_loss, lack_everywhere
 from meshswarm.model.service import ServiceSpec
+from meshswarm.model.standby import VolumeSet
 from meshswarm.model.task import Reason, Task
 from meshswarm.reports.wording import node_name
+from meshswarm.store.lookups.standby import sorted_sets
 from meshswarm.store.view import View
 
 MAX_WARNINGS = 3
@@ -83,6 +87,24 @@ def warn_of_displaced(before: View, foreseen: View, *, tell: Tell) -> None:
         fate = f"start on {places[name]}" if name in places else "then stay down"
         found.append(f"{name} would make way for a higher priority, and {fate}")
     _warn_of_first(found, "tasks would make way", tell)
+
+
+def warn_of_full_standbys(before: View, foreseen: View, *, tell: Tell) -> None:
+    """Warn of the sets that would no longer fit on any standby, also those of other stacks."""
+    found = [
+        f"no standby could take over {row.title} after this deploy, since {lack}; "
+        "see `meshswarm help standby`"
+        for row in sorted_sets(foreseen)
+        if (lack := _lack_on_standbys(foreseen, row))
+        and not ((old := before.volume_sets.get(row.id)) and _lack_on_standbys(before, old))
+    ]
+    _warn_of_first(found, "volume groups would fit on no standby", tell)
+
+
+def _lack_on_standbys(view: View, row: VolumeSet) -> str:
+    """Return what the set's standbys lack for a takeover. A synchronous copy alone counts."""
+    nodes = [row.stream.sync] if row.stream.sync else [x.node_id for x in takers_of(view, row)]
+    return lack_everywhere(lack_after_loss(view, row, one) for one in nodes if one in view.nodes)
 
 
 def _slot_name(view: View, task: Task) -> str:

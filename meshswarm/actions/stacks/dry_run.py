@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping
 from attrs import Factory, evolve, frozen
 
 from meshswarm.actions.builds.choice import foretell_builds
-from meshswarm.actions.checks.after import warn_of_displaced, warn_of_names
+from meshswarm.actions.checks.after import warn_of_displaced, warn_of_full_standbys, warn_of_names
 from meshswarm.actions.checks.before import check_rights
 from meshswarm.actions.events import Effects, Recorder, Tell, ignore, note
 from meshswarm.actions.host_paths import with_bindings
@@ -163,6 +163,7 @@ async def plan(
         foreseen, end = forecast_with_view(found.before, question, now_ms())
         by_name = {one.name: one for one in foreseen.services}
     warn_of_displaced(found.before, end, tell=record)
+    warn_of_full_standbys(found.before, end, tell=record)
     warn_of_names(end, loaded.spec.name, tell=record)
     changes = plan_of(
         loaded.spec.name, found.before, found.after, found.effects, by_name, found.rebuilt

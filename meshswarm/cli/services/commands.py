@@ -66,7 +66,15 @@ def ps(
         note_guess(service, found := view.find_service(full_name(view, service)), say_once)
         return view.tasks_of(found.id)
 
-    show_tasks(options_of(ctx, output, stale=stale), choose, every, filters, watch=watch)
+    options = options_of(ctx, output, stale=stale)
+    show_tasks(
+        options,
+        choose,
+        every,
+        filters,
+        watch=watch,
+        services=lambda view: [view.find_service(full_name(view, service))],
+    )
 
 
 @app.command("inspect")

@@ -65,7 +65,10 @@ def ps(
     def choose(view: View) -> list[Task]:
         return tasks_of_stack(view, stack)
 
-    show_tasks(options_of(ctx, output, stale=stale), choose, every, filters, watch=watch)
+    options = options_of(ctx, output, stale=stale)
+    show_tasks(
+        options, choose, every, filters, watch=watch, services=lambda view: view.services_of(stack)
+    )
 
 
 @app.command("logs")

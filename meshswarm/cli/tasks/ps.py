@@ -95,13 +95,17 @@ def ps(
         tasks = {task.id: task for some, _ in found for task in some}.values()
         return tasks if status is None else _with_status(tasks, status)
 
+    def choose_services(view: View) -> Iterable[Service]:
+        found = (_chosen(view, one, say_once, is_project=is_project) for one in targets)
+        return {service.id: service for _, some in found for service in some}.values()
+
     if quiet or services:
         tasks = choose(options.ask(lambda client: client.read(*task_list.TABLES)))
         names = {_service_of(one, is_short=is_project) if services else one.id for one in tasks}
         sys.stdout.writelines(f"{name}\n" for name in sorted(names))
         return
     every = True if status else every
-    show_tasks(options, choose, every, filters, watch=watch)
+    show_tasks(options, choose, every, filters, watch=watch, services=choose_services)
     if stopped and options.format in (Format.TABLE, Format.WIDE):
         say(f"stopped: {listed(stopped)}; `meshswarm start {stopped[0]}` brings a service back")
 
@@ -127,12 +131,27 @@ def show_tasks(
     *,
     watch: bool,
     tables: Sequence[Table] = (),
+    services: Callable[[View], Iterable[Service]] = lambda _: (),
 ) -> None:
-    """Print the chosen tasks. `every` is `--all/--live`; `choose` also gets `tables`."""
+    """Print the chosen tasks. `every` is `--all/--live`; `choose` also gets `tables`.
+
+    The list of current tasks also has the slots of the sidecars among `services` that get no task.
+    """
     scope = task_list.scope_of(every, options.format, parse_filters(filters))
 
-    async def make(_: Client, view: View) -> Listing:
-        return task_list.tasks(view, choose(view), now_ms(), scope)
+    def sidecars(view: View) -> list[Service]:
+        return [one for one in services(view) if one.spec.task.anchor_service]
+
+    async def make(client: Client, view: View) -> Listing:
+        awaited: list[Task] = []
+        if scope is task_list.Scope.NOW and sidecars(view):
+            # Only sidecars need the scheduler, which is slow to import and reads more tables.
+            from meshswarm.cli.tasks.waiting_sidecars import lack_tasks, placeholders
+
+            if lack_tasks(view, sidecars(view)):
+                view = await client.read()
+                awaited += placeholders(view, sidecars(view))
+        return task_list.tasks(view, choose(view), now_ms(), scope, awaited)
 
     show_list(options, (*task_list.TABLES, *tables), make, filters=filters, watch=watch)
 

@@ -71,10 +71,22 @@ class _Places:
         return task.id in self.ended_before or task.id in self.beside
 
 
-def tasks(view: View, chosen: Iterable[Task], now_ms: int, scope: Scope = Scope.ALL) -> Listing:
-    """List these tasks by service and slot, the newest of a slot first."""
-    ordered = sorted(chosen, key=lambda t: (t.service_name, t.slot, _home(t), -t.created_at_ms))
+def tasks(
+    view: View,
+    chosen: Iterable[Task],
+    now_ms: int,
+    scope: Scope = Scope.ALL,
+    awaited: Sequence[Task] = (),
+) -> Listing:
+    """List these tasks by service and slot, the newest of a slot first.
+
+    `awaited` are placeholders for tasks that cannot be created yet.
+    """
+    ordered = sorted(
+        (*awaited, *chosen), key=lambda t: (t.service_name, t.slot, _home(t), -t.created_at_ms)
+    )
     places = _places(view, ordered)
+    places.beside.update(task.id for task in awaited)
     rows = [
         {
             **task_row(view, task, is_replaced=task.id not in places.ended_before),
@@ -171,7 +183,9 @@ def _columns(scope: Scope, now_ms: int) -> tuple[Column, ...]:
         Column("IMAGE", "image"),
         Column("REVISION", "revision", is_wide=True),
         Column("SINCE", lambda row: age(as_int(row["since_ms"]), now_ms)),
-        Column("ID", "id", is_wide=not is_all),
+        Column(
+            "ID", lambda row: "" if row["id"] == row["name"] else str(row["id"]), is_wide=not is_all
+        ),
         Column("DESIRED", "desired", is_wide=not is_all),
         Column("HEALTH", "health", is_wide=True),
         Column("REASON", "reason", is_wide=True),
