@@ -241,7 +241,7 @@ def stack_of(name: str, stacks: Collection[str], view: View) -> str | None:
     return Owners(view, stacks).by_name(name) or None
 
 
-def touched_by(command: Simple, view: View) -> Iterator[Touched]:  # noqa: PLR0912 -- a table
+def touched_by(command: Simple, view: View) -> Iterator[Touched]:  # noqa: C901, PLR0912, PLR0915 -- a table
     """Yield the objects that a command for the role `DEPLOY` changes.
 
     An object that does not exist is not touched: the command is then refused, or was carried out

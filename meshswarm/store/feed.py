@@ -136,7 +136,7 @@ def delta_of(view: View, changed: Iterable[Key], tables: frozenset[Table]) -> De
     )
 
 
-def follow(view: View, delta: Delta) -> View:  # noqa: PLR0912 -- a table
+def follow(view: View, delta: Delta) -> View:  # noqa: C901, PLR0912 -- a table
     """Return the watcher's next copy. Raises `Undecodable` if the delta deletes an impossible
     key."""
     transaction = Transaction(view, delta.index, delta.term, delta.clock_ms, replaying=True)
@@ -218,7 +218,7 @@ def row_of(view: View, table: Table, key: str) -> object | None:
     return rows.get(key)
 
 
-def _delete(  # noqa: PLR0912 -- a table
+def _delete(  # noqa: C901, PLR0912 -- a table
     transaction: Transaction, table: Table, key: str
 ) -> None:
     view = transaction.view

@@ -304,7 +304,7 @@ class ViewBuilder:
         self._by_revision: dict[ServiceId, dict[int, int]] = {}
         self._pins: dict[str, dict[Version, dict[str, None]]] = {}
 
-    def put(self, row: Row) -> None:  # noqa: PLR0912 -- a table
+    def put(self, row: Row) -> None:  # noqa: C901, PLR0912, PLR0915 -- a table
         """Add a row with a new key."""
         match row:
             case Task():

@@ -96,7 +96,7 @@ class _Reader:
         stack = stack or stack_of_trial(self._view, name) or self._owners.by_name(name)
         return name == ENTRY or stack in self._stacks
 
-    def _is_own(self, row: object) -> bool:  # noqa: PLR0912 -- a table
+    def _is_own(self, row: object) -> bool:  # noqa: C901, PLR0912 -- a table
         view = self._view
         match row:
             case Service(spec=spec) | Job(spec=JobSpec(service=spec)):
