@@ -313,7 +313,7 @@ def why_not_home(
 def waits_there(view: View, task: Task) -> str:
     """Return why a task stays on its node even if the node fails, and the command that helps;
     else ""."""
-    volumes = held_by(view, task)
+    volumes = held_by(view, task) or _in_sets_of_node(view, task)
     if not volumes or task.node_id is None:
         return ""
     said = f"{_are(volumes, f'{task.service_name}.{slot_of(task)}')} there"
@@ -333,6 +333,13 @@ def waits_there(view: View, task: Task) -> str:
         return said
     command = forget_command(view, volumes, (task.node_id,))
     return f"{said}; to start it elsewhere without that data: {command}"
+
+
+def _in_sets_of_node(view: View, task: Task) -> tuple[str, ...]:
+    """Return the task's volumes that are in its node's sets, even if it has not used them yet."""
+    service, sets = view.services.get(task.service_id), sets_by_volume(view)
+    names = data_for(service.spec, view.spec_of(task).task, slot_of(task)) if service else ()
+    return tuple(one for one in sorted(names) if one in sets and sets[one].owner == task.node_id)
 
 
 def move_advice(view: View, volumes: Sequence[str], node: str) -> str:
