@@ -14,8 +14,8 @@ from meshswarm.control.scheduling.priorities import priority_of
 from meshswarm.control.services.fallback_spec import fallback_spec
 from meshswarm.control.services.restart import stays_down
 from meshswarm.control.services.slots import Slot, is_halted, slots_of
-from meshswarm.control.standby.wanted import volumes_in
-from meshswarm.control.ties.finding import bonds_of
+from meshswarm.control.standby.wanted import company_of, volumes_in
+from meshswarm.control.ties.finding import bonds_of, partners_of
 from meshswarm.control.ties.groups import groups_in
 from meshswarm.control.volumes.host_volumes import data_for
 from meshswarm.ids import NodeId
@@ -77,7 +77,9 @@ def part_of(view: View, services: Collection[Service], number: int, slot: str = 
 def unit_of(view: View, node_id: NodeId, volumes: Collection[str]) -> Unit:
     """Return the tasks that are meant to run wherever these volumes of the node are."""
     if (row := set_among(view, volumes, (node_id,))) is not None:
-        slots = [(spec, number, bool(spec.standby)) for spec, number in _slots_of_set(view, row)]
+        slots = [
+            (x, n, bool(x.standby) and x.name in row.services) for x, n in _slots_of_set(view, row)
+        ]
     else:
         going = residents_with(view, node_id, volumes)
         slots = [(x.spec, int(x.slot), bool(x.volumes)) for x in going if x.slot.isdecimal()]
@@ -105,6 +107,19 @@ def _slots_of_set(view: View, row: VolumeSet) -> Iterator[tuple[ServiceSpec, int
         for number in _numbers_to_run(view, spec):
             if any(not row.volumes.isdisjoint(volumes_in(one, number)) for one in members):
                 yield spec, number
+    needed = needed_by(view, row)
+    for spec in company_of(view, row)[0] if needed else ():
+        if spec.name in needed:
+            yield from ((spec, number) for number in _numbers_to_run(view, spec))
+
+
+def needed_by(view: View, row: VolumeSet) -> list[str]:
+    """Return the other services without which those of the set cannot start on a node."""
+    names = list(row.services)
+    for name in names:  # the list grows until no service needs another one
+        service = view.service_named(name)
+        names += (one for one in (partners_of(service.spec) if service else ()) if one not in names)
+    return names[len(row.services) :]
 
 
 def _numbers_to_run(view: View, spec: ServiceSpec) -> list[int]:

@@ -8,12 +8,14 @@ from collections.abc import Iterable, Sequence
 
 from meshswarm.control.scheduling.occupancy import shortage
 from meshswarm.control.scheduling.priorities import lesser, turn_of
-from meshswarm.control.scheduling.units import Unit, unit_of
+from meshswarm.control.scheduling.units import Unit, needed_by, unit_of
+from meshswarm.control.standby.candidates import can_run
+from meshswarm.control.standby.wanted import company_of, volumes_in, wishes_in
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeState
 from meshswarm.model.standby import VolumeSet
-from meshswarm.store.lookups.standby import needs_room, sorted_sets
+from meshswarm.store.lookups.standby import needs_room, sorted_sets, why_cannot_start
 from meshswarm.store.lookups.volume_transfers import tasks_beside
 from meshswarm.store.lookups.volumes import slot_of
 from meshswarm.store.view import View
@@ -24,17 +26,20 @@ CROWDED = "it had no room for the tasks"
 
 def lack_of_room(view: View, row: VolumeSet, node_id: NodeId) -> str:
     """Return what another node lacks for the set's tasks, as a clause; "" if they fit."""
-    if not needs_room(view, row):
-        return ""
+    if (lack := _lack_of_company(view, row, node_id)) or not _may_lack(view, row):
+        return lack
     unit = unit_of(view, row.owner, row.volumes)
     if _must_fit_whole(view, row, unit):
+        fellows = (one for one in company_of(view, row)[1] if one.id != row.id)
+        if lack := next(filter(None, (why_cannot_start(view, x, node_id) for x in fellows)), ""):
+            return lack
         # Tasks that a move does not stop follow it later, and healthy tasks preempt none.
         stopped = {one.id for one in tasks_beside(view, row.owner, row.volumes, with_anchors=True)}
         others = (one for one in view.tasks_on(row.owner) if one.is_live and one.id not in stopped)
         follow = any(unit.fills(one.service_name, slot_of(one)) for one in others)
         if lack := shortage(view, unit, node_id, () if follow else lesser(view, unit.priority)):
             return lack
-    return _lack_for_essentials(view, unit, node_id)
+    return _lack_for_essentials(view, row, unit, node_id)
 
 
 def lack_after_loss(view: View, row: VolumeSet, node_id: NodeId) -> str:
@@ -42,8 +47,8 @@ def lack_after_loss(view: View, row: VolumeSet, node_id: NodeId) -> str:
 
     The owner's other sets would be lost too. Those that come first and have no other standby count.
     """
-    if not needs_room(view, row):
-        return ""
+    if (lack := _lack_of_company(view, row, node_id)) or not _may_lack(view, row):
+        return lack
     rows = (x for x in sorted_sets(view) if x.owner == row.owner and x.standby(node_id))
     rivals: dict[str, Unit] = {}
     for other in (
@@ -53,7 +58,7 @@ def lack_after_loss(view: View, row: VolumeSet, node_id: NodeId) -> str:
             if not shortage(view, part, node_id, lesser(view, part.priority)):
                 rivals.setdefault(other.title, part)
     unit = unit_of(view, row.owner, row.volumes)
-    lack = _lack_for_essentials(view, unit, node_id, list(rivals.values()))
+    lack = _lack_for_essentials(view, row, unit, node_id, list(rivals.values()))
     return f"{lack} after a takeover of {listed(list(rivals), most=3)}" if lack and rivals else lack
 
 
@@ -76,7 +81,26 @@ def lack_on_owner(view: View, row: VolumeSet) -> str:
     unit = unit_of(view, row.owner, row.volumes)
     live = {(one.service_name, slot_of(one)) for one in view.tasks_on(row.owner) if one.is_live}
     is_served = any(not live.isdisjoint(one.slots) for one in unit.essentials)
-    return "" if is_served else _lack_for_essentials(view, unit, row.owner)
+    return "" if is_served else _lack_for_essentials(view, row, unit, row.owner)
+
+
+def _may_lack(view: View, row: VolumeSet) -> bool:
+    """Return whether other tasks, or other services of its company, can keep the set off a node."""
+    return needs_room(view, row) or len(company_of(view, row)[0]) > len(row.services)
+
+
+def _lack_of_company(view: View, row: VolumeSet, node_id: NodeId) -> str:
+    """Return which service that the set's tasks need neither runs on the node nor can follow."""
+    node, there = view.nodes[node_id], (one for one in view.tasks_on(node_id) if one.is_live)
+    if not (needed := needed_by(view, row)):
+        return ""
+    company, rows = company_of(view, row)
+    movable = (one for one in company if wishes_in(view).plain.isdisjoint(volumes_in(one, 1)))
+    able = {one.name for one in movable if can_run([one])(node)} | {x.service_name for x in there}
+    if absent := [name for name in needed if name not in able]:
+        return f"{node.name} cannot run {absent[0]}, which must run beside them"
+    theirs = (one for one in rows if not set(needed).isdisjoint(one.services))
+    return next(filter(None, (why_cannot_start(view, one, node_id) for one in theirs)), "")
 
 
 def _must_fit_whole(view: View, row: VolumeSet, unit: Unit) -> bool:
@@ -95,9 +119,11 @@ def _must_fit_whole(view: View, row: VolumeSet, unit: Unit) -> bool:
 
 
 def _lack_for_essentials(
-    view: View, unit: Unit, node_id: NodeId, first: Sequence[Unit] = ()
+    view: View, row: VolumeSet, unit: Unit, node_id: NodeId, first: Sequence[Unit] = ()
 ) -> str:
     """Return what the node lacks if no service with a standby fits after those in `first`."""
+    needed = needed_by(view, row)
+    first = [*first, *(one for one in unit.parts if one.tasks[0][0] in needed)]
     lacks = [
         shortage(view, one, node_id, lesser(view, one.priority), first) for one in unit.essentials
     ]

@@ -10,7 +10,7 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.standby.candidates import can_own, can_run, is_open
 from meshswarm.control.standby.room import any_lack, lack_after_loss
 from meshswarm.control.standby.shapes import holders_of
-from meshswarm.control.standby.wanted import leaders_in, sets_with, wishes_in
+from meshswarm.control.standby.wanted import company_of, leaders_in
 from meshswarm.ids import NodeId
 from meshswarm.model.addresses import MAX_ADDRESSED_TASKS
 from meshswarm.model.ailment import AilmentKind
@@ -124,7 +124,8 @@ def _chosen(
         tight = (node for node in passing if not lack_after_loss(view, row, node.id))
         best.append(next(chain(roomy, tight, passing)))
         left.remove(best[-1])
-    chosen = {node.id for node in best} | ({row.moves_to} & {node.id for node in able})
+    targets = {row.moves_to, company_of(view, row)[1][0].moves_to}
+    chosen = {node.id for node in best} | (targets & {node.id for node in able})
     present = [one for one in row.standbys if one.node_id in view.nodes]
     whole = {one.node_id for one in present if one.state is CopyState.WHOLE}
     if len(best) < row.policy.copies:
@@ -138,10 +139,8 @@ def _chosen(
 def _parting(view: View, row: VolumeSet, nodes: list[Node]) -> dict[NodeId, tuple[bool, bool]]:
     """Return for each node whether it is unfit for the services that must run beside the set, and
     whether it lacks the leading set's data."""
-    units = (one for one in wishes_in(view).units if not one.names.isdisjoint(row.names))
-    unit = next(units, None)
-    fits = can_run(list(unit.company) if unit else [], streams=row.policy.streams)
-    first = sets_with(view, unit)[0] if unit else row
+    company, (first, *_) = company_of(view, row)
+    fits = can_run(list(company), streams=row.policy.streams)
     near = () if first.id == row.id else (first.owner, *(one.node_id for one in first.standbys))
     return {x.id: (not fits(x), x.id not in near) for x in nodes}
 

@@ -24,7 +24,7 @@ from meshswarm.control.standby.room import (
 )
 from meshswarm.control.standby.shapes import stop_tasks
 from meshswarm.control.standby.standbys import ANSWERING
-from meshswarm.control.standby.wanted import wishes_in
+from meshswarm.control.standby.wanted import company_of, wishes_in
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import span
 from meshswarm.ids import NodeId
@@ -379,9 +379,16 @@ def target_of(view: View, row: VolumeSet) -> NodeId | None:
     able.sort(key=lambda one: (bool(lack_of_room(view, row, one)), not is_open(view.nodes[one])))
     able.sort(key=lambda one: bool(why_cannot_start(view, row, one)))
     if row.moves_to in able:
-        return row.moves_to
+        return row.moves_to if _is_ready_to_follow(view, row, row.moves_to) else None
     takes_any = row.moves_to is None or owner.is_sick_for_sets or owner.is_shutting_down
     return able[0] if able and takes_any else None
+
+
+def _is_ready_to_follow(view: View, row: VolumeSet, target: NodeId) -> bool:
+    """Return whether the sets that follow this one have been copied to the target, and checked."""
+    first, *others = company_of(view, row)[1]
+    copies = (one.standby(target) for one in others if first.id == row.id)
+    return not any(one and one.state is CopyState.COPYING and not one.obstacle for one in copies)
 
 
 def _seized_after_ms(view: View, row: VolumeSet, takeover: Takeover, grace_ms: int) -> int:

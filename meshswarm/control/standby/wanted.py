@@ -142,6 +142,12 @@ def sets_with(view: View, wanted: Wanted) -> list[VolumeSet]:
     return sorted(rows.values(), key=rank, reverse=True) if len(rows) > 1 else [*rows.values()]
 
 
+def company_of(view: View, row: VolumeSet) -> tuple[tuple[ServiceSpec, ...], list[VolumeSet]]:
+    """Return the services and the sets that must share this set's node, the leading set first."""
+    unit = next((one for one in wishes_in(view).units if not one.names.isdisjoint(row.names)), None)
+    return ((), [row]) if unit is None else (unit.company, sets_with(view, unit))
+
+
 def leaders_in(view: View) -> dict[str, VolumeSet]:
     """Return, by their ids, which set the other sets must follow to its node."""
     rows = (sets_with(view, unit) for unit in wishes_in(view).units)
