@@ -462,7 +462,8 @@ def _against(
 ) -> tuple[str, ...]:
     """Return every reason why the node may not take the slot's task."""
     view, name = state.view, service.spec.name
-    own = {task.id for task in slot.tasks}.union(tasks_beside(view, name, slot.number))
+    own = {*(task.id for task in slot.tasks), *tasks_beside(view, name, slot.number)}
+    own -= {task.id for task in slot.stopping if task.ending is Reason.PREEMPTED}
     unit, others = single(view, name, spec, [slot.key]), dict[str, list[TaskId]]()
     for task in (one for one in view.tasks_on(node.id) if one.id not in own):
         others.setdefault(task.service_name, []).append(task.id)

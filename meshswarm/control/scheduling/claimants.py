@@ -18,7 +18,7 @@ from meshswarm.control.volumes.host_volumes import held_by, is_lost
 from meshswarm.ids import NodeId
 from meshswarm.model.service import Service
 from meshswarm.model.standby import VolumeSet
-from meshswarm.model.task import DesiredState, Reason
+from meshswarm.model.task import DesiredState, Reason, TaskState
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase
 from meshswarm.store.lookups.vacancies import Place, Vacancies, last_placed
 from meshswarm.store.lookups.volume_transfers import unfinished
@@ -63,8 +63,11 @@ def _missing(
     here = {x.service_id for x in tasks if x.node_id == node_id and not x.status.state.is_terminal}
     missing = [one for one in wanted if one.id not in here]
     if last.is_live:
+        # The node was chosen for the sidecars that existed then. Later ones have no claim.
+        is_new = last.status.state < TaskState.RUNNING
         for sidecar in missing:
-            yield not slots[sidecar.id].tasks, part_of(view, [sidecar], last.slot, place[1])
+            if is_new or slots[sidecar.id].tasks or sidecar.created_at_ms <= last.created_at_ms:
+                yield not slots[sidecar.id].tasks, part_of(view, [sidecar], last.slot, place[1])
     elif (ran := [one for one in missing if slots[one.id].tasks]) and wanted[0] is family[0]:
         has_data = bool(held_by(view, last))
         was_cut = last.desired <= DesiredState.RUNNING or last.ending is Reason.VOLUME_TRANSFER

@@ -107,19 +107,19 @@ def _slots_of_set(view: View, row: VolumeSet) -> Iterator[tuple[ServiceSpec, int
         for number in _numbers_to_run(view, spec):
             if any(not row.volumes.isdisjoint(volumes_in(one, number)) for one in members):
                 yield spec, number
-    needed = needed_by(view, row)
+    needed = needed_by(view, row.services)
     for spec in company_of(view, row)[0] if needed else ():
         if spec.name in needed:
             yield from ((spec, number) for number in _numbers_to_run(view, spec))
 
 
-def needed_by(view: View, row: VolumeSet) -> list[str]:
-    """Return the other services without which those of the set cannot start on a node."""
-    names = list(row.services)
+def needed_by(view: View, services: Collection[str]) -> list[str]:
+    """Return the other services without which these cannot start on a node."""
+    names = list(services)
     for name in names:  # the list grows until no service needs another one
         service = view.service_named(name)
         names += (one for one in (partners_of(service.spec) if service else ()) if one not in names)
-    return names[len(row.services) :]
+    return names[len(services) :]
 
 
 def _numbers_to_run(view: View, spec: ServiceSpec) -> list[int]:

@@ -39,7 +39,7 @@ def lack_of_room(view: View, row: VolumeSet, node_id: NodeId) -> str:
         follow = any(unit.fills(one.service_name, slot_of(one)) for one in others)
         if lack := shortage(view, unit, node_id, () if follow else lesser(view, unit.priority)):
             return lack
-    return _lack_for_essentials(view, row, unit, node_id)
+    return _lack_for_essentials(view, unit, node_id)
 
 
 def lack_after_loss(view: View, row: VolumeSet, node_id: NodeId) -> str:
@@ -49,16 +49,16 @@ def lack_after_loss(view: View, row: VolumeSet, node_id: NodeId) -> str:
     """
     if (lack := _lack_of_company(view, row, node_id)) or not _may_lack(view, row):
         return lack
-    rows = (x for x in sorted_sets(view) if x.owner == row.owner and x.standby(node_id))
+    fellows = {one.id for one in company_of(view, row)[1]}
+    others = (one for one in sorted_sets(view) if one.owner == row.owner and one.id not in fellows)
+    rows = (one for one in others if one.standby(node_id) and one.policy.copies == 1)
     rivals: dict[str, Unit] = {}
-    for other in (
-        x for x in rows if x.policy.copies == 1 and turn_of(view, x) < turn_of(view, row)
-    ):
+    for other in (one for one in rows if turn_of(view, one) < turn_of(view, row)):
         for part in unit_of(view, other.owner, other.volumes).essentials:
             if not shortage(view, part, node_id, lesser(view, part.priority)):
                 rivals.setdefault(other.title, part)
     unit = unit_of(view, row.owner, row.volumes)
-    lack = _lack_for_essentials(view, row, unit, node_id, list(rivals.values()))
+    lack = _lack_for_essentials(view, unit, node_id, list(rivals.values()))
     return f"{lack} after a takeover of {listed(list(rivals), most=3)}" if lack and rivals else lack
 
 
@@ -81,7 +81,7 @@ def lack_on_owner(view: View, row: VolumeSet) -> str:
     unit = unit_of(view, row.owner, row.volumes)
     live = {(one.service_name, slot_of(one)) for one in view.tasks_on(row.owner) if one.is_live}
     is_served = any(not live.isdisjoint(one.slots) for one in unit.essentials)
-    return "" if is_served else _lack_for_essentials(view, row, unit, row.owner)
+    return "" if is_served else _lack_for_essentials(view, unit, row.owner)
 
 
 def _may_lack(view: View, row: VolumeSet) -> bool:
@@ -92,7 +92,7 @@ def _may_lack(view: View, row: VolumeSet) -> bool:
 def _lack_of_company(view: View, row: VolumeSet, node_id: NodeId) -> str:
     """Return which service that the set's tasks need neither runs on the node nor can follow."""
     node, there = view.nodes[node_id], (one for one in view.tasks_on(node_id) if one.is_live)
-    if not (needed := needed_by(view, row)):
+    if not (needed := needed_by(view, row.services)):
         return ""
     company, rows = company_of(view, row)
     movable = (one for one in company if wishes_in(view).plain.isdisjoint(volumes_in(one, 1)))
@@ -119,12 +119,12 @@ def _must_fit_whole(view: View, row: VolumeSet, unit: Unit) -> bool:
 
 
 def _lack_for_essentials(
-    view: View, row: VolumeSet, unit: Unit, node_id: NodeId, first: Sequence[Unit] = ()
+    view: View, unit: Unit, node_id: NodeId, first: Sequence[Unit] = ()
 ) -> str:
     """Return what the node lacks if no service with a standby fits after those in `first`."""
-    needed = needed_by(view, row)
-    first = [*first, *(one for one in unit.parts if one.tasks[0][0] in needed)]
-    lacks = [
-        shortage(view, one, node_id, lesser(view, one.priority), first) for one in unit.essentials
-    ]
+    lacks = []
+    for part in unit.essentials:
+        names = needed_by(view, [name for name, _ in part.tasks])
+        before = [*first, *(one for one in unit.parts if one.tasks[0][0] in names)]
+        lacks.append(shortage(view, part, node_id, lesser(view, part.priority), before))
     return lacks[0] if lacks and all(lacks) else ""

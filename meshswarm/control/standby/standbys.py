@@ -8,7 +8,7 @@ from itertools import chain
 
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.standby.candidates import can_own, can_run, is_open
-from meshswarm.control.standby.room import any_lack, lack_after_loss
+from meshswarm.control.standby.room import any_lack, lack_after_loss, lack_of_room
 from meshswarm.control.standby.shapes import holders_of
 from meshswarm.control.standby.wanted import company_of, leaders_in
 from meshswarm.ids import NodeId
@@ -74,7 +74,7 @@ def _follow(state: PassState, row: VolumeSet, first: VolumeSet) -> None:
     node = state.view.nodes.get(first.owner)
     stays = node and is_open(node) and not (first.takeover or first.moves_to)
     is_due = node and stays and node.id != row.owner and can_own(state.view, row)(node)
-    target = first.owner if is_due else None
+    target = first.owner if is_due and not lack_of_room(state.view, row, first.owner) else None
     if row.takeover is None and row.moves_to != target:
         if target and row.failure and state.now_ms < row.failed_ms + FOLLOW_AGAIN_MS:
             state.wake(row.failed_ms + FOLLOW_AGAIN_MS)

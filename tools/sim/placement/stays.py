@@ -99,7 +99,7 @@ class Stays:
         if right.apps != self._deployed(task) or not self._is_open(right.node_id, task):
             return None
         is_off = not cluster.off_since.keys().isdisjoint((right.node_id, right.data_on))
-        if is_off and not (self._apps[task.service_name].volume and right.node_id == right.data_on):
+        if is_off and not (self._volume_of(task) and right.node_id == right.data_on):
             return None
         if (data_on := self._data_on(task)) != right.data_on:
             return self._after_move(evolve(right, data_on=data_on), present)
