@@ -7,11 +7,13 @@ from attrs import evolve, frozen
 
 from meshswarm.control.nodes.drain import obstacle
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.scheduling.filters import granted, refusal
+from meshswarm.control.scheduling.filters import granted
+from meshswarm.control.scheduling.fit import fits, misfit
 from meshswarm.control.scheduling.followers import with_followers
 from meshswarm.control.scheduling.loads import Load, more_of
 from meshswarm.control.scheduling.max_skew import skew_of
 from meshswarm.control.scheduling.schedule import home_of_task
+from meshswarm.control.scheduling.units import Unit
 from meshswarm.control.services.slots import Slot
 from meshswarm.features.pools.decide.kept_nodes import job_on
 from meshswarm.ids import NodeId
@@ -101,8 +103,9 @@ class Room:
             left = packing.place(group, len(group.tasks), stop=present)
             if not left:
                 continue
-            against = refusal(new, group.spec, base, group.name)
-            real = sample and refusal(sample, group.spec, self._base_load(sample), group.name)
+            unit = Unit(tasks=((group.name, group.spec),))
+            against = misfit(unit, new, base)
+            real = sample and misfit(unit, sample, self._base_load(sample))
             if against is not None:
                 found = evolve(found, unfit=f"{group.name} waits, but a new node {against}")
             elif sample is not None and real is not None:
@@ -186,7 +189,7 @@ class Room:
         for service in self._view.sorted_services():
             spec, name = service.spec.task, service.spec.name
             is_standing = service.spec.mode.is_global and service.id not in self._view.runs
-            if is_standing and refusal(node, spec, load, name) is None:
+            if is_standing and fits(Unit(tasks=((name, spec),)), node, load):
                 load = load.plus(more_of(spec, name), granted(node, spec, load))
         return load
 
@@ -206,7 +209,7 @@ def sample_of(view: View, pool: NodePool) -> Node | None:
 
 
 class _Packing:
-    """Puts tasks on the first node that the scheduler's filters accept, and counts their load."""
+    """Puts tasks on the first node where they fit, and counts their load."""
 
     def __init__(self, state: PassState, nodes: list[Node], loads: dict[NodeId, Load]) -> None:
         self._state, self._nodes, self._loads = state, nodes, loads
@@ -232,7 +235,7 @@ class _Packing:
         if skew is not None:
             for known in placed.elements():
                 skew.note(self._nodes[known])
-        position = start
+        position, unit = start, Unit(tasks=((name, spec),))
         while count:
             if position >= (len(self._nodes) if stop is None else stop):
                 if more is None or (skew is not None and skew.against(more[0])):
@@ -241,7 +244,7 @@ class _Packing:
                 self._loads[self._nodes[-1].id] = more[1]
             node = self._nodes[position]
             load = self._loads.get(node.id) or self._state.load_of(node.id)
-            if refusal(node, spec, load, name) or (skew is not None and skew.against(node)):
+            if not fits(unit, node, load) or (skew is not None and skew.against(node)):
                 position += 1
                 continue
             self._loads[node.id] = load.plus(weight, granted(node, spec, load))
