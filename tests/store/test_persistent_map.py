@@ -6,8 +6,11 @@ import pickle
 import random
 import subprocess
 import sys
+from itertools import product
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from meshswarm.store.persistent_map import Map
 
@@ -98,3 +101,33 @@ def test_a_pickled_map_finds_its_keys_in_a_process_with_other_hashes():
         check=True,
     )
     assert b"4950\n" == done.stdout
+
+
+KEYS = st.integers(0, 400)
+VALUES = st.sampled_from([None, 0, [], [], "a"])
+"""Two of these values are equal, but not the same object."""
+
+
+def differing(one, other):
+    shared = one.keys() & other.keys()
+    return sorted((one.keys() ^ other.keys()) | {x for x in shared if one[x] is not other[x]})
+
+
+@given(
+    size=st.sampled_from([0, 5, 48, 49, 300]),
+    changes=st.lists(st.tuples(st.lists(KEYS, max_size=60), VALUES, st.booleans()), max_size=6),
+)
+def test_differing_yields_each_key_once_in_which_two_dicts_differ(size, changes):
+    model = dict.fromkeys(range(size))
+    history = [({}, Map()), (model, Map(model))]
+    for keys, value, removes in changes:
+        model, draft = model.copy(), history[-1][1].mutate()
+        for rows, key in product((model, draft), keys):
+            if removes:
+                rows.pop(key, None)
+            else:
+                rows[key] = value
+        history.append((model, draft.finish()))
+    history.append((model, Map(model)))
+    for (one, own), (other, its) in product(history, repeat=2):
+        assert differing(one, other) == sorted(own.differing(its))
