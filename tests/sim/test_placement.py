@@ -14,7 +14,8 @@ SEEDS = 200
 Mistake = Callable[[pytest.MonkeyPatch], None]
 
 BITES: dict[Mistake, tuple[int, Rule]] = {
-    placement.moves_to_a_full_node: (3, Rule.STAYS),
+    placement.moves_to_a_full_node: (121, Rule.STAYS),
+    placement.claims_nothing: (10, Rule.STAYS),
     placement.hides_a_full_standby: (11, Rule.TAKES_OVER),
     placement.explains_without_memory: (5, Rule.WHY),
     placement.never_tries_again: (41, Rule.PLACES),

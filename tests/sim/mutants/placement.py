@@ -7,6 +7,7 @@ import pytest
 from meshswarm.actions.volumes import transfers
 from meshswarm.control import decide
 from meshswarm.control.explain import standby, why
+from meshswarm.control.scheduling.claims import Claims
 from meshswarm.control.standby import standbys
 from meshswarm.features.volume_transfers.decide import MovePlan
 from meshswarm.model.service import TaskSpec
@@ -19,6 +20,11 @@ def moves_to_a_full_node(patch: pytest.MonkeyPatch) -> None:
         return MovePlan(names=(volume,), services=(), unnamed=())
 
     patch.setattr(transfers, "plan_move", plan_move)
+
+
+def claims_nothing(patch: pytest.MonkeyPatch) -> None:
+    """A task that has stopped, or is about to move, claims no node."""
+    patch.setattr(Claims, "on", lambda claims, node_id: [])
 
 
 def hides_a_full_standby(patch: pytest.MonkeyPatch) -> None:
