@@ -42,6 +42,7 @@ WORLDS = {
     "standby": ("--world", "standby", "--ms", "40000"),
     "joins": ("--world", "joins", "--ms", "40000"),
     "postgres": ("--world", "postgres", "--ms", "40000"),
+    "placement": ("--world", "placement"),
 }
 
 CHECKS = (
@@ -113,7 +114,7 @@ def host_tests(markers: str) -> Part:
 def everything(run: Run) -> None:
     """Run what CI demands. There are more test processes than cores, since many tests wait."""
     computing, others = local_tests("-m", f"not ({ALONE}) and {IN_CI}")
-    seeds = {"ideal": 2, "mixed": 2, "standby": 4, "joins": 2, "postgres": 4}
+    seeds = {"ideal": 2, "mixed": 2, "standby": 4, "joins": 2, "postgres": 4, "placement": 40}
     with run.beside(computing, *starmap(simulator, seeds.items())):
         with run.beside(*CHECKS):
             run.do(PACKAGES)
@@ -127,6 +128,7 @@ def long_stages() -> list[Stage]:
     examples = ("--hypothesis-profile", "long", "-m", f"(long or hypothesis) and not ({ALONE})")
     computing, others = local_tests(*examples)
     seeds = {"ideal": 100, "mixed": 120, "standby": 1_000, "joins": 300, "postgres": 1_000}
+    seeds["placement"] = 1_000
     tests = {"computing": computing, "local": others, "hosts": host_tests("long")}
     tests |= {f"sim-{world}": simulator(world, count) for world, count in seeds.items()}
     chaos = Part("long-chaos", ("-m", "tools.chaos", "--minutes", "10"))
