@@ -67,6 +67,8 @@ class PassState:
     """Whether to place successors before handling what depends on the replaced tasks."""
     has_met_claims = False
     """Whether a claim has counted against a task in this pass."""
+    _sorted_in = _filed_in = 0
+    """How many of the written rows `_changed_on` and `_changed_of` cover."""
     _ready_in: Map[NodeId, Node] | None = None
     _drained_in: Map[NodeId, Node] | None = None
 
@@ -119,8 +121,8 @@ class PassState:
         self._drained: frozenset[NodeId] = frozenset()
         self._changed_on: dict[NodeId, set[TaskId]] = {}
         """The tasks that this pass has written, by node."""
-        self._sorted_in = 0
-        """How many of the written rows `_changed_on` covers."""
+        self._changed_of: dict[ServiceId, list[TaskId]] = {}
+        """The same tasks by service, in the order of the writes."""
         self._ready: dict[RuntimeKind, list[Node]] = {}
         self._as_stopping: Mapping[TaskId, Task] = {}
 
@@ -364,7 +366,7 @@ class PassState:
 
     def slots_of(self, service_id: ServiceId) -> ServiceSlots:
         """Return the service's slots as they are now."""
-        nodes, touched = self.view.nodes, self._transaction.touched
+        nodes, written = self.view.nodes, self._written_of(service_id)
         if self._drained_in is not nodes:
             drained = drained_nodes(self.view)
             if drained != self._drained:
@@ -374,8 +376,7 @@ class PassState:
         service = self.view.services.get(service_id)
         is_new = known is None or known[0].revision != (service.revision if service else GONE)
         seen = 0 if is_new or known is None else known[1]
-        ids = [TaskId(key) for table, key in touched[seen:] if table is Table.TASKS]
-        ids = [task_id for task_id in ids if self._is_of(service_id, task_id)]
+        ids = written[seen:]
         if is_new or known is None:
             self._kept.resting.doubt(service_id, ids)
             slots = self._kept.resting.of(self.view, service_id, self._drained)
@@ -384,12 +385,16 @@ class PassState:
             slots.look_at(self.view, ids)
         # This pass's commands may not be committed, so the next pass must read these rows again.
         self._kept.resting.doubt(service_id, ids)
-        self._slots[service_id] = (slots, len(touched))
+        self._slots[service_id] = (slots, len(written))
         return slots
 
-    def _is_of(self, service_id: ServiceId, task_id: TaskId) -> bool:
-        task = self.view.tasks.get(task_id) or self.before.tasks.get(task_id)
-        return task is not None and task.service_id == service_id
+    def _written_of(self, service_id: ServiceId) -> list[TaskId]:
+        touched = self._transaction.touched
+        for key in (TaskId(key) for kind, key in touched[self._filed_in :] if kind is Table.TASKS):
+            if task := self.view.tasks.get(key) or self.before.tasks.get(key):
+                self._changed_of.setdefault(task.service_id, []).append(key)
+        self._filed_in = len(touched)
+        return self._changed_of.get(service_id, [])
 
     def candidates(self, spec: TaskSpec) -> Sequence[Node]:
         """Return the nodes that are ready for tasks of this runtime, in no order."""
