@@ -18,8 +18,9 @@ from meshswarm.control.volumes.host_volumes import held_by, is_lost
 from meshswarm.ids import NodeId
 from meshswarm.model.service import Service
 from meshswarm.model.standby import VolumeSet
-from meshswarm.model.task import DesiredState, Reason, TaskState
+from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase
+from meshswarm.store.lookups.standby import set_among
 from meshswarm.store.lookups.vacancies import Place, Vacancies, last_placed
 from meshswarm.store.lookups.volume_transfers import unfinished
 from meshswarm.store.lookups.volumes import slot_of
@@ -69,10 +70,17 @@ def _missing(
             if is_new or slots[sidecar.id].tasks or sidecar.created_at_ms <= last.created_at_ms:
                 yield not slots[sidecar.id].tasks, part_of(view, [sidecar], last.slot, place[1])
     elif (ran := [one for one in missing if slots[one.id].tasks]) and wanted[0] is family[0]:
-        has_data = bool(held_by(view, last))
+        has_data = _has_kept_data(view, last, node_id)
         was_cut = last.desired <= DesiredState.RUNNING or last.ending is Reason.VOLUME_TRANSFER
         if has_data or (was_cut and slots[place[0]].live is None):
             yield False, evolve(part_of(view, ran, last.slot, place[1]), is_essential=has_data)
+
+
+def _has_kept_data(view: View, task: Task, node_id: NodeId) -> bool:
+    """Return whether the node has the ended task's data, and has had it ever since."""
+    row = set_among(view, volumes := held_by(view, task), (node_id,))
+    has_come_back = row and row.last_switch and row.last_switch.at_ms > task.status.since_ms
+    return bool(volumes) and not has_come_back
 
 
 def _is_wanted(service: Service, slot: Slot) -> bool:

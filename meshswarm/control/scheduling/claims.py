@@ -78,7 +78,8 @@ class Claims:
         rest = part.without(present.union(*(one.slots for one in others)))
         if not rest.tasks:
             return True
-        outranks = lesser(view, request.unit.priority) if request.preempts else frozenset()
+        own = {view.service_ids[name] for name, _ in request.unit.tasks}
+        outranks = lesser(view, request.unit.priority) - own if request.preempts else frozenset()
         load = load_of(view, node_id, without=set(making_way(view, node_id, outranks)))
         load = with_claims(load, against(view, others, rest, outranks))
         if claim := _claim(request, rest, view.nodes[node_id], load):

@@ -156,9 +156,11 @@ class Stays:
         return has_paths and fits(host, needs, present)
 
     def _comes_first(self, other: Need, right: _Right) -> bool:
-        """Return whether the other slot may take the place. Replicas of a service are alike."""
-        name = right.need.service
-        return other.service == name or may_outrank(self._apps, other.service, name)
+        """Return whether the other slot may take the place. Replicas of a service are alike, and
+        the service with the standby comes before the other users of its volume."""
+        name, app = right.need.service, self._apps.get(other.service)
+        is_database = app is not None and app.standby and app.volume == self._volume_of(right.task)
+        return other.service == name or is_database or may_outrank(self._apps, other.service, name)
 
     def _is_settled(self, task: Task) -> bool:
         """Return whether the task is as its user wants it, on a node that the user wants to use."""
