@@ -302,6 +302,12 @@ class PassState:
         self.wake(at_ms)
         self.revisit.add((Table.SERVICES, service_id))
 
+    def is_due(self, service_id: ServiceId, at_ms: int) -> bool:
+        """Return whether this instant has come. If it has not, look at the service again then."""
+        if at_ms > self.now_ms:
+            self.look_again(service_id, at_ms)
+        return at_ms <= self.now_ms
+
     def load_of(self, node_id: NodeId) -> Load:
         """Return the load of the node's tasks. To judge by it, use `scheduling.occupancy`."""
         load = self.loads.get(node_id)

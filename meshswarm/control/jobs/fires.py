@@ -7,6 +7,9 @@ time of its next fire.
 
 from itertools import islice
 
+from attrs import evolve
+
+from meshswarm.control.jobs.runs import write_run
 from meshswarm.control.pass_state import PassState
 from meshswarm.formats.cron import BadSchedule, fires_after
 from meshswarm.ids import JobId
@@ -24,7 +27,7 @@ from meshswarm.store.handlers.jobs import MAX_RUNS
 from meshswarm.store.handlers.services import MAX_SERVICES
 from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.lookups.jobs import last_result
-from meshswarm.store.topics.jobs import DecideFire, ForgetRun, PlanFire, SetRun
+from meshswarm.store.topics.jobs import DecideFire, ForgetRun, PlanFire
 from meshswarm.store.view import View
 
 ON_TIME_MS = 60_000
@@ -178,17 +181,7 @@ def _end_scheduled_runs(state: PassState, job_id: JobId) -> None:
 
 
 def _end(state: PassState, run: Run, reason: RunReason, message: str) -> None:
-    state.do(
-        SetRun(
-            service_id=run.service_id,
-            edition=run.edition,
-            phase=RunPhase.FAILED,
-            reason=reason,
-            message=message,
-            completed=run.completed,
-            failed=run.failed,
-        )
-    )
+    write_run(state, evolve(run, phase=RunPhase.FAILED, reason=reason, message=message))
 
 
 def active_runs(view: View, job_id: JobId) -> list[Run]:

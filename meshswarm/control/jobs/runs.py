@@ -91,7 +91,7 @@ def _run_tasks(state: PassState, service: Service, run: Run) -> list[CreateTask]
     tally = _tally(state, service)
     run = _judged(state, service, run, tally)
     if run != state.view.runs[service.id]:
-        _write(state, run)
+        write_run(state, run)
     if run.phase is RunPhase.FAILED:
         _stop(state, tally.open)
         _stop(state, state.slots_of(service.id).first_under_way(state.room + 1))
@@ -208,11 +208,9 @@ def _leave_drained_node(state: PassState, slot: Slot) -> bool:
         return False
     by_ms = goes_by_ms(view, task)
     is_once = view.spec_of(task).task.restart.condition is RestartCondition.NONE
-    if not is_once or (by_ms is not None and by_ms <= state.now_ms):
+    if not is_once or (by_ms is not None and state.is_due(task.service_id, by_ms)):
         state.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN))
         return True
-    if by_ms is not None:
-        state.look_again(task.service_id, by_ms)
     return False
 
 
@@ -247,11 +245,7 @@ def _judged(state: PassState, service: Service, run: Run, tally: Tally) -> Run:
         failed = evolve(counted, phase=RunPhase.FAILED, reason=RunReason.DEPENDENCY)
         return evolve(failed, message=f"it {held.message}")
     deadline_s = service.spec.active_deadline_s
-    if deadline_s is None:
-        return counted
-    deadline_ms = run.started_at_ms + round(deadline_s * 1_000)
-    if deadline_ms > state.now_ms:
-        state.look_again(service.id, deadline_ms)
+    if deadline_s is None or not _has_lasted(state, run, deadline_s):
         return counted
     message = (
         f"not complete after {deadline_s:g} s, its deadline: "
@@ -263,14 +257,14 @@ def _judged(state: PassState, service: Service, run: Run, tally: Tally) -> Run:
 def _watch_backup(state: PassState, service: Service, run: Run) -> None:
     """Fail a backup at its deadline. `features.volume_backups.leader` records each other end."""
     deadline_s = service.spec.active_deadline_s
-    if run.phase.is_over or deadline_s is None:
-        return
-    deadline_ms = run.started_at_ms + round(deadline_s * 1_000)
-    if deadline_ms > state.now_ms:
-        state.look_again(service.id, deadline_ms)
+    if run.phase.is_over or deadline_s is None or not _has_lasted(state, run, deadline_s):
         return
     message = f"the backup was not complete after {deadline_s:g} s, its `timeout`"
-    _write(state, evolve(run, phase=RunPhase.FAILED, reason=RunReason.DEADLINE, message=message))
+    write_run(state, evolve(run, phase=RunPhase.FAILED, reason=RunReason.DEADLINE, message=message))
+
+
+def _has_lasted(state: PassState, run: Run, seconds: float) -> bool:
+    return state.is_due(run.service_id, run.started_at_ms + round(seconds * 1_000))
 
 
 def _never_begins(view: View, service: Service, run: Run, tally: Tally) -> Unmet | None:
@@ -304,7 +298,8 @@ def _over(view: View, service: Service, run: Run, tally: Tally) -> Run:
     return evolve(run, phase=RunPhase.FAILED, reason=RunReason.TASKS_FAILED, message=message)
 
 
-def _write(state: PassState, run: Run) -> None:
+def write_run(state: PassState, run: Run) -> None:
+    """Store the phase, the message and the counts of the run."""
     state.do(
         SetRun(
             service_id=run.service_id,

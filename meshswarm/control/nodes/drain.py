@@ -130,11 +130,9 @@ def moves(
         if task.network_task is not None:
             continue  # it moves with its anchor
         by_ms = goes_by_ms(state.view, task)
-        if by_ms is not None and by_ms <= state.now_ms:
+        if by_ms is not None and state.is_due(service.id, by_ms):
             found.append(Move(slot=slot, start_first=False))
             continue
-        if by_ms is not None:
-            state.look_again(service.id, by_ms)
         patient.append((slot, task))
     patient.sort(key=lambda pair: (pair[1].is_healthy, pair[0].number))
     limits = _MoveLimits(state, service, policy, under_way)

@@ -95,7 +95,4 @@ def _runs_well(state: PassState, service: Service, slot: Slot) -> bool:
         return True
     monitor_ms = round(1_000 * policy_of(state.view, service).monitor_s)
     watched_ms = max(RECOVERY_MS, monitor_ms, 2 * longest_failed_ms(slot, service.revision))
-    at_ms = began_ms(slot.live, state.now_ms) + watched_ms
-    if at_ms > state.now_ms:
-        state.look_again(service.id, at_ms)
-    return at_ms <= state.now_ms
+    return state.is_due(service.id, began_ms(slot.live, state.now_ms) + watched_ms)

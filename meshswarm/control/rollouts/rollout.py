@@ -98,11 +98,10 @@ def _advance(
         held_ms = held_since_ms(state.view, service, state.now_ms)
         deadline_ms = max(after.progressed_at_ms, after.not_before_ms, held_ms)
         deadline_ms += round(policy.progress_deadline_s * 1_000)
-        if deadline_ms <= state.now_ms:
+        if state.is_due(service.id, deadline_ms):
             message = why_stuck(state, service, policy, standing)
             _give_up(state, after, policy, RolloutReason.NO_PROGRESS, message)
             return
-        state.look_again(service.id, deadline_ms)
     if after != state.view.rollouts[service.id]:
         _write(state, after)
 
@@ -183,11 +182,7 @@ def _is_late(state: PassState, service: Service, rollout: Rollout, slot: Slot) -
     if live.status.reason is Reason.FENCED:  # its node was cut off, and it will be replaced
         return False
     policy = policy_of(state.view, service)
-    deadline_ms = _healthy_by_ms(state, rollout, slot, live, policy)
-    if deadline_ms > state.now_ms:
-        state.look_again(service.id, deadline_ms)
-        return False
-    return True
+    return state.is_due(service.id, _healthy_by_ms(state, rollout, slot, live, policy))
 
 
 def _has_failed(state: PassState, task: Task, policy: UpdatePolicy) -> bool:
@@ -301,10 +296,7 @@ def _is_whole(
         ),
         default=0,
     )
-    if watched_until_ms > state.now_ms:
-        state.look_again(service.id, watched_until_ms)
-        return False
-    return True
+    return state.is_due(service.id, watched_until_ms)
 
 
 def _is_at_work(state: PassState, service: Service, standing: Standing) -> bool:

@@ -242,8 +242,7 @@ def _room(
     room = parallelism + more - len(standing.busy) if parallelism else standing.all_outdated
     if rollout is None:
         return room
-    if room > 0 and rollout.not_before_ms > state.now_ms:
-        state.look_again(service.id, rollout.not_before_ms)
+    if room > 0 and not state.is_due(service.id, rollout.not_before_ms):
         return 0
     return room if rollout.slots_left is None else min(room, rollout.slots_left)
 
@@ -349,13 +348,7 @@ def has_proved_itself(state: PassState, service: Service, task: Task) -> bool:
     If not yet, the pass is repeated then.
     """
     at_ms = settles_at_ms(task, policy_of(state.view, service), state.now_ms)
-    if at_ms is None:
-        return False
-    at_ms = _confirmed_at_ms(state, at_ms)
-    if at_ms > state.now_ms:
-        state.look_again(service.id, at_ms)
-        return False
-    return True
+    return at_ms is not None and state.is_due(service.id, _confirmed_at_ms(state, at_ms))
 
 
 def _confirmed_at_ms(state: PassState, at_ms: int) -> int:

@@ -235,10 +235,7 @@ def _is_on_trial(state: PassState, service: Service, task: Task) -> bool:
         return False
     until_ms = began_ms(task, state.now_ms) + round(1_000 * policy.monitor_s)
     is_alone = service.spec.replicas == 1 and not service.spec.mode.is_global
-    if not is_alone or task.status.health is not Health.NONE or until_ms <= state.now_ms:
-        return False
-    state.look_again(service.id, until_ms)
-    return True
+    return is_alone and task.status.health is Health.NONE and not state.is_due(service.id, until_ms)
 
 
 def _keep(state: PassState, service: Service, slot: Slot) -> CreateTask | None:
