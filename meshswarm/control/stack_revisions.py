@@ -13,14 +13,13 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.rollouts.turns import began_ms, key_of
 from meshswarm.control.services.crash_loops import failures, is_stable, last_failure
 from meshswarm.control.services.dependencies import runs_to_its_end
-from meshswarm.control.services.restart import restart_of, stays_down
+from meshswarm.control.services.restart import has_completed, why_over
 from meshswarm.control.services.slot_steps import slots_wanted
-from meshswarm.control.services.slots import Slot, slots_of
+from meshswarm.control.services.slots import Slot, is_on_unready_node, slots_of
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.errors import Conflict, MeshswarmError
 from meshswarm.ids import Version
 from meshswarm.model.job import RunPhase
-from meshswarm.model.node import NodeState
 from meshswarm.model.rollout import Rollout, RolloutReason
 from meshswarm.model.service import Service, ServiceSpec, TaskSpec
 from meshswarm.model.stack import specs_of
@@ -241,7 +240,7 @@ def _of_new_service(state: PassState, revision: StackRevision, service: Service)
             continue
         why = f"{service.spec.name}.{key_of(slot)} failed: {failed.status.message}"
         is_looping = failures(slot) >= MOST_FAILURES
-        if _is_over(state.view, service, slot):
+        if why_over(state.view, service, slot) is not None:
             return _failed(state, revision, service, failed.status.since_ms, why)
         if is_looping and _has_passed(state, revision, service, GRACE_MS):
             return _Verdict(RevisionOutcome.FAILED, why)
@@ -259,19 +258,14 @@ def _watched(state: PassState, service: Service) -> list[Slot]:
     if service.spec.replicas > WATCHED_SLOTS:
         tasks = state.slots_of(service.id).rows_of(range(1, WATCHED_SLOTS + 1))
         return slots_of(tasks) or [Slot(number=1)]
-    return [
-        slot
-        for slot in slots_wanted(view, service)
-        if slot.node_id is None or view.nodes[slot.node_id].state is NodeState.READY
-    ]
+    return [slot for slot in slots_wanted(view, service) if not is_on_unready_node(view, slot)]
 
 
 def _is_done(state: PassState, service: Service, slot: Slot) -> bool:
     """Return whether the slot's task is healthy and stable, or has completed for good."""
     task = slot.live
     if task is None:
-        has_completed = slot.latest is not None and slot.latest.status.state is TaskState.COMPLETE
-        return has_completed and _is_over(state.view, service, slot)
+        return has_completed(state.view, service, slot)
     if not task.is_healthy or runs_to_its_end(state.view, service):
         return False
     if is_stable(state.view, service, slot, task, state.now_ms):
@@ -280,11 +274,3 @@ def _is_done(state: PassState, service: Service, slot: Slot) -> bool:
     is_ahead = monitored_ms > state.now_ms
     state.look_again(service.id, monitored_ms if is_ahead else state.now_ms + LOOK_MS)
     return False
-
-
-def _is_over(view: View, service: Service, slot: Slot) -> bool:
-    """Return whether the slot's last task has ended, and nothing will replace it."""
-    if slot.latest is None or slot.live is not None:
-        return False
-    policy = restart_of(service, view.spec_of(slot.latest).task)
-    return stays_down(slot, policy, service.revision) is not None

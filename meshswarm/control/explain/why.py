@@ -34,7 +34,7 @@ from meshswarm.control.scheduling.units import single
 from meshswarm.control.services.crash_loops import failures, is_stable, last_failure
 from meshswarm.control.services.dependencies import unmet
 from meshswarm.control.services.reconcile import reconcile
-from meshswarm.control.services.restart import restart_of, stays_down
+from meshswarm.control.services.restart import has_completed, why_over
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.services.slots import Slot, is_halted
 from meshswarm.control.visits import in_turn, services_promised
@@ -145,7 +145,7 @@ def needs_nothing(view: View, service: Service, slot: Slot) -> bool:
     if service.spec.mode.is_job and is_complete(slot, service):
         return True
     task = slot.live
-    return _has_completed(view, service, slot) if task is None else is_known_well(view, task)
+    return has_completed(view, service, slot) if task is None else is_known_well(view, task)
 
 
 def has_just_restarted(view: View, service: Service, slot: Slot, now_ms: int) -> bool:
@@ -156,13 +156,6 @@ def has_just_restarted(view: View, service: Service, slot: Slot, now_ms: int) ->
     if slot.dead[-1] is not last_failure(slot):  # the count outlives a task that is stopped or lost
         return False
     return not is_stable(view, service, slot, task, now_ms)
-
-
-def _has_completed(view: View, service: Service, slot: Slot) -> bool:
-    """Return whether the slot's task has completed and nothing replaces it."""
-    latest = slot.latest
-    is_complete = latest is not None and latest.status.state is TaskState.COMPLETE
-    return is_complete and _stays_down(view, service, slot) is not None
 
 
 def is_known_well(view: View, task: Task) -> bool:
@@ -213,7 +206,7 @@ def summary_of(
     if service.spec.mode.is_job:
         lines = list(tell_run(view, service, slots, now_ms))
     else:
-        over = sum(_has_completed(view, service, slot) for slot in slots)
+        over = sum(has_completed(view, service, slot) for slot in slots)
         lines = [f"{over} of {len(slots)} tasks of {name} completed"] if over else []
         if over < len(slots):
             again = f"; {fresh} of them started again after a failure just now" if fresh else ""
@@ -387,25 +380,16 @@ def _nothing_lives(view: View, service: Service, slot: Slot) -> tuple[Reason, st
         most = service.spec.max_concurrent
         turn = f": at most {most} run at a time" if most else ""
         return Reason.NONE, f"no task was created for this slot yet{turn}"
-    final = _stays_down(view, service, slot)
+    final = why_over(view, service, slot)
     if final is not None:
         return latest.status.reason, f"not replaced: {final}"
     return latest.status.reason, latest.status.message or "it will be replaced"
 
 
-def _stays_down(view: View, service: Service, slot: Slot) -> str | None:
-    """Return why nothing replaces the slot's last task; None if something does, or if a task is
-    live."""
-    if slot.live is not None or slot.latest is None:
-        return None
-    policy = restart_of(service, view.spec_of(slot.latest).task)
-    return stays_down(slot, policy, service.revision)
-
-
 def _refusals(state: PassState, service: Service, slot: Slot) -> dict[str, tuple[str, ...]]:
     """Return why each node refuses the slot; empty if the slot's task keeps its node."""
     view, task, name = state.view, slot.live, service.spec.name
-    if (task is not None and _keeps_its_node(view, task)) or _stays_down(view, service, slot):
+    if (task is not None and _keeps_its_node(view, task)) or why_over(view, service, slot):
         return {}
     spec = view.spec_of(task).task if task else service.spec.task
     if (beside := next_beside(view, service, slot)) is not None:

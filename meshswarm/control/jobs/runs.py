@@ -14,11 +14,10 @@ from meshswarm.control.nodes.drain import goes_by_ms, is_leaving
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.rollouts.turns import key_of
 from meshswarm.control.services.dependencies import Unmet, unmet
-from meshswarm.control.services.restart import restart_of, stays_down
+from meshswarm.control.services.restart import why_over
 from meshswarm.control.services.slot_steps import keep, remove, slots_by_node
-from meshswarm.control.services.slots import Slot, slots_of
+from meshswarm.control.services.slots import Slot, is_on_unready_node, slots_of
 from meshswarm.model.job import Run, RunPhase, RunReason
-from meshswarm.model.node import NodeState
 from meshswarm.model.service import RestartCondition, Service
 from meshswarm.model.task import DesiredState, TaskState
 from meshswarm.store.commands import CreateTask, SetDesired
@@ -147,10 +146,7 @@ def is_complete(slot: Slot, service: Service) -> bool:
 
 def why_failed(view: View, service: Service, slot: Slot) -> str | None:
     """Return why the slot's task failed and is not retried; None if the slot may still complete."""
-    if slot.latest is None or slot.live is not None or slot.stopping:
-        return None
-    policy = restart_of(service, view.spec_of(slot.latest).task)
-    return stays_down(slot, policy, service.revision)
+    return None if slot.stopping else why_over(view, service, slot)
 
 
 # --- slots --------------------------------------------------------------------------------------
@@ -231,7 +227,7 @@ def _judged(state: PassState, service: Service, run: Run, tally: Tally) -> Run:
     """
     if run.phase is RunPhase.FAILED:
         return run
-    reachable = tally.all_open - sum(_is_out_of_reach(state.view, slot) for slot in tally.open)
+    reachable = tally.all_open - sum(is_on_unready_node(state.view, slot) for slot in tally.open)
     ended = tally.all_complete + tally.all_failed
     counted = evolve(run, completed=tally.all_complete, failed=tally.all_failed)
     if run.phase is RunPhase.COMPLETE:
@@ -279,11 +275,6 @@ def _never_begins(view: View, service: Service, run: Run, tally: Tally) -> Unmet
         return None
     held = unmet(view, service)
     return held if held is not None and held.needs_user else None
-
-
-def _is_out_of_reach(view: View, slot: Slot) -> bool:
-    """Return whether the slot's node is not ready, so that waiting for it is pointless."""
-    return slot.node_id is not None and view.nodes[slot.node_id].state is not NodeState.READY
 
 
 def _over(view: View, service: Service, run: Run, tally: Tally) -> Run:

@@ -23,9 +23,8 @@ from meshswarm.control.rollouts.turns import (
 )
 from meshswarm.control.services.crash_loops import watch_s
 from meshswarm.control.services.dependencies import held_since_ms, runs_to_its_end
-from meshswarm.control.services.slots import Slot
+from meshswarm.control.services.slots import Slot, is_on_unready_node
 from meshswarm.control.volumes.host_volumes import is_lost
-from meshswarm.model.node import NodeState
 from meshswarm.model.rollout import (
     FailureAction,
     Rollout,
@@ -282,7 +281,7 @@ def _is_whole(
 
     Failed slots and slots that nobody can reach are not waited for.
     """
-    ahead = [slot for slot in standing.outdated if not _is_on_dead_node(state, slot)]
+    ahead = [slot for slot in standing.outdated if not is_on_unready_node(state.view, slot)]
     if any(key_of(slot) not in rollout.failed for slot in (*ahead, *standing.busy)):
         return False
     if slots and (rollout.awaits_answers or not standing.all_well) and not rollout.failed:
@@ -315,12 +314,6 @@ def _continued(rollout: Rollout, now_ms: int) -> Rollout:
         progressed_at_ms=now_ms,
         failed=(),
     )
-
-
-def _is_on_dead_node(state: PassState, slot: Slot) -> bool:
-    if slot.node_id is None:
-        return False
-    return state.view.nodes[slot.node_id].state is not NodeState.READY
 
 
 def _completed(rollout: Rollout, slots: int) -> Rollout:

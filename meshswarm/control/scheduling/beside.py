@@ -12,7 +12,7 @@ from meshswarm.control.scheduling.loads import ClaimedLoad, Load
 from meshswarm.control.scheduling.occupancy import Occupancy
 from meshswarm.control.scheduling.preempt import outranked_by
 from meshswarm.control.scheduling.units import single
-from meshswarm.control.services.restart import restart_of, stays_down
+from meshswarm.control.services.restart import why_over
 from meshswarm.control.services.slots import Slot
 from meshswarm.control.volumes.homes import home_of
 from meshswarm.ids import ServiceId, TaskId
@@ -44,13 +44,9 @@ def next_beside(view: View, service: Service, slot: Slot) -> Beside | None:
 
     Return None if the service follows no other, or if nothing will replace the slot's last task.
     """
-    spec, latest = service.spec.task, slot.latest
-    if spec.anchor_service is None:
+    spec = service.spec.task
+    if spec.anchor_service is None or why_over(view, service, slot) is not None:
         return None
-    if slot.live is None and latest is not None:
-        policy = restart_of(service, view.spec_of(latest).task)
-        if stays_down(slot, policy, service.revision) is not None:
-            return None
     stopping = [task.id for task in slot.stopping]
     return place_beside(PassState(view, view.clock_ms), service, slot, spec, stopping)
 

@@ -11,7 +11,7 @@ from itertools import takewhile
 from attrs import evolve, frozen
 
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.services.restart import restart_of, stays_down
+from meshswarm.control.services.restart import why_over
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.services.slots import Slot, is_halted, is_outdated
 from meshswarm.ids import NodeId, ServiceId
@@ -196,13 +196,10 @@ def _is_failing(view: View, other: Service, slot: Slot) -> bool:
 
 def _ended_for_good(view: View, other: Service, slot: Slot) -> bool:
     """Return whether the slot's last task has ended and nothing will replace it."""
-    if slot.latest is None or slot.live is not None or slot.stopping:
-        return False
     rollout = view.rollouts.get(other.id)
     if is_outdated(slot, other) and (rollout is None or not rollout.phase.is_paused):
         return False  # the slot is about to get the current revision
-    policy = restart_of(other, view.spec_of(slot.latest).task)
-    return stays_down(slot, policy, other.revision) is not None
+    return not slot.stopping and why_over(view, other, slot) is not None
 
 
 # --- removal -------------------------------------------------------------------------------------

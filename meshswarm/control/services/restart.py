@@ -19,6 +19,7 @@ from meshswarm.model.task import (
     TaskState,
     TaskStatus,
 )
+from meshswarm.store.view import View
 
 ATTEMPTS_KEPT = 1_000
 """How many ended tasks of a slot are kept at most to count attempts. This limits `max_attempts`
@@ -118,6 +119,20 @@ def stays_down(slot: Slot, policy: RestartPolicy, current_revision: int) -> str 
         times = "once" if limit == 1 else f"{limit} times"
         return f"it {end_of(latest)}, and was restarted {times}, its limit"
     return None
+
+
+def why_over(view: View, service: Service, slot: Slot) -> str | None:
+    """Return why nothing replaces the slot's last task; None if something does, or one is live."""
+    if slot.live is not None or slot.latest is None:
+        return None
+    policy = restart_of(service, view.spec_of(slot.latest).task)
+    return stays_down(slot, policy, service.revision)
+
+
+def has_completed(view: View, service: Service, slot: Slot) -> bool:
+    """Return whether the slot's task has completed and nothing replaces it."""
+    is_complete = slot.latest is not None and slot.latest.status.state is TaskState.COMPLETE
+    return is_complete and why_over(view, service, slot) is not None
 
 
 def was_lost(task: Task) -> bool:

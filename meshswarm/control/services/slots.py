@@ -6,8 +6,10 @@ from collections.abc import Iterable
 from attrs import evolve, frozen
 
 from meshswarm.ids import NodeId
+from meshswarm.model.node import NodeState
 from meshswarm.model.service import Service
 from meshswarm.model.task import DesiredState, Reason, Task
+from meshswarm.store.view import View
 
 
 @frozen(kw_only=True)
@@ -111,6 +113,11 @@ def without_trials(slot: Slot) -> Slot:
 def was_interrupted(task: Task) -> bool:
     """Return whether the task was stopped for a transfer of volumes, or to make room."""
     return task.ending in (Reason.VOLUME_TRANSFER, Reason.PREEMPTED)
+
+
+def is_on_unready_node(view: View, slot: Slot) -> bool:
+    """Return whether a global slot's node is not ready, so that waiting for it is pointless."""
+    return slot.node_id is not None and view.nodes[slot.node_id].state is not NodeState.READY
 
 
 def is_halted(slot: Slot) -> bool:
