@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Iterable
 
-from meshswarm.control.scheduling.followers import with_followers
+from meshswarm.control.scheduling.company import needed_by
 from meshswarm.control.scheduling.preempt import is_made_way_for
 from meshswarm.control.scheduling.priorities import priority_of
 from meshswarm.control.services.dependencies import dependents_of
@@ -81,9 +81,8 @@ def _services_touched(view: View, changed: frozenset[Key]) -> set[ServiceId]:
         found |= waiting | _services_staying(view)
     if may_fit:
         found |= {s.id for s in view.services.values() if _has_no_choice(s)}
-    return found | {
-        service_id for service_id in waiting - found if _company_of(view, service_id) & placed
-    }
+    others = filter(None, map(view.services.get, waiting - found))
+    return found | {one.id for one in others if not placed.isdisjoint(needed_by(view, one))}
 
 
 def _moves_groups(view: View, changed: frozenset[Key], placed: Collection[str]) -> bool:
@@ -129,19 +128,6 @@ def _services_staying(view: View) -> set[ServiceId]:
     """
     on_drained = (task for node_id in drained_nodes(view) for task in view.tasks_on(node_id))
     return {task.service_id for task in on_drained if task.is_live} | set(view.leaving)
-
-
-def _company_of(view: View, service_id: ServiceId) -> set[str]:
-    """Return the services that must have a task on the node of each task of this service.
-
-    The affinities of the service's followers count too, since they run on the same node.
-    """
-    service = view.services.get(service_id)
-    if service is None:
-        return set()
-    spec = with_followers(view, service.spec.name, service.spec.task)
-    rules = spec.placement.affinities
-    return {rule.service for rule in rules if rule.is_required and not rule.is_apart}
 
 
 def services_promised(view: View) -> set[ServiceId]:

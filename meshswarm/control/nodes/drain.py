@@ -9,7 +9,6 @@ A task stays where it is if no other node takes it, or if nothing would replace 
 node's deadline all of its tasks stop regardless.
 """
 
-from collections import Counter
 from collections.abc import Callable, Sequence
 
 from attrs import frozen
@@ -17,12 +16,7 @@ from attrs import frozen
 from meshswarm.control.nodes.ailments import has_sound_place
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.company import is_left_behind, missing
-from meshswarm.control.scheduling.filters import (
-    filters_by_load,
-    holds,
-    suits,
-    value_of,
-)
+from meshswarm.control.scheduling.filters import filters_by_load, holds, suits
 from meshswarm.control.scheduling.fit import fits
 from meshswarm.control.scheduling.followers import with_followers
 from meshswarm.control.scheduling.max_skew import skew_of
@@ -31,6 +25,7 @@ from meshswarm.control.scheduling.occupancy import Occupancy
 from meshswarm.control.scheduling.priorities import budget_of
 from meshswarm.control.scheduling.schedule import home_of_task
 from meshswarm.control.scheduling.score import shunned
+from meshswarm.control.scheduling.spread_tree import counts_by_path, path_reader
 from meshswarm.control.scheduling.units import single
 from meshswarm.control.services.slots import Slot
 from meshswarm.control.ties.groups import is_apart
@@ -272,27 +267,18 @@ def shunned_by(state: PassState, service: Service) -> frozenset[NodeId]:
 
 def _further_than(state: PassState, service: Service, here: Node) -> Callable[[Node], bool]:
     """Return a function that tells whether a node spreads the service better than `here`."""
-    name = service.spec.name
-    values = [value_of(label) for label in service.spec.task.placement.spread_over]
-    counts: Counter[tuple[str, ...]] = Counter()
-    for node in state.view.nodes.values() if values else ():
-        live, path = state.load_of(node.id).live_of(name), _path(values, node)
-        for depth in range(1, len(path) + 1):
-            counts[path[:depth]] += live
-    own, own_live = _path(values, here), state.load_of(here.id).live_of(name)
+    name, spec = service.spec.name, service.spec.task
+    path_of, counts = path_reader(spec), counts_by_path(state, spec, name)
+    own, own_live = path_of(here), state.load_of(here.id).live_of(name)
 
     def is_further(node: Node) -> bool:
-        path = _path(values, node)
-        for depth in range(1, len(path) + 1):
+        path = path_of(node)
+        for depth, tasks in enumerate(counts, 1):
             if path[:depth] != own[:depth]:
-                return counts[own[:depth]] - counts[path[:depth]] > 1
+                return tasks[own[:depth]] - tasks[path[:depth]] > 1
         return state.load_of(node.id).live_of(name) < own_live
 
     return is_further
-
-
-def _path(values: Sequence[Callable[[Node], str]], node: Node) -> tuple[str, ...]:
-    return tuple(value(node) for value in values)
 
 
 def why_here(view: View, task: Task, now_ms: int) -> str:

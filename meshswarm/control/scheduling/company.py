@@ -13,20 +13,14 @@ from meshswarm.store.view import View
 
 def needed_by(view: View, service: Service) -> tuple[str, ...]:
     """Return the other services that must run on the node of each task of this service."""
-    name = service.spec.name
-    if not service.spec.task.placement.affinities and name not in view.dependents:
-        return ()
-    return _needed(name, with_followers(view, name, service.spec.task))
+    return _needed(view, service.spec.name, service.spec.task)
 
 
 def missing(view: View, task: Task) -> str:
     """Return the first service that must run on the task's node but does not; empty if all do."""
     if task.node_id is None:
         return ""
-    spec = view.spec_of(task).task
-    if not spec.placement.affinities and task.service_name not in view.dependents:
-        return ""
-    names = _needed(task.service_name, with_followers(view, task.service_name, spec))
+    names = _needed(view, task.service_name, view.spec_of(task).task)
     return next((name for name in names if not _is_on(view, name, task.node_id)), "")
 
 
@@ -53,8 +47,11 @@ def alone(view: View, service: Service, name: str) -> list[Task]:
     return sorted((task for task in found if task.node_id not in nodes), key=lambda task: task.id)
 
 
-def _needed(name: str, spec: TaskSpec) -> tuple[str, ...]:
-    rules = spec.placement.affinities
+def _needed(view: View, name: str, spec: TaskSpec) -> tuple[str, ...]:
+    """Return the targets of the required affinities. Those of sidecars count: they share a node."""
+    if not spec.placement.affinities and name not in view.dependents:
+        return ()
+    rules = with_followers(view, name, spec).placement.affinities
     return tuple(
         rule.service
         for rule in rules

@@ -128,32 +128,19 @@ def _best(
     Offers of nodes that would get too far ahead of others (`max_skew`) stay on the heap.
     """
     ahead: list[_Offer] = []
-    try:
-        return _next_best(state, preemption, offers, skew, ahead)
-    finally:
-        for offer in ahead:
-            heapq.heappush(offers, offer)
-
-
-def _next_best(
-    state: PassState,
-    preemption: "_Preemption",
-    offers: list[_Offer],
-    skew: Skew | None,
-    ahead: list[_Offer],
-) -> _Offer | None:
-    """Return the best offer, and move those that `skew` forbids to `ahead`."""
-    while offers:
+    found = None
+    while offers and found is None:
         best = heapq.heappop(offers)
-        if skew is not None and skew.against(state.view.nodes[best.node_id]) is not None:
+        node = state.view.nodes[best.node_id]
+        if skew is not None and skew.against(node) is not None:
             ahead.append(best)
-            continue
-        renewed = preemption.offer(state.view.nodes[best.node_id])
-        if renewed is not None and renewed <= best:
-            return renewed
-        if renewed is not None:
+        elif (renewed := preemption.offer(node)) is not None and renewed <= best:
+            found = renewed
+        elif renewed is not None:
             heapq.heappush(offers, renewed)
-    return None
+    for offer in ahead:
+        heapq.heappush(offers, offer)
+    return found
 
 
 class _Preemption:

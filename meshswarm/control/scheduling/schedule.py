@@ -5,8 +5,9 @@ n nodes cost n + k log n.
 """
 
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Sequence
 from functools import cache
+from operator import attrgetter
 
 from attrs import evolve, frozen
 
@@ -21,7 +22,6 @@ from meshswarm.control.scheduling.filters import (
     granted,
     is_let_in,
     suits,
-    value_of,
 )
 from meshswarm.control.scheduling.fit import fits
 from meshswarm.control.scheduling.followers import followers_of, tasks_beside
@@ -33,7 +33,7 @@ from meshswarm.control.scheduling.outgoing import about_to_stop, outgoing
 from meshswarm.control.scheduling.preempt import make_room, outranked_by
 from meshswarm.control.scheduling.priorities import lesser, priority_of
 from meshswarm.control.scheduling.score import Score, Standing, recent_failures
-from meshswarm.control.scheduling.spread_tree import Path, branches
+from meshswarm.control.scheduling.spread_tree import branches, counts_by_path, path_reader
 from meshswarm.control.scheduling.units import NO_SLOT, Unit, single
 from meshswarm.control.ties.groups import group_of
 from meshswarm.control.volumes.home import Home
@@ -250,17 +250,8 @@ def _by_claim(state: PassState, tasks: Sequence[Task]) -> list[Task]:
     Otherwise other tasks could take the freed resources.
     """
     reason, promised = Reason.WAITS_FOR_ROOM, state.promised
-    ordered = sorted(tasks, key=_waiting_order)
-    first = [t for t in ordered if t.status.reason is reason or t.id in promised]
-    if not first:
-        return ordered
-    claims = {task.id for task in first}
-    return first + [task for task in ordered if task.id not in claims]
-
-
-def _waiting_order(task: Task) -> tuple[int, int, str]:
-    """Sort tasks without a node as `task_order` does, but faster."""
-    return (task.slot, task.created_at_ms, task.id)
+    ordered = sorted(tasks, key=attrgetter("slot", "created_at_ms", "id"))
+    return sorted(ordered, key=lambda t: t.status.reason is not reason and t.id not in promised)
 
 
 def _place_group(state: PassState, group: Group, failures: Counter[NodeId]) -> Sequence[Waiting]:
@@ -275,10 +266,11 @@ def _place_group(state: PassState, group: Group, failures: Counter[NodeId]) -> S
     suited, by_load, special = suits(spec), filters_by_load(spec), occupancy.special
     follow = _Following(state, group, standing, unit, occupancy)
     skew = skew_of(state, spec, name) if group.home is None else None
-    tree = branches(_counts(state, group), None if skew is None else (skew.tasks, skew.most))
+    counts = counts_by_path(state, spec, name)
+    tree = branches(counts, None if skew is None else (skew.tasks, skew.most))
 
     add, score, known = tree.add, standing.score, state.loads
-    path_of = _path_of(spec)
+    path_of = path_reader(spec)
     asks_only_to_be_let_in = by_load in ((is_let_in,), (gets_image, is_let_in))
     # This loop can see thousands of nodes for each of thousands of groups, so it avoids every call
     # that it can.
@@ -292,7 +284,7 @@ def _place_group(state: PassState, group: Group, failures: Counter[NodeId]) -> S
             load.shunned or node.description.low_disk
         )
         if is_let_in_by_all or fits(unit, node, load, by_load):
-            add(path_of(node) if path_of else (), score(node, load))
+            add(path_of(node) if counts else (), score(node, load))
 
     most, bound = min(state.room, len(group.members)), follow.bound
     take = follow.take_like if follow.is_plain else follow.take
@@ -370,31 +362,6 @@ class _Following:
         self.bound.append(_bound(self._group.members[len(self.bound)], node_id, own))
         load = self._loads[node_id] = load.plus(self._more, devices)
         return self._score(node, load) if fits(self._unit, node, load, self._by_more) else None
-
-
-def _counts(state: PassState, group: Group) -> list[Mapping[Path, int]]:
-    """Count the service's tasks on the nodes with each label value.
-
-    There is one mapping for each label to spread over. The keys of the second one have the values
-    of the first two labels, and so on.
-    """
-    found: list[Counter[Path]] = [Counter() for _ in group.spec.placement.spread_over]
-    path_of = _path_of(group.spec)
-    nodes = state.view.nodes.values() if path_of else ()
-    for node in nodes:
-        live = state.load_of(node.id).live_of(group.name)
-        if live and path_of:
-            path = path_of(node)
-            for depth, counts in enumerate(found, 1):
-                counts[path[:depth]] += live
-    return list(found)
-
-
-def _path_of(spec: TaskSpec) -> Callable[[Node], Path] | None:
-    """Return a function that reads a node's values of the labels to spread over; None without such
-    labels."""
-    values = [value_of(label) for label in spec.placement.spread_over]
-    return (lambda node: tuple([value(node) for value in values])) if values else None
 
 
 def _bound(

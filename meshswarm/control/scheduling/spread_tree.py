@@ -8,8 +8,12 @@ import heapq
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 
+from meshswarm.control.pass_state import PassState
+from meshswarm.control.scheduling.filters import value_of
 from meshswarm.control.scheduling.score import URGENT, Score, node_of
 from meshswarm.ids import NodeId
+from meshswarm.model.node import Node
+from meshswarm.model.service import TaskSpec
 
 Path = tuple[str, ...]
 """A node's values of the labels, in the order of the preferences."""
@@ -20,6 +24,28 @@ label value."""
 
 Take = Callable[[NodeId], Score | None]
 """Gives the node a task; returns its score for another one, None if it takes no more."""
+
+
+def path_reader(spec: TaskSpec) -> Callable[[Node], Path]:
+    """Return a function that reads a node's values of the labels to spread over."""
+    values = [value_of(label) for label in spec.placement.spread_over]
+    return lambda node: tuple([value(node) for value in values])
+
+
+def counts_by_path(state: PassState, spec: TaskSpec, name: str) -> list[Counter[Path]]:
+    """Count the service's tasks on the nodes with each label value.
+
+    There is one mapping for each label to spread over. The keys of the second one have the values
+    of the first two labels, and so on.
+    """
+    found: list[Counter[Path]] = [Counter() for _ in spec.placement.spread_over]
+    path_of = path_reader(spec)
+    for node in state.view.nodes.values() if found else ():
+        if live := state.load_of(node.id).live_of(name):
+            path = path_of(node)
+            for depth, counts in enumerate(found, 1):
+                counts[path[:depth]] += live
+    return found
 
 
 class Leaves:
