@@ -19,7 +19,7 @@ from meshswarm.control.services.dependencies import held_since_ms, runs_to_its_e
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.services.slots import Slot
 from meshswarm.control.volumes.host_volumes import is_lost
-from meshswarm.formats.wording import count, span
+from meshswarm.formats.wording import count, first_few, span
 from meshswarm.model.job import RunPhase
 from meshswarm.model.rollout import FailureAction, Rollout, RolloutPhase
 from meshswarm.model.service import Service
@@ -179,9 +179,8 @@ def _headline(rollout: Rollout, standing: Standing, slots: int) -> str:
 def _next(state: PassState, service: Service, rollout: Rollout, standing: Standing) -> str:
     """Return the present step of the rollout, or the reason why it waits."""
     if standing.busy:
-        names = [f"{service.spec.name}.{key_of(slot)}" for slot in standing.busy[:MAX_NAMED]]
-        more = len(standing.busy) - len(names)
-        listed = ", ".join(names) + (f" and {more} more" if more > 0 else "")
+        names = [f"{service.spec.name}.{key_of(slot)}" for slot in standing.busy]
+        listed = first_few(names, MAX_NAMED)
         if runs_to_its_end(state.view, service):
             return f"it waits for the completion of {listed}"
         if awaits_answers(state.view, service):

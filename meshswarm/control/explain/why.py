@@ -43,7 +43,7 @@ from meshswarm.control.volumes.host_volumes import held_by
 from meshswarm.control.volumes.transfer_locks import tell_transfers
 from meshswarm.entry.services import goes_to_zero, has_option, is_routed
 from meshswarm.formats.wording import span
-from meshswarm.ids import NodeId, TaskId
+from meshswarm.ids import TaskId
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RestartCondition, Service, TaskSpec
 from meshswarm.model.standby import CopyState
@@ -51,6 +51,7 @@ from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.store.lookups.standby import set_among, set_of, sets_by_volume, sorted_sets
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.lookups.vitals import about_failures, about_image
+from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import running_spec, second_writers
 from meshswarm.store.view import View
 
@@ -282,7 +283,7 @@ def _report(state: PassState, service: Service, slot: Slot) -> SlotReport:
     reason, message = reason_of(view, service, slot, now_ms)
     return SlotReport(
         slot=slot.number,
-        node=_node_name(view, node_id),
+        node=node_id and name_of(view, node_id),
         task_id=task.id if task else None,
         revision=task.revision if task else None,
         state=task.status.state if task else None,
@@ -464,15 +465,10 @@ def _exit(view: View, task: Task) -> Exit:
     return Exit(
         task_id=task.id,
         revision=task.revision,
-        node=_node_name(view, task.node_id),
+        node=task.node_id and name_of(view, task.node_id),
         state=status.state,
         reason=task.ending if made_way else status.reason,
         message="it made way for a task of greater priority" if made_way else status.message,
         exit_code=status.exit_code,
         at_ms=status.since_ms,
     )
-
-
-def _node_name(view: View, node_id: NodeId | None) -> str | None:
-    node = view.nodes.get(node_id) if node_id is not None else None
-    return node.name if node else node_id

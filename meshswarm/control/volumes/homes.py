@@ -8,6 +8,7 @@ Further slots start anywhere: each node has its own volume of that name. Tied se
 
 import shlex
 from collections.abc import Iterable, Mapping, Sequence
+from operator import itemgetter
 
 from attrs import evolve
 
@@ -110,17 +111,13 @@ def _data_home(state: PassState, service: Service, slot: int, spec: TaskSpec) ->
     if not homes:
         return None
     return Home(
-        places=tuple(sorted({place for home in homes for place in home.places}, key=_volume)),
+        places=tuple(sorted({place for home in homes for place in home.places}, key=itemgetter(0))),
         nodes=frozenset.intersection(*(home.nodes for home in homes)),
         is_firm=homes[0].is_firm,
         is_own=any(home.is_own for home in homes),
         unnamed=next((home.unnamed for home in homes if home.unnamed), ""),
         transfer=next((home.transfer for home in homes if home.transfer), ""),
     )
-
-
-def _volume(place: tuple[str, frozenset[NodeId]]) -> str:
-    return place[0]
 
 
 def _own_home(state: PassState, service: Service, slot: int, spec: TaskSpec) -> Home | None:
