@@ -29,7 +29,7 @@ def lack_of_room(view: View, row: VolumeSet, node_id: NodeId) -> str:
     if (lack := _lack_of_company(view, row, node_id)) or not _may_lack(view, row):
         return lack
     unit = unit_of(view, row.owner, row.volumes)
-    if _must_fit_whole(view, row, unit):
+    if _must_fit_whole(view, row):
         fellows = (one for one in company_of(view, row)[1] if one.id != row.id)
         if lack := next(filter(None, (why_cannot_start(view, x, node_id) for x in fellows)), ""):
             return lack
@@ -103,7 +103,7 @@ def _lack_of_company(view: View, row: VolumeSet, node_id: NodeId) -> str:
     return next(filter(None, (why_cannot_start(view, one, node_id) for one in theirs)), "")
 
 
-def _must_fit_whole(view: View, row: VolumeSet, unit: Unit) -> bool:
+def _must_fit_whole(view: View, row: VolumeSet) -> bool:
     """Return whether the set is better off on its owner than on a node for only some tasks."""
     owner = view.nodes.get(row.owner)
     if owner is None or owner.state is not NodeState.READY:
@@ -112,19 +112,21 @@ def _must_fit_whole(view: View, row: VolumeSet, unit: Unit) -> bool:
         return False
     # A move stops the set's other tasks, so the owner seems free until they start again.
     is_crowded = row.takeover is not None and row.takeover.cause == CROWDED
-    if not is_crowded and not lack_on_owner(view, row):
-        return True
-    # More important tasks of the set would take the capacity first, and the set would move again.
-    return all(one.priority < unit.priority for one in unit.essentials)
+    return not is_crowded and not lack_on_owner(view, row)
 
 
 def _lack_for_essentials(
     view: View, unit: Unit, node_id: NodeId, first: Sequence[Unit] = ()
 ) -> str:
     """Return what the node lacks if no service with a standby fits after those in `first`."""
+
+    def takes_place(one: Unit, part: Unit) -> bool:
+        is_first = one.priority > part.priority and not one.is_essential
+        return is_first and not shortage(view, one, node_id, lesser(view, one.priority))
+
     lacks = []
     for part in unit.essentials:
         names = needed_by(view, [name for name, _ in part.tasks])
-        before = [*first, *(one for one in unit.parts if one.tasks[0][0] in names)]
-        lacks.append(shortage(view, part, node_id, lesser(view, part.priority), before))
+        before = [one for one in unit.parts if one.tasks[0][0] in names or takes_place(one, part)]
+        lacks.append(shortage(view, part, node_id, lesser(view, part.priority), [*first, *before]))
     return lacks[0] if lacks and all(lacks) else ""

@@ -70,11 +70,12 @@ def test_why_tells_a_claim_from_a_task():
     assert TO_MOVE in slot.message
 
 
-@pytest.mark.parametrize("kind", ["replicated", "global"])
+@pytest.mark.parametrize("kind", ["replicated", "global", "sidecar"])
 def test_a_preempted_database_claims_its_standby_until_the_copy_is_complete(kind):
     host = _app(0.5, "host", constraints=_only_on(B))
     world = _two_nodes([_database("db", 5)], [host], _SlowCopies)
     world.deploy(_vip(5))
+    world.wait(1_000)
     world.deploy(rival(B, kind))
     assert {"host.1": "b", "vip.1": "a"} == world.running()
     assert TO_MOVE in why_rival_waits(world)
