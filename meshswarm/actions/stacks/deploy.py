@@ -6,6 +6,7 @@ from attrs import Factory, evolve, frozen
 
 from meshswarm.actions.builds.choice import chosen_builds
 from meshswarm.actions.checks.after import warn_of_names, warn_of_ports, warn_of_running
+from meshswarm.actions.checks.crowding import warn_of_crowding
 from meshswarm.actions.checks.effect import effect_of
 from meshswarm.actions.checks.routes import confirm_routes
 from meshswarm.actions.checks.standby import tell_of_protection
@@ -162,7 +163,7 @@ async def submit(
         recreated = (one.name for one in part.services if one.name in choices.recreated)
         put = evolve(put, recreated=tuple(recreated))
     warn(tell, sorted(set(left_behind(before, spec.name, versions))))
-    await choices.foresee(spec)
+    await _foresee(client, before, spec, choices, tell)
     tell(Proposing())
     effects = (await client.propose(put)).effects
     with change_accepted():
@@ -194,6 +195,14 @@ async def submit(
         guarded=guarded,
         revision=revisions.number_of(after, spec.name),
     )
+
+
+async def _foresee(
+    client: Client, before: View, stack: StackSpec, choices: Choices, tell: Tell
+) -> None:
+    await choices.foresee(stack)
+    if not choices.git_attempt:  # those deploys run on the leader, which a forecast would block
+        await warn_of_crowding(client, before, stack, tell)
 
 
 def _renewals(before: View, stack: StackSpec, versions: Mapping[str, int]) -> Iterator[str]:

@@ -21,7 +21,7 @@ def small(cluster):
     return cluster
 
 
-def test_plan_warns_once_of_a_deploy_that_fills_the_last_standby(small):
+def test_plan_and_deploy_warn_once_of_a_deploy_that_fills_the_last_standby(small):
     db = f"{DB}, {reserving(4)}"
     assert 0 == small.deploy(db=db), small.err
     small.settle()
@@ -30,10 +30,20 @@ def test_plan_warns_once_of_a_deploy_that_fills_the_last_standby(small):
     assert "take over" not in small.err  # n3 would get a copy
     assert 0 == small.deploy("plan", db=db, **full), small.err
     assert "no standby could take over t_data after this deploy, since n2 has" in small.err
-    assert 0 == small.deploy(db=db, **full), small.err
+    assert 0 == small.deploy("deploy --detach", db=db, **full), small.err
+    assert "no standby could take over t_data after this deploy, since n2 has" in small.err
     small.settle()
     assert 0 == small.deploy("plan", db=db, **full, more="image: app"), small.err
     assert "after this deploy" not in small.err
+
+
+def test_a_deploy_names_the_task_that_it_preempts(small):
+    web = f"image: web, {reserving(6, 'n1')}"
+    assert 0 == small.deploy(web=web), small.err
+    small.settle()
+    vip = f"{web}, x-meshswarm: {{priority: 5}}"
+    assert 0 == small.deploy("deploy --detach", web=web, vip=vip), small.err
+    assert "t_web.1 would make way for a higher priority, and then stay down" in small.err
 
 
 @pytest.mark.parametrize("command", ["ps", "ps t", "ps t_side", "stack ps t", "service ps t_side"])
