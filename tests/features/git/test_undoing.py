@@ -85,7 +85,7 @@ def test_the_snapshot_before_a_commit_belongs_to_the_stack_as_it_ran(monkeypatch
     due = KeptSnapshot(name="due", label=snapshots.BEFORE_DEPLOY, is_taken=True, at_ms=world.now_ms)
     world.push("b")
     others = (evolve(due, name="other", at_ms=due.at_ms + ms) for ms in (-9_000, 9_000))
-    row = SimpleNamespace(kept=(due, *others), services=())
+    row = SimpleNamespace(kept=(due, *others), services=(), names=())
     monkeypatch.setattr(snapshots, "sets_of_stack", lambda *_: [row])
     target = revision_before(world.view, "shop")
     assert target.spec.services[0].task.command == ("hand",)
