@@ -11,6 +11,7 @@ from meshswarm.control.scheduling.priorities import lesser, turn_of
 from meshswarm.control.scheduling.units import Unit, needed_by, unit_of
 from meshswarm.control.standby.candidates import can_run
 from meshswarm.control.standby.wanted import company_of, volumes_in, wishes_in
+from meshswarm.control.ties.groups import groups_in
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeState
@@ -95,7 +96,11 @@ def _lack_of_company(view: View, row: VolumeSet, node_id: NodeId) -> str:
     if not (needed := needed_by(view, row.services)):
         return ""
     company, rows = company_of(view, row)
-    movable = (one for one in company if wishes_in(view).plain.isdisjoint(volumes_in(one, 1)))
+    # A volume without a standby keeps its service, and that service's group, where it is.
+    plain, groups = wishes_in(view).plain, groups_in(view)
+    kept = {one.name for one in company if not plain.isdisjoint(volumes_in(one, 1))}
+    kept |= {other for name in kept if name in groups for other in groups[name].names}
+    movable = (one for one in company if one.name not in kept)
     able = {one.name for one in movable if can_run([one])(node)} | {x.service_name for x in there}
     if absent := [name for name in needed if name not in able]:
         return f"{node.name} cannot run {absent[0]}, which must run beside them"

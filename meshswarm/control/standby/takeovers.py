@@ -381,6 +381,7 @@ def target_of(view: View, row: VolumeSet) -> NodeId | None:
     if row.moves_to in able:
         return row.moves_to if _is_ready_to_follow(view, row, row.moves_to) else None
     takes_any = row.moves_to is None or owner.is_sick_for_sets or owner.is_shutting_down
+    takes_any |= row.policy.streams and bool(lack_on_owner(view, row))  # no copy can catch up
     return able[0] if able and takes_any else None
 
 

@@ -26,6 +26,8 @@ from tools.sim.placement.capacity import (
 from tools.sim.placement.cluster import Cluster
 from tools.sim.placement.story import App
 
+_ON_STANDBY = "was preempted when it fitted on its standby"
+
 
 @frozen(kw_only=True)
 class _Right:
@@ -144,8 +146,8 @@ class Stays:
             or not self._fits(right, node_id, present[node_id])
         ):
             return None
-        neighbours, how = frozenset(present[node_id]), "was preempted when it fitted on its standby"
-        return evolve(right, node_id=node_id, neighbours=neighbours, how=how)
+        neighbours = frozenset(present[node_id])
+        return evolve(right, node_id=node_id, neighbours=neighbours, how=_ON_STANDBY)
 
     def _fits(self, right: _Right, node_id: NodeId, present: list[Need]) -> bool:
         """Return whether the slot can run on the node, with its unit's other slots that ran."""
@@ -157,9 +159,10 @@ class Stays:
 
     def _comes_first(self, other: Need, right: _Right) -> bool:
         """Return whether the other slot may take the place. Replicas of a service are alike, and
-        the service with the standby comes before the other users of its volume."""
+        a database comes before the other users of its volume. On a standby, any database may."""
         name, app = right.need.service, self._apps.get(other.service)
-        is_database = app is not None and app.standby and app.volume == self._volume_of(right.task)
+        is_open = right.how == _ON_STANDBY or (app and app.volume == self._volume_of(right.task))
+        is_database = bool(app and app.standby and is_open)
         return other.service == name or is_database or may_outrank(self._apps, other.service, name)
 
     def _is_settled(self, task: Task) -> bool:
