@@ -71,7 +71,8 @@ def test_an_image_that_is_pulled_in_advance_survives_a_power_cut(
     registry.start("a")
     try:
         registry.publish("whole")
-        assert PrefetchReport(is_done=True) == asyncio.run(prefetch())
+        report = asyncio.run(prefetch())
+        assert (True, "") == (report.is_done, report.failure)
     finally:
         registry.stop()
     assert ["whole"] == after_a_power_cut(hosts, "version", tmp_path)

@@ -61,8 +61,11 @@ async def test_a_list_of_any_length_is_read_without_its_superseded_wal(restic, s
 @pytest.mark.parametrize(
     ("answer", "words"),
     [
-        ("""echo '[{"id": "a", "tags": []}'""", "not valid JSON"),
-        ("""echo '[{"id": "a", "tags": []}, {"id"]'""", "not valid JSON"),
+        ("""echo '[{"id": "a", "tags": [], "time": "2026-01-01T00:00:00Z"}'""", "not valid JSON"),
+        (
+            """echo '[{"id": "a", "tags": [], "time": "2026-01-01T00:00:00Z"}, {"id"]'""",
+            "not valid JSON",
+        ),
         ("true", "not valid JSON"),
         ("printf '[{'; echo 'Fatal: gone' >&2; exit 1", "gone"),
         ("exec yes", "too long"),
