@@ -25,7 +25,7 @@ from attrs import evolve, frozen
 from meshswarm.formats import codec
 from meshswarm.ids import Index, NodeId
 from meshswarm.store.feed import row_of
-from meshswarm.store.outcome import Outcome
+from meshswarm.store.outcome import Outcome, Refusal
 from meshswarm.store.view import Key, View
 from meshswarm.store.view_encoding import view_slices
 
@@ -71,12 +71,22 @@ def state_fingerprint(
 ) -> Fingerprint:
     """Return the fingerprint of a whole view. This takes as long as encoding the view.
 
-    `paced` passes on the encoded parts, and may pause between them.
+    `paced` passes on the encoded parts, and may pause between them. Of a refusal only the code
+    counts: clients' sessions outlive an upgrade, and each release may word a refusal differently.
     """
+    for one in view.clients.values():
+        if any(answer.refusal or answer.parts for answer in one.answers.values()):
+            answers = {number: _without_words(answer) for number, answer in one.answers.items()}
+            view = evolve(view, clients=view.clients.set(one.id, evolve(one, answers=answers)))
     digest = hashlib.blake2b(digest_size=DIGEST_BYTES)
     for part in paced(view_slices(view)):
         digest.update(part)
     return Fingerprint(Kind.STATE, view.index, digest.digest())
+
+
+def _without_words(outcome: Outcome) -> Outcome:
+    refusal = outcome.refusal and Refusal(code=outcome.refusal.code, message="")
+    return evolve(outcome, refusal=refusal, parts=tuple(map(_without_words, outcome.parts)))
 
 
 class RollingHash:

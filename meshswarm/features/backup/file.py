@@ -67,7 +67,7 @@ class Ending:
 
     slices: int
     fingerprint: bytes
-    """The fingerprint of the state, as managers compute it (`cluster.consensus.state_hash`)."""
+    """The hash of all slices of the state."""
 
 
 class BackupWriter:

@@ -29,11 +29,12 @@ from meshswarm.cluster.consensus.state_hash import (
     state_fingerprint,
 )
 from meshswarm.cluster.journal.check import inspect
-from meshswarm.errors import Corrupt
-from meshswarm.ids import Index, NodeId
+from meshswarm.errors import Conflict, Corrupt
+from meshswarm.ids import ClientId, Index, NodeId
 from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.apply import Applied
 from meshswarm.store.commands import PutService
+from meshswarm.store.outcome import ClientSession, Outcome
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import View
 from meshswarm.store.view_encoding import decode_view, encode_view
@@ -122,6 +123,18 @@ def test_equal_states_have_equal_fingerprints_and_one_row_shows() -> None:
     view = HISTORY[-1].view
     assert state_fingerprint(view) == state_fingerprint(decode_view(encode_view(view)))
     assert state_fingerprint(view) != state_fingerprint(_spoilt(view))
+
+
+def test_managers_that_stored_a_refusal_in_the_words_of_different_releases_agree() -> None:
+    def fingerprint(error, *, in_group=False):
+        outcome = Outcome.refused(Index(1), error)
+        outcome = Outcome(index=Index(1), parts=(outcome,)) if in_group else outcome
+        session = ClientSession(id=ClientId("c"), answers={1: outcome})
+        return state_fingerprint(evolve(HISTORY[-1].view, clients=Map({session.id: session})))
+
+    old, new = Conflict("it is full"), Conflict("it has no capacity", hint="add a node")
+    assert fingerprint(old) == fingerprint(new) != fingerprint(Corrupt("it is full"))
+    assert fingerprint(old, in_group=True) == fingerprint(new, in_group=True) != fingerprint(new)
 
 
 def _spoilt(view: View) -> View:
