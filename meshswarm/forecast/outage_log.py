@@ -380,7 +380,7 @@ def _task(before: Task | None, after: Task) -> Iterator[tuple[str, str]]:
     must_stop = after.desired >= DesiredState.SHUTDOWN
     if must_stop and (before is None or before.desired < DesiredState.SHUTDOWN):
         made_way = after.ending is Reason.PREEMPTED
-        yield "stopping", "it makes way for a task of greater priority" if made_way else ""
+        yield "stopping", "it is preempted by a task of higher priority" if made_way else ""
     if status.state is TaskState.RUNNING and not must_stop:
         if old is None or old.state is not TaskState.RUNNING:
             yield (

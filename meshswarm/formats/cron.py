@@ -31,7 +31,7 @@ def check(cron: str, timezone: str) -> None:
     except CronSimError as error:
         raise BadSchedule(f"{_small(str(error))} in `{cron:.80}`") from error
     if first is None:
-        raise BadSchedule(f"`{cron:.80}` never fires")
+        raise BadSchedule(f"`{cron:.80}` never starts a run")
 
 
 def fires_after(cron: str, timezone: str, after_ms: int) -> Iterator[int]:

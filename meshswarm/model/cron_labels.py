@@ -83,7 +83,7 @@ def _schedule(text: str) -> tuple[str, str]:
     if fields[0] == "@every":
         return _every(" ".join(fields)), timezone
     if len(fields) == 6 and not fields.pop(0).isdecimal():
-        raise Invalid(f"{PREFIX}schedule: a job fires once a minute at most; write 0 for seconds")
+        raise Invalid(f"{PREFIX}schedule: a job runs once a minute at most; write 0 for seconds")
     expression = " ".join("*" if one == "?" else one for one in fields)
     return _WORDS.get(expression, expression), timezone
 

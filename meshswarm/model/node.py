@@ -30,6 +30,7 @@ CLOCK_SET = "clock set"
 
 SICK, WELL = "sick", "well"
 """The events of a node that has got an ailment, and of one that has none any more."""
+UNHEALTHY = "unhealthy"  # `SICK` as people read it
 
 LEFT_OUT, REJOINED = "left out", "rejoined"
 """The events of one of two managers: a recovery went on without it, and it has learned of that."""

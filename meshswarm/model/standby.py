@@ -355,8 +355,8 @@ class VolumeSet:
 
     def state_in_words(self, standby: Standby) -> str:
         """Return the state of a copy as people read it."""
-        is_synchronous = self.policy.streams and standby.state is CopyState.WHOLE
-        return "synchronous" if is_synchronous else standby.state.value
+        in_sync = "synchronous" if self.policy.streams else "in sync"
+        return in_sync if standby.state is CopyState.WHOLE else standby.state.value
 
     def concerns(self, node_id: NodeId) -> bool:
         """Return whether the node has work with this set."""

@@ -224,7 +224,7 @@ def _add_standby(
     keeper.on_sets = datagrams.take
     agent.parts["datagrams"] = datagrams.run
     agent.supervisor.volume_sets = keeper
-    agent.parts["volume sets"] = keeper.run
+    agent.parts["volume groups"] = keeper.run
     agent.parts["systemd"] = partial(systemd.restart_if_frozen, keeper.owns_any)
 
     async def leave_deputy() -> None:

@@ -70,7 +70,7 @@ def leader_parts(manager: ManagerNode, endpoint: Endpoint, agent: Agent) -> dict
     """Return the features' parts by name. They reach other nodes through this node's agent."""
     sources = sources_of(manager, endpoint, agent.reach)
     return {
-        "sick leader": partial(leave_if_sick, manager.driver, manager.proposals),
+        "unhealthy leader": partial(leave_if_sick, manager.driver, manager.proposals),
         "certificates": CertificateKeeper(manager, endpoint).run,
         "last words": LastWordsKeeper(manager).run,
         "address": AddressMover(manager).run,

@@ -79,7 +79,7 @@ async def hand_sets_over_if_stop(settings: Settings, agent: Agent, roles: RoleWa
         async with time_limit(limit_s):
             await _await_tasks(agent)
     except (TimeoutError, MeshswarmError) as error:
-        log.warning("the node stops, and its volume sets stay: %s", str(error) or "no answer")
+        log.warning("the node stops, and its volume groups stay: %s", str(error) or "no answer")
 
 
 async def _empty_host(agent: Agent, limit_s: float) -> bool:

@@ -17,7 +17,7 @@ from meshswarm.formats.plain_text import plain_line
 from meshswarm.model.autoscale import StepReason
 from meshswarm.model.disk_use import DISK_LOW, DISK_OK
 from meshswarm.model.job import Run
-from meshswarm.model.node import CLOCK_SET, SHUTTING_DOWN, SICK, WELL, Node, NodeState
+from meshswarm.model.node import CLOCK_SET, SHUTTING_DOWN, SICK, UNHEALTHY, WELL, Node, NodeState
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Service
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
@@ -373,7 +373,7 @@ def node_past(node: Node) -> Iterator[Event]:
         if (NodeState.DOWN.value, at_ms) not in recorded and at_ms != node.since_ms:
             yield _node(node, NodeState.DOWN.value, at_ms)
     state = state_in_words(node)
-    if (state, node.since_ms) not in recorded and state not in (SHUTTING_DOWN, SICK):
+    if (state, node.since_ms) not in recorded and state not in (SHUTTING_DOWN, UNHEALTHY):
         yield _node(node, state, node.since_ms, node.message)
 
 
@@ -382,7 +382,8 @@ def _node_changes(known: Node | None, node: Node, now_ms: int) -> Iterator[Event
         yield _node(node, "joined", now_ms, f"as {node.role.value}")
         return
     if known.state is not node.state:
-        yield _node(node, state_in_words(node), node.since_ms or now_ms, node.message)
+        event = state_in_words(node).replace(UNHEALTHY, SICK)
+        yield _node(node, event, node.since_ms or now_ms, node.message)
     if known.incarnation != node.incarnation:
         yield _node(node, "restarted", now_ms)
     for one in node.events:

@@ -3,7 +3,7 @@
 from datetime import UTC, datetime
 
 from meshswarm.ids import NodeId
-from meshswarm.model.node import SHUTTING_DOWN, SICK, Node, NodeState
+from meshswarm.model.node import SHUTTING_DOWN, UNHEALTHY, Node, NodeState
 from meshswarm.store.view import View
 
 
@@ -19,11 +19,11 @@ def is_restarting(node: Node) -> bool:
 
 
 def state_in_words(node: Node) -> str:
-    """Return the node's state, or that it is sick, restarts or shuts down."""
+    """Return the node's state, or that it is unhealthy, restarts or shuts down."""
     if node.is_shutting_down and node.state is not NodeState.DOWN:
         return "shut down" if node.restart_ms else SHUTTING_DOWN
     if node.sickness and node.state is NodeState.READY and not node.restart_ms:
-        return SICK
+        return UNHEALTHY
     return "restarting" if is_restarting(node) else node.state.value
 
 

@@ -34,7 +34,7 @@ class Phrases:
         match attribute:
             case "set":
                 volumes = self.view.volume_sets.get(value)
-                return f"volume set {value}" if volumes is None else volumes.title
+                return f"volume group {value}" if volumes is None else volumes.title
             case "node_id" | "member_id":
                 row = self.view.nodes.get(value) or self.view.members.get(value)
                 return value if row is None else row.name

@@ -170,7 +170,7 @@ REGISTRY: Mapping[type, Row] = {
     ),
     transfer_commands.CancelTransfer: Row(transfers.cancel, "cancel transfer {id}", needs=DEPLOY),
     set_commands.MoveSet: Row(takeovers.move, "move {set} to {node_id}", needs=DEPLOY),
-    set_commands.SeizeSet: Row(takeovers.seize, "take {set} from its sick node", needs=DEPLOY),
+    set_commands.SeizeSet: Row(takeovers.seize, "take {set} from its unhealthy node", needs=DEPLOY),
     set_commands.ReturnSet: Row(takeovers.go_back, "return {set} to its former node", needs=DEPLOY),
     set_commands.AcceptLoss: Row(
         takeovers.accept_loss, "accept the loss of writes to {set}", needs=DEPLOY
@@ -384,9 +384,9 @@ REGISTRY: Mapping[type, Row] = {
         lambda c, _: f"roll back stack {c.name}: {c.reason}",
     ),
     job_commands.SetRun: Row(runs.set_run, say.set_run),
-    job_commands.PlanFire: Row(jobs.plan_fire, "job {job_id} fires at {next_fire_ms}"),
+    job_commands.PlanFire: Row(jobs.plan_fire, "job {job_id} runs at {next_fire_ms}"),
     job_commands.DecideFire: Row(
-        jobs.decide_fire, "{verdict} the fire of {job_id} of {scheduled_ms}{message}"
+        jobs.decide_fire, "{verdict} the run of {job_id} of {scheduled_ms}{message}"
     ),
     job_commands.ForgetRun: Row(users.forget_run, "forget run {service_id}"),
     volume_commands.HoldVolumes: Row(
@@ -417,7 +417,7 @@ REGISTRY: Mapping[type, Row] = {
     node_commands.SetAilments: Row(
         nodes.set_ailments,
         lambda c, view: (
-            f"node {say.Phrases(c, view)['node_id']} is {'sick' if c.ailments else 'well'}"
+            f"node {say.Phrases(c, view)['node_id']} is {'unhealthy' if c.ailments else 'healthy'}"
         ),
     ),
     node_commands.RecordNodeEvent: Row(nodes.record_event, say.record_node_event),

@@ -22,7 +22,7 @@ def test_a_standby_takes_over_with_its_present_lag():
     assert "the service is back after about 1" in db.standby[0]
     assert (1, "b") == (db.serving, db.moved[0].to_node)
     assert 12_500 < db.longest_outage_ms < 17_000
-    assert "the copy of data on c is whole" in [one.message for one in found.timeline]
+    assert "the copy of data on c is in sync" in [one.message for one in found.timeline]
     assert B.id == end.volume_sets[world.row.id].owner
 
 
@@ -49,7 +49,7 @@ def test_a_first_copy_saves_nothing():
     world.deploy(stateful("db", "data"))
     db, _, _ = foreseen(world, killed=(A.id,))
     assert db.is_out
-    assert "no standby has a whole copy" in db.standby[0]
+    assert "no standby has a complete copy" in db.standby[0]
 
 
 def test_a_lost_standby_harms_nothing_while_a_manager_leads():

@@ -24,7 +24,7 @@ def test_a_pool_of_dev_nodes_grows_and_shrinks(tmp_path):
         dev.deploy(process_service(replicas=2, more=ONE_A_NODE))
         eventually(lambda: dev.rows("node", "autoscale", "spare")["running"] == 1)
         (added,) = dev.rows("node", "autoscale", "spare")["nodes"]
-        assert "no other node has room for its tasks of t_web" == added["why"]
+        assert "no other node has capacity for its tasks of t_web" == added["why"]
         assert {"n1", added["name"]} == {task["node"] for task in dev.tasks("t_web")}
         pid = dev.nodes()[added["name"]]["pid"]
 

@@ -201,7 +201,7 @@ def test_the_app_is_built_and_answers_over_https(reader: Owner) -> None:
 
 
 def test_the_backup_passes_its_drill_and_alerts_arrive(reader: Owner) -> None:
-    assert "whole" in reader.follow("keep-data", "Back it up")
+    assert "complete" in reader.follow("keep-data", "Back it up")
     reader.follow("keep-data", "Get alerts")
     assert any(b"test" in message for message in reader.alerts)
 

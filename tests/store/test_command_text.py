@@ -101,10 +101,10 @@ WITH_JOB = StackSpec(
         (ResumeJob(job_id=JobId("j")), "resume job j"),
         (RemoveJob(job_id=JobId("j")), "remove job j"),
         (CancelRun(service_id=ServiceId("s")), "cancel the run of s"),
-        (PlanFire(job_id=JobId("j"), edition=1, next_fire_ms=None), "job j fires at no time"),
+        (PlanFire(job_id=JobId("j"), edition=1, next_fire_ms=None), "job j runs at no time"),
         (
             PlanFire(job_id=JobId("j"), edition=1, next_fire_ms=60_000),
-            "job j fires at 1970-01-01T00:01:00Z",
+            "job j runs at 1970-01-01T00:01:00Z",
         ),
         (
             DecideFire(
@@ -114,7 +114,7 @@ WITH_JOB = StackSpec(
                 verdict=FireVerdict.SKIP,
                 message="run 1 was still under way",
             ),
-            "skip the fire of j of 1970-01-01T00:01:00Z (run 1 was still under way)",
+            "skip the run of j of 1970-01-01T00:01:00Z (run 1 was still under way)",
         ),
         (RemoveStack(name="demo"), "remove stack demo"),
         (PutConfig(name="motd", data=b"hello"), "put config motd: 5 bytes"),

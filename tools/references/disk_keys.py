@@ -58,14 +58,14 @@ SECTIONS = (
         },
     ),
     (
-        "Data kept aside",
+        "Retained data",
         "`volume aside ls`",
         keys_of(aside_row),
         {
             "name": "The name for `volume aside save`",
             "volumes": "The volumes that it contains",
             "node": "Node that keeps it",
-            "since": "When the node set it aside",
+            "since": "Since when the node retains it",
             "size_bytes": "Its size; null if it has too many files to count",
             "last_write": "When a task last wrote to it; null if it has too many files",
         },

@@ -116,16 +116,18 @@ LIMITS = {
             "Unfinished moves and restores of volumes", _number(transfers.MAX_TRANSFERS), REFUSED
         ),
         Limit("Volumes that move together", _number(transfers.MAX_VOLUMES), REFUSED),
-        Limit("Sets of volumes with a standby", _number(volume_sets.MAX_SETS), REFUSED),
-        Limit("Volumes in one such set", _number(volume_sets.MAX_VOLUMES), REFUSED),
-        Limit("Standby copies of a set", _number(MAX_COPIES), FAULT),
-        Limit("Snapshots of a set that users take", _number(volume_sets.MAX_KEPT), REFUSED),
+        Limit("Volume groups with a standby", _number(volume_sets.MAX_SETS), REFUSED),
+        Limit("Volumes in one such group", _number(volume_sets.MAX_VOLUMES), REFUSED),
+        Limit("Standby copies of a volume group", _number(MAX_COPIES), FAULT),
         Limit(
-            "Snapshots of a set from before releases",
+            "Snapshots of a volume group that users take", _number(volume_sets.MAX_KEPT), REFUSED
+        ),
+        Limit(
+            "Snapshots of a volume group from before releases",
             _number(volume_sets.KEPT_RELEASES),
             "The oldest is dropped",
         ),
-        Limit("Volumes and paths in a backup", _number(MAX_PARTS), "The backup is not whole"),
+        Limit("Volumes and paths in a backup", _number(MAX_PARTS), "The backup is incomplete"),
         Limit("Open copies of one stack's data", _number(MAX_OPENED), "Refused"),
         Limit("Single paths of a volume in one restore", _number(MAX_PATHS), "Refused"),
         Limit("Listed backups", _number(MAX_BACKUPS), "The oldest stay only in the repository"),
@@ -157,7 +159,7 @@ LIMITS = {
         ),
         Limit("Nodes and services with a week of curves", _number(MAX_SUBJECTS), "It has none"),
         Limit("Jobs", _number(jobs.MAX_JOBS), REFUSED),
-        Limit("Active runs of a job", _number(jobs.MAX_RUNS), "The fire is skipped"),
+        Limit("Active runs of a job", _number(jobs.MAX_RUNS), "The scheduled run is skipped"),
         Limit("Kept runs of a job", _number(jobs.MAX_KEPT), REFUSED),
         Limit("Builds on a node at once", _number(MAX_BUILDS), REFUSED),
         Limit("Context of a build on a node", _size(MAX_CONTEXT_BYTES), REFUSED),

@@ -85,8 +85,8 @@ def warn_of_displaced(before: View, foreseen: View, *, tell: Tell) -> None:
         {_slot_name(foreseen, x) for x in displaced}, key=lambda x: (x in places, x)
     ):
         fate = f"start on {places[name]}" if name in places else "then stay down"
-        found.append(f"{name} would make way for a higher priority, and {fate}")
-    _warn_of_first(found, "tasks would make way", tell)
+        found.append(f"{name} would be preempted by a higher priority, and {fate}")
+    _warn_of_first(found, "tasks would be preempted", tell)
 
 
 def warn_of_full_standbys(before: View, foreseen: View, *, tell: Tell) -> None:

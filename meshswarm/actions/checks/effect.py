@@ -77,7 +77,7 @@ def unnamed_deleted(
         for row in (one for one in rows if one.service in group.names):
             if {*(named or homes)} - {row.node_id}:
                 yield (
-                    f"{row.key} runs apart from the services that it is tied to; if its next task "
+                    f"{row.key} runs apart from its co-located services; if its next task "
                     "joins them, its unnamed volumes are deleted; only named volumes can be moved"
                 )
 

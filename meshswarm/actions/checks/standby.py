@@ -129,7 +129,7 @@ class _Layout:
             yield Conflict(f"{asker} moves with more than {MAX_VOLUMES} volumes, the limit")
         new = (one for one in self.wishes.sets if sets_by_volume(view).keys().isdisjoint(one.names))
         if not rows and len(view.volume_sets) + sum(1 for _ in new) > MAX_SETS:
-            yield Conflict(f"with {asker}, more than {MAX_SETS} sets have a standby, the limit")
+            yield Conflict(f"with {asker}, more than {MAX_SETS} volume groups have a standby")
         members, needed = list(wanted.members), wanted.policy.copies + 1
         unfit = list(filterfalse(can_run(members), view.sorted_nodes()))
         if (fit := len(view.nodes) - len(unfit)) < needed:
@@ -352,7 +352,7 @@ def tell_of_protection(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> 
         x.title for x in rows if x.policy.streams and not x.stream.sync and x.title not in bare
     )
     if bare:
-        said = f"the standby copy of {listed(bare, most=MOST_NAMED)} is not whole yet"
+        said = f"the standby copy of {listed(bare, most=MOST_NAMED)} is not in sync yet"
         tell(note(f"{said}, so no node can take over; `meshswarm volume ls` shows its state"))
     for text in (
         text for row in rows for text in (*weaknesses(view, row), *start_warnings(view, row))

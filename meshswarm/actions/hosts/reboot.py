@@ -125,11 +125,11 @@ def unrest(health: Health, before: View, rebooted: NodeId | None = None) -> Iter
         node, is_new = view.nodes.get(member.id), member.id == rebooted
         trouble = health.trouble_of(member.id, before.nodes.get(member.id) if is_new else None)
         if trouble or (node and (node.sickness or node.is_shutting_down)):
-            yield f"{member.name} does not work: {trouble or 'it is sick, or shuts down'}"
+            yield f"{member.name} does not work: {trouble or 'it is unhealthy, or shuts down'}"
     for row in (one for one in sorted_sets(view) if one.names):
         whole = sum(one.state is CopyState.WHOLE and not one.obstacle for one in row.standbys)
         if row.takeover or whole < min(row.policy.copies, len(view.nodes) - 1):
-            yield f"{row.title} lacks a whole copy"
+            yield f"{row.title} lacks a copy that is in sync"
         elif warnings := start_warnings(view, row):
             yield warnings[0]
         elif len(row.standbys) > row.policy.copies:  # no set moves to a drained node's copy

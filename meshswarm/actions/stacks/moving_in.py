@@ -177,7 +177,7 @@ async def _told_if_interrupted(old: OldProject, tell: Tell) -> AsyncIterator[Non
     except asyncio.CancelledError:
         ways = (
             "the move is not finished. If `meshswarm ps` shows the stack, finish it with `docker "
-            "compose rm` and `meshswarm up -d`; `meshswarm help from-compose` has the way back. If "
+            "compose rm` and `meshswarm up -d`; to undo it, see `meshswarm help from-compose`. If "
             f"it shows no stack, the containers of Compose on {old.node.name} start by themselves"
         )
         tell(warning(ways))

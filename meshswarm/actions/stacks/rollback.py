@@ -89,7 +89,7 @@ def _check_room(view: View, rows: list[VolumeSet], spec: StackSpec) -> None:
         if lack := lack_for_stack(view, rows, spec, row.owner):
             raise Conflict(
                 f"the earlier version could not start with {row.title}, since {lack}",
-                hint="nothing was changed; make room there, or first move the data: "
+                hint="nothing was changed; free capacity there, or first move the data: "
                 f"meshswarm volume move {min(row.volumes)} --to NODE",
             )
 

@@ -78,7 +78,7 @@ def loss_in_words(row: VolumeSet, kept: KeptSnapshot) -> str:
     newer = listed(newer_volumes(row, kept))
     return (
         f"{row.title} returns to its state of {instant(kept.at_ms)}, without all later writes; "
-        f"{newer and f'{newer} came later, and will be empty; '}the present data is kept aside"
+        f"{newer and f'{newer} came later, and will be empty; '}the present data is retained"
     )
 
 
@@ -249,7 +249,7 @@ def snapshots_for(
         protected = {name for one in stack.services if one.standby for name in volumes_in(one, 1)}
         if joined := sorted(protected.intersection(newer_volumes(row, own[number]))):
             raise Conflict(
-                f"{joined[0]} has joined another set since revision {number}, and would be empty",
+                f"{joined[0]} changed its volume group after revision {number}, and would be empty",
                 hint="leave --with-data out, or restore a backup: meshswarm help restore",
             )
         found.append((row, own[number]))

@@ -208,7 +208,7 @@ def _check_streaming(view: View, row: VolumeSet, target: Node, cannot: str) -> N
         raise Conflict(f"{cannot}, which has another architecture or is outside the overlay")
     if not tasks_using(view, row.owner, row.names):
         lack = lack_on_owner(view, row)
-        hint = f"make room for it first: {lack}" if lack else "start it first"
+        hint = f"free capacity for it first: {lack}" if lack else "start it first"
         raise Conflict(f"{cannot}: only a running PostgreSQL can be copied", hint=hint)
 
 
@@ -245,16 +245,14 @@ async def plan_takeover(client: Client, volume: str) -> PlannedTakeover:
         command = SeizeSet(id=row.id, epoch=row.epoch)
     else:
         raise Conflict(
-            f"{row.title} is on {owner}, which is neither down nor sick",
+            f"{row.title} is on {owner}, which is neither down nor unhealthy",
             hint=f"to move it without loss: meshswarm volume move {volume} --to NODE",
         )
     node_id, lost = await _best_copy(client, view, row)
     doubt = doubt_of_fence(view, row)
-    kept = (
-        f"{owner} no longer has them" if row.is_gone else f"if {owner} returns, it keeps them aside"
-    )
+    kept = f"{owner} no longer has them" if row.is_gone else f"if {owner} returns, it retains them"
     if lack := lack_of_room(view, row, node_id):
-        kept += f"; {lack}, so the tasks wait for room"
+        kept += f"; {lack}, so the tasks wait for capacity"
     if against := why_cannot_start(view, row, node_id):
         kept += f"; {against}"
     return PlannedTakeover(

@@ -113,7 +113,7 @@ async def remove(
         tell(
             info(
                 f"{item.id} leaves its standby too; snapshots have it "
-                "until its whole set is removed"
+                "until its volume group is removed"
             )
         )
     elif row is not None and (lost := copies_in_words(view, row)):
@@ -133,7 +133,7 @@ async def forget(
         done += (await client.propose(command)).effects
         if (row := set_among(view, volumes, (node_id,))) is not None:
             lost = copies_in_words(view, row)
-            tell(info(f"its node keeps {row.title} aside{lost and f'; this deletes {lost}'}"))
+            tell(info(f"its node retains {row.title}{lost and f'; this deletes {lost}'}"))
     warn(tell, _refills(view, volumes))
     tell(Accepted(done))
 

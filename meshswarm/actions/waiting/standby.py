@@ -27,7 +27,7 @@ def work_on_sets(view: View, service: Service) -> str:
             return f"the takeover of {row.title} is under way"
         own = set(volumes_in(service.spec, task.slot))
         if any(len(sets_with(view, one)) > 1 for one in wishes.sets if one.names & own):
-            return "its volumes are becoming one set with others"
+            return "its volumes are joining a volume group"
         is_able = node is not None and can_keep(node, [service.spec])
         changing = (own & wanted) - sets.keys() if is_able else set()
         if row is not None:

@@ -98,7 +98,7 @@ def room_to_graft(folder: Path, source: Path, paths: Sequence[str]) -> int:
     """Return the bytes for the new and the old files. Raises `Conflict` if the new don't fit."""
     new, old = (sum(_usage(str(top / one)) for one in paths) for top in (source, folder))
     if new > shutil.disk_usage(folder).free:
-        raise Conflict(f"{folder} has no room for the restored files")
+        raise Conflict(f"{folder} has too little space for the restored files")
     return new + old
 
 

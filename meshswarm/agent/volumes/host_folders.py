@@ -39,9 +39,9 @@ def check(path: Path, transfer_id: str) -> None:
         raise Conflict(f"{path} is a link or a mount, but not a folder", hint="remove it first")
     present_bytes = folders.size_of(path)
     if folders.size_of(staged) > present_bytes + shutil.disk_usage(path).free:
-        raise Conflict(f"{path} has no room for the restored data")
+        raise Conflict(f"{path} has too little space for the restored data")
     if present_bytes > shutil.disk_usage(path.parent).free:
-        raise Conflict(f"{path.parent} has no room to keep the present data of {path} aside")
+        raise Conflict(f"{path.parent} has too little space to retain the old data of {path}")
 
 
 def swap(path: Path, transfer_id: str) -> None:

@@ -262,11 +262,11 @@ OF_CLUSTER = {
              lambda j: None if j.row.is_paused else _seconds(j.row.next_fire_ms)),
     ),
     "Standby copies": (
-        _copy.info("standby_info", "A copy of a set, named by its first volume, with its state.",
+        _copy.info("standby_info", "A copy of a volume group (by its first volume), and its state.",
                    state=lambda c: c[1].state.value),
-        _set("standby_copies_desired", "Copies that the set should have.",
+        _set("standby_copies_desired", "Copies that the volume group should have.",
              lambda s: s.policy.copies),
-        _set("standby_copies_whole", "Copies that were whole when their nodes last reported.",
+        _set("standby_copies_whole", "Copies that were in sync when their nodes last reported.",
              lambda s: sum(one.state is CopyState.WHOLE for one in s.standbys)),
         _set("takeover_running", "1 while a takeover, move or restore is under way.",
              lambda s: s.takeover is not None),
@@ -277,7 +277,7 @@ OF_CLUSTER = {
     ),
     "Backups": (
         Metric("backup_last_success_timestamp_seconds",
-               "When the last whole backup in the repository began; 0 before the first one.",
+               "When the last complete backup in the repository began; 0 before the first one.",
                (), _last_backup),
     ),
     "Alerts": (

@@ -92,8 +92,8 @@ def restore(
 ) -> None:
     """Bring back a service's data, or the whole cluster.
 
-    If the service's node is down, the data goes to another node. Data that is replaced is kept
-    aside. The command ends when the services run. With --cluster, run it again to continue.
+    If the service's node is down, the data goes to another node. Data that is replaced is
+    retained. The command ends when the services run. With --cluster, run it again to continue.
 
     Example: `meshswarm backup restore shop_db --at 'yesterday 14:00'`
     """

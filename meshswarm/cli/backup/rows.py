@@ -50,6 +50,10 @@ def backup_row(backup: Backup) -> Row:
     }
 
 
+def _state(row: Row) -> str:
+    return str(row["state"]).replace("whole", "complete")
+
+
 def backup_listing(rows: Sequence[Backup], now_ms: int) -> Listing:
     """Return a table of backups."""
     by_id = {row.id: row for row in rows}
@@ -61,7 +65,7 @@ def backup_listing(rows: Sequence[Backup], now_ms: int) -> Listing:
     columns = (
         Column("BACKUP", "name", is_kept=True),
         Column("AGE", lambda row: age(by_id[str(row["name"])].started_at_ms, now_ms), is_kept=True),
-        Column("STATE", "state", is_kept=True),
+        Column("STATE", _state, is_kept=True),
         Column("SIZE", lambda row: size(row["size_bytes"])),
         Column("NEW", lambda row: size(row["added_bytes"])),
         Column("CONTENTS", contents),
@@ -177,7 +181,7 @@ def status_lines(view: View, now_ms: int) -> Iterator[tuple[str, str]]:
     yield from (("trouble", f"{one.text}: {one.command}") for one in backups.troubles(view, now_ms))
     yield "repository", plan.repository
     for last in backups.newest_first(view)[:1]:
-        when, state = backups.time_of(view, last.started_at_ms), backup_row(last)["state"]
+        when, state = backups.time_of(view, last.started_at_ms), _state(backup_row(last))
         yield "last backup", f"{when}, {age(last.started_at_ms, now_ms)} ago, {state}"
     yield "next backup", due(next_backup_ms(view, plan), plan.schedule)
     yield "next drill", due(next_drill_ms(plan), plan.drills)

@@ -131,8 +131,8 @@ def _effects(own: str, others: Sequence[str]) -> Iterable[str]:
     )
     if others:
         yield (
-            f"{listed(others)} can no longer vote. When one of them starts again, it moves its old "
-            f"data aside, gets that of {own}, and votes again."
+            f"{listed(others)} can no longer vote. When one of them starts again, it retains its "
+            f"old data, gets that of {own}, and votes again."
         )
         yield (
             "Do this only if they are lost for good, with their disks. After a restart or a broken "

@@ -14,7 +14,7 @@ from meshswarm.control.ties.groups import specs_in
 from meshswarm.ids import NodeId
 from meshswarm.model.disk_use import Item
 from meshswarm.model.host_data import data_paths, is_path, path_of
-from meshswarm.model.node import SICK
+from meshswarm.model.node import SICK, UNHEALTHY
 from meshswarm.model.standby import Standby, VolumeSet
 from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.task import Task
@@ -105,7 +105,7 @@ class Copies:
                 Column("NAME", "name", is_kept=True),
                 Column("VOLUMES", "volumes", is_kept=True),
                 Column("NODE", "node", is_kept=True),
-                Column("NODE STATE", "node_state"),
+                Column("NODE STATE", lambda row: str(row["node_state"]).replace(SICK, UNHEALTHY)),
                 Column("SERVICE", _service_cell),
                 Column("SIZE", size_cell, is_kept=True),
                 Column("USE", "use"),

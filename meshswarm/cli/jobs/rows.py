@@ -25,7 +25,7 @@ def jobs(view: View, now_ms: int) -> Listing:
             Column("PAUSED", "paused"),
             Column("LAST RUN", lambda row: _last(row, now_ms), is_kept=True),
             Column("EXIT", "last_exit_code"),
-            Column("NEXT FIRE", lambda row: _ahead(row["next_fire_ms"], now_ms)),
+            Column("NEXT RUN", lambda row: _ahead(row["next_fire_ms"], now_ms)),
             Column("SKIPPED", "skipped", is_wide=True),
             Column("LAST SKIP", "skip_message", is_wide=True),
             Column("ID", "id", is_wide=True),

@@ -217,17 +217,15 @@ _UNDER_WAY = frozenset(state.label for state in TaskState if not state.is_termin
 
 
 def _ended(row: Row, now_ms: int) -> str:
-    """Return `5 ended unasked, last: exit code 1 (4m ago)`, or ""."""
+    """Return `5 ended unexpectedly, last: exit code 1 (4m ago)`, or ""."""
     match row["before"]:
         case {"ended": ended, "exit_code": code, "reason": reason, "state": state, "at_ms": at_ms}:
             if state == TaskState.LOST.label:  # also after the node has returned
                 reason = Reason.NODE_DOWN.value
-            elif reason == Reason.PREEMPTED.value:
-                reason = "made way"
             is_exit = code is not None and reason in ("", Reason.EXITED.value, "completed")
             how = f"exit code {code}" if is_exit else str(reason or state).replace("_", " ")
             ago = age(as_int(at_ms), now_ms)
-            return f"{_count(row, ended)} ended unasked, last: {how} ({ago} ago)"
+            return f"{_count(row, ended)} ended unexpectedly, last: {how} ({ago} ago)"
         case _:
             return ""
 

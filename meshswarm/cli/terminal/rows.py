@@ -27,6 +27,7 @@ from meshswarm.reports.plain import plain
 from meshswarm.reports.wording import instant as instant
 from meshswarm.reports.wording import is_restarting as is_restarting
 from meshswarm.reports.wording import node_name as node_name
+from meshswarm.reports.wording import state_in_words
 from meshswarm.store.view import View
 
 UNDER_WAY = frozenset(one.value for one in RolloutPhase if one.is_active or one.is_paused)
@@ -181,7 +182,11 @@ def nodes(view: View, leader: NodeId | None, votes: Votes = Votes()) -> Listing:
         columns=(
             Column("NAME", "name", is_kept=True),
             Column("ROLE", _role, is_kept=True),
-            Column("STATE", _state, is_kept=True),
+            Column(
+                "STATE",
+                lambda row: state_in_words(view.nodes[NodeId(str(row["id"]))]),
+                is_kept=True,
+            ),
             Column("AVAILABILITY", "availability"),
             Column("TASKS", "tasks"),
             Column("RUNTIMES", "runtimes"),
@@ -196,13 +201,6 @@ def nodes(view: View, leader: NodeId | None, votes: Votes = Votes()) -> Listing:
         ),
         rows=[node_row(view, node, leader, votes, overlay) for node in view.sorted_nodes()],
     )
-
-
-def _state(row: Row) -> str:
-    if row["shutting_down"] and row["state"] != "down":
-        return "shut down" if row["restarting"] else "shutting down"
-    state = "sick" if row["sickness"] and row["state"] == "ready" else str(row["state"])
-    return "restarting" if row["restarting"] else state
 
 
 def _node_notes(row: Row) -> str:

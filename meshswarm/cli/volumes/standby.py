@@ -49,9 +49,9 @@ def takeover(
 ) -> None:
     """Let a standby take over although its copy is old.
 
-    A standby takes over from a lost or sick node by itself, unless its copy may lack more writes
-    than `max_loss` allows, or its service was removed. This command says how much is lost, and
-    asks.
+    A standby takes over from a lost or unhealthy node by itself, unless its copy may lack more
+    writes than `max_loss` allows, or its service was removed. This command says how much is
+    lost, and asks.
 
     Example: `meshswarm volume takeover shop_data`
     """
@@ -158,7 +158,7 @@ def restore(
 ) -> None:
     """Return to a snapshot, and restart the tasks with it.
 
-    The volumes that move with this one return too. The present data is kept aside.
+    The volumes that move with this one return too. The present data is retained.
 
     Example: `meshswarm volume snapshot restore shop_data kept-412-1767225600000`
     """

@@ -40,7 +40,7 @@ Name = Annotated[
 def ls(
     ctx: typer.Context, filters: Filters = None, watch: Watch = False, output: Output = None
 ) -> None:
-    """List the data that nodes keep aside, the newest first.
+    """List the old data that nodes retain, the newest first.
 
     Example: `meshswarm volume aside ls`
     """
@@ -93,7 +93,7 @@ def save(
     force: Annotated[bool, typer.Option("--force", help="Replace FILE if it exists.")] = False,
     output: Output = None,
 ) -> None:
-    """Write a volume that is kept aside to a tar archive.
+    """Write a retained volume to a tar archive.
 
     Example: `meshswarm volume aside save NAME shop_data.tar`
     """
@@ -119,7 +119,7 @@ def save(
 
 @app.command("rm")
 def remove(ctx: typer.Context, name: Name, yes: Yes = False, output: Output = None) -> None:
-    """Delete data that is kept aside.
+    """Delete retained data.
 
     Example: `meshswarm volume aside rm NAME`
     """
@@ -142,4 +142,4 @@ async def _find(client: Client, name: str) -> tuple[Node, Aside]:
     for node, aside in await _all(client, await client.read(Table.NODES)):
         if aside.id == name:
             return node, aside
-    raise NotFound(f"no node keeps {name!r:.100} aside", hint="meshswarm volume aside ls")
+    raise NotFound(f"no node retains {name!r:.100}", hint="meshswarm volume aside ls")

@@ -104,7 +104,7 @@ class Report:
         if not self.faults:
             return (f"run the node, with a quorum of the other managers: {repaired}",)
         return (
-            "run the node: it moves the damaged log aside, deletes nothing, and goes on "
+            "run the node: it retains the damaged log, deletes nothing, and goes on "
             f"{base}; {repaired}",
             "see that a quorum of the other managers is up (`meshswarm cluster status`)",
             "see the kernel's log for errors of this disk (`dmesg`)",

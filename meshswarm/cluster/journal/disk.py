@@ -129,13 +129,13 @@ class DiskWatch:
                 if not is_full(error):
                     raise
                 if not self.is_full:
-                    log.error("the disk is full: nothing is acknowledged until it has room again")
+                    log.error("the disk is full: nothing is acknowledged until it has free space")
                 self.is_full = True
                 if self._gave_up.wait(RETRY_S):
                     raise
             else:
                 if self.is_full:
-                    log.warning("the disk has room again: going on")
+                    log.warning("the disk has free space again: going on")
                 self.is_full = False
                 return done
 

@@ -367,7 +367,7 @@ class Journal:
             return write_snapshot(self._directory, self._cluster_id, meta, slices, self.key)
         except OSError as error:
             if is_full(error):
-                raise Unavailable("the disk has no room for a snapshot") from error
+                raise Unavailable("the disk has no space for a snapshot") from error
             raise
 
     def _adopt(self, meta: SnapshotMeta, keep: int) -> None:
@@ -479,4 +479,4 @@ def _reserve(segments: Log, size: int) -> None:
     except OSError as error:
         if not is_full(error):
             raise
-        log.warning("the disk has no room to reserve %d bytes, so commits are slower", size)
+        log.warning("the disk has no space to reserve %d bytes, so commits are slower", size)

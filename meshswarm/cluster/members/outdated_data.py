@@ -32,8 +32,7 @@ def note_outdated(directory: Path, told_by: str) -> Outdated:
     return Outdated(
         f"the cluster was recovered without this manager, says {told_by}: its data is outdated",
         where=str(directory),
-        hint="start the node again: it moves the outdated data aside, and the others send it "
-        "everything",
+        hint="start the node again: it retains the old data, and the others send it everything",
     )
 
 

@@ -219,7 +219,7 @@ class Receiving:
         """Start to receive another snapshot, and drop the received part of the last one."""
         await self._drop()
         if not self._has_room(stored.size):
-            raise Unavailable(f"the disk has no room for a snapshot of {stored.size} bytes")
+            raise Unavailable(f"the disk has no space for a snapshot of {stored.size} bytes")
         # Set this first: the waiting call may be cancelled while the thread opens the file.
         self._incoming = incoming = Incoming(self._place, self._cluster_id, stored, self._installed)
         try:

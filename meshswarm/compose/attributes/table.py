@@ -161,7 +161,7 @@ _SERVICE: _Rows = (
     _yes(
         "x-meshswarm.priority",
         whole(-placements.MAX_PRIORITY, placements.MAX_PRIORITY),
-        "The priority: tasks of services with a lower one make way on full nodes (0)",
+        "The priority: tasks of services with a lower one are preempted on full nodes (0)",
     ),
     _yes(
         "x-meshswarm.max_unavailable",
@@ -223,7 +223,7 @@ _SERVICE: _Rows = (
             whole(1, MAX_COUNT),
             "The largest difference in tasks between two values of the first spread preference",
         ),
-        _yes("together", value_types.flag, "false: the service may run apart from tied services"),
+        _yes("together", value_types.flag, "false: the service may run apart from its group"),
         _yes("affinity", placements.rules, "The services on whose nodes the tasks run"),
         _yes("affinity.*.service", text, "The name in this file, or the full name"),
         _yes("affinity.*.required", value_types.flag, "false: only if possible (true)"),

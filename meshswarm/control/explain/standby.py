@@ -472,7 +472,7 @@ def _copy_changes(view: View, known: VolumeSet, row: VolumeSet) -> Iterator[tupl
     for one in (one for one in row.standbys if not is_lost(view, one.node_id)):
         was = known.standby(one.node_id)
         if was is None or (was.state, was.obstacle) != (one.state, one.obstacle):
-            word = "begun" if one.state is CopyState.COPYING else row.state_in_words(one)
+            word = row.state_in_words(one).replace("copying", "begun").replace("in sync", "whole")
             at_ms = view.clock_ms if was and was.state is one.state else one.since_ms
             yield at_ms, f"copy {'stuck' if one.obstacle else word}", _copy(view, row, one)
 

@@ -78,7 +78,7 @@ def _fire(state: PassState, job_id: JobId) -> None:
         scheduled_ms, is_last = _last_due(schedule, job, state.now_ms)
         verdict, message = _verdict(state, job, schedule, scheduled_ms)
         if not is_last:
-            verdict, message = FireVerdict.SKIP, f"more than {MAX_MISSED} fires were missed"
+            verdict, message = FireVerdict.SKIP, f"more than {MAX_MISSED} runs were missed"
         state.decide_fire(
             DecideFire(
                 job_id=job_id,
@@ -103,7 +103,7 @@ def _last_due(schedule: Schedule, job: Job, now_ms: int) -> tuple[int, bool]:
 
     One run makes up for all missed fires.
     """
-    assert job.next_fire_ms is not None, "a fire is due"
+    assert job.next_fire_ms is not None, "a scheduled run is due"
     last_ms = job.next_fire_ms
     later = fires_after(schedule.cron, schedule.timezone, last_ms)
     for at_ms in islice(later, MAX_MISSED):
@@ -169,7 +169,7 @@ def _queue(state: PassState, job_id: JobId) -> None:
     if schedule.concurrency is Concurrency.REPLACE:
         for run in active:
             if not run.phase.is_over:
-                why = "its job fired again, and the new run replaces it"
+                why = "the next scheduled run replaces it"
                 _end(state, run, RunReason.REPLACED, why)
 
 

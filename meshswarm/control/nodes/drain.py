@@ -345,11 +345,11 @@ def _because(view: View, task: Task) -> str:
     """Return why the task leaves its node, as a clause."""
     if is_evacuated(view, task):
         is_sick = view.nodes[task.node_id or NodeId("")].is_sick
-        return ", which is sick" if is_sick else ", which shuts down"
+        return ", which is unhealthy" if is_sick else ", which shuts down"
     if not _is_drained(view, task) and meets_constraints(view, task) and is_left_behind(view, task):
         return f", which no longer runs {missing(view, task)}"
     if not _is_drained(view, task) and meets_constraints(view, task) and is_apart(view, task):
-        return ", to join the services that it is tied to"
+        return ", to join its co-located services"
     if not _is_drained(view, task) and is_misplaced(view, task):
         return ", which no longer meets its constraints"
     return ", to rebalance the cluster" if task.leaves else ", which is drained"

@@ -47,7 +47,7 @@ from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.store.commands import AssignTask, CreateTask, ExplainTask
 from meshswarm.store.view import View, task_order
 
-WAITS_FOR_ROOM = "less important tasks are stopping to make room for it"
+WAITS_FOR_ROOM = "tasks of a lower priority are being preempted for it"
 """The message of a task for which others make way."""
 
 Waiting = CreateTask | Task

@@ -349,7 +349,7 @@ def _stream_stays(state: PassState, row: VolumeSet, cause: str) -> bool:
 
 
 def _dropped_out(view: View, target: NodeId) -> str:
-    return f"{name_of(view, target)} {'went down' if is_lost(view, target) else 'is sick'}"
+    return f"{name_of(view, target)} {'went down' if is_lost(view, target) else 'is unhealthy'}"
 
 
 def _cannot_hand_over(view: View, row: VolumeSet) -> bool:
@@ -416,7 +416,7 @@ def _seized_after_ms(view: View, row: VolumeSet, takeover: Takeover, grace_ms: i
 def _hand_over(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
     """Stop the tasks, and switch once the target has everything."""
     view, target = state.view, takeover.target
-    assert target is not None, "only the takeover from a lost owner has no target"
+    assert target is not None, "only the takeover from a lost primary has no target"
     grace_s = max((one.task.stop_grace_period_s for one in members_of(view, row)), default=0)
     grace_ms = round(1_000 * grace_s)
     allowed_ms = STALL_MS + grace_ms

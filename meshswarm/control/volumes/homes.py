@@ -41,7 +41,7 @@ from meshswarm.store.view import View
 
 FIRST_SLOT = 1
 
-JOINING = "its volumes to become one set"
+JOINING = "its volumes to join one volume group"
 
 MOST_NODES = 5
 """How many nodes a sentence names that do not take a slot."""

@@ -252,7 +252,7 @@ class LogKeeper:
             if row.kept_at_ms < oldest_ms or number >= 2 * KEPT_TASKS:
                 await self._delete(row)
             elif row.size_bytes and (room < 0 or number >= KEPT_TASKS):
-                await self._put(evolve(row, size_bytes=0, gap="newer logs needed the room"), b"")
+                await self._put(evolve(row, size_bytes=0, gap="newer logs needed the space"), b"")
 
     def _uncopied(self, wanted: KeptRequest) -> list[KeptLog]:
         """Return a stand-in for each wanted log whose copy is due, but not listed yet."""

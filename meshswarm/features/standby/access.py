@@ -51,10 +51,10 @@ METHODS = {
     ASIDES: NodeMethod(need=Need(AccessRole.VIEW)),
     SNAPSHOT_SIZES: NodeMethod(need=Need(AccessRole.VIEW)),
     READ_ASIDE: NodeMethod(
-        need=Need(AccessRole.DEPLOY, "reading data that is kept aside"), check_client=_check_volumes
+        need=Need(AccessRole.DEPLOY, "reading retained data"), check_client=_check_volumes
     ),
     REMOVE_ASIDE: NodeMethod(
-        need=Need(AccessRole.DEPLOY, "removing data that is kept aside"),
+        need=Need(AccessRole.DEPLOY, "removing retained data"),
         check_client=_check_volumes,
     ),
 }

@@ -227,7 +227,7 @@ class SpecGuard:
         if spans and not use.why_local:
             return
         if not was_local:
-            yield f"network {name} does not span hosts, so it would tie other stacks to {spec.name}"
+            yield f"network {name} does not span hosts, so other stacks would follow {spec.name}"
         for rule in spec.task.constraints:
             yield f"`{rule}` of {spec.name} would move other stacks in network {name}"
         for path in map(path_of, spec.task.mounts):

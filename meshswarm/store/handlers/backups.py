@@ -234,11 +234,11 @@ def _check_copy(view: View, row: Restore) -> None:
         if is_earlier(node := view.nodes[node_id], WITH_COPIES):
             raise Conflict(
                 f"{node.name} runs meshswarm {node.description.meshswarm_version}, which only "
-                "restores whole backups",
+                "restores complete backups",
                 hint="meshswarm cluster upgrade",
             )
     if row.goal and row.goal.snapshot and (row.sources or row.paths or not row.opening):
-        raise Invalid("a set returns only to a whole snapshot of its own")
+        raise Invalid("a volume group returns only to a complete snapshot of its own")
     for paths in row.paths.values():
         if not 0 < len(paths) <= MAX_PATHS or not all(map(is_inner_path, paths)):
             raise Invalid(f"a restore takes 1 to {MAX_PATHS} paths inside each volume")

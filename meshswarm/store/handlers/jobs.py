@@ -107,7 +107,7 @@ def decide_fire(transaction: Transaction, command: DecideFire) -> Effects:
     fire_ms = command.scheduled_ms
     is_queued = job.queued_ms == fire_ms
     if fire_ms <= job.fired_until_ms and not is_queued:
-        raise Conflict(f"the fire of {job.spec.name} at {fire_ms} is decided already")
+        raise Conflict(f"the run of {job.spec.name} at {fire_ms} is decided already")
     job = evolve(
         job,
         fired_until_ms=max(fire_ms, job.fired_until_ms),

@@ -126,7 +126,7 @@ def _check_users(view: View, new: VolumeTransfer) -> None:
             )
     in_sets = [name for name in new.names if name in sets_by_volume(view)]
     if in_sets and new.kind is TransferKind.MOVE:
-        raise Conflict(f"{in_sets[0]} has a standby, and moves only together with its set")
+        raise Conflict(f"{in_sets[0]} has a standby, and moves only with its volume group")
     for name in in_sets:
         check_restore(view, name, new.target)
     if new.kind is TransferKind.MOVE:

@@ -276,7 +276,7 @@ def troubles(view: View, now_ms: int) -> Iterator[Trouble]:
     if (at_ms := old_at_ms(view)) is not None and now_ms >= at_ms:
         last = next((row for row in ended if row.is_whole), None)
         since = time_of(view, last.started_at_ms if last else plan.since_ms)
-        text = f"no whole backup was made since {since}"
+        text = f"no complete backup was made since {since}"
         yield Trouble(kind="old", subject="backup", text=text, command="meshswarm backup run")
     yield from _troubles_of_wal(view, now_ms)
     for _, row in sorted(view.restores.items()):
@@ -310,7 +310,7 @@ def _troubles_of(backup: Backup, title: str) -> Iterator[Trouble]:
         text = f"{title} failed: {backup.summary}"
         yield Trouble(kind="failed", subject="backup", text=text, command=again)
     elif backup.untidy:
-        text = f"{title} is whole, but old backups cannot be removed: {backup.untidy}"
+        text = f"{title} is complete, but old backups cannot be removed: {backup.untidy}"
         only_appends = "403 Forbidden" in backup.untidy or "Access Denied" in backup.untidy
         command = "meshswarm backup enable --keep all" if only_appends else again
         yield Trouble(kind="failed", subject="backup", text=text, command=command)

@@ -45,7 +45,7 @@ def find_set(view: View, set_id: str) -> VolumeSet:
     """Return the set with this id. Raises `NotFound`."""
     row = view.volume_sets.get(set_id)
     if row is None:
-        raise NotFound(f"there is no volume set {set_id:.100}", hint="meshswarm volume ls")
+        raise NotFound(f"there is no volume group {set_id:.100}", hint="meshswarm volume ls")
     return row
 
 

@@ -23,7 +23,7 @@ from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 
-IF_ROOM = "provided that it has room for the tasks"
+IF_ROOM = "provided that it has capacity for the tasks"
 """Qualifies the promise of a takeover. A limited key may not see the tasks that fill a node."""
 
 MOST_CAUSES = 2
@@ -55,7 +55,8 @@ def prospect_of_data(view: View, row: VolumeSet) -> Prospect:
     if not active:
         return Prospect("its standby takes no tasks", f"meshswarm node activate {nodes[0].name}")
     if all(view.nodes[one].is_sick_for_sets for one in active):
-        return Prospect(f"its standby on {_names(view, active)} is sick; see", "meshswarm doctor")
+        text = f"its standby on {_names(view, active)} is unhealthy; see"
+        return Prospect(text, "meshswarm doctor")
     obstacle = why_cannot_start(view, row, active[0])
     if not (active := [one for one in active if not why_cannot_start(view, row, one)]):
         return Prospect(f"its standby on {obstacle}; see", "meshswarm help standby")
@@ -63,7 +64,7 @@ def prospect_of_data(view: View, row: VolumeSet) -> Prospect:
         again = f"meshswarm volume move {min(row.volumes)} --to {name_of(view, active[0])}"
         return Prospect(f"the last move failed ({row.failure}); to try again", again)
     is_close = any(one.state is CopyState.WHOLE and one.node_id in active for one in row.standbys)
-    goal = "synchronous, which needs a running server" if row.policy.streams else "whole"
+    goal = "synchronous, which needs a running server" if row.policy.streams else "in sync"
     when = "" if is_close else f" once its copy is {goal}"
     return Prospect(f"the standby on {_names(view, active)} takes over{when}")
 
@@ -72,12 +73,12 @@ def _without_owner(view: View, row: VolumeSet) -> Prospect:
     whole, volume = whole_copies(view, row), min(row.volumes)
     offers = [one.offer.lacks_ms for one in row.standbys if one.offer is not None]
     if not whole:
-        return Prospect("no standby has a whole copy; to give the data up", _forget(view, row))
+        return Prospect("no standby has a complete copy; to give the data up", _forget(view, row))
     if all(is_lost(view, one) for one in whole):
         text = f"it waits for the copy on {_names(view, whole)}, which is down too"
         return Prospect(f"{text}; to give the data up", f"{_forget(view, row)} --force")
     if not any(can_start_sets(view, one) for one in whole):
-        text = f"it waits for the copy on {_names(view, whole)}, which is sick; see"
+        text = f"it waits for the copy on {_names(view, whole)}, which is unhealthy; see"
         return Prospect(text, "meshswarm doctor")
     if doubt := doubt_of_fence(view, row):
         return Prospect(

@@ -184,7 +184,7 @@ def test_autoscaling_does_not_hide_the_events_of_others():
 
 
 def test_safe_data_names_its_last_backup_and_drill():
-    proof = "The last whole backup began AGE ago, and the last drill passed AGE ago."
+    proof = "The last complete backup began AGE ago, and the last drill passed AGE ago."
     assert [SAFE, proof] == verdict(shop())
     assert ["No service uses a named volume."] == verdict(empty())
 

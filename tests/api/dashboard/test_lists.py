@@ -150,7 +150,7 @@ def test_a_stack_whose_first_commit_was_refused_has_a_page_and_is_on_the_overvie
 
 def test_a_volume_names_its_copies_its_backup_and_a_lost_node():
     (row,) = sections(shop(), "volumes")["Volumes"].rows
-    assert str(row).endswith(" a db b (whole)  ago, 812 B")
+    assert str(row).endswith(" a db b (in sync)  ago, 812 B")
     world = SetWorld.with_db()
     world.kill(A)
     world.wait(60_000)
@@ -205,7 +205,7 @@ async def test_each_list_answers_fits_a_phone_and_refuses_in_words(tmp_path, chr
             "git": MARKUP,
             "stacks": "The cluster has 1 stack.",
             "stacks/shop": MARKUP,
-            "volumes": "b (whole)",
+            "volumes": "b (in sync)",
             "secrets": "api_key",
             "users": "ada",
             "add-node": "meshswarm node add",

@@ -81,7 +81,7 @@ async def test_time_alone_ends_the_safety_of_data_on_an_open_page(tmp_path, monk
         async with aclosing(stage.dashboard.events(subject)) as events:
             await next_with(events, "Your data is safe.")
             monkeypatch.setattr(live, "now_ms", lambda: NOW_MS + 3_000 * DAY_S)
-            assert "No whole backup was made since" in await next_with(events, "at risk")
+            assert "No complete backup was made since" in await next_with(events, "at risk")
 
 
 @pytest.mark.parametrize(

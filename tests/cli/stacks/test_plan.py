@@ -174,7 +174,7 @@ def test_a_further_replica_that_no_node_takes_says_why(project, capsys):
 
 @pytest.mark.parametrize(
     ("replicas", "fate"),
-    [(1, "would make way for a higher priority, and start on n"), (3, "and then stay down")],
+    [(1, "would be preempted by a higher priority, and start on n"), (3, "and then stay down")],
 )
 def test_a_task_that_would_make_way_is_named(project, capsys, replicas, fate):
     project.deploy(ONE_PER_NODE % ("web", replicas, 0))

@@ -69,7 +69,7 @@ def test_people_see_a_line_for_each_slot_and_what_ended_there(
         ["shop_web.2", "n2", "failed"],
         ["shop_web.3", "n1", "stopping"],
     ]
-    assert reported[0][-2] == "2 ended unasked, last: exit code 1 (4m ago)"
+    assert reported[0][-2] == "2 ended unexpectedly, last: exit code 1 (4m ago)"
 
 
 def test_a_lost_task_ended_with_its_node_also_when_that_is_back(
@@ -82,7 +82,7 @@ def test_a_lost_task_ended_with_its_node_also_when_that_is_back(
     view = then(view, LoseTask(task_id=task_id, message="node n1 is down"), back)
     client.view = with_task(view, "shop_api", 1, "n2", TaskState.RUNNING)
     _, row = table(client, capsys, "ps", "shop_api")
-    assert "1 ended unasked, last: node down" in "".join(row)
+    assert "1 ended unexpectedly, last: node down" in "".join(row)
 
 
 def test_a_task_that_made_way_is_counted_and_one_that_was_stopped_is_not(
@@ -98,7 +98,7 @@ def test_a_task_that_made_way_is_counted_and_one_that_was_stopped_is_not(
         view = then(view, stop, ReportTasks(node_id=NodeId("idn1"), reports=(report,)))
     client.view = with_task(view, "shop_api", 1, "n2", TaskState.RUNNING)
     _, row = table(client, capsys, "ps", "shop_api")
-    assert "2 ended unasked, last: made way (4m ago)" in "".join(row)
+    assert "2 ended unexpectedly, last: preempted (4m ago)" in "".join(row)
 
 
 def test_all_adds_the_past_and_live_leaves_out_what_ended(

@@ -43,7 +43,7 @@ def test_a_deploy_names_the_task_that_it_preempts(small):
     small.settle()
     vip = f"{web}, x-meshswarm: {{priority: 5}}"
     assert 0 == small.deploy("deploy --detach", web=web, vip=vip), small.err
-    assert "t_web.1 would make way for a higher priority, and then stay down" in small.err
+    assert "t_web.1 would be preempted by a higher priority, and then stay down" in small.err
 
 
 @pytest.mark.parametrize("command", ["ps", "ps t", "ps t_side", "stack ps t", "service ps t_side"])

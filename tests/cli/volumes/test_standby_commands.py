@@ -26,7 +26,7 @@ def lose_owner_beyond_max_loss(cluster):
 
 def test_the_list_has_the_lag_of_each_copy_and_does_not_wait_for_a_node(guarded, monkeypatch):
     assert 0 == guarded.run("volume ls")
-    assert "standby on n2 whole, lag 1.5 s" in guarded.out
+    assert "standby on n2 in sync, lag 1.5 s" in guarded.out
     monkeypatch.setattr(copies, "ANSWER_S", 0)
     monkeypatch.setattr("meshswarm.actions.volumes.survey.ANSWER_S", 0)
     guarded.hanging = {"n2"}

@@ -119,7 +119,7 @@ def test_one_deploy_joins_the_sets_of_two_nodes_and_waits_for_that(cluster, serv
     assert ("t_data", "t_more") == cluster.set.names
     assert 2 + len(services) == len(cluster.started)
     assert CONFLICT == cluster.run("stack rollback t --with-data --yes")
-    assert "has joined another set since revision 1, and would be empty" in cluster.err
+    assert "changed its volume group after revision 1, and would be empty" in cluster.err
 
 
 def test_a_join_that_would_delete_snapshots_is_refused(cluster):
@@ -184,7 +184,7 @@ def test_a_plan_announces_the_restarts_and_a_deploy_waits_for_them(cluster):
     cluster.copy_state = CopyState.COPYING
     assert 0 == cluster.deploy(db=DB)
     assert 2 == len(cluster.started)
-    assert "the standby copy of t_data is not whole yet" in cluster.err
+    assert "the standby copy of t_data is not in sync yet" in cluster.err
     assert "would not survive" not in cluster.err
 
     assert 0 == cluster.run("volume snapshot create t_data")

@@ -45,9 +45,9 @@ def test_metrics_and_the_dashboard_have_the_lag_of_a_node_that_answers(guarded):
         lags = parsed(exposition(OF_MANAGER["Lag of standby copies"], facts).decode())
         return list(lags.values()), fact.values
 
-    assert ([1.5], ["n2 whole, lag 1.5 s"]) == shown(None)
+    assert ([1.5], ["n2 in sync, lag 1.5 s"]) == shown(None)
     guarded.hanging = {"n2"}
-    assert ([], ["n2 whole, no answer"]) == shown(0)
+    assert ([], ["n2 in sync, no answer"]) == shown(0)
 
 
 def test_commands_say_that_no_standby_could_start_the_service(guarded):

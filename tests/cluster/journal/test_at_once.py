@@ -384,7 +384,7 @@ async def test_a_disk_without_room_to_reserve_is_no_reason_not_to_start(
         patch.setattr("meshswarm.cluster.journal.segments._write_zeros", refuse)
         journal, recovered = _open_reserved(tmp_path)
     assert entries(1, 1) == recovered.entries
-    assert f"no room to reserve {2 * SEGMENT} bytes" in caplog.text
+    assert f"no space to reserve {2 * SEGMENT} bytes" in caplog.text
     assert before.keys() == _sizes(tmp_path).keys(), "nothing is left behind"
     await written(journal, JournalWrite(token=2, entries=entries(2, 9, size=SEGMENT // 3)))
     await written(journal, _small(10))

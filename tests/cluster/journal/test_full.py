@@ -92,7 +92,7 @@ async def test_a_snapshot_without_room_leaves_nothing_behind(
 
     with monkeypatch.context() as patch:
         patch.setattr("meshswarm.formats.encryption.sealed_file._write_all", no_room)
-        with pytest.raises(Unavailable, match="no room for a snapshot"):
+        with pytest.raises(Unavailable, match="no space for a snapshot"):
             await save(journal, snapshot(2), keep=0)
     assert () == list_snapshots(tmp_path)
     assert [] == [name for name in os.listdir(tmp_path) if name.endswith(".tmp")]

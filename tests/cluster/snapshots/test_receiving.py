@@ -413,7 +413,7 @@ async def test_a_disk_that_refuses_a_chunk_refuses_the_snapshot_not_the_node(
 async def test_without_room_on_the_disk_nothing_is_begun(tmp_path: Path) -> None:
     source = Source(tmp_path / "leader", 9)
     async with following(tmp_path, room=False) as follower:
-        with pytest.raises(Unavailable, match="no room for a snapshot"):
+        with pytest.raises(Unavailable, match="no space for a snapshot"):
             await follower.offer(source)
         assert list(follower.directory.iterdir()) == []
 

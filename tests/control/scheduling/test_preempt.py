@@ -137,7 +137,7 @@ def test_who_waits_for_room_says_so_and_stops_nobody_twice() -> None:
     after = carried_out(before, decided(before))
     [waiting] = [t for t in after.tasks.values() if t.service_name == "high"]
     assert waiting.status.reason is Reason.WAITS_FOR_ROOM
-    assert waiting.status.message == "less important tasks are stopping to make room for it"
+    assert waiting.status.message == "tasks of a lower priority are being preempted for it"
     assert decided(after).commands == ()
     [victim] = [t for t in after.tasks.values() if t.ending is Reason.PREEMPTED]
     assert victim.desired is DesiredState.SHUTDOWN

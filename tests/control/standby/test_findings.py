@@ -72,7 +72,9 @@ def test_a_whole_copy_is_named_with_its_lag_and_is_no_trouble():
     world = SetWorld.with_db()
     assert ("1 of 1 tasks of db run and are healthy", {}) == (said(world), alerts(world))
     copies = {(world.row.id, B.id): CopyStatus(lag_ms=1_500)}
-    assert [("ok", "data is on a; standby: b whole, lag 1.5 s", "")] == doctor(world, copies=copies)
+    assert [("ok", "data is on a; standby: b in sync, lag 1.5 s", "")] == doctor(
+        world, copies=copies
+    )
     expected = {"standby_info b whole data": 1, "takeover_last_lost_seconds data": None}
     has(scraped(world.view), expected | {"standby_copies_whole data": 1})
 

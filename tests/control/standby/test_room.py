@@ -175,7 +175,7 @@ async def test_a_user_may_take_a_set_over_to_a_node_without_room_and_is_warned()
     world = _crowded(B, C)
     _lose_owner(world)
     plan = await plan_takeover(AsyncMock(read=AsyncMock(return_value=world.view)), "data")
-    assert f"{LACKS}, so the tasks wait for room" in plan.loss
+    assert f"{LACKS}, so the tasks wait for capacity" in plan.loss
     world.do(plan.command)
     assert B.id == world.row.owner
 
@@ -435,4 +435,4 @@ def test_the_refused_removal_of_an_owner_promises_no_takeover_without_room():
     world = _crowded(B, C)
     _lose_owner(world)
     (reason,) = sets_keeping(world.view, A.id)
-    assert reason.text.endswith("takes over, provided that it has room for the tasks")
+    assert reason.text.endswith("takes over, provided that it has capacity for the tasks")

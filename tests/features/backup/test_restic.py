@@ -448,5 +448,5 @@ def test_an_interrupted_swap_can_be_repeated(data, kind, crash_at, request, monk
 
 def test_a_mount_that_is_too_small_is_refused_before_the_swap(data, small_disk):
     data.rename(staged_name(str(small_disk), "t"))
-    with pytest.raises(Conflict, match="no room for the restored"):
+    with pytest.raises(Conflict, match="too little space for the restored"):
         host_folders.check(small_disk, "t")

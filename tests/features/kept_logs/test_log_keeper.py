@@ -85,7 +85,7 @@ async def test_old_logs_give_way_and_then_expire(tmp_path, monkeypatch):
     async with running(tmp_path) as keeper:
         for day, expected in (
             (1, {1: ""}),
-            (2, {1: "newer logs needed the room", 2: ""}),
+            (2, {1: "newer logs needed the space", 2: ""}),
             (10, {10: ""}),
         ):
             monkeypatch.setattr(agent, "now_ms", lambda day=day: day * 86_400_000)

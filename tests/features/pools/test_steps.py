@@ -28,7 +28,7 @@ def test_a_pool_adds_the_nodes_that_waiting_tasks_need_and_counts_those_on_their
     world.scale(5)
     world.look()
     assert ["adding", "adding"] == world.phases
-    said = "no room for 3 tasks of web without 2 more nodes; node 2 of at most 3"
+    said = "no capacity for 3 tasks of web without 2 more nodes; node 2 of at most 3"
     assert said == world.pool.events[-1].message
     world.scale(6)
     world.declare("q")
@@ -83,7 +83,7 @@ def test_a_node_that_is_smaller_than_its_offer_stops_the_growth():
 def test_idle_nodes_go_one_at_a_time_after_the_idle_time_and_leave_the_minimum():
     world = grown(8)
     world.declare(min_nodes=1)
-    assert all("no other node has room" in note for note in world.look().notes.values())
+    assert all("no other node has capacity" in note for note in world.look().notes.values())
     world.scale(2)
     world.look()
     assert {"idle for 59 s of 60 s"} == set(world.look(after_ms=IDLE_MS - 1_000).notes.values())

@@ -83,10 +83,10 @@ async def test_a_missing_program_is_named_with_its_package(host, monkeypatch):
 async def test_a_disk_without_room_is_an_obstacle_and_keeps_no_volume_in_a_set(host):
     sh("mount", "--mkdir", "-t", "tmpfs", "-o", "size=100M", "tmpfs", str(host.folder / "small"))
     pool = host.pool(volume_pool_dir=str(host.folder / "small/pools"))
-    assert "no room for a volume pool" in (await pool.look()).obstacle
+    assert "no space for a volume pool" in (await pool.look()).obstacle
     owner = Owner("a", pool, dict, int)
     row = VolumeSet(id=SET, names=(host.name,), owner="a", changes={host.name: Change.ADOPT})
-    with pytest.raises(Conflict, match="no room for a volume pool"):
+    with pytest.raises(Conflict, match="no space for a volume pool"):
         await owner.work(row)
     report = await owner.work(
         evolve(row, names=(), changes={host.name: Change.RELEASE}, revision=2)
@@ -214,7 +214,7 @@ async def test_a_file_grows_for_a_copy_until_its_limit_and_then_spares_some_room
     assert 256 * MIB < file.stat().st_size <= min(400 * MIB, 512 * file.stat().st_blocks)
     assert "" == standby.facts.low_space
     await write("two")
-    with pytest.raises(Conflict, match="no room for the copy"):
+    with pytest.raises(Conflict, match="no space for the copy"):
         await copy(owner, standby, "1-2-0", "1-1-0")
     assert "free" in standby.facts.low_space
     assert {"1-1-0"} == (await standby.contents(SET)).snapshots
@@ -300,7 +300,7 @@ async def test_volumes_that_are_used_foreign_or_too_large_stay_as_they_are(host)
     with pytest.raises(Conflict, match="another volume"):
         await pool.check_absent(SET, [host.name])
     sh("fallocate", "--length=400M", f"{host.volume()['Mountpoint']}/large")
-    with pytest.raises(Conflict, match="no room"):
+    with pytest.raises(Conflict, match="no space"):
         await pool.attach(SET, host.name, adopts=True, must_exist=True)
     assert not host.volume()["Options"]
 
@@ -346,7 +346,7 @@ async def test_data_stays_aside_until_it_is_removed_and_then_the_pool_goes(host,
     for wrong in (order("..", host.name), order(aside["id"], "..")):
         with pytest.raises(NotFound):
             await anext(asides.read(wrong))
-    with pytest.raises(Conflict, match="as a whole"):
+    with pytest.raises(Conflict, match="with all its volumes"):
         await asides.remove(order(aside["id"], "other"))
     await asides.remove(order(aside["id"], host.name))
     monkeypatch.setattr(f"{BtrfsPool.__module__}.LOOK_S", 0.001)

@@ -22,4 +22,4 @@ async def test_a_first_copy_whose_owner_never_answers_gets_an_obstacle():
         await copies.poll("a", [row])
     assert await copies.work(row) is None
     clock.ms = BEHIND_MS + 1
-    assert "the owner does not answer: no connection" == (await copies.work(row)).obstacle
+    assert "the primary does not answer: no connection" == (await copies.work(row)).obstacle

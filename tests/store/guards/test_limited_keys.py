@@ -290,7 +290,7 @@ def test_the_owner_of_a_network_does_not_lead_its_other_users_to_a_node():
         "constraints": (Constraint(key="node.hostname", comparison=Comparison.EQUAL, value="n1"),)
     }
     check_command(put("shop", **spanning | pinned), "ci", SHOP, view)
-    with pytest.raises(Denied, match="edge does not span hosts, so it would tie other stacks"):
+    with pytest.raises(Denied, match="edge does not span hosts, so other stacks would follow"):
         check_command(put("shop", **local), "ci", SHOP, view)
     view = then(view, put("shop", **local))
     check_command(PutService(spec=spec_of("shop", "api", **local)), "ci", SHOP, view)

@@ -167,5 +167,5 @@ class _SetProcess(Process):
             SimDatagrams(world.post, host.id, loop),
             servers=world.servers_of(host, loop, rng),
         )
-        agent.supervisor.volume_sets, agent.parts["volume sets"] = keeper, keeper.run
+        agent.supervisor.volume_sets, agent.parts["volume groups"] = keeper, keeper.run
         return agent

@@ -41,7 +41,7 @@ from meshswarm.store.view import View
 def volumes_page(reading: Reading) -> ListPage:
     """Return the page that says whether the data is safe, with the evidence."""
     view, sets = reading.view, sorted_sets(reading.view)
-    note = "`meshswarm backup ls` also asks the nodes for backup files, and for data kept aside."
+    note = "`meshswarm backup ls` also asks the nodes for backup files, and for retained data."
     switches = sorted(
         ((one, row) for row in sets for one in row.history), key=lambda x: -x[0].at_ms
     )
@@ -109,7 +109,7 @@ def volume_section(view: View, data: Sequence[backups.Data]) -> Section:
 def _node(view: View, node_id: NodeId) -> Cell:
     if node_id not in view.nodes:
         return "a removed node"
-    state = " (sick)" if view.nodes[node_id].sickness else " (down)" * is_lost(view, node_id)
+    state = " (unhealthy)" if view.nodes[node_id].sickness else " (down)" * is_lost(view, node_id)
     return host_link(name_of(view, node_id)), state
 
 
@@ -141,7 +141,7 @@ def _last_backup(made: Sequence[Backup], data: backups.Data) -> Cell:
 def _backup(backup: Backup) -> Row:
     saved = [one for one in backup.parts if one.snapshot]
     tone = Tone.OK
-    said: Cell = f"Whole, with {in_words(one.title for one in saved)}."
+    said: Cell = f"Complete, with {in_words(one.title for one in saved)}."
     if not backup.ended_at_ms:
         tone, said = Tone.MOVE, "Under way."
     elif not backup.is_whole:

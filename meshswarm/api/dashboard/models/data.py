@@ -128,15 +128,14 @@ def _doubts(view: View, wanted: Sequence[backups.Data]) -> Iterator[Sentence]:
 
 
 def about_last_backup(view: View) -> Iterator[Sentence]:
-    """Yield the ages of the last whole backup, and of the last drill if it has passed."""
+    """Yield the ages of the last complete backup, and of the last drill if it has passed."""
     last = next((one for one in backups.newest_first(view) if one.is_whole), None)
     drills = [one for one in view.restores.values() if one.is_drill]
     if last is not None:
         passed_ms = min((0 if one.failure else one.ended_at_ms for one in drills), default=0)
         drill = (", and the last drill passed ", Age(passed_ms), " ago") if passed_ms else ()
-        yield Sentence(
-            Tone.OK, ("The last whole backup began ", Age(last.started_at_ms), " ago", *drill, ".")
-        )
+        began = Age(last.started_at_ms)
+        yield Sentence(Tone.OK, ("The last complete backup began ", began, " ago", *drill, "."))
 
 
 def _limits(view: View, used: Sequence[backups.Data]) -> Iterator[Sentence]:

@@ -19,7 +19,7 @@ from meshswarm.api.dashboard.models.words import (
     listed,
 )
 from meshswarm.errors import NO_QUORUM
-from meshswarm.model.node import SICK, Availability, Node, NodeRole, NodeState
+from meshswarm.model.node import UNHEALTHY, Availability, Node, NodeRole, NodeState
 from meshswarm.reports.wording import state_in_words
 
 MAX_IN_RAIL = 8
@@ -82,7 +82,7 @@ def _state(quorum: Quorum, node: Node, *, has_tasks: bool) -> tuple[Tone, str]:
     if quorum.is_lost and node.name in quorum.unreached:
         return Tone.DOWN, "unreachable"  # without a leader, nobody marks it as down
     if (announced := state_in_words(node)) != node.state.value:
-        return Tone.WARN if announced == SICK else Tone.MOVE, announced
+        return Tone.WARN if announced == UNHEALTHY else Tone.MOVE, announced
     if node.state in _STATES:
         return _STATES[node.state]
     if node.description.low_disk:
@@ -144,10 +144,11 @@ def about_hosts(hosts: Sequence[Host], quorum: Quorum) -> list[Sentence]:
         lead = (*_links(down), " went ", Stress("down"), " ", since, " ago.")
         rest = " ".join(filter(None, (fate_of_tasks(down), _margin(quorum, down))))
         found.append(Sentence(Tone.WARN, lead, rest))
-    for word in (SICK, "silent", "unstable", "low on disk", OVERLOADED):
+    for word in (UNHEALTHY, "silent", "unstable", "low on disk", OVERLOADED):
         if some := [host for host in hosts if host.word == word]:
             verb = " is " if len(some) == 1 else " are "
-            rest = {OVERLOADED: OVERLOAD, SICK: as_sentence(some[0].node.sickness)}.get(word, "")
+            why = as_sentence(some[0].node.sickness)
+            rest = {OVERLOADED: OVERLOAD, UNHEALTHY: why}.get(word, "")
             found.append(Sentence(Tone.WARN, (*_links(some), verb, Stress(word), "."), rest))
     return found
 

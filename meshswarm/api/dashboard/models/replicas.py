@@ -32,7 +32,7 @@ WAITS = {
     Reason.BACKOFF: "Waits to start",
     Reason.WAITS_FOR_PREDECESSOR: "Waits for the old task",
     Reason.WAITS_FOR_DEPENDENCY: "Waits for a dependency",
-    Reason.WAITS_FOR_ROOM: "Waits for room",
+    Reason.WAITS_FOR_ROOM: "Waits for capacity",
     Reason.VOLUME_TRANSFER: "Waits for its volume",
 }
 """The reasons that pass by themselves. A wait is not a failure."""

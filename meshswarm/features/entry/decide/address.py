@@ -52,7 +52,7 @@ def obstacle_of(node: Node) -> str:
     if node.is_shutting_down:
         return "it shuts down"
     if node.is_sick:
-        return "it is sick"
+        return "it is unhealthy"
     if node.availability is Availability.DRAIN:
         return DRAINED
     return node.description.floating.obstacle if node.description.floating else ""

@@ -135,7 +135,7 @@ class Room:
         packing = _Packing(without, [one for one in self._open if one.id != node.id], {})
         for group in self._groups(task for task in tasks if not self._has_successor(task)):
             if packing.place(group, len(group.tasks)):
-                return f"no other node has room for its tasks of {group.name}"
+                return f"no other node has capacity for its tasks of {group.name}"
         return ""
 
     def _wanting(self) -> Iterator[Task]:

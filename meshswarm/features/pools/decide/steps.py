@@ -164,7 +164,7 @@ def _why_wanted(draft: Draft, room: Room, demand: Demand, node: Node) -> str:
     if why := room.why_needed(node):
         return why
     if demand.tasks and not _surplus(draft):
-        return f"tasks of {named(demand.services)} wait for room"
+        return f"tasks of {named(demand.services)} wait for capacity"
     if demand.is_disappointed and not _surplus(draft):
         return "without it, the pool would add another node that does not suit the waiting tasks"
     return ""
@@ -181,7 +181,7 @@ def _grow(draft: Draft, demand: Demand) -> str:
     need = f"the pool has {up} of at least {spec.min_nodes} nodes"
     if demand.nodes > missing:
         nodes = f"{demand.nodes} more node{'s' * (demand.nodes != 1)}"
-        need = f"no room for {_tasks(demand.tasks)} of {named(demand.services)} without {nodes}"
+        need = f"no capacity for {_tasks(demand.tasks)} of {named(demand.services)} without {nodes}"
     allowed = min(free, max(missing, min(demand.nodes, free - len(state.unknown))))
     if allowed <= 0:
         leaving = draft.in_phase(PoolPhase.REMOVING)

@@ -107,7 +107,7 @@ class Copies:
             reply = await link.call(POLL, codec.unstructure(poll), timeout_s=SILENCE_S)
         except MeshswarmError as error:
             for copy, _ in asked.values():
-                copy.unanswered = f"the owner does not answer: {error.message}"
+                copy.unanswered = f"the primary does not answer: {error.message}"
             raise
         listings: dict[str, Listing] = codec.structure(reply.body, dict[str, Listing], lenient=True)
         for set_id in sorted(listings.keys() & asked.keys()):
@@ -126,7 +126,7 @@ class Copies:
                 copy.failures, copy.obstacle = 0, ""
         except MeshswarmError as error:
             copy.failures += 1
-            log.info("set=%s cannot renew the copy: %s", row.id, error.message)
+            log.info("group=%s cannot renew the copy: %s", row.id, error.message)
             if copy.failures >= ATTEMPTS or isinstance(error, Conflict):
                 copy.obstacle = error.sentence
         finally:
@@ -187,7 +187,7 @@ class Copies:
             state = CopyState.BEHIND  # nobody knows how old the copy is
         doubt = copy.unanswered if lag_ms > decide.UNANSWERED_MS else ""
         if (low := self._pool.facts.low_space) and state is not CopyState.COPYING:
-            doubt = f"it may lack the room to run, since {low}"
+            doubt = f"it may lack the disk space to run, since {low}"
         doubt = self.unfit() or doubt
         if doubt and state is CopyState.WHOLE:
             state = CopyState.BEHIND

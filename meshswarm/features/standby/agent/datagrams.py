@@ -51,7 +51,7 @@ class OverlayDatagrams:
         except FileNotFoundError:
             pass
         except (OSError, codec.Undecodable) as error:
-            log.warning("cannot read the peers of the volume sets: %s", error)
+            log.warning("cannot read the peers of the volume groups: %s", error)
         self._know(self._saved)
 
     @property
@@ -125,7 +125,7 @@ class OverlayDatagrams:
                 try:
                     await asyncio.to_thread(self._save, peers)
                 except OSError as error:
-                    log.warning("cannot save the peers of the volume sets: %s", error)
+                    log.warning("cannot save the peers of the volume groups: %s", error)
             await wait_at_most(KNOCK_S if self._peers else None, self._is_changed.wait())
 
     def _save(self, peers: list[SetPeer]) -> None:

@@ -101,7 +101,7 @@ class SetKeeper:
         me, host = agent.identity.node_id, agent.host
         self._agent, self._me, self._fetch, self._boot_ms = agent, me, fetch, host.boot_ms
         self._folder = agent.data_dir / "standby"
-        self._disk = host.calls("volume sets", 1)
+        self._disk = host.calls("volume groups", 1)
         self._latest: dict[str, VolumeSet] = {}
         """The rows that a manager has last sent to this process."""
         self._saved = self._load()
@@ -210,7 +210,7 @@ class SetKeeper:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._keep_asking(), name="promises")
             group.create_task(self._keep_images(), name="images of standbys")
-            group.create_task(self._keep_giving_up(), name="seized sets")
+            group.create_task(self._keep_giving_up(), name="seized volume groups")
             if self._latest or self._starts.sets:
                 self._news.set()
             while True:
@@ -234,7 +234,7 @@ class SetKeeper:
         for set_id, row in sorted(self._saved.items()):
             is_standby = row.standby(self._me) is not None
             phase = row.revision, is_standby, is_standby and row.is_lost, self._me in row.dropped
-            wanted["volume set", set_id] = phase, partial(self._care_for, set_id)
+            wanted["volume group", set_id] = phase, partial(self._care_for, set_id)
             _, owner, copies = self._parts[row.policy.streams]
             if isinstance(owner, StreamOwner) and row.owner == self._me and row.names:
                 wanted["server", set_id] = phase, partial(owner.keep_watching, set_id)
@@ -320,7 +320,7 @@ class SetKeeper:
         try:
             await self._agent.session.propose(report)
         except MeshswarmError as error:  # the row still lacks it, so the next round repeats it
-            log.info("set=%s cannot report: %s", report.id, error.message)
+            log.info("group=%s cannot report: %s", report.id, error.message)
 
     # --- all sets ---------------------------------------------------------------------------------
 
@@ -403,7 +403,7 @@ class SetKeeper:
         except FileNotFoundError:
             return {}
         except (OSError, codec.Undecodable) as error:  # without rows, this node promises nothing
-            log.warning("cannot read the saved volume sets: %s", error)
+            log.warning("cannot read the saved volume groups: %s", error)
             return {}
         return {row.id: row for row in rows}
 
@@ -412,7 +412,7 @@ class SetKeeper:
             try:
                 await self._disk.finish(self._save, rows)
             except OSError as error:
-                log.warning("cannot save the volume sets: %s", error)
+                log.warning("cannot save the volume groups: %s", error)
                 await asyncio.sleep(POLL_S)
             else:
                 self._saved = rows

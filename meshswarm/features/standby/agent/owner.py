@@ -149,7 +149,7 @@ class Owner:
             except Conflict as error:  # `work` reports it
                 self._refusals[set_id] = error
             except MeshswarmError as error:  # the standby falls behind, which is an alert
-                log.warning("set=%s cannot take a snapshot: %s", set_id, error.message)
+                log.warning("group=%s cannot take a snapshot: %s", set_id, error.message)
         return Reply(codec.unstructure(listings, dict[str, Listing]))
 
     async def _list(self, set_id: str, node_id: NodeId, holding: Holding, current: str) -> Listing:
@@ -157,7 +157,7 @@ class Owner:
         async with self._locks[set_id]:
             row = self._served(set_id, node_id)
             if row is None or row.revision != holding.revision:
-                raise Unavailable("the set has changed meanwhile")
+                raise Unavailable("the volume group has changed meanwhile")
             if row.takeover and row.takeover.kind is TakeoverKind.PLANNED:
                 current = row.takeover.snapshot or current
             have = (await self._pool.contents(set_id)).snapshots
@@ -171,7 +171,7 @@ class Owner:
         """Yield the pieces of a snapshot, and then their length."""
         order: SendOrder = codec.structure(request.body, SendOrder, lenient=True)
         if self._served(order.set_id, order.node_id) is None:
-            raise Denied("that node is not a standby of this set")
+            raise Denied("that node is not a standby of this volume group")
         used = Counter((order.set_id, name) for name in (order.snapshot, order.parent))
         self._sending += used
         try:

@@ -51,7 +51,7 @@ class StartChecks:
 
     async def keep_checking(self, one: SetAssignment) -> None:
         """Check one version of a set's services until cancelled."""
-        assert self._check is not None, "a node without the check takes no sets"
+        assert self._check is not None, "a node without the check takes no volume groups"
         set_id = one.row.id
         try:
             while True:

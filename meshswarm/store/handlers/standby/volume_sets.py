@@ -130,7 +130,7 @@ def shape(transaction: Transaction, command: ShapeSet) -> Effects:
 
 def _check_shape(view: View, row: VolumeSet | None, command: ShapeSet) -> None:
     if row is None and len(view.volume_sets) >= MAX_SETS:
-        raise Invalid(f"the cluster has {MAX_SETS} sets of volumes with a standby, the limit")
+        raise Invalid(f"the cluster has {MAX_SETS} volume groups with a standby, the limit")
     if len({*(row.volumes if row else ()), *command.changes}) > MAX_VOLUMES:
         raise Invalid(f"at most {MAX_VOLUMES} volumes can have a standby together")
     for name in (command.id, *sorted(command.changes)):
@@ -140,9 +140,9 @@ def _check_shape(view: View, row: VolumeSet | None, command: ShapeSet) -> None:
         if (other := sets_by_volume(view).get(name)) is not None and other.id != command.id:
             raise Conflict(f"{name} has a standby together with {other.title} already")
     if row is not None and (row.is_ended or row.owner != command.node_id):
-        raise Conflict(f"{name_of(view, command.node_id)} does not own {row.title}")
+        raise Conflict(f"{name_of(view, command.node_id)} is not the primary of {row.title}")
     if row is not None and row.policy.streams != command.policy.streams:
-        raise Conflict(f"{row.title} must leave its set before it is copied in another way")
+        raise Conflict(f"{row.title} must leave its volume group to be copied in another way")
     if row is not None and command.changes and is_switching(row):
         raise Conflict(f"a takeover of {row.title} is under way")
 
@@ -297,4 +297,4 @@ def _check_forgetting(view: View, row: VolumeSet, names: Set[str], *, force: boo
             "to give the data up, add --force",
         )
     if names != row.volumes:
-        raise Conflict(f"{row.title} is one set with one standby: name all of its volumes")
+        raise Conflict(f"{row.title} is one volume group with a standby: name all of its volumes")

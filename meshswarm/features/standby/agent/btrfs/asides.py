@@ -83,7 +83,7 @@ class Asides:
             aside = await self._find(pool, order)
             if aside is None or order.volumes[0] not in aside.volumes:
                 raise NotFound(
-                    f"{order.volumes[0]:.100} is not kept aside as {order.id:.100}",
+                    f"{order.volumes[0]:.100} is not retained as {order.id:.100}",
                     hint="meshswarm backup ls",
                 )
             command = folders.packing(
@@ -102,7 +102,9 @@ class Asides:
         async with pool.used():
             if (aside := await self._find(pool, order)) is not None:
                 if set(order.volumes) != set(aside.volumes):
-                    raise Conflict(f"{aside.id} goes as a whole: {', '.join(aside.volumes)}")
+                    raise Conflict(
+                        f"{aside.id} goes with all its volumes: {', '.join(aside.volumes)}"
+                    )
                 await pool.discard(pool.root / "asides" / aside.id)
         return Reply()
 

@@ -194,7 +194,7 @@ class BtrfsPool:
         """Raise unless the bytes fit. Some room is spared for the tasks that write to this pool."""
         await self._grow(more_bytes)
         if self._storage.free_bytes - more_bytes < self._storage.low_bytes // 2:
-            raise Conflict(f"there is no room for {what}", hint="see `meshswarm help sick-hosts`")
+            raise Conflict(f"there is no space for {what}", hint="see `meshswarm help sick-hosts`")
 
     async def _remove(self) -> None:
         """Remove the pool if it is empty and unused. Later users wait, and create it again."""
@@ -267,7 +267,7 @@ class BtrfsPool:
 
     async def _kept_aside(self, set_id: str, base: str) -> Path:
         if (aside := await self.aside(set_id, int(base.removeprefix(ASIDE_PREFIX)))) is None:
-            raise Conflict("the data that was kept aside is gone", hint="meshswarm backup ls")
+            raise Conflict("the retained data is gone", hint="meshswarm backup ls")
         return self.root / "asides" / aside.id
 
     async def aside(self, set_id: str, epoch: int) -> Aside | None:
@@ -486,7 +486,7 @@ def _publish(staging: Path, target: Path) -> None:
     data = staging / "data"
     is_alone = names_in(staging) == ["data"] and system.is_subvolume(data)
     if not (is_alone and system.subvolume(data).is_read_only):
-        raise Unavailable("the stream did not contain exactly one whole snapshot")
+        raise Unavailable("the stream did not contain exactly one complete snapshot")
     target.parent.mkdir(exist_ok=True)
     staging.rename(target)
     system.sync(target)

@@ -30,7 +30,7 @@ def is_of_set(volume: Json, set_id: str) -> bool:
 def taken(name: str) -> Conflict:
     """Return the error for a volume that is in the way of a set."""
     return Conflict(
-        f"the engine has another volume {name}, which is not part of the set",
+        f"the engine has another volume {name}, which is not part of the volume group",
         hint=f"if its data is not needed, run `docker volume rm {name}` on that node",
     )
 

@@ -56,5 +56,5 @@ class PoolCopies:
             async with pool.used():
                 for aside in await asyncio.to_thread(asides_in, pool.root / "asides"):
                     if aside.expires and aside.at_ms < before_ms:
-                        log.info("replaced data has expired aside=%s", aside.id)
+                        log.info("replaced data has expired id=%s", aside.id)
                         await pool.discard(pool.root / "asides" / aside.id)

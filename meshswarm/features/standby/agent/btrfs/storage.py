@@ -66,8 +66,8 @@ class Storage:
         self.root, self._file = self._folder / "pool", self._folder / "pool.img"
         self._new = self._file.with_suffix(".new")
         self._no_room = (
-            f"the disk of {settings.volume_pool_dir} has no room for a volume pool: free some "
-            "space there, or set volume_pool_dir or volume_pool_device"
+            f"the disk of {settings.volume_pool_dir} has no space for a volume pool: free some "
+            "there, or set volume_pool_dir or volume_pool_device"
         )
         self._device, self._label = settings.volume_pool_device, f"meshswarm-{me.node_id}"
         self.is_on_device = False
@@ -103,7 +103,7 @@ class Storage:
             return ""
         if not self._can_reserve():
             return (
-                f"{self._settings.volume_pool_dir} is on ZFS, which cannot reserve room for a "
+                f"{self._settings.volume_pool_dir} is on ZFS, which cannot reserve space for a "
                 "volume pool's file: create a zvol, and set volume_pool_device to it"
             )
         return "" if self._new.exists() or self._growth(0) >= SMALLEST_BYTES else self._no_room

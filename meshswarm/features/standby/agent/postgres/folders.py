@@ -66,8 +66,8 @@ class Folders:
         """Raise `Conflict` unless the bytes fit."""
         if await self._do(self.room_bytes) < more_bytes:
             raise Conflict(
-                f"{self._settings.volume_pool_dir} has no room for {what}",
-                hint="free some space there; `meshswarm backup ls` lists data that is kept aside",
+                f"{self._settings.volume_pool_dir} has no space for {what}",
+                hint="free some space there; `meshswarm backup ls` lists the retained data",
             )
 
     @asynccontextmanager

@@ -124,7 +124,7 @@ class CopyServer:
             "--no-slot",  # with a slot, a slow copy would fill the primary's disk
             *("--no-manifest", "--no-password", f"--dbname={address}"),
         )
-        log.info("set=%s gets a new copy", row.id)
+        log.info("group=%s gets a new copy", row.id)
         async with self._pool.used(creates=True):
             await containers.sweep()
             await self._pool.discard(incoming.path)
@@ -162,7 +162,7 @@ class CopyServer:
         try:
             await self._fetch(row, source, argv)
         except MeshswarmError as error:  # as after a long copy, when that WAL is archived and gone
-            log.info("set=%s gets no WAL from before its copy: %s", row.id, error.message)
+            log.info("group=%s gets no WAL from before its copy: %s", row.id, error.message)
         await self._do(data.remove, f"pg_wal/{earlier_wal.FOLDER}")
 
     async def _make_room(self, server: Server) -> None:
@@ -176,7 +176,7 @@ class CopyServer:
             with translated(WHERE):
                 known = await self._do(self._copy.server)
                 if (known.system, known.folder) != (source.server.system, source.server.folder):
-                    raise Corrupt("the owner has another database now")
+                    raise Corrupt("the primary has another database now")
                 if known.image != source.server.image:  # a takeover must not need a pull
                     await self._containers.image_of(source.server.image)
                 await self._do(self._copy.save, "server", codec.encode(source.server))

@@ -195,7 +195,7 @@ class TaskServer:
 
     async def _connect(self, record: TaskRecord) -> None:
         own = record.assignment
-        assert own is not None, "a task of a set has an assignment"
+        assert own is not None, "a task of a volume group has an assignment"
         psql = await self._open.enter_async_context(self.session(is_sender=True))
         password = await self._do(self._password)
         verifier = await self._do(statements.verifier_of, password)

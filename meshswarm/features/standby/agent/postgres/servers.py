@@ -118,7 +118,7 @@ class PostgresServers:
         if not base.startswith(ASIDE_PREFIX):
             return self.pool.folder(set_id, base)
         if (aside := await self.aside(set_id, int(base.removeprefix(ASIDE_PREFIX)))) is None:
-            raise Conflict("the data that was kept aside is gone", hint="meshswarm backup ls")
+            raise Conflict("the retained data is gone", hint="meshswarm backup ls")
         return SetFolder(self.pool.root / "asides" / aside.id)
 
     async def retire(self, set_id: str, *, keeps: bool) -> None:

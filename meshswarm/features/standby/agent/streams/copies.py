@@ -85,7 +85,7 @@ class StreamCopies:
     async def drop(self, row: VolumeSet) -> None:
         """Remove this node's copy, but not before the new owner has set its data up."""
         if row.started_epoch < row.epoch and not row.is_ended:
-            raise Unavailable("the new owner has yet to set its data up")
+            raise Unavailable("the new primary has yet to set up its data")
         await self._retire(row)
         await self._servers.delete(row.id, (await self._servers.contents(row.id)).snapshots)
 
@@ -153,7 +153,7 @@ class StreamCopies:
                 copy.failures += 1
                 copy.is_broken |= isinstance(error, Corrupt)
                 level = logging.INFO if copy.failures <= ATTEMPTS else logging.DEBUG
-                log.log(level, "set=%s cannot follow: %s", row.id, error.message)
+                log.log(level, "group=%s cannot follow: %s", row.id, error.message)
                 if copy.failures >= ATTEMPTS or copy.is_broken:
                     copy.obstacle = error.sentence
             nudge()
@@ -199,6 +199,6 @@ class StreamCopies:
         except Unavailable as error:
             if row.stream.sync == self._me:
                 return None
-            raise Unavailable(f"the owner does not answer: {error.message}") from error
+            raise Unavailable(f"the primary does not answer: {error.message}") from error
         data = b"".join(reply.payloads)
         return codec.decode(data, Source, lenient=True) if data else None

@@ -126,7 +126,7 @@ class StreamOwner:
         settled = watch.settled[1] if watch.settled and watch.settled[0] == waiting else None
         match step := synchrony.next_step(row, waiting, watch.sight, stalled, settled):
             case Waiting():
-                log.info("set=%s commits wait for standbys=%d", row.id, len(step.names))
+                log.info("group=%s commits wait for standbys=%d", row.id, len(step.names))
                 await primary.wait_for(step)
             case Name(sync):
                 report = ReportSync(id=row.id, node_id=self._me, round=row.stream.round, sync=sync)
