@@ -424,7 +424,7 @@ class Client(ManagerCalls):
         from meshswarm.store.feed import Delta, looked_up
 
         pairs = [[table.value, key] for table, key in keys]
-        body = {"keys": pairs, "knows_fetched": True, "knows_vitals": True}
+        body = {"keys": pairs, "knows_fetched": True, "knows_vitals": True, "knows_problems": True}
         reply = await self.call(Lane.DATA, "rows", body, repeatable=True)
         match reply.payloads:
             case [rows, *leader]:

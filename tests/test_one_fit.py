@@ -15,7 +15,7 @@ JUDGES = {
 }
 
 READERS_OF_SIZES = {
-    "api/dashboard/models/replicas.py": "words the refusal of a task larger than any node",
+    "reports/explain/replicas.py": "words the refusal of a task larger than any node",
     "api/docker/system.py": "shows them",
     "api/metrics/table.py": "shows them",
     "control/scheduling/rebalance.py": "ranks nodes",

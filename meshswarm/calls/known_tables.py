@@ -17,7 +17,7 @@ class KnownTables:
         `tables`, request all."""
         wanted = tuple(tables) or tuple(Table)
         left = [one.value for one in wanted if one not in self._unknown]
-        return {"tables": left, "knows_fetched": True, "knows_vitals": True}
+        return {"tables": left, "knows_fetched": True, "knows_vitals": True, "knows_problems": True}
 
     def forgo_new(self, error: Invalid) -> None:
         """Request only the tables of the release before. Raises `error` again if new tables were

@@ -13,9 +13,9 @@ from meshswarm.actions.stacks import rollback
 from meshswarm.actions.standby import takeovers
 from meshswarm.actions.volumes.survey import forget
 from meshswarm.client import Client
-from meshswarm.control.explain.outages import outage_of
 from meshswarm.errors import Conflict
 from meshswarm.model.node import Availability
+from meshswarm.reports.explain.outages import outage_of
 
 
 async def restore(client: Client, name: str) -> None:

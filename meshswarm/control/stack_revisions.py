@@ -11,7 +11,7 @@ from attrs import evolve, frozen
 
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.rollouts.turns import began_ms, key_of
-from meshswarm.control.services.crash_loops import failures, is_stable, last_failure
+from meshswarm.control.services.crash_loops import LOOP_FAILURES, failures, is_stable, last_failure
 from meshswarm.control.services.dependencies import runs_to_its_end
 from meshswarm.control.services.restart import has_completed, why_over
 from meshswarm.control.services.slot_steps import slots_wanted
@@ -43,8 +43,7 @@ GRACE_MS = 30_000
 """For this time after a deploy, two kinds of failure do not count: one from before the deploy,
 which may be tried again, and the crashes of a new service, which may wait for another one."""
 
-MOST_FAILURES = 5
-"""A slot of a new service has failed if this many of its tasks have ended in a row."""
+MOST_FAILURES = LOOP_FAILURES  # the name up to release 0.5
 
 WATCHED_SLOTS = 100
 """The slots of a new service that decide whether it works. The limit keeps a pass short."""
@@ -186,7 +185,7 @@ def _of_open_run(state: PassState, revision: StackRevision, service: Service) ->
         if failed is None or latest is None or failed.revision != service.revision:
             continue
         is_looping = (
-            failures(slot) >= MOST_FAILURES and latest.status.state is not TaskState.COMPLETE
+            failures(slot) >= LOOP_FAILURES and latest.status.state is not TaskState.COMPLETE
         )
         if is_looping and _has_passed(state, revision, service, GRACE_MS):
             why = f"job {service.spec.name} keeps failing: {failed.status.message}"
@@ -239,7 +238,7 @@ def _of_new_service(state: PassState, revision: StackRevision, service: Service)
         if failed is None:
             continue
         why = f"{service.spec.name}.{key_of(slot)} failed: {failed.status.message}"
-        is_looping = failures(slot) >= MOST_FAILURES
+        is_looping = failures(slot) >= LOOP_FAILURES
         if why_over(state.view, service, slot) is not None:
             return _failed(state, revision, service, failed.status.since_ms, why)
         if is_looping and _has_passed(state, revision, service, GRACE_MS):

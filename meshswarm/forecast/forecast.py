@@ -12,11 +12,6 @@ from functools import partial
 from attrs import Factory, evolve, field, frozen
 from attrs.validators import gt
 
-from meshswarm.control.explain.outages import outage_of
-from meshswarm.control.explain.rollout import why_held_up
-from meshswarm.control.explain.standby import tell_sets
-from meshswarm.control.explain.ways_out import tell_outage
-from meshswarm.control.explain.why import why
 from meshswarm.control.nodes.liveness import LivenessPolicy
 from meshswarm.forecast.clock import Clock, EventLoop
 from meshswarm.forecast.forecast_result import Down, Forecast, Move, ServiceForecast
@@ -35,6 +30,8 @@ from meshswarm.model.service import Service
 from meshswarm.model.task import Reason, Task, TaskState
 from meshswarm.network.traffic_report import endpoint_reports
 from meshswarm.raft.quorum import majority_of
+from meshswarm.reports.explain.rollout import why_held_up
+from meshswarm.reports.why import why
 from meshswarm.reports.wording import node_name
 from meshswarm.store.commands import Command
 from meshswarm.store.persistent_map import Map
@@ -316,16 +313,13 @@ class _Model:
         is_past = rollout is None or (not rollout.is_under_way and rollout == known)
         if is_past and service.id not in view.runs:
             return ()
-        summary = why(view, service, self.ideal.log_time_ms()).summary
-        of_sets = tell_sets(view, service, self.ideal.log_time_ms())
-        of_outage = tell_outage(view, outage_of(view, service))
-        summary = tuple(line for line in summary[len(of_outage) :] if line not in of_sets)
+        summary = why(view, service, self.ideal.log_time_ms(), problems=()).summary
         return summary if service.spec.mode.is_job else summary[1:]
 
     def _down(self, service: Service, was: _ServiceNow, now: _ServiceNow) -> list[Down]:
         """Return the slots without a working task. Completed tasks don't count."""
         view, found = self.ideal.view, list[Down]()
-        report = why(view, service, self.ideal.log_time_ms())
+        report = why(view, service, self.ideal.log_time_ms(), problems=())
         known = {_slot(self._before, task) for task in self._before.tasks_of(service.id)}
         for slot in report.slots:
             if slot.state is TaskState.COMPLETE and slot.reason is Reason.COMPLETED:

@@ -8,8 +8,6 @@ from collections.abc import Container, Iterator, Mapping, Sequence
 
 from attrs import evolve
 
-from meshswarm.control.explain.standby import set_changes, under_way
-from meshswarm.control.explain.standby_losses import switched
 from meshswarm.features.standby.agent.promises import binding_of
 from meshswarm.features.standby.agent.streams.owner import STALL_MS
 from meshswarm.forecast.ideal import IdealManagers
@@ -18,6 +16,9 @@ from meshswarm.formats.wording import seconds, span
 from meshswarm.ids import NodeId
 from meshswarm.model.standby import CopyState, Standby, VolumeSet, snapshot_name
 from meshswarm.model.task import TaskState
+from meshswarm.reports.explain.standby_losses import switched
+from meshswarm.reports.problems.standby import under_way
+from meshswarm.reports.standby_events import set_changes
 from meshswarm.store.apply import Applied
 from meshswarm.store.assignments import SetAssignment
 from meshswarm.store.commands import Command

@@ -48,6 +48,7 @@ class AlertKind(Enum):
     DRIFT = "drift"
     REQUESTS_FAILING = "requests_failing"
     NEW_IMAGE = "new_image"
+    SECOND_WRITER = "second_writer"
 
 
 _RANKS = {kind: rank for rank, kind in enumerate(AlertKind)}
@@ -57,6 +58,9 @@ LATER_KINDS = frozenset(kind for kind in AlertKind if _RANKS[kind] > _RANKS[Aler
 
 OBSERVED_KINDS = frozenset({AlertKind.REQUESTS_FAILING, AlertKind.NEW_IMAGE})
 """The kinds that release 0.4 cannot decode."""
+
+LISTED_KINDS = frozenset(kind for kind in AlertKind if _RANKS[kind] > _RANKS[AlertKind.NEW_IMAGE])
+"""The kinds that release 0.5 cannot decode."""
 
 FAILED = " failed"
 """Ends the occurrence of a `NEW_IMAGE` alert if the automatic update cannot go on."""
@@ -91,6 +95,8 @@ class Alert:
     """The key of the alert that explains this one. Receivers get only alerts without a cause."""
     held_until_ms: int = 0
     """After the cause has ended, the log time from which this alert counts by itself."""
+    code: str = ""
+    """The code of the problem behind the alert; empty if an earlier release has stored it."""
     version: Version = Version(0)
 
     @property

@@ -10,7 +10,6 @@ from typing import TypeVar
 
 from attrs import evolve, frozen
 
-from meshswarm.control.explain.standby import set_changes
 from meshswarm.control.nodes.events import FORGOT, LEADER
 from meshswarm.control.nodes.lost_tasks import why_lost
 from meshswarm.formats.plain_text import plain_line
@@ -24,6 +23,7 @@ from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.network.endpoints import Standing
 from meshswarm.network.traffic_report import EndpointReport, endpoint_reports, traffic_changes
 from meshswarm.reports.feature_events import backup_events, git_events, pool_events, transfer_events
+from meshswarm.reports.standby_events import set_changes
 from meshswarm.reports.wording import instant, node_name, state_in_words
 from meshswarm.store.handlers.autoscale import scaling_of
 from meshswarm.store.view import View

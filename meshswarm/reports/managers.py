@@ -13,6 +13,9 @@ from meshswarm.formats.wording import listed
 from meshswarm.formats.wording import size as size
 from meshswarm.ids import NodeId
 
+LAG_MAX = 100
+"""The number of entries by which a manager may be behind in a cluster that keeps writing."""
+
 ALL_ANSWER = (
     "all managers answer, so an election may be under way; if this lasts, check their disks and "
     "the links between them: meshswarm help operations"

@@ -1,10 +1,21 @@
 """Put nodes and times into words."""
 
 from datetime import UTC, datetime
+from enum import StrEnum
 
 from meshswarm.ids import NodeId
 from meshswarm.model.node import SHUTTING_DOWN, UNHEALTHY, Node, NodeState
 from meshswarm.store.view import View
+
+
+class Tone(StrEnum):
+    """The colour and the glyph of a state. The values are classes of the style sheet."""
+
+    DOWN = "down"
+    WARN = "warn"
+    MOVE = "move"
+    OK = "ok"
+    OFF = "off"
 
 
 def node_name(view: View, node_id: NodeId | None) -> str | None:

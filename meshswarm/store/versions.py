@@ -92,6 +92,9 @@ WITH_AGREED_TIME = (0, 6)
 WITH_ARCHITECTURES = (0, 6)
 """The first release whose backups record the CPU architecture of PostgreSQL's files."""
 
+WITH_PROBLEMS = (0, 6)
+"""The first release whose alerts come from the list of problems."""
+
 WITH_START_CHECKS = (0, 6)
 """The first release whose nodes check whether they could start a service that may move to them."""
 

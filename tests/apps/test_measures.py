@@ -5,7 +5,7 @@ import math
 import pytest
 import yaml
 
-from meshswarm.control.explain.standby_losses import writes_in_words
+from meshswarm.reports.explain.standby_losses import writes_in_words
 from tools.apps import claims, images
 from tools.apps.catalog import ADDED_FILE, APPS, VENDOR_FILE, lines_added
 from tools.apps.ledger import Item, Kind, Ledger, Verdict, Visit, outage_s

@@ -8,12 +8,12 @@ from attrs import evolve
 
 from meshswarm.actions.waiting.slots import Goal, is_reached, progress
 from meshswarm.cli.main import main
-from meshswarm.control.explain.why import why
 from meshswarm.control.services.slot_steps import belongs_on
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability
 from meshswarm.model.task import TaskState
 from meshswarm.pacing.timeouts import time_limit
+from meshswarm.reports.why import why
 from meshswarm.store.commands import Command, MoveTasks, PutService, UpdateNode
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.view import View

@@ -3,11 +3,11 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.control.explain.why import why
 from meshswarm.model.node import Availability
 from meshswarm.model.placement import Affinity, Placement
 from meshswarm.model.service import Mode, RestartCondition, RestartPolicy
 from meshswarm.model.task import TaskState
+from meshswarm.reports.why import why
 from meshswarm.store.commands import UpdateNode
 from tests.control.rollouts.test_held_back import CONTAINER, EXPORTER, reserving
 from tests.control.standby.test_room_holds import _only_on, _two_nodes

@@ -1,10 +1,10 @@
 """In a restored cluster, tasks start on the new hosts; those with data of the old ones wait."""
 
-from meshswarm.control.explain.why import why
 from meshswarm.ids import node_id_of
 from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.model.volume import HeldVolumes, Mount, MountKind
+from meshswarm.reports.why import why
 from meshswarm.store.commands import RegisterNode, SetNodeState
 from meshswarm.store.topics.members import BeginAnew, NewMember
 from tests.support.builders import NOW_MS, commit, node, service, task, view

@@ -2,9 +2,9 @@
 
 from attrs import evolve
 
-from meshswarm.control.explain.why import why
 from meshswarm.model.node import Availability
 from meshswarm.model.service import RuntimeKind
+from meshswarm.reports.why import why
 from meshswarm.store.commands import PutStack, UpdateNode
 from tests.compose.loading import loaded
 from tests.support.builders import node

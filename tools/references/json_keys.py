@@ -5,7 +5,6 @@ from enum import Enum
 
 from attrs import frozen
 
-from meshswarm.actions.checks.overlay_status import Transport
 from meshswarm.actions.doctor.finding import Level
 from meshswarm.actions.stacks.revision_changes import Difference
 from meshswarm.actions.stacks.spec_changes import Change
@@ -30,7 +29,6 @@ from meshswarm.cli.tasks import task_list, top_rows
 from meshswarm.cli.tasks.port_forward import forward_row
 from meshswarm.cli.terminal import rows
 from meshswarm.cli.volume_transfers import commands as volume_move
-from meshswarm.control.explain.why import Exit, SlotReport, WhyReport
 from meshswarm.forecast.forecast import ServiceForecast
 from meshswarm.forecast.outage_log import TimelineEvent
 from meshswarm.forecast.pool_forecast import PoolForecast
@@ -41,6 +39,8 @@ from meshswarm.model.service import Mode, RuntimeKind
 from meshswarm.model.task import DesiredState, Health, TaskState
 from meshswarm.network.traffic_report import EndpointReport
 from meshswarm.reports import event_history
+from meshswarm.reports.overlay import Transport
+from meshswarm.reports.why import Exit, SlotReport, WhyReport
 from tools.references import (
     access_keys,
     alert_keys,

@@ -13,12 +13,12 @@ from meshswarm.actions.checks.network_warnings import (
 )
 from meshswarm.actions.checks.ties import warn_of_apart
 from meshswarm.actions.events import Tell, warn, warning
-from meshswarm.control.explain.warnings import warnings_of
 from meshswarm.control.standby.candidates import takers_of
 from meshswarm.control.standby.room import lack_after_loss, lack_everywhere
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.standby import VolumeSet
 from meshswarm.model.task import Reason, Task
+from meshswarm.reports.explain.warnings import warnings_of
 from meshswarm.reports.wording import node_name
 from meshswarm.store.lookups.standby import sorted_sets
 from meshswarm.store.view import View

@@ -12,13 +12,13 @@ import ipaddress
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import combinations, product
 
-from meshswarm.actions.checks.overlay_status import Overlay, stop_command, users_by_network
 from meshswarm.errors import Conflict
 from meshswarm.ids import NodeId
 from meshswarm.model.network import NetworkUse
 from meshswarm.model.rollout import UpdateOrder
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.stack import StackSpec, specs_of
+from meshswarm.reports.overlay import Overlay, stop_command, users_by_network
 from meshswarm.store.lookups.networks import Users
 from meshswarm.store.view import View
 

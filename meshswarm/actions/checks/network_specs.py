@@ -4,12 +4,12 @@ from collections.abc import Iterator, Sequence
 
 from attrs import evolve
 
-from meshswarm.actions.checks.overlay_status import earlier_manager
 from meshswarm.control.scheduling.port_clashes import needs_forwarding
 from meshswarm.errors import NotFound
 from meshswarm.model.network import ENCRYPTED, EndpointMode, NetworkUse
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
+from meshswarm.reports.overlay import earlier_manager
 from meshswarm.store.versions import WITH_RECOVERY, managers_know
 from meshswarm.store.view import View
 

@@ -10,7 +10,6 @@ from itertools import combinations
 
 from attrs import frozen
 
-from meshswarm.actions.checks.overlay_status import Overlay, users_by_network
 from meshswarm.control.scheduling.loads import needed_ports
 from meshswarm.formats.wording import listed
 from meshswarm.model.addresses import MAX_ADDRESSED_TASKS
@@ -18,6 +17,7 @@ from meshswarm.model.network import is_ndots
 from meshswarm.model.node import Node
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.task import Task
+from meshswarm.reports.overlay import Overlay, users_by_network
 from meshswarm.store.lookups.networks import Users
 from meshswarm.store.lookups.ports import open_ports
 from meshswarm.store.view import View

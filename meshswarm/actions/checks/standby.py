@@ -5,8 +5,6 @@ from itertools import filterfalse
 
 from meshswarm.actions.checks.ties import MOST_NAMED, has_several_hosts
 from meshswarm.actions.events import Tell, note, warning
-from meshswarm.control.explain.standby import weaknesses
-from meshswarm.control.explain.standby_joins import divisions
 from meshswarm.control.scheduling.filters import BY_NODE, first_refusal, offers_runtime
 from meshswarm.control.scheduling.loads import Load
 from meshswarm.control.standby.candidates import can_run
@@ -32,6 +30,8 @@ from meshswarm.model.node import Node
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.standby import CopyState, VolumeSet
 from meshswarm.model.volume import LostNode, MountKind
+from meshswarm.reports.explain.standby_joins import divisions
+from meshswarm.reports.problems.standby import weaknesses
 from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
 from meshswarm.store.handlers.volumes import bound_by

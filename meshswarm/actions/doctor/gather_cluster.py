@@ -10,7 +10,6 @@ from attrs import Factory, frozen
 from meshswarm import __version__
 from meshswarm.actions.standby.copies import copy_statuses
 from meshswarm.answers import Answer, leader_of
-from meshswarm.control.explain import outages
 from meshswarm.errors import MeshswarmError
 from meshswarm.model.network import Network
 from meshswarm.model.node import Node, NodeState
@@ -19,12 +18,14 @@ from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.task import Task
 from meshswarm.pacing.timeouts import time_limit
 from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.reports.problems import listing
+from meshswarm.reports.problems.measures import START, ClockReading
 from meshswarm.store.view import Table, View
 
 if TYPE_CHECKING:
     from meshswarm.client import Client
 
-TABLES = (*outages.TABLES, Table.GIT_SOURCES, Table.GIT_STACKS, Table.OBSERVATIONS)
+TABLES = listing.TABLES
 
 READ_S = 3.0
 """The time for reading the nodes. Without a leader nobody answers."""
@@ -34,22 +35,6 @@ HOSTS_S = 5.0
 
 AT_ONCE = 16
 """The number of agents that are asked at the same time."""
-
-
-@frozen(kw_only=True)
-class ClockReading:
-    """The difference between the clock of a host and that of this machine."""
-
-    ahead_ms: float
-    within_ms: float
-    """The largest error of `ahead_ms`: half of the time that the question took."""
-
-    @staticmethod
-    def of(clock_ms: int, asked_ms: float, answered_ms: float) -> "ClockReading":
-        """Return the difference, given the answer of the host's clock and our clock before and
-        after it."""
-        middle_ms = (asked_ms + answered_ms) / 2
-        return ClockReading(ahead_ms=clock_ms - middle_ms, within_ms=(answered_ms - asked_ms) / 2)
 
 
 @frozen(kw_only=True)
@@ -69,7 +54,7 @@ class ClusterFacts:
     answers: tuple[Answer, ...]
     """The status of each manager."""
     client_version: str
-    start: str = "systemctl enable --now meshswarm"
+    start: str = START
     """The command that starts a node on its host. `{name}` stands for the node's name."""
     nodes: tuple[Node, ...] | None = None
     """The nodes by name, or None if no leader answered."""
@@ -80,7 +65,7 @@ class ClusterFacts:
     services: tuple[Service, ...] = ()
     tasks: tuple[Task, ...] = ()
     view: View = Factory(View)
-    """The tables from which outages, backups and volume sets are judged."""
+    """The tables from which the problems are derived."""
     copies: Statuses = Factory(dict)
     now_ms: int = 0
 

@@ -12,12 +12,10 @@ from meshswarm.errors import Unavailable, WaitTimedOut
 from meshswarm.ids import NodeId
 from meshswarm.model.member import Member, MemberRole
 from meshswarm.model.node import Node, NodeState
+from meshswarm.reports.managers import LAG_MAX
 from meshswarm.store.view import Table, View
 
 LOOK_S = 0.3
-
-LAG_MAX = 100
-"""The number of entries by which a manager may be behind in a cluster that keeps writing."""
 
 
 @frozen

@@ -11,7 +11,6 @@ from itertools import combinations
 
 from attrs import frozen
 
-from meshswarm.actions.checks.overlay_status import ENCRYPTING, Overlay
 from meshswarm.client import Client
 from meshswarm.errors import MeshswarmError, NotFound, Unavailable
 from meshswarm.formats import codec
@@ -20,6 +19,7 @@ from meshswarm.ids import NodeId
 from meshswarm.model.node import Node, NodeState
 from meshswarm.network.devices import TUNNEL_PORT, VXLAN_PORT
 from meshswarm.network.trial import HOLD_S, METHOD, Tried
+from meshswarm.reports.overlay import ENCRYPTING, Overlay
 from meshswarm.store.view import Table, View
 
 ROUNDS = 12

@@ -11,7 +11,6 @@ from meshswarm.actions.events import Tell, info
 from meshswarm.actions.hosts.health import Health
 from meshswarm.actions.hosts.host import Ask, Host, Plan, refuse
 from meshswarm.client import Client
-from meshswarm.control.explain.why import is_down, why
 from meshswarm.control.rollouts.turns import policy_of
 from meshswarm.control.scheduling.filters import suits
 from meshswarm.errors import Unavailable, WaitTimedOut
@@ -23,6 +22,8 @@ from meshswarm.model.node import Availability
 from meshswarm.model.rollout import UpdateOrder
 from meshswarm.model.standby import CopyState
 from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.reports.explain.slots import is_down
+from meshswarm.reports.why import why
 from meshswarm.store.commands import UpdateNode
 from meshswarm.store.lookups.backups import restores_under_way
 from meshswarm.store.lookups.standby import set_of, sorted_sets
@@ -137,7 +138,7 @@ def unrest(health: Health, before: View, rebooted: NodeId | None = None) -> Iter
     if restores_under_way(view):
         yield "a restore or a drill is under way"
     for service in (one for one in view.sorted_services() if not one.spec.mode.is_job):
-        now, rollout = why(view, service, view.clock_ms), view.rollouts.get(service.id)
+        now, rollout = why(view, service, view.clock_ms, ()), view.rollouts.get(service.id)
         has_served = service.id in before.services and not is_down(
             before, before.services[service.id]
         )

@@ -11,9 +11,6 @@ from meshswarm.actions.standby.copies import asides, copy_statuses
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, views, wait
 from meshswarm.client import Client
-from meshswarm.control.explain import standby_losses
-from meshswarm.control.explain.standby import is_deputised
-from meshswarm.control.explain.standby_losses import lack_of, return_in_words, writes_in_words
 from meshswarm.control.standby.candidates import can_own, is_open, takers_of
 from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.control.standby.room import lack_of_room, lack_on_owner
@@ -26,6 +23,9 @@ from meshswarm.ids import NodeId
 from meshswarm.model.node import Node
 from meshswarm.model.standby import CopyState, Offer, Takeover, TakeoverKind, VolumeSet
 from meshswarm.pacing.timeouts import time_limit
+from meshswarm.reports.explain import standby_losses
+from meshswarm.reports.explain.standby import is_deputised
+from meshswarm.reports.explain.standby_losses import lack_of, return_in_words, writes_in_words
 from meshswarm.store.handlers.volumes import bound_by
 from meshswarm.store.lookups.names import meant
 from meshswarm.store.lookups.standby import (

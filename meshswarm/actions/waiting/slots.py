@@ -9,8 +9,6 @@ from itertools import count, islice
 from attrs import Factory, evolve, frozen
 
 from meshswarm.actions.waiting.standby import sets_to_leave, work_on_sets
-from meshswarm.control.explain.rollout import held_up
-from meshswarm.control.explain.why import while_silent
 from meshswarm.control.nodes.drain import why_here
 from meshswarm.control.nodes.kept_tasks import is_kept, way_off
 from meshswarm.control.pass_state import PassState
@@ -29,6 +27,8 @@ from meshswarm.model.node import Node, NodeState
 from meshswarm.model.rollout import Rollout, RolloutReason
 from meshswarm.model.service import RestartPolicy, RuntimeKind, Service, TaskSpec
 from meshswarm.model.task import DesiredState, Health, Reason, Task, TaskState
+from meshswarm.reports.explain.rollout import held_up
+from meshswarm.reports.explain.slots import while_silent
 from meshswarm.reports.wording import node_name
 from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.lookups.stopped import is_stopped

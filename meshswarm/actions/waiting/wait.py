@@ -19,7 +19,6 @@ from meshswarm.actions.waiting.slots import (
     slot_name,
 )
 from meshswarm.client import Client
-from meshswarm.control.explain.rollout import after_rejection
 from meshswarm.control.services.dependencies import runs_to_its_end
 from meshswarm.errors import (
     NOTHING_CHANGED,
@@ -36,6 +35,7 @@ from meshswarm.model.rollout import Rollout, RolloutPhase
 from meshswarm.model.service import Service
 from meshswarm.model.task import Task, TaskState
 from meshswarm.pacing.timeouts import time_limit
+from meshswarm.reports.explain.rollout import after_rejection
 from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.view import Table, View
 

@@ -14,12 +14,12 @@ from meshswarm.actions.logs.order import REMOVED, gap_text, kept_lines, why_unre
 from meshswarm.answers import TaskLines
 from meshswarm.api.backend import LOCAL_ADMIN, Backend
 from meshswarm.api.dashboard.stream import SHARE_OF_TURN
-from meshswarm.control.explain.why import silent_node
 from meshswarm.errors import MeshswarmError, NotFound
 from meshswarm.ids import TaskId
 from meshswarm.model.task import Task, TaskState
 from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.reports.explain.slots import silent_node
 from meshswarm.reports.tasks import may_have_written
 from meshswarm.reports.wording import node_name
 from meshswarm.store.lookups.last_words import forgotten_tasks

@@ -10,10 +10,8 @@ from typing import Any
 
 from meshswarm.api.metrics.facts import Facts, JobFacts, ServiceFacts
 from meshswarm.api.metrics.metric import Each, Metric, Samples
-from meshswarm.control.explain.standby_losses import lost_ms_of
 from meshswarm.control.nodes.mass_outage import tell_mass_outage
 from meshswarm.control.scheduling.loads import Load
-from meshswarm.features.alerts.decide.conditions import is_failed
 from meshswarm.model.alert import Notification
 from meshswarm.model.entry import Certificate
 from meshswarm.model.job import Run, RunPhase
@@ -23,6 +21,8 @@ from meshswarm.model.service import ServiceSpec
 from meshswarm.model.standby import CopyState, Standby, VolumeSet
 from meshswarm.model.task import TaskState
 from meshswarm.model.vitals import Requests
+from meshswarm.reports.explain.standby_losses import lost_ms_of
+from meshswarm.reports.problems.services import is_failed
 from meshswarm.store.lookups.alerts import queue_of
 from meshswarm.store.lookups.jobs import has_failed
 from meshswarm.store.lookups.standby import sorted_sets

@@ -86,6 +86,7 @@ def alert_row(alert: Alert) -> Row:
     return {
         "name": alert.key,
         "kind": alert.kind.value,
+        "code": alert.code or None,
         "subject": alert.subject,
         "state": "silenced" if alert.cause else "firing",
         "since": instant(alert.since_ms),
@@ -109,6 +110,7 @@ def _other_row(kind: str, subject: str, state: str, message: str, since_ms: int 
     return {
         "name": f"{kind}/{subject}",
         "kind": kind,
+        "code": None,
         "subject": subject,
         "state": state,
         "since": instant(since_ms),

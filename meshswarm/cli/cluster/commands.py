@@ -2,9 +2,10 @@
 
 import os
 from contextlib import aclosing
-from typing import Annotated
+from typing import Annotated, cast
 
 import typer
+from attrs import evolve
 
 from meshswarm.actions.nodes.lock import give_key, is_locked, late_managers, unlock_permanently
 from meshswarm.answers import Answer, Elected, LogLine, leader_of
@@ -131,13 +132,18 @@ def status(ctx: typer.Context, output: Output = None) -> None:
 
     Example: `meshswarm cluster status -o json`
     """
-    options = options_of(ctx, output)
+    show_status(options_of(ctx, output))
+
+
+def show_status(options: Options, **more: object) -> None:
+    """Show the managers. `more` has further keys for the document."""
     doubt_managers()
     answers, of_git = ask(options, _statuses)
     if answers and all(isinstance(answer.error, KeyRefused) for answer in answers):
         raise denied([f"{answer.name} ({answer.address})" for answer in answers])
     leader = leader_of(answers)
-    show(options, cluster_status.cluster_status(answers))
+    listing = cluster_status.cluster_status(answers)
+    show(options, evolve(listing, document={**cast("dict[str, object]", listing.document), **more}))
     if leader is not None and leader.brake:
         say(f"warning: {leader.brake}")
     for text in (*fenced_sentences(answers), *of_git):

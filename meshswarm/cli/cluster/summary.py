@@ -2,46 +2,37 @@
 
 import asyncio
 import time
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 import typer
 
-from meshswarm.actions.doctor.cluster_checks import check_clocks, manager_clocks
-from meshswarm.actions.doctor.data_checks import check_services
-from meshswarm.actions.doctor.finding import Level
 from meshswarm.actions.vitals import requests_now
 from meshswarm.answers import Answer, leader_of
 from meshswarm.cli.cluster import commands
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Output, options_of
-from meshswarm.cli.terminal.output import is_terminal
+from meshswarm.cli.terminal.output import is_terminal, terminal_width
+from meshswarm.cli.terminal.tables import hanging
 from meshswarm.client import Client
-from meshswarm.control.explain.rollout import why_rollout_waits
-from meshswarm.control.explain.sick_nodes import memory_sentence
-from meshswarm.control.explain.standby import findings
-from meshswarm.control.explain.why import WhyReport, is_down, why
 from meshswarm.errors import Unavailable
-from meshswarm.features.alerts.decide.firing import firing
-from meshswarm.formats.wording import age, count, listed
+from meshswarm.formats.plain_text import plain_line
+from meshswarm.formats.wording import age, count
 from meshswarm.ids import ServiceId
-from meshswarm.model.alert import ON_HOLD, AlertKind
-from meshswarm.model.node import Availability, NodeState
-from meshswarm.model.service import Service
-from meshswarm.model.task import TaskState
-from meshswarm.model.vitals import UPDATE, Requests
-from meshswarm.network.endpoints import network_problems
+from meshswarm.model.node import NodeState
+from meshswarm.model.vitals import Requests
 from meshswarm.pacing.wall_clock import now_ms
-from meshswarm.reports.managers import differences, may_elect
+from meshswarm.reports.managers import may_elect
+from meshswarm.reports.problems.codes import ERROR, NOTE, Code
+from meshswarm.reports.problems.folding import Fold, folded
+from meshswarm.reports.problems.listing import problems_in
+from meshswarm.reports.problems.measures import Measures
+from meshswarm.reports.problems.problem import Problem, problem_row
 from meshswarm.reports.wording import state_in_words
-from meshswarm.store.lookups.backups import is_held, is_trial
-from meshswarm.store.lookups.vitals import image_problem, new_digest
+from meshswarm.store.lookups.backups import is_trial
 from meshswarm.store.view import View
 
 MOST_TOLD = 10
-
-WRONG_CLOCK_MS = 60_000
-"""A clock that differs by more than this is a problem. `doctor` names smaller differences too."""
 
 ELECTION_S, LOOK_S = 3.0, 0.1
 """How long to wait for an election, and the pause between two looks at it."""
@@ -52,15 +43,19 @@ UNKNOWN = "it is unknown whether all is well, since the state could not be read;
 def status(ctx: typer.Context, output: Output = None) -> None:
     """Say whether all is well, and what is wrong now.
 
-    With `-o`, and in a pipe, the output is that of `cluster status`. In a pipe, the summary goes to
-    standard error. The exit code is 7 if no manager leads.
+    With `-o`, and in a pipe, the output is that of `cluster status`; JSON also has the `problems`.
+    In a pipe, the summary goes to standard error. The exit code is 7 if no manager leads.
 
     Example: `meshswarm status`
     """
     options = options_of(ctx, output)
+    if options.wants_document:
+        commands.show_status(options, problems=ask(options, _rows))
+        return
     lines = ask(options, _look) if options.format is Format.TABLE else []
     if lines and is_terminal(options):
-        print(*lines, sep="\n")
+        width = terminal_width(options)
+        print(*(_wrapped(line, width) if width else line for line in lines), sep="\n")
         return
     for line in lines:
         say(line)
@@ -69,20 +64,36 @@ def status(ctx: typer.Context, output: Output = None) -> None:
         say(UNKNOWN)
 
 
-async def _look(client: Client) -> list[str]:
-    """Return the summary; nothing without a leader, which `cluster status` explains."""
+def _wrapped(line: str, width: int) -> str:
+    """Return the line, wrapped below its first word. A hint stays whole, so it can be copied."""
+    begin = line[: len(line) - len(line.lstrip(" -"))]
+    return line if line.endswith("`") else hanging(begin, line[len(begin) :], width)
+
+
+async def _measure(client: Client) -> tuple[View, Measures] | None:
+    """Return the state and the measures; None without a leader, as `cluster status` explains."""
     answers = await client.statuses()
     deadline = time.monotonic() + ELECTION_S
     while may_elect(answers) and time.monotonic() < deadline:
         await asyncio.sleep(LOOK_S)
         answers = await client.statuses()
     if leader_of(answers) is None:
-        return []
+        return None
     try:
         view = await client.read()
-        return summary(view, answers, now_ms(), await requests_now(client, view))
+        return view, Measures(answers=answers, requests=await requests_now(client, view))
     except Unavailable:
-        return []
+        return None
+
+
+async def _look(client: Client) -> list[str]:
+    found = await _measure(client)
+    return summary(found[0], found[1].answers, now_ms(), found[1].requests) if found else []
+
+
+async def _rows(client: Client) -> list[dict[str, object]] | None:
+    found = await _measure(client)
+    return found and [problem_row(one) for one in problems_in(found[0], now_ms(), found[1])]
 
 
 def summary(
@@ -91,71 +102,45 @@ def summary(
     at_ms: int,
     requests: Mapping[ServiceId, Requests] | None = None,
 ) -> list[str]:
-    """Return the verdict, a line for each trouble, and the size of the cluster."""
-    troubles = _troubles(view, answers, at_ms, requests or {})
-    found, nodes = list(dict.fromkeys(troubles)), view.nodes.values()
+    """Return the verdict, each cause with the apps that it has hit, and the cluster's size."""
+    problems = problems_in(view, at_ms, Measures(answers=answers, requests=requests or {}))
+    folds = folded(problems)
+    found = [one for one in folds if one.cause.is_trouble]
     lines = [f"not all is well: {count(len(found), 'problem')}" if found else "all is well"]
-    lines += (f"  - {text}" for text in found[:MOST_TOLD])
+    lines += (line for one in found[:MOST_TOLD] for line in _fold_lines(one, at_ms))
     lines += [f"  - and {len(found) - MOST_TOLD} more"] if len(found) > MOST_TOLD else []
-    ready = sum(state_in_words(node) == NodeState.READY.value for node in nodes)
-    services = sum(not one.spec.mode.is_job for one in _services(view))
+    ready = sum(state_in_words(node) == NodeState.READY.value for node in view.nodes.values())
+    services = sum(not (one.spec.mode.is_job or is_trial(one)) for one in view.services.values())
     lines.append(f"{ready} of {count(len(view.nodes), 'node')} ready, {count(services, 'service')}")
     busy = (pair for pair in (requests or {}).items() if pair[1].per_s)
     for key, one in sorted(busy, key=lambda x: (-x[1].error_share, -x[1].per_s))[:MOST_TOLD]:
         lines += [f"{view.services[key].spec.name}: {one}"] if key in view.services else []
-    if names := [one.spec.name for one in _services(view) if new_digest(view, one)]:
-        lines.append(f"there are new images for {listed(names, most=MOST_TOLD)}")
-    unchecked = (one.spec for one in _services(view) if image_problem(view, one))
-    if names := [one.name for one in unchecked if one.labels.get(UPDATE) != "auto"]:
-        unknown = f"it is unknown whether there are new images for {listed(names, most=MOST_TOLD)}"
-        lines.append(f"{unknown}; see `meshswarm why {names[0]}`")
-    return [*lines, "for more: meshswarm why NAME, or meshswarm doctor"] if found else lines
+    notes = [one.cause for one in folds if one.cause.severity is NOTE]
+    lines += (f"note: {one.sentence}" for one in notes[:MOST_TOLD])
+    lines += ["for more: meshswarm why NAME, or meshswarm doctor"] if found else []
+    return lines
 
 
-def _services(view: View) -> list[Service]:
-    """Return the services by name, without the temporary copies that run on restored data."""
-    return [one for one in view.sorted_services() if not is_trial(one)]
+def _fold_lines(fold: Fold, at_ms: int) -> Iterator[str]:
+    cause, hits = fold.cause, fold.hits
+    since = f" (for {age(cause.since_ms, at_ms)})" if cause.since_ms else ""
+    if cause.is_loss:
+        since = f" ({age(cause.since_ms, at_ms)} ago)"
+    yield f"  - {plain_line(cause.sentence)}{since}"
+    yield from _help_lines(cause, "    ")
+    for hit in hits[:MOST_TOLD]:
+        yield f"    - {plain_line(str(hit))}"
+        yield from _help_lines(hit.lead, "      ") if hit.lead.severity is ERROR else ()
+    if len(hits) > MOST_TOLD:
+        yield f"    - and {len(hits) - MOST_TOLD} more apps"
 
 
-def _of_replicas(report: WhyReport, lost: Container[str]) -> Iterator[str]:
-    """Yield what ails the replicas of a service. The alerts of the `lost` nodes explain the missing
-    replicas of a global service there."""
-    slots = report.slots
-    if slots and report.healthy == report.desired:
-        yield f"{report.service} has just started again after a failure"
-    elif any(x.state is not TaskState.COMPLETE and (x.slot or x.node not in lost) for x in slots):
-        yield f"not all replicas of {report.service} are well"
-
-
-def _troubles(
-    view: View, answers: Sequence[Answer], at_ms: int, requests: Mapping[ServiceId, Requests]
-) -> Iterator[str]:
-    """Yield the alerts, and the troubles that have not lasted long enough to raise an alert."""
-    alerts = [one for one in firing(view, max(at_ms, view.clock_ms)) if not one.is_news]
-    for alert in (one for one in alerts if not one.cause):
-        is_lost = alert.kind is AlertKind.NODE_LOST  # its message says nothing of the time
-        yield alert.message + (f" (began {age(alert.since_ms, at_ms)} ago)" if is_lost else "")
-    told = {one.subject for one in alerts if not one.cause}
-    lost = {one.subject for one in alerts if one.kind is AlertKind.NODE_LOST}
-    yield from (one.what for one in check_services(view, told))
-    yield from (one.statement for one in findings(view, at_ms) if one.is_trouble and not one.alert)
-    for one in (one for one in _services(view) if one.spec.name not in told):
-        if not one.spec.mode.is_job and not is_down(view, one):
-            yield from _of_replicas(why(view, one, at_ms), lost)
-        if waits := why_rollout_waits(view, one, at_ms):
-            yield f"{one.spec.name}: {waits}"
-        if one.id in requests and requests[one.id].trouble:
-            yield f"{one.spec.name} {requests[one.id].trouble}"
-    yield from filter(None, map(memory_sentence, view.sorted_nodes()))
-    silent = {one.name for one in answers if one.status is None}
-    for node in (one for one in view.sorted_nodes() if one.name not in told):
-        if node.state is not NodeState.READY and node.availability is not Availability.DRAIN:
-            yield f"{node.name} is {node.state.value}"
-        elif node.name in silent:
-            yield f"manager {node.name} does not answer"
-    yield from (f"{name}: {text}" for name, text in network_problems(view) if name not in told)
-    yield from (f"the state of manager {name} differs" for _, name, _ in differences(answers))
-    clocks = check_clocks(manager_clocks(answers), view.clock_ms - at_ms, WRONG_CLOCK_MS)
-    yield from (one.what for one in clocks if one.level is not Level.OK)
-    if is_held(view):
-        yield ON_HOLD
+def _help_lines(problem: Problem, indent: str) -> Iterator[str]:
+    """Yield the reason that the sentence lacks, and the command that helps with an error."""
+    if not problem.is_brief:
+        yield f"{indent}{plain_line(problem.reason)}"
+    if problem.severity is ERROR and problem.remedies and problem.code is not Code.SERVICE_STARTING:
+        first = problem.remedies[0]
+        command = first.command if first.kind == "repair" else f"meshswarm why {problem.app}"
+        where = f" on {first.node}" if first.node and command == first.command else ""
+        yield f"{indent}try{where}: `{command}`"

@@ -21,6 +21,7 @@ from meshswarm.cli.terminal.tables import hanging
 from meshswarm.contexts.files import choice, config_home, current, dev_contexts, named_contexts
 from meshswarm.contexts.known_managers import doubt_managers
 from meshswarm.errors import MeshswarmError, NotFound
+from meshswarm.reports.problems.folding import folded
 
 SETTINGS = Path("/etc/meshswarm/node.toml")
 """The usual place of a node's settings."""
@@ -123,26 +124,42 @@ def _is_there(file: Path) -> bool:
 
 
 def in_words(findings: Sequence[Finding], width: int | None, *, show_all: bool) -> Iterator[str]:
-    """Yield the findings as people read them: lost writes, then errors, then the rest."""
-    levels = (Level.ERROR, Level.WARNING, *([Level.OK] if show_all else []))
-    shown = (finding for level in levels for finding in findings if finding.level is level)
-    for finding in sorted(shown, key=lambda one: not one.is_first):
-        begin = f"{finding.level.value}: "
-        yield f"{begin}{finding.what}" if width is None else hanging(begin, finding.what, width)
-        if finding.where:
-            yield f"   at: {finding.where}"
-        if finding.hint:
-            yield f" hint: {finding.hint}"  # never wrapped, so that it can be copied
+    """Yield the findings as people read them: each cause with its effects, the worst first."""
+    drawn = {id(one.problem): one for one in findings if one.problem is not None}
+    folds = folded([one.problem for one in findings if one.problem is not None])
+    groups = [[drawn[id(one)] for one in (fold.cause, *fold.effects)] for fold in folds]
+    groups += [[one] for one in findings if one.problem is None]
+    groups.sort(key=lambda group: min(map(_urgency, group)))
+    for cause, *effects in (x for x in groups if show_all or x[0].level is not Level.OK):
+        yield from _lines(cause, "", width)
+        for one in effects:
+            is_repeated = (one.where, one.hint) == (cause.where, cause.hint)
+            yield from _lines(evolve(one, where="", hint="") if is_repeated else one, "  ", width)
     troubled = {finding.check for finding in findings if finding.level is not Level.OK}
     well = dict.fromkeys(each.check for each in findings if each.check not in troubled)
     if well and not show_all:
         yield f"ok: {', '.join(well)}"
 
 
+def _urgency(finding: Finding) -> tuple[bool, bool, bool]:
+    return not finding.is_first, finding.level is not Level.ERROR, finding.level is Level.OK
+
+
+def _lines(finding: Finding, indent: str, width: int | None) -> Iterator[str]:
+    begin = f"{indent}{finding.level.value}: "
+    yield f"{begin}{finding.what}" if width is None else hanging(begin, finding.what, width)
+    if finding.where:
+        yield f"{indent}   at: {finding.where}"
+    if finding.hint:
+        yield f"{indent} hint: {finding.hint}"  # never wrapped, so that it can be copied
+
+
 def row_of(finding: Finding) -> Row:
     """Return a finding for programs."""
     return {
         "check": finding.check,
+        "code": finding.problem and finding.problem.code.label,
+        "cause": (finding.problem and finding.problem.cause) or None,
         "level": finding.level.value,
         "what": finding.what,
         "where": finding.where,

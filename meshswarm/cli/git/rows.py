@@ -4,11 +4,11 @@ from collections.abc import Iterable, Sequence
 
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.cli.terminal.rows import instant
-from meshswarm.control.explain.why import is_down
 from meshswarm.formats.wording import age, listed
 from meshswarm.model.git import Folder, GitSource, SyncOutcome
 from meshswarm.model.git_messages import HOOKS, Keys
 from meshswarm.reports import git as words
+from meshswarm.reports.explain.slots import is_down
 from meshswarm.store.view import View
 
 AUTHOR_WIDTH = 18

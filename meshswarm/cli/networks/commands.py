@@ -2,10 +2,10 @@
 
 import typer
 
-from meshswarm.actions.checks.overlay_status import Overlay, Transport, users_by_network
 from meshswarm.cli.terminal.listing import list_command
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.client import Client
+from meshswarm.reports.overlay import Overlay, Transport, users_by_network
 from meshswarm.store.lookups.networks import Users
 from meshswarm.store.view import Table, View
 

@@ -1,6 +1,6 @@
 """`meshswarm why`: explain each slot that is missing or unhealthy, and the state of jobs."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import groupby
 from typing import TYPE_CHECKING, Annotated, Any, cast
@@ -18,11 +18,6 @@ from meshswarm.cli.terminal.messages import say_notice
 from meshswarm.cli.terminal.options import Format, Output, Stale, options_of
 from meshswarm.cli.terminal.output import show_document
 from meshswarm.client import Client
-from meshswarm.control.explain.sick_nodes import why_node
-from meshswarm.control.explain.ways_out import without_ways
-from meshswarm.control.explain.why import Exit, SlotReport, WhyReport
-from meshswarm.control.explain.why import why as explain
-from meshswarm.control.explain.why_job import why_job
 from meshswarm.errors import NotFound, Unavailable
 from meshswarm.formats.wording import age
 from meshswarm.ids import NodeId, TaskId
@@ -31,8 +26,15 @@ from meshswarm.model.task import TaskState
 from meshswarm.network.traffic_report import endpoint_reports, traffic_sentences
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports import git
+from meshswarm.reports.explain.ways_out import without_ways
 from meshswarm.reports.managers import fenced_sentences
 from meshswarm.reports.plain import plain
+from meshswarm.reports.problems.listing import problems_in
+from meshswarm.reports.problems.measures import Measures
+from meshswarm.reports.problems.problem import Problem, problem_row
+from meshswarm.reports.why import Exit, SlotReport, WhyReport, concerning, why_node
+from meshswarm.reports.why import why as explain
+from meshswarm.reports.why_job import why_job
 from meshswarm.store.handlers.services import is_of_job
 from meshswarm.store.view import View
 
@@ -82,16 +84,18 @@ def why(
         except Unavailable as error:
             error.details += tuple(fenced_sentences(await client.statuses()))
             raise
+        problems = problems_in(view, now_ms(), Measures(requests=await requests_now(client, view)))
         if stack := _stack_meant(view, service):
-            return [await _of_stack(client, view, stack, options.format)]
+            return [await _of_stack(client, view, stack, options.format, problems)]
         node = service and (view.node_named(service) or view.nodes.get(NodeId(service)))
         if service and node and not _is_service(view, service):
-            lines = list(why_node(view, node, now_ms()))
-            return [({"node": node.name, "summary": lines}, lines)]
+            lines = list(why_node(view, node, now_ms(), problems))
+            rows = [problem_row(x) for x in problems if node.name in (x.subject, x.node)]
+            return [({"node": node.name, "summary": lines, "problems": rows}, lines)]
         names = services_in(view, None) if service is None else [_named(view, service)]
         if service is None:
             names += _open_migrations(view, stack_of(view, folder_of()))
-        return [await _explained(client, view, name, options.format) for name in names]
+        return [await _explained(client, view, name, options.format, problems) for name in names]
 
     found = ask(options, look)
     if options.wants_document:
@@ -137,12 +141,12 @@ def _named(view: View, text: str) -> str:
 
 
 async def _of_stack(
-    client: Client, view: View, stack: str, form: Format
+    client: Client, view: View, stack: str, form: Format, problems: Sequence[Problem]
 ) -> tuple[dict[str, object], list[str]]:
     """Return the explanations of all services of a stack."""
     names = [one.spec.name for one in view.services_of(stack) if not one.spec.mode.is_job]
     names += _open_migrations(view, stack)
-    found = [await _explained(client, view, name, form) for name in names]
+    found = [await _explained(client, view, name, form, problems) for name in names]
     gap = [] if form is Format.NAME else [""]
     lines = [line for _, some in found for line in (*gap, *some)][len(gap) :]
     if gap and stack not in view.stacks:
@@ -165,19 +169,18 @@ def git_document(view: View, stack: str | None) -> dict[str, list[str]]:
 
 
 async def _explained(
-    client: Client, view: View, name: str, form: Format
+    client: Client, view: View, name: str, form: Format, problems: Sequence[Problem]
 ) -> tuple[dict[str, object], list[str]]:
     """Return the explanation of one service or job, as a document and in lines."""
     moment, is_read = now_ms(), form in (Format.TABLE, Format.WIDE)
     job = view.job_named(name) if view.service_named(name) is None else None
     of_job = why_job(view, job, moment) if job else None
-    report = of_job.run if of_job else explain(view, view.find_service(name), moment)
+    report = of_job.run if of_job else explain(view, view.find_service(name), moment, problems)
     traffic = {} if of_job else traffic_document(view, view.find_service(name))
     if traffic:
         requests = (await requests_now(client, view)).get(view.find_service(name).id)
         if requests is not None:
-            advice = f"; too many failed, see `meshswarm logs {name}`" if requests.trouble else ""
-            traffic["traffic"].insert(0, f"in the last minute: {requests}{advice}")
+            traffic["traffic"].insert(0, f"in the last minute: {requests}")
         traffic |= requests_row(requests)
     lines = [*of_job.summary] if of_job and is_read else []
     if report is not None and is_read:
@@ -187,7 +190,15 @@ async def _explained(
     if is_read and traffic.get("traffic"):
         lines += ["", *traffic["traffic"]]
     of_git = git_document(view, (job or view.find_service(name)).spec.stack)
-    return cast("dict[str, object]", plain(of_job or report)) | traffic | of_git, lines
+    document = cast("dict[str, object]", plain(of_job or report)) | traffic | of_git
+    return document | problems_document(view, name, problems), lines
+
+
+def problems_document(view: View, name: str, problems: Sequence[Problem]) -> dict[str, object]:
+    """Return the problems of a service or job, and their causes."""
+    own = [one for one in problems if name in one.services]
+    found = concerning(view, service, problems) if (service := view.service_named(name)) else own
+    return {"problems": [problem_row(one) for one in found]}
 
 
 def traffic_document(view: View, service: Service) -> dict[str, Any]:

@@ -8,7 +8,6 @@ name, role, state, availability, runtimes and leader. The keys of `cluster statu
 
 from collections.abc import Sequence
 
-from meshswarm.actions.checks.overlay_status import Overlay
 from meshswarm.cli.tasks.task_list import as_int
 from meshswarm.cli.tasks.task_list import task_row as task_row
 from meshswarm.cli.terminal.output import Column, Listing, Row
@@ -23,6 +22,7 @@ from meshswarm.model.service import Revision, Service
 from meshswarm.model.task import Task, TaskState
 from meshswarm.network.traffic_report import endpoint_reports, virtual_addresses
 from meshswarm.reports.managers import Votes
+from meshswarm.reports.overlay import Overlay
 from meshswarm.reports.plain import plain
 from meshswarm.reports.wording import instant as instant
 from meshswarm.reports.wording import is_restarting as is_restarting

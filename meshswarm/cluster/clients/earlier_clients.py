@@ -2,7 +2,7 @@
 
 from attrs import evolve
 
-from meshswarm.model.alert import LATER_KINDS, OBSERVED_KINDS, AlertKind, Notification
+from meshswarm.model.alert import LATER_KINDS, LISTED_KINDS, OBSERVED_KINDS, AlertKind, Notification
 from meshswarm.model.task import DesiredState, Task
 from meshswarm.store.feed import Delta
 from meshswarm.store.persistent_map import Map
@@ -18,7 +18,10 @@ def unknown_alerts(body: object) -> frozenset[AlertKind]:
     """Return the kinds of alerts that the sender of this request cannot decode."""
     if is_earlier_client(body):
         return LATER_KINDS
-    return frozenset() if isinstance(body, dict) and "knows_vitals" in body else OBSERVED_KINDS
+    marks = body if isinstance(body, dict) else {}
+    if "knows_vitals" not in marks:
+        return OBSERVED_KINDS | LISTED_KINDS
+    return frozenset() if "knows_problems" in marks else LISTED_KINDS
 
 
 def earlier_view(view: View) -> View:

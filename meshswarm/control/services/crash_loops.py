@@ -1,7 +1,9 @@
-"""Tell stable tasks from tasks that keep crashing."""
+"""Sum up the history of a slot, and tell stable tasks from tasks that keep crashing."""
+
+from attrs import frozen
 
 from meshswarm.control.rollouts.turns import began_ms, policy_of
-from meshswarm.control.services.restart import is_failure
+from meshswarm.control.services.restart import is_failure, why_over
 from meshswarm.control.services.slots import Slot
 from meshswarm.model.rollout import UpdatePolicy
 from meshswarm.model.service import Service
@@ -10,6 +12,76 @@ from meshswarm.store.view import View
 
 LONGEST_WATCH_MS = 60_000
 """A restarted task is watched for at most this time, however long the earlier ones ran."""
+
+LOOP_FAILURES = 5
+"""How many failures in a row make a crash loop. By default their pauses add up to 3.5 s."""
+
+SETTLED_MS = 10_000
+"""The least time that a task must run to end a crash loop."""
+
+
+@frozen(kw_only=True)
+class History:
+    """What the earlier tasks of a slot say about its present."""
+
+    failures: int = 0
+    """How many tasks in a row have ended without being asked to."""
+    failed: Task | None = None
+    """The last of them."""
+    since_ms: int = 0
+    """When the first of them ended that is still known."""
+    is_looping: bool = False
+    """Whether the slot is in a crash loop."""
+    is_given_up: bool = False
+    """Whether the last task has failed, and its restart policy allows no further one."""
+    is_fresh: bool = False
+    """Whether the task runs again after a failure, and is not stable yet."""
+
+    @property
+    def is_crashing(self) -> bool:
+        """Return whether the slot will not work again by itself."""
+        return self.is_looping or self.is_given_up
+
+
+def history_of(view: View, service: Service, slot: Slot, now_ms: int) -> History:
+    """Return the summary of a slot's tasks."""
+    count, failed, live = failures(slot), last_failure(slot), slot.live
+    if not count or failed is None:
+        return History()
+    is_broken = slot.tasks[-1].status.state in (TaskState.FAILED, TaskState.REJECTED)
+    # The count outlives a task that is stopped or lost.
+    is_restarted = live is not None and live.attempt > 0 and slot.dead[-1] is failed
+    return History(
+        failures=count,
+        failed=failed,
+        since_ms=slot.dead[-count:][0].status.since_ms,
+        is_looping=is_looping(service, slot, now_ms),
+        is_given_up=is_broken and why_over(view, service, slot) is not None,
+        is_fresh=bool(live and is_restarted and not is_stable(view, service, slot, live, now_ms)),
+    )
+
+
+def is_looping(service: Service, slot: Slot, now_ms: int) -> bool:
+    """Return whether the slot is in a crash loop.
+
+    The loop ends once a task has run twice as long as the failed ones. Otherwise a task that
+    crashes every few minutes would seem well most of the time.
+    """
+    if failures(slot) < LOOP_FAILURES or (failed := last_failure(slot)) is None:
+        return False
+    reset_ms = 1_000 * service.spec.task.restart.reset_after_s
+    longest_ms = max(map(ran_ms, slot.dead[: slot.dead.index(failed) + 1][-LOOP_FAILURES:]))
+    calm_ms = max(SETTLED_MS, min(2 * longest_ms, reset_ms))
+    later, latest = slot.tasks[slot.tasks.index(failed) + 1 :], slot.tasks[-1]
+    ends = [*(task.created_at_ms for task in later[1:]), now_ms]
+    lasted = [
+        end_ms - max(task.created_at_ms, task.not_before_ms)
+        for task, end_ms in zip(later, ends, strict=False)
+        if task.status.state.is_terminal
+    ]
+    if latest.status.state is TaskState.RUNNING:
+        lasted.append(now_ms - began_ms(latest, now_ms))
+    return ran_ms(failed) < reset_ms and max(lasted, default=0) < calm_ms
 
 
 def last_failure(slot: Slot) -> Task | None:

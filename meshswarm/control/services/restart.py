@@ -17,7 +17,6 @@ from meshswarm.model.task import (
     Reason,
     Task,
     TaskState,
-    TaskStatus,
 )
 from meshswarm.store.view import View
 
@@ -208,9 +207,11 @@ def _ran_ms(task: Task) -> int:
     return 0 if started is None else max(0, task.status.since_ms - started)
 
 
-def end_of(task: Task) -> str:
-    """Return how the task ended, as the end of a sentence."""
+def end_of(task: Task, most: int | None = MAX_QUOTED) -> str:
+    """Return how the task ended, as the end of a sentence that quotes `most` characters."""
     status = task.status
+    words = status.message or status.reason.value
+    quoted = words if most is None or len(words) <= most else f"{words[:most]}…"
     if status.reason is Reason.FENCED:
         return "was stopped by its agent, which had lost all managers"
     match status.state:
@@ -219,12 +220,6 @@ def end_of(task: Task) -> str:
         case TaskState.LOST:
             return "was lost with its node"
         case TaskState.REJECTED:
-            return f"could not start ({_short(status)})"
+            return f"could not start ({quoted})"
         case _:
-            return f"failed ({_short(status)})"
-
-
-def _short(status: TaskStatus) -> str:
-    """Return the status in at most `MAX_QUOTED` characters."""
-    words = status.message or status.reason.value
-    return words if len(words) <= MAX_QUOTED else f"{words[:MAX_QUOTED]}…"
+            return f"failed ({quoted})"

@@ -24,4 +24,4 @@ def without_room(view: View, row: VolumeSet) -> Prospect | None:
     if not lack or (row.takeover and row.takeover.is_accepted):
         return None
     text = f"its standby cannot start the tasks, since {lack}"
-    return Prospect(f"{text}; see", f"meshswarm node ps {name_of(view, nodes[0])}")
+    return Prospect(text, f"meshswarm node ps {name_of(view, nodes[0])}", "see")

@@ -7,6 +7,7 @@ reported that it has let its leases run out.
 """
 
 from collections.abc import Mapping
+from enum import Enum, auto
 from functools import partial
 
 from attrs import evolve
@@ -46,6 +47,7 @@ from meshswarm.store.lookups.standby import (
     members_of,
     why_cannot_start,
 )
+from meshswarm.store.lookups.standby_prospects import doubt_of_fence
 from meshswarm.store.lookups.streams import archived_by_ms
 from meshswarm.store.lookups.volume_transfers import (
     is_being_restored,
@@ -176,13 +178,45 @@ def _unheard_ms(view: View, row: VolumeSet, policy: LivenessPolicy) -> int:
     return _fenced_ms(row, policy) - UNHEARD_MS if may_run else 0
 
 
+class Wait(Enum):
+    """What a takeover from a lost owner waits for."""
+
+    OFFER = auto()
+    """A standby is about to offer its copy, or a newer one."""
+    CAPACITY = auto()
+    """The tasks fit on no standby."""
+    CONSENT = auto()
+    """The best copy may lack more writes than the policy allows."""
+    FENCE = auto()
+    """A person must rule out that something still writes on the owner."""
+    COPY = auto()
+    """No node that is up has a copy that may take over by itself."""
+
+
+def wait_of(view: View, row: VolumeSet, takeover: Takeover) -> Wait | None:
+    """Return why the best offer cannot take over once the owner is fenced; None if it can."""
+    if without_room(view, row):
+        return Wait.CAPACITY
+    best = best_offer(view, row)
+    if best is not None and (takeover.is_accepted or is_bearable(row, best[1])):
+        return Wait.OFFER if _is_awaited(view, row) else None
+    if doubt_of_fence(view, row):
+        return Wait.FENCE
+    if best is not None:
+        return Wait.CONSENT
+    takers = [one.node_id for one in takers_of(view, row)]
+    needs_sync = row.policy.streams and not takeover.is_accepted
+    return Wait.OFFER if (row.stream.sync in takers if needs_sync else takers) else Wait.COPY
+
+
 def _switch_to_best(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
-    if (best := best_offer(state.view, row)) is None or without_room(state.view, row):
+    if (best := best_offer(state.view, row)) is None:
         return
-    is_awaited, until_ms = _is_awaited(state.view, row), takeover.began_ms + OFFERS_MS
-    if is_awaited and takeover.is_accepted and state.now_ms < until_ms:
+    wait, until_ms = wait_of(state.view, row, takeover), takeover.began_ms + OFFERS_MS
+    is_hurried = wait is Wait.OFFER and takeover.is_accepted
+    if is_hurried and state.now_ms < until_ms:
         state.wake(until_ms)
-    elif takeover.is_accepted or (is_bearable(row, best[1]) and not is_awaited):
+    elif is_hurried or wait is None:
         state.do(
             SwitchOwner(id=row.id, takeover=takeover.number, node_id=best[0], keeps_history=True)
         )

@@ -2,11 +2,11 @@
 
 import math
 
-from meshswarm.control.explain.why import is_down
 from meshswarm.formats import cron
 from meshswarm.model.service import Service
 from meshswarm.model.stack_revision import RevisionOutcome
 from meshswarm.model.vitals import TIMEZONE, UPDATE, WINDOW
+from meshswarm.reports.explain.slots import is_down
 from meshswarm.store.lookups.backups import restores_under_way
 from meshswarm.store.lookups.stack_revisions import latest_revision
 from meshswarm.store.lookups.stopped import is_stopped

@@ -55,7 +55,7 @@ def remove_node(transaction: Transaction, node: Node, keeps_results: bool = Fals
     """
     for reason in sets_keeping(transaction.view, node.id):
         hint = reason.command or "try again then; `meshswarm doctor` names any obstacle"
-        raise Conflict(reason.text, hint=hint)
+        raise Conflict(reason.statement, hint=hint)
     refuse_live_volumes(transaction.view, node)
     forget_node_volumes(transaction, node)
     results = list(_results_on(transaction.view, node)) if keeps_results else []

@@ -74,8 +74,14 @@ class Trouble:
 
     kind: Literal["failed", "old", "shrunk", "drill"]
     subject: str
-    text: str
+    headline: str
+    reason: str = ""
     command: str
+
+    @property
+    def text(self) -> str:
+        """Return the trouble with its reason."""
+        return f"{self.headline}: {self.reason}" if self.reason else self.headline
 
 
 def plan_of(view: View) -> BackupPlan | None:
@@ -276,16 +282,18 @@ def troubles(view: View, now_ms: int) -> Iterator[Trouble]:
     if (at_ms := old_at_ms(view)) is not None and now_ms >= at_ms:
         last = next((row for row in ended if row.is_whole), None)
         since = time_of(view, last.started_at_ms if last else plan.since_ms)
-        text = f"no complete backup was made since {since}"
-        yield Trouble(kind="old", subject="backup", text=text, command="meshswarm backup run")
+        said = f"no complete backup was made since {since}"
+        yield Trouble(kind="old", subject="backup", headline=said, command="meshswarm backup run")
     yield from _troubles_of_wal(view, now_ms)
     for _, row in sorted(view.restores.items()):
         if row.is_drill and row.is_over and row.failure:
-            text, again = (
-                f"the drill of {row.title} failed: {row.failure}",
-                "meshswarm backup drill",
+            yield Trouble(
+                kind="drill",
+                subject=row.title,
+                headline=f"the drill of {row.title} failed",
+                reason=row.failure,
+                command="meshswarm backup drill",
             )
-            yield Trouble(kind="drill", subject=row.title, text=text, command=again)
 
 
 def _troubles_of_wal(view: View, now_ms: int) -> Iterator[Trouble]:
@@ -293,34 +301,38 @@ def _troubles_of_wal(view: View, now_ms: int) -> Iterator[Trouble]:
         archive, command = row.stream.archive, "meshswarm backup run"
         is_based = archive.gap_ms and newest_base(view, row) is not None
         if archive.failure:
-            text = f"the WAL of {row.title} does not reach the repository: {archive.failure}"
+            said, why = f"the WAL of {row.title} does not reach the repository", archive.failure
         elif archive.gap_ms and (now_ms < archive.gap_ms + GRACE_MS or not is_based):
             then = "a new base was made" if is_based else "later times need a new base"
             gap = f"a gap before {time_of(view, archive.gap_ms)}"
-            text = f"the archived WAL of {row.title} has {gap}, which no restore reaches; {then}"
+            said = f"the archived WAL of {row.title} has {gap}"
+            why = f"no restore reaches it; {then}"
             command = "meshswarm backup ls" if is_based else command
         else:
             continue
-        yield Trouble(kind="failed", subject=row.names[0], text=text, command=command)
+        yield Trouble(
+            kind="failed", subject=row.names[0], headline=said, reason=why, command=command
+        )
 
 
 def _troubles_of(backup: Backup, title: str) -> Iterator[Trouble]:
     again = "meshswarm backup run"
     if backup.failures:
-        text = f"{title} failed: {backup.summary}"
-        yield Trouble(kind="failed", subject="backup", text=text, command=again)
+        said, why = f"{title} failed", backup.summary
+        yield Trouble(kind="failed", subject="backup", headline=said, reason=why, command=again)
     elif backup.untidy:
-        text = f"{title} is complete, but old backups cannot be removed: {backup.untidy}"
+        said, why = f"{title} is complete, but old backups cannot be removed", backup.untidy
         only_appends = "403 Forbidden" in backup.untidy or "Access Denied" in backup.untidy
         command = "meshswarm backup enable --keep all" if only_appends else again
-        yield Trouble(kind="failed", subject="backup", text=text, command=command)
+        yield Trouble(kind="failed", subject="backup", headline=said, reason=why, command=command)
     for part in (one for one in backup.parts if one.has_shrunk):
         yield Trouble(
             kind="shrunk",
             subject=part.name,
-            text=f"{part.name} has only {size(part.size_bytes)} left in {title}, so its earlier "
-            f"backups are kept; `meshswarm backup restore {shlex.quote(part.name)}` brings one "
-            "back, or accept its size",
+            headline=f"{part.name} has only {size(part.size_bytes)} left in {title}",
+            reason="its earlier backups are kept; "
+            f"`meshswarm backup restore {shlex.quote(part.name)}` brings one back, "
+            "or accept its size",
             command=f"{again} --accept-sizes",
         )
 

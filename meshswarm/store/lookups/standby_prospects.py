@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 from itertools import islice
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from meshswarm.errors import Conflict
 from meshswarm.formats.wording import count, listed
@@ -36,9 +36,16 @@ class Prospect:
 
     text: str
     command: str = ""
+    lead: str = ""
+    """The words that lead to the command, such as "see"."""
+
+    @property
+    def statement(self) -> str:
+        """Return the words before the command."""
+        return f"{self.text}; {self.lead}" if self.lead else self.text
 
     def __str__(self) -> str:
-        return f"{self.text}: {self.command}" if self.command else self.text
+        return f"{self.statement}: {self.command}" if self.command else self.text
 
 
 def prospect_of_data(view: View, row: VolumeSet) -> Prospect:
@@ -51,18 +58,19 @@ def prospect_of_data(view: View, row: VolumeSet) -> Prospect:
     nodes = [view.nodes[one.node_id] for one in row.standbys if not is_lost(view, one.node_id)]
     active = [node.id for node in nodes if node.availability is Availability.ACTIVE]
     if not nodes:
-        return Prospect("no node that is up keeps a copy; see", "meshswarm help standby")
+        return Prospect("no node that is up keeps a copy", "meshswarm help standby", "see")
     if not active:
         return Prospect("its standby takes no tasks", f"meshswarm node activate {nodes[0].name}")
     if all(view.nodes[one].is_sick_for_sets for one in active):
-        text = f"its standby on {_names(view, active)} is unhealthy; see"
-        return Prospect(text, "meshswarm doctor")
+        return Prospect(
+            f"its standby on {_names(view, active)} is unhealthy", "meshswarm doctor", "see"
+        )
     obstacle = why_cannot_start(view, row, active[0])
     if not (active := [one for one in active if not why_cannot_start(view, row, one)]):
-        return Prospect(f"its standby on {obstacle}; see", "meshswarm help standby")
+        return Prospect(f"its standby on {obstacle}", "meshswarm help standby", "see")
     if row.failure:
         again = f"meshswarm volume move {min(row.volumes)} --to {name_of(view, active[0])}"
-        return Prospect(f"the last move failed ({row.failure}); to try again", again)
+        return Prospect(f"the last move failed ({row.failure})", again, "to try again")
     is_close = any(one.state is CopyState.WHOLE and one.node_id in active for one in row.standbys)
     goal = "synchronous, which needs a running server" if row.policy.streams else "in sync"
     when = "" if is_close else f" once its copy is {goal}"
@@ -73,13 +81,13 @@ def _without_owner(view: View, row: VolumeSet) -> Prospect:
     whole, volume = whole_copies(view, row), min(row.volumes)
     offers = [one.offer.lacks_ms for one in row.standbys if one.offer is not None]
     if not whole:
-        return Prospect("no standby has a complete copy; to give the data up", _forget(view, row))
+        return Prospect("no standby has a complete copy", _forget(view, row), "to give the data up")
     if all(is_lost(view, one) for one in whole):
         text = f"it waits for the copy on {_names(view, whole)}, which is down too"
-        return Prospect(f"{text}; to give the data up", f"{_forget(view, row)} --force")
+        return Prospect(text, f"{_forget(view, row)} --force", "to give the data up")
     if not any(can_start_sets(view, one) for one in whole):
-        text = f"it waits for the copy on {_names(view, whole)}, which is unhealthy; see"
-        return Prospect(text, "meshswarm doctor")
+        text = f"it waits for the copy on {_names(view, whole)}, which is unhealthy"
+        return Prospect(text, "meshswarm doctor", "see")
     if doubt := doubt_of_fence(view, row):
         return Prospect(
             f"{doubt}, and then let the standby take over", f"meshswarm volume takeover {volume}"
@@ -88,8 +96,8 @@ def _without_owner(view: View, row: VolumeSet) -> Prospect:
         offers = [0 if one == row.stream.sync else None for one in whole if not is_lost(view, one)]
     if offers and not any(map(row.policy.bears, offers)):
         lack = "confirmed commits" if row.policy.streams else "more writes than `max_loss` allows"
-        text = f"the copy may lack {lack}; to accept that"
-        return Prospect(text, f"meshswarm volume takeover {volume}")
+        command = f"meshswarm volume takeover {volume}"
+        return Prospect(f"the copy may lack {lack}", command, "to accept that")
     return Prospect(f"the standby on {_names(view, whole)} takes over")
 
 
@@ -102,6 +110,12 @@ def prospect_if_room(view: View, row: VolumeSet) -> Prospect:
 
 
 def start_warnings(view: View, row: VolumeSet) -> list[str]:
+    """Return a sentence for each of the `failed_checks`."""
+    said = f"{row.title} lacks a standby that can take over"
+    return [f"{said}, since {cause}" for cause in failed_checks(view, row)]
+
+
+def failed_checks(view: View, row: VolumeSet) -> list[str]:
     """Return the causes if failed checks leave the set with too few copies that can take over."""
     copies = [one.node_id for one in row.standbys if one.state is not CopyState.COPYING]
     if sum(not why_cannot_start(view, row, one) for one in copies) >= row.policy.copies:
@@ -109,8 +123,7 @@ def start_warnings(view: View, row: VolumeSet) -> list[str]:
     others = [one for one in row.start_obstacles if one != row.owner]
     others.sort(key=lambda one: (row.standby(one) is None, name_of(view, one)))
     causes = filter(None, (why_cannot_start(view, row, one) for one in others))
-    said = f"{row.title} lacks a standby that can take over"
-    return [f"{said}, since {cause}" for cause in islice(causes, MOST_CAUSES)]
+    return list(islice(causes, MOST_CAUSES))
 
 
 def doubt_of_fence(view: View, row: VolumeSet) -> str:
@@ -139,17 +152,17 @@ def sets_keeping(
     for row in (row for row in sorted_sets(view) if row.names):
         if row.owner == node_id:
             way = prospect_of(view, row)
-            yield Prospect(f"{name} has {row.title}, and {way.text}", way.command)
+            yield evolve(way, text=f"{name} has {row.title}, and {way.text}")
         elif is_lost(view, row.owner) and whole_copies(view, row) == [node_id]:
             text = f"{name} has the last copy of {row.title}, since {name_of(view, row.owner)} is"
             if is_lost(view, node_id):
-                yield Prospect(f"{text} down; to give it up", f"{_forget(view, row)} --force")
+                yield Prospect(f"{text} down", f"{_forget(view, row)} --force", "to give it up")
             else:
                 way = prospect_of(view, row)
-                yield Prospect(f"{text} down, and {way.text}", way.command)
+                yield evolve(way, text=f"{text} down, and {way.text}")
         elif row.is_gone and whole_copies(view, row) == [node_id]:
-            text = f"{name} has the last copy of {row.title}, which is gone from its node; see"
-            yield Prospect(text, "meshswarm doctor")
+            text = f"{name} has the last copy of {row.title}, which is gone from its node"
+            yield Prospect(text, "meshswarm doctor", "see")
 
 
 def check_restore(view: View, volume: str, node_id: NodeId) -> None:
@@ -160,7 +173,7 @@ def check_restore(view: View, volume: str, node_id: NodeId) -> None:
         if not is_lost(view, row.owner):
             raise Conflict(said, hint="meshswarm volume ls")
         way = prospect_if_room(view, row)
-        details = [f"{name_of(view, row.owner)} is down, and {way.text}"]
+        details = [f"{name_of(view, row.owner)} is down, and {way.statement}"]
         raise Conflict(said, details=details, hint=way.command or "try again then")
 
 

@@ -1,5 +1,6 @@
 """List the additions of release 0.6, topic by topic."""
 
+from meshswarm.model.alert import LISTED_KINDS, Alert, AlertKind
 from meshswarm.model.backup import Part
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.standby import VolumeSet
@@ -20,4 +21,10 @@ NEWS |= News(attributes={Part: frozenset({"arch"})})
 # The check whether a standby could start its services.
 NEWS |= News(
     classes=frozenset({ReportStartCheck}), attributes={VolumeSet: frozenset({"start_obstacles"})}
+)
+
+# The code of an alert's problem, and further kinds of alerts.
+NEWS |= News(
+    attributes={Alert: frozenset({"code"})},
+    members={AlertKind: frozenset(kind.name for kind in LISTED_KINDS)},
 )

@@ -7,13 +7,13 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.checks.overlay_status import Overlay
 from meshswarm.actions.doctor.cluster_checks import check_overlay
 from meshswarm.errors import Conflict
 from meshswarm.ids import NodeId
 from meshswarm.model.network import Wire
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.reports.event_history import changes
+from meshswarm.reports.overlay import Overlay
 from meshswarm.store.commands import PutService, PutStack, SetNodeState
 from meshswarm.store.news.releases import known_to
 from meshswarm.store.versions import Behind

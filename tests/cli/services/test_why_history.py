@@ -1,8 +1,8 @@
 """`why` counts the ended tasks of a slot by the way in which they ended."""
 
 from meshswarm.cli.services.why import in_lines
-from meshswarm.control.explain.why import why
 from meshswarm.model.task import TaskState
+from meshswarm.reports.why import why
 from tests.support.builders import NOW_MS, node, service, task, view
 
 N1, WEB = node("n1"), service("web")

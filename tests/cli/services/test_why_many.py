@@ -1,7 +1,7 @@
 """`why` of a service with more broken slots than anybody reads."""
 
 from meshswarm.cli.services.why import MAX_TOLD, in_lines
-from meshswarm.control.explain.why import why
+from meshswarm.reports.why import why
 from tests.support.builders import NOW_MS, service, view
 
 

@@ -2,7 +2,6 @@
 
 from attrs import evolve
 
-from meshswarm.control.explain.why_job import why_job
 from meshswarm.errors import Conflict, NotFound
 from meshswarm.ids import JobId, ServiceId
 from meshswarm.model.dependency import Dependency
@@ -15,6 +14,7 @@ from meshswarm.model.job import (
 )
 from meshswarm.model.service import Mode
 from meshswarm.model.task import DesiredState, TaskState
+from meshswarm.reports.why_job import why_job
 from meshswarm.store.commands import (
     PutService,
     RestartService,

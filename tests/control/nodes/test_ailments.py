@@ -6,7 +6,6 @@ from functools import reduce
 import pytest
 from attrs import evolve
 
-from meshswarm.control.explain.why import why
 from meshswarm.control.nodes.ailments import ailments_of, better_leaders
 from meshswarm.model.ailment import AilmentKind, Symptoms
 from meshswarm.model.network import Wire
@@ -14,6 +13,7 @@ from meshswarm.model.placement import Placement
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import TaskState
 from meshswarm.network.link_health import LinkHealth
+from meshswarm.reports.why import why
 from tests.support.builders import service_spec
 from tests.support.set_world import A, B, C, SetWorld, pooled, symptoms_report
 

@@ -3,7 +3,6 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.control.explain.why import while_silent
 from meshswarm.control.nodes.drain import tell_leaving
 from meshswarm.control.nodes.events import node_events
 from meshswarm.control.nodes.kept_tasks import awaited_tasks
@@ -15,6 +14,7 @@ from meshswarm.model.service import Mode, RestartCondition, RestartPolicy, Servi
 from meshswarm.model.task import DesiredState, Health, TaskState
 from meshswarm.network.traffic_report import endpoint_reports
 from meshswarm.reports.event_history import node_past
+from meshswarm.reports.explain.slots import while_silent
 from meshswarm.reports.wording import state_in_words
 from meshswarm.store.commands import CreateTask, RegisterNode, ReportTasks, SetDesired, TaskReport
 from meshswarm.store.news.releases import known_to

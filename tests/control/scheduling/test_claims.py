@@ -6,9 +6,9 @@ Each node has 8 GiB, so it takes either the database or its rival. Both have the
 import pytest
 from attrs import evolve
 
-from meshswarm.control.explain.why import why
 from meshswarm.model.service import Mode
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase
+from meshswarm.reports.why import why
 from meshswarm.store.lookups.volume_transfers import unfinished
 from meshswarm.store.topics.standby import MoveSet
 from meshswarm.store.topics.volume_transfers import (

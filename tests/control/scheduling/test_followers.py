@@ -5,7 +5,6 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from meshswarm.control.explain.why import why
 from meshswarm.control.scheduling.rebalance import plan
 from meshswarm.ids import TaskId
 from meshswarm.model.dependency import Dependency
@@ -16,6 +15,7 @@ from meshswarm.model.rollout import UpdatePolicy
 from meshswarm.model.service import Comparison, Constraint, Mode, Service
 from meshswarm.model.task import DesiredState, Task, TaskState
 from meshswarm.model.volume import HeldVolumes, Mount, MountKind
+from meshswarm.reports.why import why
 from meshswarm.store.commands import CreateTask, PutService, RestartService, SetDesired
 from meshswarm.store.view import Table, View
 from tests.support.builders import NOW_MS, commit, node, service, task, view, with_rows

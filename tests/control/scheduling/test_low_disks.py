@@ -7,12 +7,12 @@ from meshswarm.actions.doctor.cluster_checks import check_room
 from meshswarm.actions.doctor.gather_cluster import ClusterFacts
 from meshswarm.cli.terminal import rows
 from meshswarm.cli.terminal.output import cells
-from meshswarm.control.explain.why import why
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.service import Mode, RuntimeKind, ServiceSpec, TaskSpec
 from meshswarm.model.task import TaskState
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.reports import event_history
+from meshswarm.reports.why import why
 from meshswarm.store.commands import PutService, RegisterNode
 from meshswarm.store.topics.volumes import HoldVolumes
 from meshswarm.store.view import View

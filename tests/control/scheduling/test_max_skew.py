@@ -8,7 +8,6 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshswarm.control.explain.why import why
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.filters import refusals
 from meshswarm.control.scheduling.loads import load_of
@@ -21,6 +20,7 @@ from meshswarm.model.resources import Resources
 from meshswarm.model.rollout import UpdateOrder, UpdatePolicy
 from meshswarm.model.service import Comparison, Constraint, Service
 from meshswarm.model.task import Task
+from meshswarm.reports.why import why
 from meshswarm.store.commands import CreateTask, MoveTasks, PutService, SetDesired
 from meshswarm.store.view import View
 from tests.support.builders import NOW_MS, node, service, service_spec, task, view

@@ -7,13 +7,13 @@ import pytest
 from attrs import evolve
 
 from meshswarm.control.decide import Decision
-from meshswarm.control.explain.why import why
 from meshswarm.control.scheduling.priorities import most_missing
 from meshswarm.model.node import Node
 from meshswarm.model.placement import Placement
 from meshswarm.model.resources import Resources
 from meshswarm.model.service import Mode, RestartCondition, RestartPolicy, Service
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
+from meshswarm.reports.why import why
 from meshswarm.store.commands import CreateTask, PutService, SetDesired
 from tests.support.builders import NOW_MS, node, service, service_spec, task, view
 from tests.support.deciding import carried_out, decided, of_kind

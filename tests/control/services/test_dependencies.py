@@ -3,7 +3,6 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.control.explain.why import why
 from meshswarm.control.services.dependencies import Unmet, unmet
 from meshswarm.ids import ServiceId, TaskId
 from meshswarm.model.dependency import Condition, Dependency
@@ -20,6 +19,7 @@ from meshswarm.model.service import (
 )
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import DesiredState, Health, Reason, Task, TaskState
+from meshswarm.reports.why import why
 from meshswarm.store.commands import (
     Command,
     CreateTask,

@@ -3,7 +3,6 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.control.explain.why import why
 from meshswarm.ids import TaskId
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.resources import Resources
@@ -15,6 +14,7 @@ from meshswarm.model.service import (
     RestartPolicy,
     Service,
 )
+from meshswarm.reports.why import why
 from meshswarm.store.commands import (
     AssignTask,
     CreateTask,

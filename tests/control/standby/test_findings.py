@@ -8,8 +8,6 @@ from attrs import evolve
 from meshswarm.actions.doctor.cluster_checks import check_standbys
 from meshswarm.actions.doctor.gather_cluster import ClusterFacts
 from meshswarm.cluster.clients.earlier_clients import earlier_alerts
-from meshswarm.control.explain import standby as sets
-from meshswarm.control.explain.why import why
 from meshswarm.control.standby.standbys import PATIENCE_MS
 from meshswarm.features.alerts.decide.firing import TABLES, alert_changes, firing
 from meshswarm.features.alerts.leader import documents
@@ -18,6 +16,8 @@ from meshswarm.model.node import NodeRole
 from meshswarm.model.standby import CopyState, PoolFacts
 from meshswarm.model.standby_messages import CopyStatus
 from meshswarm.reports.event_history import changes, concerns, past
+from meshswarm.reports.explain import standby as sets
+from meshswarm.reports.why import why
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.standby import AcceptLoss, MoveSet
 from tests.api.test_metrics import has, scraped

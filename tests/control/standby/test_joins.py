@@ -5,13 +5,13 @@ from functools import partial
 import pytest
 from attrs import evolve
 
-from meshswarm.control.explain.standby import findings
 from meshswarm.control.standby import wanted
 from meshswarm.control.ties.finding import units_of
 from meshswarm.model.placement import Affinity, Placement
 from meshswarm.model.resources import Resources
 from meshswarm.model.standby import Change, CopyState, StandbyPolicy, TakeoverKind
 from meshswarm.model.task import TaskState
+from meshswarm.reports.problems.standby import findings
 from meshswarm.store.commands import RestartService
 from meshswarm.store.lookups.standby import sets_by_volume
 from meshswarm.store.topics.standby import KeepSnapshot, MoveSet, ReportSync

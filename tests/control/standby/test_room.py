@@ -7,8 +7,7 @@ from attrs import evolve
 
 from meshswarm.actions.stacks.rollback import _check_room
 from meshswarm.actions.standby.takeovers import _check_move, plan_takeover
-from meshswarm.cli.cluster.summary import _troubles
-from meshswarm.control.explain.standby import copies_in_lines, findings
+from meshswarm.cli.cluster.summary import summary
 from meshswarm.control.nodes.kept_tasks import why_node_stays
 from meshswarm.errors import Conflict
 from meshswarm.model.ailment import AilmentKind
@@ -20,6 +19,8 @@ from meshswarm.model.resources import Resources
 from meshswarm.model.service import Comparison, Constraint, RuntimeKind
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import TaskState
+from meshswarm.reports.explain.standby import copies_in_lines
+from meshswarm.reports.problems.standby import findings
 from meshswarm.store.commands import RegisterNode, UpdateNode
 from meshswarm.store.lookups.standby_prospects import sets_keeping
 from meshswarm.store.topics.nodes import AnnounceShutdown
@@ -301,7 +302,7 @@ def test_no_copy_is_promised_of_a_stream_that_cannot_start():
 
 def test_status_names_a_release_that_fits_nowhere():
     world = _in_a_release_that_fits_nowhere()
-    (trouble,) = _troubles(world.view, (), world.now_ms, {})
+    trouble = "\n".join(summary(world.view, (), world.now_ms))
     assert trouble.startswith("db: the new version cannot start: its volume data is on a, which")
 
 

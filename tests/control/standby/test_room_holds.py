@@ -6,7 +6,6 @@ import pytest
 from attrs import evolve
 
 from meshswarm.actions.stacks.rollback_capacity import lack_for_stack
-from meshswarm.control.explain.why import why
 from meshswarm.control.standby.takeovers import PAUSE_MS, STALL_MS
 from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.node import Availability
@@ -14,6 +13,7 @@ from meshswarm.model.service import Comparison, Constraint, RestartCondition, Re
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.standby import CopyState, StandbyPolicy
 from meshswarm.model.task import Health, TaskState
+from meshswarm.reports.why import why
 from meshswarm.store.commands import RegisterNode, RollBackService, UpdateNode
 from meshswarm.store.lookups.standby import just_arrived
 from meshswarm.store.lookups.volume_transfers import tasks_using

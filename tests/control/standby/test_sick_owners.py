@@ -3,14 +3,15 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.doctor.data_checks import check_services
-from meshswarm.control.explain.standby import findings, set_changes
-from meshswarm.control.explain.standby_losses import return_in_words
-from meshswarm.control.explain.why import why
+from meshswarm.actions.doctor.former_checks import check_services
 from meshswarm.features.standby.decide import needs_takeover
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.standby import DATA_GONE, CopyState, PoolFacts
 from meshswarm.model.task import TaskState
+from meshswarm.reports.explain.standby_losses import return_in_words
+from meshswarm.reports.problems.standby import findings
+from meshswarm.reports.standby_events import set_changes
+from meshswarm.reports.why import why
 from meshswarm.store.commands import RegisterNode, RemoveService
 from meshswarm.store.lookups.standby_prospects import doubt_of_fence
 from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown

@@ -3,12 +3,12 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.control.explain.standby import findings
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.alert import AlertKind
 from meshswarm.model.node import Availability
 from meshswarm.model.standby import DATA_GONE, StandbyPolicy
 from meshswarm.model.task import Reason, TaskState, TaskStatus
+from meshswarm.reports.problems.standby import findings
 from meshswarm.store.commands import ReportTasks, TaskReport, UpdateNode
 from meshswarm.store.lookups.standby import why_cannot_start
 from meshswarm.store.topics.nodes import AnnounceShutdown

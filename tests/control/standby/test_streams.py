@@ -6,7 +6,6 @@ from attrs import evolve
 from meshswarm.actions.hosts.health import Health
 from meshswarm.actions.hosts.reboot import unrest
 from meshswarm.cluster.members.member_changes import gone
-from meshswarm.control.explain.standby import findings
 from meshswarm.control.nodes.liveness import LivenessPolicy
 from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.model.ailment import AilmentKind
@@ -17,6 +16,7 @@ from meshswarm.model.node import Availability, NodeRole
 from meshswarm.model.standby import DATA_GONE, Archive, CopyState, StandbyPolicy
 from meshswarm.model.task import TaskState
 from meshswarm.raft.types import ConfState
+from meshswarm.reports.problems.standby import findings
 from meshswarm.store.commands import RemoveService, UpdateNode
 from meshswarm.store.lookups.standby_prospects import sets_keeping
 from meshswarm.store.persistent_map import Map

@@ -6,7 +6,6 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from meshswarm.control.explain.why import why
 from meshswarm.control.nodes.drain import why_here
 from meshswarm.control.scheduling.rebalance import plan
 from meshswarm.ids import Index, ServiceId, Version
@@ -16,6 +15,7 @@ from meshswarm.model.rollout import UpdateOrder, UpdatePolicy
 from meshswarm.model.service import Comparison, Constraint, Mode, Service
 from meshswarm.model.task import DesiredState, Fencing, Task, TaskState
 from meshswarm.model.volume import HeldVolumes, LostNode, Mount, MountKind
+from meshswarm.reports.why import why
 from meshswarm.store.commands import CreateTask, LoseTask, RemoveService, SetDesired
 from meshswarm.store.topics.volumes import ForgetVolumes, HoldVolumes
 from meshswarm.store.view import Table, View

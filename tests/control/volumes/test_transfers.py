@@ -6,7 +6,6 @@ import pytest
 from attrs import evolve
 
 from meshswarm.cluster.agents.node_method import NodeCall
-from meshswarm.control.explain.why import why
 from meshswarm.control.pass_state import MAX_COMMANDS
 from meshswarm.control.volumes.transfers import STALL_MS
 from meshswarm.errors import Conflict, Denied, Invalid, NotFound
@@ -18,6 +17,7 @@ from meshswarm.model.service import Mode, RestartCondition, RestartPolicy, Servi
 from meshswarm.model.task import TaskState
 from meshswarm.model.volume_transfer import SEND, TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.node.node_methods import METHODS
+from meshswarm.reports.why import why
 from meshswarm.store.command_access import check_command
 from meshswarm.store.commands import Command, ScaleService, SetNodeState
 from meshswarm.store.handlers.volume_transfers import MAX_ATTEMPTS

@@ -3,14 +3,14 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.doctor.data_checks import check_services
+from meshswarm.actions.doctor.former_checks import check_services
 from meshswarm.api.dashboard.models.survey import surveyed
 from meshswarm.cli.cluster.summary import summary
-from meshswarm.control.explain.outages import outages
 from meshswarm.features.alerts.decide.conditions import troubles
 from meshswarm.model.backup import TRIAL
 from meshswarm.model.service import RestartCondition, RestartPolicy
 from meshswarm.model.task import TaskState
+from meshswarm.reports.explain.outages import outages
 from meshswarm.store.view import View
 from tests.support.builders import NOW_MS, node, service, task, view
 

@@ -4,7 +4,7 @@ from unittest.mock import AsyncMock
 
 from attrs import evolve
 
-from meshswarm.actions.doctor.data_checks import check_services
+from meshswarm.actions.doctor.former_checks import check_services
 from meshswarm.actions.events import ignore
 from meshswarm.actions.registries import updates
 from meshswarm.actions.registries.pins import Unresolved

@@ -8,7 +8,6 @@ from attrs import evolve
 
 from meshswarm.cluster.agents.node_method import NodeCall
 from meshswarm.compose.load import load
-from meshswarm.control.explain.why import why
 from meshswarm.errors import Denied, Invalid, Unavailable
 from meshswarm.features.volume_backups import leader
 from meshswarm.formats import codec
@@ -22,6 +21,7 @@ from meshswarm.model.stack import StackSpec
 from meshswarm.model.volume_backup import BackupSource, BackupSpec, Upload
 from meshswarm.node.node_methods import METHODS
 from meshswarm.reports.event_history import changes
+from meshswarm.reports.why import why
 from meshswarm.store.command_access import check_command
 from meshswarm.store.commands import PutStack
 from meshswarm.store.topics.jobs import RunJob

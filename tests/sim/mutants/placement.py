@@ -6,11 +6,11 @@ import pytest
 
 from meshswarm.actions.volumes import transfers
 from meshswarm.control import decide
-from meshswarm.control.explain import standby, why
 from meshswarm.control.scheduling.claims import Claims
 from meshswarm.control.standby import standbys
 from meshswarm.features.volume_transfers.decide import MovePlan
 from meshswarm.model.service import TaskSpec
+from meshswarm.reports.explain import standby, why
 
 
 def moves_to_a_full_node(patch: pytest.MonkeyPatch) -> None:

@@ -4,12 +4,12 @@ from collections.abc import Iterator
 
 from attrs import frozen
 
-from meshswarm.control.explain.standby import findings
-from meshswarm.control.explain.why import why
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability, NodeState
 from meshswarm.model.standby import CopyState
 from meshswarm.model.task import Reason
+from meshswarm.reports.problems.standby import findings
+from meshswarm.reports.why import why
 from meshswarm.store.lookups.standby import sorted_sets
 from tools.sim.placement.capacity import (
     Apps,

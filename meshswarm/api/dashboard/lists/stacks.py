@@ -25,7 +25,6 @@ from meshswarm.api.dashboard.lists.routes import address_links
 from meshswarm.api.dashboard.lists.volumes import volume_section
 from meshswarm.api.dashboard.models.data import about_losses
 from meshswarm.api.dashboard.models.overview import predicate
-from meshswarm.api.dashboard.models.replicas import plainly
 from meshswarm.api.dashboard.models.services import Condition, ServiceState
 from meshswarm.api.dashboard.models.words import (
     Link,
@@ -46,6 +45,7 @@ from meshswarm.model.git import SHORT_COMMIT
 from meshswarm.model.job import Job
 from meshswarm.model.stack import specs_of
 from meshswarm.model.stack_revision import RevisionOutcome, StackRevision
+from meshswarm.reports.explain.replicas import plainly
 from meshswarm.reports.git import stack_state
 from meshswarm.reports.plain import without_defaults
 from meshswarm.store.guards.variables import HIDDEN

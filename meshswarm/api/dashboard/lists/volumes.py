@@ -26,11 +26,11 @@ from meshswarm.api.dashboard.models.words import (
     host_link,
     in_words,
 )
-from meshswarm.control.explain.standby_losses import switched
 from meshswarm.formats.wording import size
 from meshswarm.ids import NodeId
 from meshswarm.model.backup import Backup, Restore
 from meshswarm.model.standby import CopyState, Switch, VolumeSet
+from meshswarm.reports.explain.standby_losses import switched
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.standby import set_among, sorted_sets
 from meshswarm.store.lookups.volume_backups import is_lost

@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator, Sequence
 
-from meshswarm.actions.doctor.data_checks import check_backups
 from meshswarm.actions.doctor.finding import Level
+from meshswarm.actions.doctor.former_checks import check_backups
 from meshswarm.api.dashboard.models.words import (
     Age,
     Link,
@@ -15,8 +15,9 @@ from meshswarm.api.dashboard.models.words import (
     listed,
     service_link,
 )
-from meshswarm.control.explain.standby import findings
-from meshswarm.control.explain.standby_losses import (
+from meshswarm.features.backup.decide.orders import never_saved
+from meshswarm.model.standby import TakeoverKind, VolumeSet
+from meshswarm.reports.explain.standby_losses import (
     LOSS_ALERT_MS,
     LOSS_TOLD_MS,
     lost_ms_of,
@@ -24,8 +25,7 @@ from meshswarm.control.explain.standby_losses import (
     switched,
     writes_in_words,
 )
-from meshswarm.features.backup.decide.orders import never_saved
-from meshswarm.model.standby import TakeoverKind, VolumeSet
+from meshswarm.reports.problems.standby import findings
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.standby import sets_by_volume, sorted_sets
 from meshswarm.store.lookups.volume_backups import is_lost

@@ -16,7 +16,6 @@ from meshswarm.api.dashboard.models.hosts import (
     host_of,
     hosts_of,
 )
-from meshswarm.api.dashboard.models.replicas import SILENCE, plainly
 from meshswarm.api.dashboard.models.service_page import Fact, curves_of
 from meshswarm.api.dashboard.models.services import Tile, short_image
 from meshswarm.api.dashboard.models.survey import Scene, events_of
@@ -39,6 +38,7 @@ from meshswarm.control.volumes.host_volumes import held_by
 from meshswarm.formats.wording import size
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.reports.event_history import Event
+from meshswarm.reports.explain.replicas import SILENCE, plainly
 from meshswarm.store.view import View
 
 MAX_TASKS = 100

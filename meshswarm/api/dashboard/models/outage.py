@@ -4,8 +4,8 @@ from collections.abc import Iterator, Sequence
 
 from meshswarm.api.dashboard.buttons import Button
 from meshswarm.api.dashboard.models.words import Sentence, Tone, as_sentence
-from meshswarm.control.explain.outages import Outage
-from meshswarm.control.explain.ways_out import Way
+from meshswarm.reports.explain.outages import Outage
+from meshswarm.reports.explain.ways_out import Way
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 

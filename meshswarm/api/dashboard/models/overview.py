@@ -46,8 +46,6 @@ from meshswarm.api.dashboard.models.words import (
     service_link,
 )
 from meshswarm.api.dashboard.state_buttons import idle_job_buttons, job_buttons
-from meshswarm.control.explain.standby import findings
-from meshswarm.control.explain.ways_out import ways_out
 from meshswarm.control.nodes.mass_outage import tell_mass_outage
 from meshswarm.model.alert import ON_HOLD, Alert, AlertKind
 from meshswarm.model.entry import ENTRY
@@ -57,6 +55,8 @@ from meshswarm.model.task import Reason
 from meshswarm.network.endpoints import network_problems
 from meshswarm.reports import git
 from meshswarm.reports.event_history import Event
+from meshswarm.reports.explain.ways_out import ways_out
+from meshswarm.reports.problems.standby import findings
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.standby import sorted_sets
 from meshswarm.store.lookups.volumes import second_writers

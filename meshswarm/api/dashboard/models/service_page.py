@@ -11,7 +11,6 @@ from meshswarm.api.dashboard.models.data import about_losses
 from meshswarm.api.dashboard.models.hosts import about_quorum
 from meshswarm.api.dashboard.models.outage import about_ways, way_buttons
 from meshswarm.api.dashboard.models.overview import predicate
-from meshswarm.api.dashboard.models.replicas import Replica, explanation, plainly
 from meshswarm.api.dashboard.models.services import (
     COMPLETED,
     Condition,
@@ -43,9 +42,6 @@ from meshswarm.api.dashboard.models.words import (
     next_run,
 )
 from meshswarm.api.dashboard.state_buttons import job_buttons
-from meshswarm.control.explain.standby import copies_in_lines
-from meshswarm.control.explain.ways_out import ways_out, without_ways
-from meshswarm.control.explain.why import summary_of
 from meshswarm.control.rollouts.turns import key_of, policy_of, with_order
 from meshswarm.entry.services import goes_to_zero
 from meshswarm.formats.wording import size
@@ -57,6 +53,10 @@ from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.task import Health, Task, TaskState
 from meshswarm.network.traffic_report import virtual_addresses
 from meshswarm.reports.event_history import Event
+from meshswarm.reports.explain.replicas import Replica, explanation, plainly
+from meshswarm.reports.explain.standby import copies_in_lines
+from meshswarm.reports.explain.ways_out import ways_out, without_ways
+from meshswarm.reports.why import summary_of
 from meshswarm.reports.wording import node_name
 from meshswarm.store.commands import RemoveService
 from meshswarm.store.lookups.stack_revisions import revision_in_words

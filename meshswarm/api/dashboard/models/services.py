@@ -15,10 +15,8 @@ from meshswarm.api.dashboard.buttons import (
     scale_button,
     service_button,
 )
-from meshswarm.api.dashboard.models.replicas import Replica, explanation, plainly, replica_of
 from meshswarm.api.dashboard.models.words import Tone, counted
 from meshswarm.api.dashboard.state_buttons import forget_button, job_buttons
-from meshswarm.control.explain.outages import Outage, outage_of
 from meshswarm.control.rollouts.turns import with_order
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.volumes.host_volumes import volumes_of
@@ -28,6 +26,8 @@ from meshswarm.model.node import NodeState
 from meshswarm.model.rollout import Rollout, RolloutReason, UpdateOrder
 from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.task import Reason, Task, TaskState
+from meshswarm.reports.explain.outages import Outage, outage_of
+from meshswarm.reports.explain.replicas import Replica, explanation, plainly, replica_of
 from meshswarm.reports.wording import node_name
 from meshswarm.store.lookups.jobs import has_failed
 from meshswarm.store.lookups.stack_revisions import task_before

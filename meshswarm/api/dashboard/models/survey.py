@@ -17,7 +17,6 @@ from meshswarm.api.dashboard.models.services import (
 )
 from meshswarm.api.dashboard.models.usage import Usage
 from meshswarm.api.dashboard.models.words import Tone
-from meshswarm.control.explain.standby_losses import switched
 from meshswarm.features.alerts.decide.firing import firing
 from meshswarm.ids import JobId, NodeId, ServiceId
 from meshswarm.model.alert import Alert
@@ -25,6 +24,7 @@ from meshswarm.model.node import Node
 from meshswarm.model.service import Service
 from meshswarm.model.task import TaskState
 from meshswarm.reports.event_history import Event, node_past, service_past, task_past
+from meshswarm.reports.explain.standby_losses import switched
 from meshswarm.store.lookups.backups import is_trial
 from meshswarm.store.view import View
 

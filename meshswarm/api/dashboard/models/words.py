@@ -2,26 +2,16 @@
 
 from collections.abc import Iterable, Sequence
 from datetime import datetime
-from enum import StrEnum
 from urllib.parse import quote
 
 from attrs import frozen
 
 from meshswarm.formats.cron import zone_named
 from meshswarm.model.job import Job
+from meshswarm.reports.wording import Tone as Tone
 
 MAX_NAMED = 3
 """How many names a sentence lists. It counts the others."""
-
-
-class Tone(StrEnum):
-    """The colour and the glyph of a state. The values are classes of the style sheet."""
-
-    DOWN = "down"
-    WARN = "warn"
-    MOVE = "move"
-    OK = "ok"
-    OFF = "off"
 
 
 @frozen

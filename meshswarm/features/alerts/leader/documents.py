@@ -13,6 +13,7 @@ from meshswarm.formats.wording import count
 from meshswarm.ids import digest_id
 from meshswarm.model.alert import Alert, AlertChange, AlertKind, Notification
 from meshswarm.model.alert_target import Payload
+from meshswarm.reports.problems.codes import Code
 
 MAX_LINES = 10
 """How many changes `text` names. It counts the others."""
@@ -43,9 +44,10 @@ _HINTS = {
     AlertKind.DRIFT: "meshswarm why {}",
     AlertKind.REQUESTS_FAILING: "meshswarm why {}",
     AlertKind.NEW_IMAGE: "meshswarm why {}",
+    AlertKind.SECOND_WRITER: "meshswarm why {}",
 }
 _ENDS = {
-    AlertKind.NODE_LOST: "node {} is no longer lost",
+    AlertKind.NODE_LOST: "node {} is back, or was removed",
     AlertKind.DISK_LOW: "node {} is no longer low on disk space",
     AlertKind.ROLLOUT_FAILED: "the failed rollout of {} is over",
     AlertKind.CRASH_LOOP: "service {} no longer crashes",
@@ -57,7 +59,7 @@ _ENDS = {
     AlertKind.WRITES_LOST: "the takeover of {} is past; its lost writes were not merged",
     AlertKind.STANDBY_MISSING: "volume {} no longer lacks a standby",
     AlertKind.STANDBY_BEHIND: "the standby of {} is no longer behind",
-    AlertKind.SERVICE_DOWN: "{} no longer waits for you",
+    AlertKind.SERVICE_DOWN: "{} is no longer down",
     AlertKind.NO_MAJORITY: "manager {} is part of a majority again",
     AlertKind.BACKUP_FAILED: "backups no longer fail",
     AlertKind.BACKUP_OLD: "no backup is overdue any more",
@@ -69,6 +71,7 @@ _ENDS = {
     AlertKind.DRIFT: "stack {} matches its repository again, or no longer has to",
     AlertKind.REQUESTS_FAILING: "{} no longer fails many requests",
     AlertKind.NEW_IMAGE: "{} no longer has a waiting image or a failed check for one",
+    AlertKind.SECOND_WRITER: "Docker Compose no longer runs {}",
 }
 
 MAX_BYTES = 2_000
@@ -120,7 +123,8 @@ def majority_json(
         f"manager {manager} finds no majority of the managers. Unless the others have one, lost "
         "tasks are not replaced and no further alert is sent: start the missing managers"
     )
-    alert = Alert(kind=AlertKind.NO_MAJORITY, subject=manager, message=message, since_ms=since_ms)
+    kind, code = AlertKind.NO_MAJORITY, Code.NO_LEADER.label
+    alert = Alert(kind=kind, subject=manager, message=message, since_ms=since_ms, code=code)
     change = AlertChange(alert=alert, at_ms=end_ms or since_ms, is_over=end_ms is not None)
     row = _unqueued(digest_id("majority", receiver, manager, since_ms, end_ms or 0), receiver)
     return notification_json(cluster, evolve(row, changes=(change,)), payload)
@@ -168,6 +172,7 @@ def _alert(change: AlertChange) -> dict[str, object]:
     return {
         "key": alert.key,
         "kind": alert.kind.value,
+        "code": alert.code or None,
         "subject": alert.subject,
         "status": "resolved" if change.is_over else "firing",
         "message": plain_line(alert.message),
@@ -181,11 +186,8 @@ def _line(cluster: str, change: AlertChange) -> str:
     alert = change.alert
     if change.is_over:
         return f"[{cluster}] RESOLVED: {_ENDS[alert.kind].format(alert.subject)}"
-    line = f"[{cluster}] FIRING: {plain_line(alert.message)}"
-    kinds = (AlertKind.WRITES_LOST, AlertKind.TAKEOVER_WAITS, AlertKind.STANDBY_MISSING)
-    if alert.kind in kinds and ": meshswarm " in line:
-        return line  # the message ends with the command that helps
-    return f"{line}; try `{_HINTS[alert.kind].format(alert.subject)}`"
+    hint = _HINTS[alert.kind].format(alert.subject)
+    return f"[{cluster}] FIRING: {plain_line(alert.message)}; try `{hint}`"
 
 
 def _instant(at_ms: int) -> str:

@@ -9,7 +9,6 @@ from collections.abc import Mapping
 
 from attrs import evolve, frozen
 
-from meshswarm.control.explain.why import is_down
 from meshswarm.entry.services import has_option, is_routed
 from meshswarm.entry.traffic import CLIENTS, Counts
 from meshswarm.features.vitals.decide.requests import ENOUGH, MINUTE_S, total
@@ -17,6 +16,7 @@ from meshswarm.model.rollout import FailureAction, Rollout
 from meshswarm.model.service import Service
 from meshswarm.model.task import Health, TaskState
 from meshswarm.network.endpoints import chosen, endpoint_of
+from meshswarm.reports.explain.slots import is_down
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.lookups.vitals import observation_of
 from meshswarm.store.topics.vitals import JudgeRollout

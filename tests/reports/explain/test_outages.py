@@ -3,7 +3,7 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.doctor.data_checks import check_backups, check_outages
+from meshswarm.actions.doctor.former_checks import check_backups, check_outages
 from meshswarm.agent.runtimes.data_failures import DataGone
 from meshswarm.api.dashboard.models.overview import Filter, overview
 from meshswarm.api.dashboard.models.service_page import service_page
@@ -12,15 +12,15 @@ from meshswarm.api.metrics.facts import Facts
 from meshswarm.api.metrics.table import SECTIONS
 from meshswarm.cli.alerts.rows import status
 from meshswarm.cli.services.why import in_lines
-from meshswarm.control.explain.outages import outages
-from meshswarm.control.explain.ways_out import ways_out
-from meshswarm.control.explain.why import why
 from meshswarm.errors import Invalid
 from meshswarm.features.alerts.decide.firing import alert_changes, firing
 from meshswarm.model.backup import PLAN, Backup, BackupPlan, Part, PartKind, Restore, RestorePhase
 from meshswarm.model.job import RunPhase
 from meshswarm.model.task import TaskState
 from meshswarm.model.volume_backup import BackupSpec
+from meshswarm.reports.explain.outages import outages
+from meshswarm.reports.explain.ways_out import ways_out
+from meshswarm.reports.why import why
 from meshswarm.store.lookups.volume_backups import source_of
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.jobs import RunJob

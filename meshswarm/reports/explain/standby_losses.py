@@ -4,12 +4,14 @@ import math
 from datetime import UTC, datetime
 
 from meshswarm.control.standby.leaving import is_failing, users_of, working_since_ms
-from meshswarm.formats.wording import count, listed, span
+from meshswarm.formats.wording import listed, span
 from meshswarm.model.standby import LEASE_S, WAY_BACK, Offer, Switch, TakeoverKind, VolumeSet
 from meshswarm.store.lookups.standby import copied_ms, way_back_of
 from meshswarm.store.lookups.standby_prospects import Prospect
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
+
+MAX_TITLE = 30
 
 LOSS_ALERT_MS = 3_600_000
 LOSS_TOLD_MS = 86_400_000
@@ -50,7 +52,7 @@ def switched(view: View, row: VolumeSet, switch: Switch) -> str:
         earlier = (one for one in row.history if one.epoch < switch.epoch)
         undone = [x for x in earlier if x.kind is TakeoverKind.LOST and x.source == switch.target]
         cost = _giving_up(undone[-1] if undone else None)
-        return f"{row.title} has returned to the data that {target} had kept aside, {cost}"
+        return f"{row.title} has returned to the data that {target} had retained, {cost}"
     if switch.kind is TakeoverKind.RESTORE:
         return f"{row.title} has returned to a snapshot"
     loss = f"with a loss of {writes_in_words(lost_ms_of(switch), switch.copied_ms)}"
@@ -84,24 +86,19 @@ def recent_losses(row: VolumeSet, now_ms: int) -> list[Switch]:
     return found
 
 
+def short_title(row: VolumeSet) -> str:
+    """Return the set's title, or count its further volumes if their names are long."""
+    is_short = len(row.title) <= MAX_TITLE or len(row.volumes) < 2
+    return row.title if is_short else f"{min(row.volumes)} (with {len(row.volumes) - 1} more)"
+
+
 def loss_sentence(view: View, row: VolumeSet, now_ms: int) -> str:
-    """Return whether the set's service works, and what was lost; "" without a recent loss."""
-    if not (losses := recent_losses(row, now_ms)):
-        return ""
-    *earlier, last = losses
-    said = switched(view, row, last)
-    if names := users_of(view, row):
-        works = working_since_ms(view, row, now_ms) is not None
-        well = {one.service_name for one in view.tasks_on(row.owner) if one.is_healthy}
-        if not works and row.takeover is None:
-            names = [name for name in names if name not in well] or names
-        is_cause = last is row.last_switch and not row.takeover and (works or row.way_back)
-        verbs = ("works again", "work again") if works else ("is down", "are down")
-        link = ":" if is_cause else f"; earlier, at {_time(last.at_ms)},"
-        said = f"{listed(names, most=3)} {verbs[len(names) > 1]}{link} {said}"
-    if earlier:
-        said += f"; {count(len(earlier), 'earlier takeover')} of the last day lost writes too"
-    return said
+    """Return what the last takeover has lost; "" without a recent loss."""
+    for last in recent_losses(row, now_ms)[-1:]:
+        lost = writes_in_words(lost_ms_of(last), last.copied_ms)
+        source = last.source_name or name_of(view, last.source)
+        return f"{short_title(row)} lost {lost} in a takeover from {source}"
+    return ""
 
 
 def way_back(view: View, row: VolumeSet) -> Prospect | None:
@@ -120,7 +117,7 @@ def return_in_words(view: View, row: VolumeSet, lost: Switch) -> str:
     said = (
         f"{row.title} returns to the data that {name_of(view, lost.source)} had before "
         f"{_time(lost.at_ms)}; any later writes are given up, and {name_of(view, row.owner)} "
-        "keeps them aside"
+        "retains them"
     )
     if working_since_ms(view, row, view.clock_ms) is None:
         return said

@@ -3,60 +3,72 @@
 All is computed from the view, by the same filters and rules that make the decisions.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 
 from attrs import frozen
 
-from meshswarm.control.explain.outages import outage_of
-from meshswarm.control.explain.rollout import tell_rollout, tell_run, why_rollout_waits
-from meshswarm.control.explain.sick_nodes import tell_sick_nodes
-from meshswarm.control.explain.standby import findings_of, if_silent, is_deputised, tell_sets
-from meshswarm.control.explain.warnings import warnings_of
-from meshswarm.control.explain.ways_out import tell_outage
-from meshswarm.control.jobs.runs import is_complete
 from meshswarm.control.nodes.drain import tell_leaving
-from meshswarm.control.nodes.mass_outage import tell_mass_outage
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.rollouts.turns import began_ms
 from meshswarm.control.scheduling.beside import next_beside
 from meshswarm.control.scheduling.fit import WITHOUT_COMPANY, fit, fits
 from meshswarm.control.scheduling.followers import tasks_beside, with_followers
 from meshswarm.control.scheduling.loads import Load, part_of
-from meshswarm.control.scheduling.low_disks import tell_low_disks
+from meshswarm.control.scheduling.low_disks import cannot_get_image
 from meshswarm.control.scheduling.max_skew import Skew, skew_of
-from meshswarm.control.scheduling.nowhere import spec_to_place, why_nowhere
+from meshswarm.control.scheduling.nowhere import spec_to_place
 from meshswarm.control.scheduling.occupancy import Occupancy, shortage
 from meshswarm.control.scheduling.preempt import outranked_by
 from meshswarm.control.scheduling.priorities import immovable, priority_of
 from meshswarm.control.scheduling.schedule import place
 from meshswarm.control.scheduling.units import single
-from meshswarm.control.services.crash_loops import failures, is_stable, last_failure
-from meshswarm.control.services.dependencies import unmet
+from meshswarm.control.services.crash_loops import failures
 from meshswarm.control.services.reconcile import reconcile
 from meshswarm.control.services.restart import has_completed, why_over
 from meshswarm.control.services.slot_steps import slots_wanted
-from meshswarm.control.services.slots import Slot, is_halted
+from meshswarm.control.services.slots import Slot
 from meshswarm.control.visits import in_turn, services_promised
-from meshswarm.control.volumes.homes import home_of, opened, waits_there
-from meshswarm.control.volumes.host_volumes import held_by
+from meshswarm.control.volumes.homes import home_of, opened
 from meshswarm.control.volumes.transfer_locks import tell_transfers
-from meshswarm.entry.services import goes_to_zero, has_option, is_routed
-from meshswarm.formats.wording import span
+from meshswarm.entry.services import goes_to_zero, is_routed
+from meshswarm.formats.wording import age, listed
 from meshswarm.ids import TaskId
-from meshswarm.model.node import Node, NodeState
-from meshswarm.model.service import RestartCondition, Service, TaskSpec
+from meshswarm.model.node import Availability, Node, NodeState
+from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.standby import CopyState
-from meshswarm.model.task import DesiredState, Reason, Task, TaskState
-from meshswarm.store.lookups.standby import set_among, set_of, sets_by_volume, sorted_sets
+from meshswarm.model.task import Reason, Task, TaskState
+from meshswarm.reports.explain.rollout import tell_rollout, tell_run, why_rollout_waits
+from meshswarm.reports.explain.slots import (
+    has_just_restarted,
+    is_unwatched,
+    needs_nothing,
+    reason_of,
+    runs_once,
+)
+from meshswarm.reports.explain.warnings import warnings_of
+from meshswarm.reports.problems.codes import Code
+from meshswarm.reports.problems.folding import causes_of, folded
+from meshswarm.reports.problems.listing import problems_in, problems_of
+from meshswarm.reports.problems.problem import Problem
+from meshswarm.store.lookups.standby import sets_by_volume, sorted_sets
 from meshswarm.store.lookups.stopped import is_stopped
-from meshswarm.store.lookups.vitals import about_failures, about_image
+from meshswarm.store.lookups.vitals import about_image
 from meshswarm.store.lookups.volume_transfers import name_of
-from meshswarm.store.lookups.volumes import running_spec, second_writers
+from meshswarm.store.lookups.volumes import names_on, owner_of
 from meshswarm.store.view import View
 
 MAX_EXITS = 5
 """How many ended tasks of a slot are reported."""
+
+IN_SUMMARY = frozenset({
+    Code.ROLLOUT_FAILED, Code.ROLLOUT_PAUSED, Code.ROLLOUT_BLOCKED, Code.CRASH_LOOP,
+    Code.MOUNT_BLOCKED, Code.SERVICE_DOWN, Code.SERVICE_STARTING, Code.SERVICE_SHORT,
+    Code.SERVICE_CHANGING, Code.RESTARTED, Code.JOB_FAILED, Code.JOB_STUCK, Code.NEW_IMAGE,
+    Code.UPDATES_BLOCKED, Code.IMAGE_UNCHECKED,
+})  # fmt: skip
+"""The problems that a report draws in full, with the steps of the rollout and with each slot."""
+
+_OF_HOSTS = (Code.NODE_UNHEALTHY, Code.DISK_LOW, Code.HOST_OUT_OF_MEMORY, Code.NETWORK_BROKEN)
 
 
 @frozen(kw_only=True)
@@ -108,92 +120,86 @@ class WhyReport:
     slots: tuple[SlotReport, ...]
 
 
-def why(view: View, service: Service, now_ms: int) -> WhyReport:
+def why(
+    view: View, service: Service, now_ms: int, problems: Sequence[Problem] | None = None
+) -> WhyReport:
     """Return a report on the service. It has no slots if the service is as its spec says.
 
-    The view needs the tables of nodes, services, revisions, rollouts, runs and tasks.
+    `problems` is the cluster's list, if the caller has it. The view needs the tables of nodes,
+    services, revisions, rollouts, runs and tasks.
     """
     slots = slots_wanted(view, service)
     broken = [slot for slot in slots if not needs_nothing(view, service, slot)]
     unwell = {id(slot) for slot in broken}
-    listed = [
+    shown = [
         slot
         for slot in slots
         if id(slot) in unwell or has_just_restarted(view, service, slot, now_ms)
     ]
-    summary = summary_of(view, service, slots, broken, len(listed) - len(broken), now_ms)
-    outage = tell_outage(view, outage_of(view, service) if broken else None)
-    losses = [str(one) for one in findings_of(view, service, now_ms) if one.is_loss]
+    known = problems_of(view, service, now_ms) if problems is None else problems
+    told = [one for one in concerning(view, service, known) if one.code not in IN_SUMMARY]
+    summary = summary_of(view, service, slots, broken, len(shown) - len(broken), now_ms)
     if (rollout := view.rollouts.get(service.id)) and rollout.rejection:
         summary.sort(key=lambda line: rollout.rejection not in line)
-    if failing := about_failures(view, service):
-        is_checked = has_option(service.spec, "healthcheck")
-        other = ". The entry answers 503 if all tasks fail Traefik's `healthcheck`" * is_checked
-        summary.insert(0, f"{failing}; see `meshswarm logs {service.spec.name}`{other}")
-    summary[:0] = (text for name, text in second_writers(view) if name == service.spec.name)
-    state = _amid_preemptions(view, service, now_ms) if listed else PassState(view, now_ms)
+    urgent = [one for one in told if one.is_trouble or one.is_loss]
+    others = [one for one in told if one not in urgent]
+    state = _amid_preemptions(view, service, now_ms) if shown else PassState(view, now_ms)
     return WhyReport(
         service=service.spec.name,
         desired=len(slots),
         healthy=len(slots) - len(broken),
-        summary=(*outage, *losses, *(line for line in summary if line not in losses)),
-        slots=tuple(_report(state, service, slot) for slot in listed),
+        summary=(*problem_lines(urgent), *summary, *problem_lines(others)),
+        slots=tuple(_report(state, service, slot) for slot in shown),
     )
 
 
-def needs_nothing(view: View, service: Service, slot: Slot) -> bool:
-    """Return whether the slot has completed, or runs and is healthy."""
-    if service.spec.mode.is_job and is_complete(slot, service):
-        return True
-    task = slot.live
-    return has_completed(view, service, slot) if task is None else is_known_well(view, task)
+def concerning(view: View, service: Service, problems: Sequence[Problem]) -> list[Problem]:
+    """Return the problems of the service and of its nodes, each after its causes."""
+    names, by_key = {service.spec.name, owner_of(view, service)}, {x.key: x for x in problems}
+    used = {task.node_id for task in view.tasks_of(service.id) if task.is_live}
+
+    def matters(node: Node, code: Code) -> bool:
+        is_refused = code is Code.DISK_LOW and cannot_get_image(node, service.spec.task)
+        return node.id in used or is_refused or (None in used and code is Code.NODE_UNHEALTHY)
+
+    found: list[Problem] = []
+    for one in problems:
+        node = view.node_named(one.subject) if one.code in _OF_HOSTS else None
+        if names.intersection(one.services) or (node is not None and matters(node, one.code)):
+            found += [x for x in (*causes_of(one, by_key),)[::-1] if x not in found]
+            found += [one] if one not in found else []
+    return found
 
 
-def has_just_restarted(view: View, service: Service, slot: Slot, now_ms: int) -> bool:
-    """Return whether the slot's task runs again after failures, and may soon fail once more."""
-    task = slot.live
-    if task is None or not task.attempt or not failures(slot):
-        return False
-    if slot.dead[-1] is not last_failure(slot):  # the count outlives a task that is stopped or lost
-        return False
-    return not is_stable(view, service, slot, task, now_ms)
+def problem_lines(problems: Sequence[Problem]) -> Iterator[str]:
+    """Yield a line for each problem. Several remedies get a number each, and lines of their own."""
+    for one in problems:
+        if len(one.remedies) < 2 and not any(x.kind == "empty" for x in one.remedies):
+            yield str(one)
+            continue
+        yield one.text
+        for number, remedy in enumerate(one.remedies, 1):
+            yield f"  {number}. {remedy.text}"
+            yield from [f"     {remedy.command}"] if remedy.command else []
 
 
-def is_known_well(view: View, task: Task) -> bool:
-    """Return whether the task is known to be running and healthy at present."""
-    is_known = task.status.reason is not Reason.RUNTIME_UNAVAILABLE
-    return task.is_healthy and is_known and silent_node(view, task) is None
-
-
-def is_unwatched(view: View, slot: Slot) -> bool:
-    """Return whether the slot's task probably runs on, although its node or engine is away."""
-    task = slot.live
-    node = view.nodes.get(task.node_id) if task and task.node_id else None
-    if task is None or node is None or not task.is_healthy:
-        return False
-    if node.state is NodeState.DOWN:
-        return (row := set_of(view, task)) is not None and is_deputised(view, row)
-    is_away = node.restart_ms > 0 or task.status.reason is Reason.RUNTIME_UNAVAILABLE
-    return is_away and not node.is_shutting_down
-
-
-def is_down(view: View, service: Service) -> bool:
-    """Return whether a service that is meant to run has no task that serves or has completed."""
-    if service.spec.mode.is_job:
-        return False
-    slots = slots_wanted(view, service)
-    return bool(slots) and not any(
-        needs_nothing(view, service, slot)
-        or is_unwatched(view, slot)
-        or any(is_known_well(view, one) for one in slot.surplus)
-        for slot in slots
-    )
-
-
-def silent_node(view: View, task: Task) -> Node | None:
-    """Return the task's node if it is silent; else None."""
-    node = view.nodes.get(task.node_id) if task.node_id is not None else None
-    return node if node and node.state in (NodeState.SUSPECT, NodeState.DOWN) else None
+def why_node(
+    view: View, node: Node, now_ms: int, problems: Sequence[Problem] | None = None
+) -> Iterator[str]:
+    """Yield the node's problems and their effects, its state, its tasks and its data."""
+    known = problems_in(view, now_ms) if problems is None else problems
+    for fold in folded([one for one in known if one.code is not Code.MASS_OUTAGE]):
+        if fold.cause.subject == node.name and not fold.cause.services:
+            yield from problem_lines([fold.cause])
+            yield from (f"  {hit}" for hit in fold.hits)
+    yield f"{node.name} has been {node.state.value} for {age(node.since_ms, now_ms)}"
+    if node.availability is not Availability.ACTIVE:
+        yield f"it takes no new tasks until `meshswarm node activate {node.name}`"
+    live = sorted({task.service_name for task in view.tasks_on(node.id) if task.is_live})
+    yield f"it has tasks of {listed(live, most=10)}" if live else "it has no tasks"
+    held = sorted({name for row in view.held_volumes.values() for name in names_on(row, node.id)})
+    if held:
+        yield f"it has the data in {listed(held, most=10)}"
 
 
 def summary_of(
@@ -217,18 +223,13 @@ def summary_of(
             lines += [said] if well > over or not unwatched else []
             lines += [f"{doubt}, and cannot be watched now"] if unwatched else []
         lines += tell_rollout(view, service, slots, now_ms)
-    lines += tell_sick_nodes(view, service)
     lines += tell_leaving(view, service, now_ms)
     lines += tell_transfers(view, service, [slot.number for slot in slots])
-    lines += tell_sets(view, service, now_ms)
     lines += _tell_awaited_copies(view, service, slots, now_ms)
     lines += warnings_of(view, service)
-    lines += tell_low_disks(view, service)
     lines += filter(None, [about_image(view, service)])
     if not any(node.state is NodeState.READY for node in view.nodes.values()):
         lines.append("no node of the cluster is ready")
-    if broken and (outage := tell_mass_outage(view)):
-        lines.append(outage)
     return lines
 
 
@@ -296,97 +297,6 @@ def _report(state: PassState, service: Service, slot: Slot) -> SlotReport:
     )
 
 
-def reason_of(view: View, service: Service, slot: Slot, now_ms: int) -> tuple[Reason, str]:
-    """Return the reason why the slot waits."""
-    task = slot.live
-    if task is None:
-        return _nothing_lives(view, service, slot)
-    if (node := silent_node(view, task)) is not None:
-        return Reason.NODE_DOWN, while_silent(view, node, task, now_ms)
-    if task.node_id is not None and task.is_ahead and slot.surplus and not task.status.message:
-        old = slot.surplus[-1].name
-        return Reason.PULLING_IMAGE, f"gets its image and files, while {old} runs on"
-    if task.node_id is not None and task.desired <= DesiredState.READY:
-        if slot.stopping:
-            return Reason.WAITS_FOR_PREDECESSOR, f"waits until {slot.stopping[-1].name} has stopped"
-        if task.not_before_ms > now_ms:
-            wait = span(task.not_before_ms - now_ms)
-            return Reason.BACKOFF, f"starts in {wait}, as attempt {task.attempt + 1}"
-    if task.is_healthy and (count := failures(slot)):
-        since = span(now_ms - began_ms(task, now_ms))
-        times = "a failure" if count == 1 else f"{count} failures in a row"
-        return task.status.reason, f"it has run for {since} after {times}"
-    if task.status.state is TaskState.RUNNING:
-        return (
-            task.status.reason,
-            task.status.message or f"its health is {task.status.health.value}",
-        )
-    return task.status.reason, task.status.message
-
-
-def while_silent(view: View, node: Node, task: Task, now_ms: int) -> str:
-    """Return the future of a task on a silent node, in a sentence."""
-    said = f"its node is {node.state.value}: {node.message}"
-    row = set_of(view, task) or set_among(view, held_by(view, task), (node.id,))
-    if row is not None and (node.state is NodeState.DOWN or not node.restart_ms):
-        return f"{said}; {if_silent(view, row)}"
-    if node.is_shutting_down and node.state is NodeState.SUSPECT:
-        kept = waits_there(view, task)
-        return f"its host has shut down; it starts again with {node.name}" + (
-            f", because {kept}" if kept else ", unless another node takes it first"
-        )
-    if node.restart_ms and node.state is NodeState.SUSPECT:
-        return f"its node is restarting, {'and the task keeps running' if row else node.message}"
-    spec = running_spec(view, task)
-    if waits := waits_there(view, task):
-        return f"{said}; it goes on there when the node returns, because {waits}"
-    is_stranded = node.state is NodeState.DOWN and task.slot > 0
-    stays = f"{said}; it goes on there when the node returns"
-    stops = f"{said}; its agent stops it after {spec.stop_after_s or 0:g} s without a manager"
-    if is_stranded and _runs_once(view, task):
-        fate = stays if spec.stop_after_s is None else stops
-        return f"{fate}; it is not replaced, because its restart condition is none"
-    against = why_nowhere(PassState(view, now_ms), spec, task.service_name) if is_stranded else ""
-    but = f", but no other node takes it at present: {against}" if against else ""
-    if spec.stop_after_s is not None:
-        grace = f"{spec.stop_grace_period_s:g} s of grace"
-        return f"{stops}, and it is replaced once that time and {grace} are over{but}"
-    if spec.lost_after_s is not None:
-        return f"{said}; it is replaced after {spec.lost_after_s:g} s of silence{but}"
-    if against:
-        return f"{stays}, because no other node takes it: {against}"
-    return stays if node.state is NodeState.DOWN and task.slot == 0 else said
-
-
-def _runs_once(view: View, task: Task) -> bool:
-    """Return whether the task's restart policy forbids a successor. A job gives such a task up."""
-    is_once = view.spec_of(task).task.restart.condition is RestartCondition.NONE
-    service = view.services.get(task.service_id)
-    return is_once and service is not None and not service.spec.mode.is_job
-
-
-def _nothing_lives(view: View, service: Service, slot: Slot) -> tuple[Reason, str]:
-    """Return why the slot has no live task."""
-    latest = slot.latest
-    if latest is None or is_halted(slot):
-        held = unmet(view, service)
-        if held is not None:
-            message = f"no task was created for this slot yet: it {held.message}"
-            return Reason.WAITS_FOR_DEPENDENCY, message
-    beside = next_beside(view, service, slot)
-    if beside is not None and beside.against:
-        reason = Reason.NO_SUITABLE_NODE if beside.node else Reason.WAITS_FOR_DEPENDENCY
-        return reason, beside.against
-    if latest is None:
-        most = service.spec.max_concurrent
-        turn = f": at most {most} run at a time" if most else ""
-        return Reason.NONE, f"no task was created for this slot yet{turn}"
-    final = why_over(view, service, slot)
-    if final is not None:
-        return latest.status.reason, f"not replaced: {final}"
-    return latest.status.reason, latest.status.message or "it will be replaced"
-
-
 def _refusals(state: PassState, service: Service, slot: Slot) -> dict[str, tuple[str, ...]]:
     """Return why each node refuses the slot; empty if the slot's task keeps its node."""
     view, task, name = state.view, slot.live, service.spec.name
@@ -439,7 +349,7 @@ def _keeps_its_node(view: View, task: Task) -> bool:
     """Return whether the task has a node and needs no other one."""
     node = view.nodes.get(task.node_id) if task.node_id is not None else None
     is_stranded = task.slot > 0 and node is not None and node.state is NodeState.DOWN
-    return task.node_id is not None and (not is_stranded or _runs_once(view, task))
+    return task.node_id is not None and (not is_stranded or runs_once(view, task))
 
 
 def _against(
@@ -468,7 +378,7 @@ def _exit(view: View, task: Task) -> Exit:
         node=task.node_id and name_of(view, task.node_id),
         state=status.state,
         reason=task.ending if made_way else status.reason,
-        message="it made way for a task of greater priority" if made_way else status.message,
+        message="it was preempted by a task of greater priority" if made_way else status.message,
         exit_code=status.exit_code,
         at_ms=status.since_ms,
     )

@@ -111,7 +111,7 @@ def _what_helps(state: PassState, service: Service, slot: Slot) -> str:
             rollout = state.view.rollouts.get(service.id)
             option = "--rollback-order" if rollout and rollout.phase.goes_back else "--order"
             return (
-                "start-first needs room for one extra task; "
+                "start-first needs capacity for one extra task; "
                 f"`meshswarm service update {name} {option} stop-first` needs none"
             )
     wanted = needed_ports(spec)

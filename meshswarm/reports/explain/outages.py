@@ -1,24 +1,24 @@
 """Find the services that the cluster cannot bring back by itself.
 
-Alerts, `doctor`, `why` and the dashboard share this decision, and `ways_out` says what helps.
+`ways_out` says what helps.
 """
 
 from collections.abc import Iterator
 
 from attrs import evolve, frozen
 
-from meshswarm.control.explain import standby as sets
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.nowhere import why_nowhere
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.standby.prospects import prospect_of
+from meshswarm.control.standby.takeovers import Wait, wait_of
 from meshswarm.control.volumes.homes import home_of
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import count, listed
 from meshswarm.ids import NodeId
-from meshswarm.model.alert import AlertKind
 from meshswarm.model.service import Service
 from meshswarm.model.task import Reason, Task
+from meshswarm.reports.explain import standby as sets
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.standby import set_among
 from meshswarm.store.lookups.volume_transfers import name_of
@@ -123,7 +123,9 @@ def _is_taken_over(view: View, data: tuple[str, ...], node_id: NodeId) -> bool:
     """Return whether a standby takes the data over without anybody's word."""
     row = set_among(view, data, (node_id,))
     if row is not None and row.takeover is not None:
-        return sets.under_way(view, row, row.takeover).alert is not AlertKind.TAKEOVER_WAITS
+        is_lost_owner = row.takeover.target is None and not row.is_seized
+        waits = is_lost_owner and wait_of(view, row, row.takeover) not in (Wait.OFFER, None)
+        return not waits or sets.is_deputised(view, row)
     return row is not None and not prospect_of(view, row).command
 
 

@@ -2,27 +2,24 @@
 
 import re
 
-from attrs import frozen
+from attrs import evolve, frozen
 
-from meshswarm.api.dashboard.models.words import Tone
-from meshswarm.control.explain.why import (
-    has_just_restarted,
+from meshswarm.control.services.crash_loops import LOOP_FAILURES, History, history_of
+from meshswarm.control.services.slots import Slot
+from meshswarm.formats.wording import size
+from meshswarm.model.node import Node, NodeState
+from meshswarm.model.service import Service, TaskSpec
+from meshswarm.model.task import Health, Reason, Task, TaskState
+from meshswarm.reports.explain.slots import (
     is_known_well,
     needs_nothing,
     reason_of,
     silent_node,
 )
-from meshswarm.control.services.crash_loops import failures, last_failure
-from meshswarm.control.services.slots import Slot
-from meshswarm.formats.wording import size
-from meshswarm.model.node import NodeState
-from meshswarm.model.service import Service, TaskSpec
-from meshswarm.model.task import Health, Reason, Task, TaskState
-from meshswarm.reports.wording import is_restarting, node_name
+from meshswarm.reports.wording import Tone, is_restarting, node_name
 from meshswarm.store.view import View
 
-CRASH_LOOP = 2
-"""After this many failures in a row, a replica that has just started again counts as failing."""
+CRASH_LOOP = LOOP_FAILURES  # the name up to release 0.5
 
 _NO_TASK = "no task was created for this slot yet"
 
@@ -72,7 +69,16 @@ class Replica:
     """OK, MOVE for a wait, or WARN for trouble."""
     reason: Reason = Reason.NONE
     cause: str = ""
+    """The reason in a few words."""
     since_ms: int = 0
+    blamed: str = ""
+    """The node whose loss or silence has caused the trouble; else empty."""
+    history: History = History()
+
+    @property
+    def clause(self) -> str:
+        """The cause as a part of a sentence."""
+        return self.cause[:1].lower() + self.cause[1:]
 
     @property
     def task(self) -> Task | None:
@@ -85,54 +91,47 @@ def replica_of(view: View, service: Service, slot: Slot, now_ms: int) -> Replica
     name = str(slot.number or node_name(view, slot.node_id))
     task = slot.live or slot.latest
     since_ms = (task.status.since_ms or task.created_at_ms) if task else service.updated_at_ms
-    is_well = needs_nothing(view, service, slot)
-    is_looping = is_well and task is not None and task.attempt >= CRASH_LOOP
-    if is_well and not (is_looping and has_just_restarted(view, service, slot, now_ms)):
-        return Replica(slot=slot, name=name, since_ms=since_ms)
-    trouble = _trouble(view, slot)
-    if trouble is None:
-        reason = task.status.reason if task else reason_of(view, service, slot, now_ms)[0]
-        trouble = _of_its_own(slot, reason, since_ms)
-    tone, reason, cause, since_ms = trouble
-    return Replica(
-        slot=slot,
-        name=name,
-        serves=is_well or any(is_known_well(view, old) for old in slot.surplus),
-        tone=tone,
-        reason=reason,
-        cause=cause,
-        since_ms=since_ms,
-    )
-
-
-def _trouble(view: View, slot: Slot) -> tuple[Tone, Reason, str, int] | None:
-    """Return tone, reason, cause and beginning if the slot's host or its earlier tasks failed."""
+    is_well, history = needs_nothing(view, service, slot), history_of(view, service, slot, now_ms)
+    serves = is_well or any(is_known_well(view, old) for old in slot.surplus)
+    found = Replica(slot=slot, name=name, serves=serves, since_ms=since_ms, history=history)
+    if is_well and not history.is_looping:
+        return found
     live, dead = slot.live, slot.dead
     if live is not None and (node := silent_node(view, live)) is not None:
-        if is_restarting(node):
-            verb = "has shut down" if node.is_shutting_down else "restarts"
-            return Tone.MOVE, Reason.NODE_DOWN, f"{node.name} {verb}", node.since_ms
-        state = "down" if node.state is NodeState.DOWN else "silent"
-        return Tone.WARN, Reason.NODE_DOWN, f"{node.name} is {state}", node.since_ms
-    if live is not None and live.status.reason in TROUBLES:
-        return None
-    if (count := failures(slot)) and (failed := last_failure(slot)) is not None:
-        reason = failed.status.reason
-        return Tone.WARN, reason, TROUBLES.get(reason, "Failed"), dead[-count:][0].status.since_ms
+        return _on_silent_node(found, node)
+    has_own_trouble = live is not None and live.status.reason in TROUBLES
+    if history.failed is not None and not has_own_trouble:
+        return _with_reason(evolve(found, since_ms=history.since_ms), history.failed.status.reason)
     if dead and dead[-1].status.state is TaskState.LOST:
-        cause = f"Lost with {node_name(view, dead[-1].node_id)}"
-        return Tone.WARN, Reason.NODE_DOWN, cause, dead[-1].status.since_ms
-    return None
-
-
-def _of_its_own(slot: Slot, reason: Reason, since_ms: int) -> tuple[Tone, Reason, str, int]:
-    """Return the same from the slot's present task."""
-    live = slot.live
+        lost_on = node_name(view, dead[-1].node_id) or ""
+        found = evolve(found, since_ms=dead[-1].status.since_ms, blamed=lost_on)
+        if not has_own_trouble:
+            cause = f"Lost with {lost_on}"
+            return evolve(found, tone=Tone.WARN, reason=Reason.NODE_DOWN, cause=cause)
+    reason = task.status.reason if task else reason_of(view, service, slot, now_ms)[0]
     if live is not None and live.status.health is Health.UNHEALTHY:
         reason = Reason.UNHEALTHY
     if reason in WAITS:
-        return Tone.MOVE, reason, WAITS[reason], since_ms
-    return Tone.WARN, reason, TROUBLES.get(reason, "Failed"), since_ms
+        return evolve(found, tone=Tone.MOVE, reason=reason, cause=WAITS[reason])
+    return _with_reason(found, reason)
+
+
+def _with_reason(replica: Replica, reason: Reason) -> Replica:
+    return evolve(replica, tone=Tone.WARN, reason=reason, cause=TROUBLES.get(reason, "Failed"))
+
+
+def _on_silent_node(replica: Replica, node: Node) -> Replica:
+    tone, state = Tone.WARN, "is down" if node.state is NodeState.DOWN else "is silent"
+    if is_restarting(node):
+        tone, state = Tone.MOVE, "has shut down" if node.is_shutting_down else "restarts"
+    return evolve(
+        replica,
+        tone=tone,
+        reason=Reason.NODE_DOWN,
+        cause=f"Node {node.name} {state}",
+        since_ms=node.since_ms,
+        blamed=node.name,
+    )
 
 
 _SILENT_NODE = re.compile(r"^its node is (?:down|suspect): ")
@@ -173,6 +172,6 @@ def explanation(view: View, service: Service, replica: Replica, now_ms: int) -> 
     now = reason_of(view, service, slot, now_ms)[1]
     now = now.removeprefix("no suitable node: ").removeprefix(f"{_NO_TASK}: ")  # as the cause says
     now = "; ".join(one for one in _SILENT_NODE.sub("", now).split("; ") if not SILENCE.match(one))
-    failed = last_failure(slot) if failures(slot) else None
+    failed = replica.history.failed
     before = failed.status.message if failed and failed.status.reason is replica.reason else ""
     return "; ".join(plainly(text) for text in (before if before not in now else "", now) if text)

@@ -2,12 +2,7 @@
 
 from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
-from typing import Literal
 
-from attrs import frozen
-
-from meshswarm.control.explain.outages import Outage
-from meshswarm.control.explain.standby_losses import lack_of
 from meshswarm.control.standby.prospects import prospect_of, without_room
 from meshswarm.control.standby.takeovers import best_offer
 from meshswarm.control.volumes.homes import forget_command
@@ -17,6 +12,9 @@ from meshswarm.model.backup import Backup
 from meshswarm.model.file import FileForm
 from meshswarm.model.job import RunPhase
 from meshswarm.model.standby import CopyState, VolumeSet
+from meshswarm.reports.explain.outages import Outage
+from meshswarm.reports.explain.standby_losses import lack_of
+from meshswarm.reports.problems.problem import Remedy
 from meshswarm.store.handlers.restored import GONE
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.standby import set_among
@@ -24,57 +22,39 @@ from meshswarm.store.lookups.standby_prospects import doubt_of_fence, prospect_o
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 
-
-@frozen
-class Way:
-    """A step that ends an outage, with its harm."""
-
-    kind: Literal["wait", "standby", "backup", "volume_backup", "empty"]
-    step: str
-    harm: str = "nothing is lost"
-    command: str = ""
-    subject: str = ""
-    """The volume that a standby takes over, or the service that a backup restores."""
-
-    @property
-    def text(self) -> str:
-        """Return the step with its harm."""
-        return f"{self.step} ({self.harm})"
-
-    def __str__(self) -> str:
-        return f"{self.text}: {self.command}" if self.command else self.text
+Way = Remedy  # the name up to release 0.5
 
 
-def ways_out(view: View, outage: Outage) -> list[Way]:
+def ways_out(view: View, outage: Outage) -> list[Remedy]:
     """Return the steps that the cluster would accept now, the most harmless first."""
     if outage.is_restoring:
         return []
     ways = list(_waiting(view, outage))
     if not outage.data:
-        return [*ways, Way("wait", "add a node that fits, or change the service's placement")]
+        return [*ways, Remedy("wait", "add a node that fits, or change the service's placement")]
     forget = forget_command(view, outage.data, (outage.node_id,))
     row = set_among(view, outage.data, (outage.node_id,)) if is_lost(view, outage.node_id) else None
     if row is not None:
         if crowded := without_room(view, row):
-            step = "make room on its standby, or let the service ask for less"
-            return [*ways, Way("wait", step, _once_there_is_room(view, row), crowded.command)]
+            step = "free capacity on its standby, or let the service ask for less"
+            return [*ways, Remedy("wait", step, _once_there_is_room(view, row), crowded.command)]
         if best := best_offer(view, row):  # a backup or an empty start is refused beside a copy
             volume, harm = min(row.volumes), f"it loses {lack_of(row, best[1])}"
             if doubt := doubt_of_fence(view, row):
                 harm += f"; {doubt} before you go on"
             step = f"take the standby on {name_of(view, best[0])}"
             command = f"meshswarm volume takeover {volume}"
-            return [*ways, Way("standby", step, harm, command, volume)]
+            return [*ways, Remedy("standby", step, harm, command, volume)]
         for one in row.standbys:
             if one.state is not CopyState.COPYING and one.node_id in view.nodes:
                 step = f"bring the standby on {name_of(view, one.node_id)} back"
-                ways.append(Way("wait", step, "it lacks the last writes"))
+                ways.append(Remedy("wait", step, "it lacks the last writes"))
         forget = prospect_of(view, row).command
     restores = [*_from_repository(view, outage)]
     restores += _from_nodes(view, outage) if row is None else ()
     harm = f"this gives up {listed(outage.data, most=3)}"
     harm += "" if restores or row else ", and no backup is known"
-    return [*ways, *restores, Way("empty", _new_start(view, outage), harm, forget)]
+    return [*ways, *restores, Remedy("empty", _new_start(view, outage), harm, forget)]
 
 
 def _once_there_is_room(view: View, row: VolumeSet) -> str:
@@ -115,15 +95,15 @@ def without_ways(message: str, commands: Iterable[str]) -> str:
     return "; ".join(clause for clause in message.split("; ") if not clause.endswith(ends))
 
 
-def _waiting(view: View, outage: Outage) -> Iterator[Way]:
+def _waiting(view: View, outage: Outage) -> Iterator[Remedy]:
     node = view.nodes.get(outage.node_id)
     if node is not None and not is_lost(view, node.id):
-        yield Way("wait", f"put the data back on {node.name}")
+        yield Remedy("wait", f"put the data back on {node.name}")
     elif node is not None and node.message != GONE:
-        yield Way("wait", f"wait for {node.name}, or start it")
+        yield Remedy("wait", f"wait for {node.name}, or start it")
 
 
-def _from_repository(view: View, outage: Outage) -> Iterator[Way]:
+def _from_repository(view: View, outage: Outage) -> Iterator[Remedy]:
     """Yield a restore for each service that mounts the data. Tied services wait for each other."""
     owned: dict[str, list[backups.Data]] = {}
     for one in backups.data_in(view) if view.backups else ():
@@ -138,7 +118,7 @@ def _from_repository(view: View, outage: Outage) -> Iterator[Way]:
             if not is_lost(view, outage.node_id):
                 owner = _replica(view, owner, data[0])
                 harm += f"; any other data of {owner} is replaced too"
-            yield Way("backup", step, harm, f"meshswarm backup restore {owner}", owner)
+            yield Remedy("backup", step, harm, f"meshswarm backup restore {owner}", owner)
 
 
 def _replica(view: View, owner: str, data: backups.Data) -> str:
@@ -162,7 +142,7 @@ def _harm_of(view: View, backup: Backup, owner: str, data: list[backups.Data]) -
     return harm if len(lacking) < len(data) else ""
 
 
-def _from_nodes(view: View, outage: Outage) -> Iterator[Way]:
+def _from_nodes(view: View, outage: Outage) -> Iterator[Remedy]:
     """Yield a restore for each volume whose scheduled backup is on a node that is up."""
     for job in sorted(view.jobs.values(), key=lambda one: one.spec.name):
         spec = job.spec.service.backup
@@ -174,7 +154,7 @@ def _from_nodes(view: View, outage: Outage) -> Iterator[Way]:
             if run.phase is RunPhase.COMPLETE and keeper and not is_lost(view, keeper.id):
                 at = datetime.fromtimestamp(run.started_at_ms // 1_000, UTC)
                 onto = place if is_lost(view, outage.node_id) else name_of(view, outage.node_id)
-                yield Way(
+                yield Remedy(
                     "volume_backup",
                     f"restore {spec.volume} from the backup of {at:%Y-%m-%d %H:%M} UTC",
                     "later writes are lost",

@@ -4,7 +4,6 @@ import pytest
 from attrs import evolve
 
 from meshswarm.cli.cluster.summary import summary
-from meshswarm.control.explain.why import why
 from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.network import Port
 from meshswarm.model.node import NodeState
@@ -21,6 +20,7 @@ from meshswarm.model.service import (
     Service,
 )
 from meshswarm.model.task import DesiredState, Health, Reason, TaskState
+from meshswarm.reports.why import why
 from meshswarm.store.view import View
 from tests.support.builders import NOW_MS, node, service, task, view
 

@@ -4,10 +4,10 @@ from collections.abc import Iterator
 
 from attrs import frozen
 
-from meshswarm.control.explain.why import WhyReport, why
 from meshswarm.control.jobs.fires import active_runs
 from meshswarm.formats.wording import first_few, span
 from meshswarm.model.job import Concurrency, Job, Run, RunPhase
+from meshswarm.reports.why import WhyReport, why
 from meshswarm.store.lookups.backups import RESUME, is_held
 from meshswarm.store.view import View
 
@@ -46,9 +46,9 @@ def _schedule(view: View, job: Job, now_ms: int) -> Iterator[str]:
     if schedule is None:
         yield f"job {name} has no schedule; {by_hand}"
         return
-    said = f"job {name} fires at `{schedule.cron}` in {schedule.timezone}"
+    said = f"job {name} runs at `{schedule.cron}` in {schedule.timezone}"
     if job.is_paused:
-        yield f"{said}, but is paused; `meshswarm job resume {name}` lets it fire again"
+        yield f"{said}, but is paused; `meshswarm job resume {name}` resumes its schedule"
     elif is_held(view):
         yield f"{said}, but this restored cluster is on hold; {RESUME}"
     elif job.next_fire_ms is None:
@@ -65,10 +65,11 @@ def _fires(view: View, job: Job) -> Iterator[str]:
         schedule = job.spec.schedule
         is_stopped = schedule is not None and schedule.concurrency is Concurrency.REPLACE
         what = "is stopped for it" if is_stopped else "is over"
-        yield f"a fire waits until run {ahead} {what}"
+        yield f"a scheduled run waits until run {ahead} {what}"
     if job.skipped:
         were = "was" if job.skipped == 1 else "were"
-        yield f"{job.skipped} of its fires {were} skipped, the last one because {job.skip_message}"
+        said = f"{job.skipped} of its scheduled runs {were} skipped"
+        yield f"{said}, the last one because {job.skip_message}"
 
 
 def _runs(job: Job, runs: list[Run], now_ms: int) -> Iterator[str]:

@@ -1,0 +1,84 @@
+"""Offer the single checks of release 0.5, as parts of the list of problems."""
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from functools import wraps
+from itertools import chain
+from typing import ParamSpec
+
+from meshswarm.actions.doctor.cluster_checks import check_copies, check_free_space, check_transport
+from meshswarm.actions.doctor.finding import Finding, error, findings_of
+from meshswarm.actions.doctor.gather_cluster import ClusterFacts
+from meshswarm.model.network import Network
+from meshswarm.model.node import Node
+from meshswarm.model.task import Reason, Task
+from meshswarm.reports.explain.outages import Outage
+from meshswarm.reports.problems import backups, managers
+from meshswarm.reports.problems.listing import problems_in
+from meshswarm.reports.problems.measures import START, Measures
+from meshswarm.reports.problems.problem import Problem
+from meshswarm.reports.problems.services import of_outage
+from meshswarm.store.view import View, build_view
+
+P = ParamSpec("P")
+
+
+def _as_check(find: Callable[P, Iterable[Problem]]) -> Callable[P, Iterator[Finding]]:
+    return wraps(find)(lambda *given, **named: findings_of(find(*given, **named)))
+
+
+check_quorum = _as_check(managers.of_quorum)
+check_reach = _as_check(managers.of_links)
+check_managers = _as_check(managers.of_managers)
+check_clocks = _as_check(managers.of_clocks)
+check_backups = _as_check(backups.of_backups)
+
+
+def _only(check: str, view: View, now_ms: int = 0, start: str = START) -> Iterator[Finding]:
+    found = problems_in(view, now_ms, Measures(start=start))
+    return findings_of(one for one in found if one.code.check == check)
+
+
+def check_git(facts: ClusterFacts) -> Iterator[Finding]:
+    """Judge the git sources and their stacks."""
+    return _only("git", facts.view, facts.now_ms)
+
+
+def check_standbys(facts: ClusterFacts) -> Iterator[Finding]:
+    """Judge the volume sets, and name each copy with its lag."""
+    copies = check_copies(facts, problems_in(facts.view, facts.now_ms))
+    return chain(_only("standby", facts.view, facts.now_ms), copies)
+
+
+def check_nodes(nodes: Sequence[Node], start: str) -> Iterator[Finding]:
+    """Judge the states of the nodes."""
+    return _only("nodes", build_view(View(), nodes=nodes), start=start)
+
+
+def check_room(facts: ClusterFacts) -> Iterator[Finding]:
+    """Judge the free space on the nodes' disks."""
+    view = build_view(View(), nodes=facts.nodes or ())
+    return chain(_only("disk", view), check_free_space(facts))
+
+
+def check_overlay(nodes: Sequence[Node], networks: Sequence[Network]) -> Iterator[Finding]:
+    """Judge the overlay."""
+    view = build_view(View(), nodes=nodes, networks=networks)
+    return chain(_only("overlay", view), check_transport(nodes, networks))
+
+
+def check_services(view: View, explained: Collection[str]) -> Iterator[Finding]:
+    """Judge the services, except those that are explained."""
+    found = [*_only("data", view), *_only("services", view)]
+    return (one for one in found if one.problem and one.problem.subject not in explained)
+
+
+def check_outages(view: View, found: Iterable[Outage]) -> Iterator[Finding]:
+    """Return an error for each outage."""
+    return findings_of(of_outage(view, one) for one in found)
+
+
+def check_data(tasks: Sequence[Task]) -> Iterator[Finding]:
+    """Return an error for each task that waits for a mount."""
+    waiting = (x for x in tasks if x.is_live and x.status.reason is Reason.MOUNT_FAILED)
+    said = (f"{one.service_name}: {one.status.message}" for one in waiting)
+    return (error("data", text, hint="meshswarm help volumes") for text in said)

@@ -1,1 +1,0 @@
-"""Explain the decisions of the leader, for `why` and the dashboard."""

@@ -1,0 +1,1 @@
+"""Put the decisions of the leader into words: what slots, rollouts and takeovers wait for."""

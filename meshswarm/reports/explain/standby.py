@@ -1,0 +1,100 @@
+"""Put the copies of volume sets into words. The view needs `TABLES`."""
+
+from meshswarm.control.standby.candidates import takers_of
+from meshswarm.control.standby.leaving import is_failing
+from meshswarm.control.standby.prospects import prospect_of, without_room
+from meshswarm.control.standby.room import lack_on_owner
+from meshswarm.control.volumes.host_volumes import is_lost
+from meshswarm.formats.wording import listed, size, span
+from meshswarm.model.node import NodeState
+from meshswarm.model.standby import CopyState, Standby, VolumeSet
+from meshswarm.model.standby_messages import CopyStatus, Statuses
+from meshswarm.model.task import TaskState
+from meshswarm.store.lookups.standby import why_cannot_start
+from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
+from meshswarm.store.view import Table, View
+
+TABLES = (
+    *(Table.NODES, Table.SERVICES, Table.JOBS, Table.RUNS, Table.NETWORKS),
+    *(Table.HELD_VOLUMES, Table.VOLUME_SETS, Table.TASKS, Table.REVISIONS, Table.ROLLOUTS),
+)
+
+
+def is_deputised(view: View, row: VolumeSet) -> bool:
+    """Return whether the owner's node stays stopped, while its standbys still hear its deputy."""
+    owner, takers = view.nodes.get(row.owner), takers_of(view, row)
+    if owner is None or not owner.restart_ms or owner.is_shutting_down or not takers:
+        return False
+    if row.stream.sync is not None or row.may_have_other_writer:
+        return False
+    is_open = row.takeover is not None and row.is_lost and not row.takeover.is_accepted
+    return is_open and not row.is_seized and all(one.offer is None for one in takers)
+
+
+def if_silent(view: View, row: VolumeSet) -> str:
+    """Return the future of a task whose set is on a silent node."""
+    if is_deputised(view, row):
+        return "it keeps running while its node is stopped"
+    if is_lost(view, row.owner) or without_room(view, row):
+        return str(prospect_of(view, row))
+    if row.policy.streams and not has_sync(view, row):
+        return f"it waits for that node, because no copy of {row.title} that is up is synchronous"
+    if takers := takers_in_words(view, row):
+        return f"if it stays silent, the standby on {takers} takes over"
+    return f"it waits for that node, because no other that is up has a copy of {row.title} in sync"
+
+
+def takers_in_words(view: View, row: VolumeSet) -> str:
+    """Return the nodes that could take the set over: `b or c`."""
+    return listed(sorted(name_of(view, one.node_id) for one in takers_of(view, row)), " or ")
+
+
+def has_sync(view: View, row: VolumeSet) -> bool:
+    """Return whether the synchronous copy is among those that could take over."""
+    return any(one.node_id == row.stream.sync for one in takers_of(view, row))
+
+
+def _awaits_database(view: View, row: VolumeSet) -> bool:
+    """Return whether no copy can be made, because PostgreSQL has no room or fails to start."""
+    if not row.policy.streams:
+        return False
+    states = (one.status.state for one in tasks_using(view, row.owner, row.names))
+    is_down = TaskState.RUNNING not in states
+    return bool(lack_on_owner(view, row)) or (is_down and is_failing(view, row))
+
+
+def copy_state(view: View, row: VolumeSet, one: Standby) -> str:
+    """Return the words that follow "the copy"."""
+    if one.obstacle:
+        return "is stuck"
+    if one.state is not CopyState.COPYING:
+        return f"is {row.state_in_words(one)}"
+    if _awaits_database(view, row):
+        return "cannot be made until PostgreSQL runs again"
+    return "is under way, and cannot take over yet"
+
+
+def copies_in_lines(view: View, row: VolumeSet, statuses: Statuses) -> list[str]:
+    """Return the node, the state and the lag of each copy."""
+    lines = [_line(view, row, one, statuses.get((row.id, one.node_id))) for one in row.standbys]
+    return lines or ["no copy"]
+
+
+def _line(view: View, row: VolumeSet, one: Standby, status: CopyStatus | None) -> str:
+    more = "lag unknown"
+    if one.node_id in view.nodes and (sickness := view.nodes[one.node_id].sickness):
+        return f"{name_of(view, one.node_id)} unhealthy: {sickness}"
+    if one.state is CopyState.COPYING and _awaits_database(view, row):
+        return f"{name_of(view, one.node_id)} waits until PostgreSQL runs"
+    if status is None:
+        more = "node is down" if is_lost(view, one.node_id) else "no answer"
+    elif one.state is CopyState.COPYING:
+        more = f"{size(status.received_bytes)} received"
+    elif status.lag_ms is not None:
+        more = f"lag {span(status.lag_ms)}"
+    said = f"{name_of(view, one.node_id)} {row.state_in_words(one)}"
+    said += "" if row.policy.streams and more.startswith("lag") else f", {more}"
+    owner = view.nodes.get(row.owner)
+    if owner and owner.state is NodeState.SUSPECT and row.stream.sync and not row.services:
+        said += f" when {owner.name} was last heard"
+    return ", ".join(filter(None, (said, one.obstacle, why_cannot_start(view, row, one.node_id))))

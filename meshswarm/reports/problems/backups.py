@@ -1,0 +1,87 @@
+"""Find the problems of backups, and the data that has none."""
+
+from collections.abc import Iterator
+
+from meshswarm.formats.wording import listed
+from meshswarm.model.databases import database_of
+from meshswarm.model.volume_backup import BackupSpec
+from meshswarm.reports.problems.codes import Code
+from meshswarm.reports.problems.problem import Problem, run
+from meshswarm.store.lookups import backups
+from meshswarm.store.lookups.standby import sets_by_volume
+from meshswarm.store.lookups.volume_backups import is_lost
+from meshswarm.store.view import View
+
+ENABLE = "meshswarm backup enable REPOSITORY"
+
+_CODES = {
+    "failed": Code.BACKUP_FAILED,
+    "old": Code.BACKUP_OLD,
+    "shrunk": Code.BACKUP_SHRUNK,
+    "drill": Code.DRILL_FAILED,
+}
+
+
+def of_backups(view: View, now_ms: int) -> Iterator[Problem]:
+    """Yield the problems of the backups in the repository and on nodes."""
+    plan, unsaved = backups.plan_of(view), backups.unsaved(view)
+    if backups.is_held(view):
+        said = "this restored cluster is on hold"
+        why = "it sends no alerts or heartbeats, starts no scheduled jobs and makes no backups"
+        yield Problem(Code.ON_HOLD, "cluster", said, why, remedies=run(backups.RESUME))
+    elif plan is not None and not plan.is_enabled:
+        yield _advice("backup", "backups are disabled, so no new ones are made", "", ENABLE)
+    for one in backups.troubles(view, now_ms):
+        code, remedies = _CODES[one.kind], run(one.command)
+        yield Problem(code, one.subject, one.headline, one.reason, remedies=remedies)
+    yield from _of_databases(view) if plan else ()
+    command, bare = "meshswarm backup run" if plan else ENABLE, unsaved
+    for job in sorted(view.jobs.values(), key=lambda one: one.spec.name):
+        spec = job.spec.service.backup
+        if spec is not None and (job.spec.schedule or spec.to):
+            own = [one for one in unsaved if spec.node in (None, one.node)]
+            yield from _of_keeper(view, spec, own, command)
+            if job.spec.schedule and not job.is_paused:  # a dump stands for its service's data
+                saved = {d for d in own if d.name == spec.volume or spec.service in d.services}
+                bare = [one for one in bare if one not in saved]
+    if names := sorted({one.name for one in bare}):
+        said = f"{listed(names, most=2)} {'has' if len(names) == 1 else 'have'} no backup"
+        yield _advice("backup", said, listed(names, most=20) if len(names) > 2 else "", command)
+
+
+def _advice(subject: str, headline: str, reason: str, command: str) -> Problem:
+    return Problem(Code.BACKUP_LACKING, subject, headline, reason, remedies=run(command))
+
+
+def _of_databases(view: View) -> Iterator[Problem]:
+    """Yield the databases whose files are saved while they change, without a snapshot or a dump."""
+    dumps = filter(None, (job.spec.service.backup for job in view.jobs.values()))
+    dumped = {one.service for one in dumps if one.before}
+    data = [one for one in backups.data_in(view) if not one.is_excluded]
+    live = {name for one in data if one.name not in sets_by_volume(view) for name in one.services}
+    parts = [one for row in backups.newest_first(view)[:1] for one in row.parts]
+    torn = {slot.rpartition(".")[0] for one in parts if one.is_torn for slot in one.slots}
+    live |= {one.slots[0].rpartition(".")[0] for one in parts if one.target and one.size_bytes}
+    for service in filter(None, map(view.service_named, sorted(live - dumped))):
+        name, kind = service.spec.name, database_of(service.spec.task)
+        if kind and not service.spec.mode.is_job and not service.spec.standby:
+            said = f"{name} runs {kind} without a standby or a dump, so its backup may not start"
+        elif name in torn:
+            said = f"{name} wrote files during the last backup; a database in them may not start"
+        else:
+            continue
+        yield _advice(name, said, "", "meshswarm help databases")
+
+
+def _of_keeper(
+    view: View, spec: BackupSpec, unsaved: list[backups.Data], command: str
+) -> Iterator[Problem]:
+    """Yield what is wrong with the node that keeps the backups of a volume."""
+    said, keeper = f"the backups of {spec.volume} go to", view.node_named(spec.to or "")
+    homes = [one.node for one in unsaved if one.name == spec.volume and one.node]
+    if spec.to is not None and (keeper is None or is_lost(view, keeper.id)):
+        said += f" {spec.to}, which {'is down' if keeper else 'is not a node of the cluster'}"
+        yield _advice(spec.volume, said, "name another node under `to`", "meshswarm node ls")
+    elif homes and spec.to in (None, *homes):
+        said += f" {spec.to or homes[0]}, which has the data too, so both are lost together"
+        yield _advice(spec.volume, said, "", command)

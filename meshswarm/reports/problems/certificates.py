@@ -1,0 +1,43 @@
+"""Find the certificates that cannot be obtained or renewed, or that expire soon."""
+
+from collections.abc import Iterator
+from datetime import UTC, datetime
+
+from meshswarm.entry.routing import route, sources_of, wanted_names
+from meshswarm.model.entry import ENTRY, Certificate
+from meshswarm.reports.problems.codes import Code
+from meshswarm.reports.problems.problem import Problem
+from meshswarm.store.view import View
+
+ORDER_FAILURES = 3
+"""How many orders of a certificate must fail in a row. The third comes after 11 minutes."""
+
+LAST_PART, SOON_MS = 6, 30 * 86_400_000
+"""A certificate expires soon in the last sixth of its life, but no earlier than its last month."""
+
+
+def of_certificates(view: View, now_ms: int) -> Iterator[Problem]:
+    """Yield the problems of the certificates that routes need."""
+    entry = view.http_entries.get(ENTRY)
+    stages = [(row, stage) for row in view.certificates.values() if (stage := _stage(row, now_ms))]
+    if not stages or entry is None or ENTRY not in view.service_ids:
+        return
+    wanted = wanted_names(route(sources_of(view.services.values())), entry.settings)
+    for row, stage in stages:
+        if row.name in wanted:
+            said = f"the certificate for {row.name} {stage}"
+            if row.issued is not None:
+                end = datetime.fromtimestamp(row.issued.not_after_ms // 1_000, UTC)
+                said += f" (valid until {end:%Y-%m-%d %H:%M} UTC)"
+            yield Problem(Code.CERTIFICATE, row.name, said, row.error, occurrence=stage)
+
+
+def _stage(row: Certificate, now_ms: int) -> str:
+    """Return the trouble of a certificate in words; empty if it has none."""
+    is_failing, issued = row.failures >= ORDER_FAILURES or (row.source and row.error), row.issued
+    if issued is None:
+        return ("cannot be used" if row.source else "cannot be obtained") if is_failing else ""
+    left_ms = issued.not_after_ms - now_ms
+    if left_ms < min(SOON_MS, (issued.not_after_ms - issued.not_before_ms) / LAST_PART):
+        return "expires soon" if left_ms > 0 else "has expired"
+    return ("cannot be replaced" if row.source else "cannot be renewed") if is_failing else ""

@@ -1,0 +1,158 @@
+"""Find the problems that the answers of the managers show, and those of clocks."""
+
+from collections.abc import Iterator, Mapping, Sequence, Set
+from statistics import median_low
+
+from meshswarm.answers import LOCKED, Answer, ManagerStatus, leader_of
+from meshswarm.control.clock import AHEAD_MS
+from meshswarm.formats.wording import listed, span
+from meshswarm.reports.managers import (
+    LAG_MAX,
+    differences,
+    fenced_sentences,
+    votes_of,
+    without_leader,
+)
+from meshswarm.reports.problems.codes import ADVICE, WARNING, Code
+from meshswarm.reports.problems.measures import ClockReading
+from meshswarm.reports.problems.problem import Problem, run
+
+THIS_MACHINE = "this machine"
+
+CLOCK_MS, WRONG_CLOCK_MS = 1_000.0, 60_000
+"""The differences between two clocks beyond which advice, and a warning, are due."""
+
+TIME_HINT = "wait 10 minutes; if the time is still wrong then, see `meshswarm help hosts`"
+
+
+def of_quorum(
+    answers: Sequence[Answer], start: str, silent: Set[str] = frozenset()
+) -> Iterator[Problem]:
+    """Yield whether a manager leads, which managers are missing, and how many may be lost.
+
+    `start` is the command that starts a node, with `{name}` for its name. No manager hears the
+    nodes in `silent`.
+    """
+    leader = leader_of(answers)
+    active = {peer.name for peer in leader.peers if peer.active} if leader is not None else set()
+    for answer in answers:
+        if answer.error is not None:
+            yield _of_silent(answer, answer.error.message, start, answer.name in active - silent)
+    if leader is None:
+        said, hint = without_leader(answers)
+        yield Problem(Code.NO_LEADER, "cluster", "no leader answers", said, remedies=run(hint))
+        for text in fenced_sentences(answers):
+            remedies = run(start.format(name="NODE"))
+            yield Problem(Code.TASKS_FENCED, "cluster", "tasks are fenced", text, remedies=remedies)
+    else:
+        yield from _of_margin(answers, leader, active, silent)
+
+
+def _of_silent(answer: Answer, error: str, start: str, is_reached: bool) -> Problem:
+    name, port = answer.name, answer.address.rpartition(":")[2]
+    said = f"manager {name} does not answer at {answer.address}"
+    why = error.removeprefix(f"no connection to {name}: ")
+    if is_reached:
+        more, remedies = ("the other managers reach it",), run(f"ufw allow {port}/tcp", name)
+        return Problem(Code.MANAGER_BLOCKED, name, said, why, more=more, remedies=remedies)
+    remedies = run(start.format(name=name), name)
+    return Problem(Code.MANAGER_SILENT, name, said, why, remedies=remedies, node=name)
+
+
+def _of_margin(
+    answers: Sequence[Answer], leader: ManagerStatus, active: Set[str], silent: Set[str]
+) -> Iterator[Problem]:
+    # The leader clears `active` at each check of its quorum, so a manager's own word counts too.
+    behind = {peer.name for peer in leader.peers if peer.lag > LAG_MAX} | silent
+    following = {x.name for x in answers if x.status and x.status.leader_id == leader.id}
+    present, recovering = (
+        {leader.name, *active, *(following - behind)},
+        votes_of(answers).recovering,
+    )
+    absent = sorted(x for id_, x in leader.voters.items() if x not in present or id_ in recovering)
+    managers = len(leader.voters)
+    if absent:
+        spare = (managers - 1) // 2 - len(absent)
+        said = f"{managers - len(absent)} of {managers} managers take part in decisions"
+        left = "no further one may fail" if spare <= 0 else f"{spare} more may fail"
+        more = (f"the majority lacks {listed(absent)}",)
+        yield Problem(Code.MAJORITY_THIN, "cluster", said, left, more=more, node=absent[0])
+    if managers and managers % 2 == 0:
+        said = f"{managers} managers survive no more failures than {managers - 1} would"
+        yield Problem(Code.EVEN_MANAGERS, "cluster", said)
+
+
+def of_links(answers: Sequence[Answer]) -> Iterator[Problem]:
+    """Yield the managers that others do not reach. Managers that answer nobody are left out."""
+    hosts = {answer.name: answer.address for answer in answers if answer.status is not None}
+    for answer in answers:
+        for other, reason in answer.status.unreached.items() if answer.status else ():
+            if other in hosts:
+                source, port = answer.address.rpartition(":")[0], hosts[other].rpartition(":")[2]
+                said = f"{answer.name} does not reach {other} at {hosts[other]}"
+                rule = f"ufw allow from {source.strip('[]')} to any port {port} proto tcp"
+                yield Problem(Code.LINK_BROKEN, other, said, reason, remedies=run(rule, other))
+
+
+def of_managers(answers: Sequence[Answer]) -> Iterator[Problem]:
+    """Yield what the managers say of their own states and votes."""
+    for here, there, index in differences(answers):
+        said = f"{here} found that the state of {there} differs, up to entry {index}"
+        yield Problem(
+            Code.STATE_DIFFERS, there, said, remedies=run(Code.STATE_DIFFERS.command, there)
+        )
+    code, votes = Code.MANAGER_LIMITED, votes_of(answers)
+    for status in (answer.status for answer in answers if answer.status is not None):
+        name, look = status.name, run(code.command, status.name)
+        if status.raft_state == LOCKED:
+            said = f"{name} is locked, and takes part in no decision"
+            yield Problem(code, name, said, remedies=run("meshswarm cluster unlock"))
+        elif why := votes.why_not(status.id):
+            yield Problem(code, name, f"{name} {why}", remedies=look)
+        elif status.unfit_because:
+            said = f"{name} cannot lead"
+            yield Problem(code, name, said, status.unfit_because, remedies=look, node=name)
+
+
+def manager_clocks(answers: Sequence[Answer]) -> dict[str, ClockReading]:
+    """Return the clocks of this machine and of the managers that answered."""
+    clocks = {THIS_MACHINE: ClockReading(ahead_ms=0.0, within_ms=0.0)}
+    for answer in answers:
+        if answer.status is not None and answer.status.clock_ms is not None:
+            clocks[answer.name] = ClockReading.of(
+                answer.status.clock_ms, answer.asked_ms, answer.answered_ms
+            )
+    return clocks
+
+
+def of_clocks(
+    clocks: Mapping[str, ClockReading],
+    log_ahead_ms: float = float("-inf"),
+    limit_ms: float = CLOCK_MS,
+) -> Iterator[Problem]:
+    """Yield the clocks that differ by more than `limit_ms`, also the log's. Most clocks are taken
+    to be right; of two, the earlier one."""
+    usual_ms, usual = median_low((clock.ahead_ms, name) for name, clock in clocks.items())
+    reference = "most clocks" if len(clocks) > 2 else f"the clock of {usual}"
+    hint = TIME_HINT
+    for name, clock in clocks.items():
+        off_ms = clock.ahead_ms - usual_ms
+        if (surely_ms := abs(off_ms) - clock.within_ms) > limit_ms:
+            hint, side = f"correct the clock first, then {TIME_HINT}", "ahead of"
+            yield Problem(
+                Code.CLOCK_WRONG,
+                name,
+                f"the clock of {name} is {span(abs(off_ms))} "
+                f"{side if off_ms > 0 else 'behind'} {reference}",
+                severity=WARNING if surely_ms > WRONG_CLOCK_MS else ADVICE,
+                remedies=run(Code.CLOCK_WRONG.command, "" if name == THIS_MACHINE else name),
+            )
+    if (ahead_ms := log_ahead_ms - usual_ms) > AHEAD_MS + limit_ms:
+        said = f"the cluster's time is {span(ahead_ms)} ahead of {reference}"
+        yield Problem(
+            Code.TIME_AHEAD,
+            "cluster",
+            f"{said}, so jobs and backups run early",
+            severity=WARNING if ahead_ms > AHEAD_MS + WRONG_CLOCK_MS else ADVICE,
+            remedies=run(hint),
+        )

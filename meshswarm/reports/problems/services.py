@@ -1,0 +1,258 @@
+"""Find the problems of services, their releases and jobs."""
+
+from collections.abc import Iterator, Sequence
+
+from attrs import evolve
+
+from meshswarm.control.services.restart import end_of
+from meshswarm.control.services.slot_steps import slots_wanted
+from meshswarm.entry.services import has_option
+from meshswarm.formats.wording import count
+from meshswarm.model.alert import FAILED
+from meshswarm.model.job import Job, Run, RunPhase
+from meshswarm.model.node import NodeState
+from meshswarm.model.rollout import Rollout, RolloutPhase, RolloutReason
+from meshswarm.model.service import Service
+from meshswarm.model.task import Reason
+from meshswarm.model.vitals import Requests
+from meshswarm.reports.explain.outages import Outage, outage_of
+from meshswarm.reports.explain.replicas import Replica, explanation, replica_of
+from meshswarm.reports.explain.rollout import why_rollout_waits
+from meshswarm.reports.explain.slots import is_known_well, is_unwatched
+from meshswarm.reports.explain.ways_out import ways_out
+from meshswarm.reports.problems.codes import ERROR, WARNING, Code
+from meshswarm.reports.problems.problem import Problem, Remedy, run
+from meshswarm.reports.wording import Tone, node_name
+from meshswarm.store.lookups import vitals
+from meshswarm.store.lookups.jobs import has_failed, last_result
+from meshswarm.store.lookups.volumes import owner_of, second_writers
+from meshswarm.store.view import View
+
+ROLLED_BACK_MS = 600_000
+"""How long a failed rollout is a problem after the cluster has rolled the service back."""
+
+WAIT_MS = 60_000
+"""How long a replica may wait for its start while others serve."""
+
+DOWN_MS = 120_000
+"""How long a service may be down without an alert, while the cluster keeps trying."""
+
+
+def of_service(
+    view: View, service: Service, now_ms: int, requests: Requests | None = None
+) -> Iterator[Problem]:
+    """Yield the problems of a service, or of a job's run."""
+    if (row := view.runs.get(service.id)) is not None:
+        found = [*_of_run(view, service, row, now_ms)]
+    else:
+        found = [
+            *_of_rollout(view, service, now_ms),
+            *_of_replicas(view, service, now_ms),
+            *_of_requests(view, service, requests),
+            *_of_image(view, service),
+        ]
+    for one in found:
+        names = tuple(dict.fromkeys((one.subject, service.spec.name)))
+        yield evolve(one, services=names, app=service.spec.stack or one.subject)
+
+
+def of_job(view: View, job: Job) -> Iterator[Problem]:
+    """Yield a problem if the job's last result is a failure."""
+    name, row = job.spec.name, last_result(view, job)
+    if row is not None and row.phase is RunPhase.FAILED:
+        yield evolve(_failed_run(name, row), services=(name,), app=job.spec.stack or name)
+
+
+def of_second_writers(view: View) -> Iterator[Problem]:
+    """Yield the services for which Docker Compose writes data too."""
+    for name, text in second_writers(view):
+        said, app = f"{name} also runs under Docker Compose", view.find_service(name).spec.stack
+        yield Problem(Code.SECOND_WRITER, name, said, text, services=(name,), app=app or name)
+
+
+def of_outage(view: View, outage: Outage) -> Problem:
+    """Return the problem of a service that waits for a person, with all its ways out."""
+    return Problem(
+        Code.SERVICE_STUCK if outage.data else Code.SERVICE_STRANDED,
+        outage.service,
+        f"{outage.service} is {outage.state}",
+        outage.cause,
+        since_ms=outage.since_ms,
+        remedies=tuple(ways_out(view, outage)),
+        node=node_name(view, outage.node_id) or "",
+        occurrence="down" if outage.is_total else "short",
+    )
+
+
+def is_failed(rollout: Rollout) -> bool:
+    """Return whether the cluster has paused or reversed the rollout because it failed."""
+    return rollout.reason in (RolloutReason.TASKS_FAILED, RolloutReason.NO_PROGRESS)
+
+
+def _of_rollout(view: View, service: Service, now_ms: int) -> Iterator[Problem]:
+    name, rollout = service.spec.name, view.rollouts.get(service.id)
+    if rollout is None:
+        return
+    is_paused, since_ms = rollout.phase.is_paused, rollout.since_ms
+    is_over = rollout.phase is RolloutPhase.ROLLED_BACK and now_ms - since_ms >= ROLLED_BACK_MS
+    if is_failed(rollout) and not is_over:
+        state, remedies = "paused" if is_paused else "rolled back", run(f"meshswarm why {name}")
+        if is_paused and not rollout.phase.goes_back:
+            back = Remedy("repair", "revert the release", command=f"meshswarm rollback {name}")
+            remedies = (back,)
+        yield Problem(
+            Code.ROLLOUT_FAILED,
+            name,
+            f"the rollout of {name} failed and is {state}",
+            rollout.message,
+            severity=ERROR if is_paused else WARNING,
+            since_ms=since_ms,
+            remedies=remedies,
+            occurrence=f"{rollout.edition} {state}",
+        )
+    elif is_paused:
+        said = f"the rollout of {name} is paused"
+        yield Problem(Code.ROLLOUT_PAUSED, name, said, rollout.message, since_ms=since_ms)
+    if why := why_rollout_waits(view, service, now_ms):
+        said = f"the rollout of {name} waits"
+        yield Problem(Code.ROLLOUT_BLOCKED, name, said, why, since_ms=rollout.progressed_at_ms)
+
+
+def _is_plainly_well(view: View, service: Service) -> bool:
+    """Return True for most services that are well, without the cost of looking at their slots."""
+    tasks = (view.tasks[one] for one in view.tasks_by_service.get(service.id, ()))
+    live = [task for task in tasks if task.is_live]
+    is_full = len({task.slot for task in live}) == service.spec.replicas
+    is_calm = all(not task.attempt and is_known_well(view, task) for task in live)
+    return is_full and is_calm and not service.spec.mode.is_global
+
+
+def _replicas(view: View, service: Service, now_ms: int) -> list[Replica]:
+    """Return the replicas. Those of a global service on a lost node are not missed there."""
+    slots = slots_wanted(view, service)
+    present = [
+        x for x in slots if not x.node_id or view.nodes[x.node_id].state is not NodeState.DOWN
+    ]
+    return [replica_of(view, service, slot, now_ms) for slot in present or slots]
+
+
+def _of_replicas(view: View, service: Service, now_ms: int) -> Iterator[Problem]:
+    """Yield the one problem that describes the service's replicas best."""
+    if _is_plainly_well(view, service):
+        return
+    name, replicas = service.spec.name, _replicas(view, service, now_ms)
+    missing = [one for one in replicas if not one.serves and not is_unwatched(view, one.slot)]
+    if not all(one.serves for one in replicas) and (outage := outage_of(view, service)):
+        yield of_outage(view, outage)
+    elif crashing := [one for one in replicas if one.history.is_crashing]:
+        yield _of_crashes(view, name, crashing, is_down=len(missing) == len(replicas))
+    elif missing:
+        yield _of_missing(view, service, missing, len(replicas), now_ms)
+    elif fresh := [one for one in replicas if one.history.is_fresh]:
+        said = f"{name} has just started again after a failure"
+        yield Problem(Code.RESTARTED, name, said, since_ms=fresh[0].since_ms)
+
+
+def _of_crashes(view: View, name: str, crashing: Sequence[Replica], *, is_down: bool) -> Problem:
+    first = crashing[0]
+    failed = first.history.failed
+    assert failed is not None, "a slot that crashes has a failed task"
+    does = "is not restarted any more" if first.history.is_given_up else "keeps crashing"
+    where = f" in {len(crashing)} slots" if len(crashing) > 1 else ""
+    which = "the last task" if failed is first.slot.dead[-1] else "an earlier task"
+    has_run = failed.status.started_at_ms is not None
+    return Problem(
+        Code.CRASH_LOOP,
+        name,
+        f"service {name} {does}{where}",
+        f"{which} {end_of(failed, most=None)}",
+        severity=ERROR if is_down else WARNING,
+        since_ms=first.history.since_ms,
+        remedies=run(f"meshswarm {'logs' if has_run else 'why'} {name}"),
+    )
+
+
+def _of_missing(
+    view: View, service: Service, missing: Sequence[Replica], wanted: int, now_ms: int
+) -> Problem:
+    name, is_down = service.spec.name, len(missing) == wanted
+    troubled = [one for one in missing if one.tone is Tone.WARN]
+    first, times = (troubled or missing)[0], [one.since_ms for one in troubled or missing]
+    since_ms = max(times) if is_down else min(times)
+    short = f"{name} is {count(len(missing), 'replica')} short"
+    if troubled and first.reason is Reason.MOUNT_FAILED and not first.history.failures:
+        code, said = Code.MOUNT_BLOCKED, f"{name} is down" if is_down else short
+    elif is_down:
+        code = Code.SERVICE_DOWN if troubled else Code.SERVICE_STARTING
+        said = f"{name} is {'down' if troubled else 'starting'}"
+    elif troubled or now_ms - since_ms >= WAIT_MS:
+        code, said = Code.SERVICE_SHORT, short
+    else:
+        code, said = Code.SERVICE_CHANGING, f"{name} is starting {count(len(missing), 'replica')}"
+    return Problem(
+        code,
+        name,
+        said,
+        first.clause,
+        more=tuple(filter(None, [explanation(view, service, first, now_ms)])),
+        since_ms=since_ms,
+        node=first.blamed,
+        is_due=now_ms - since_ms >= DOWN_MS,
+        occurrence="down" if is_down else "short",
+    )
+
+
+def _of_requests(view: View, service: Service, requests: Requests | None) -> Iterator[Problem]:
+    name, code = service.spec.name, Code.REQUESTS_FAILING
+    if since_ms := vitals.observation_of(view, service).failing_since_ms:
+        more = ["the entry answers 503 if all tasks fail Traefik's `healthcheck`"]
+        yield Problem(
+            code,
+            name,
+            vitals.about_failures(view, service),
+            more=tuple(more) if has_option(service.spec, "healthcheck") else (),
+            since_ms=since_ms,
+        )
+    elif requests is not None and requests.trouble:
+        yield Problem(code, name, f"{name} {requests.trouble}", severity=WARNING, is_due=False)
+
+
+def _of_image(view: View, service: Service) -> Iterator[Problem]:
+    name, digest = service.spec.name, vitals.new_digest(view, service)
+    if vitals.holds_up_updates(view, service):
+        code, said, digest = Code.UPDATES_BLOCKED, f"{name} gets no updates", digest + FAILED
+    elif digest:
+        code, said = Code.NEW_IMAGE, f"there is a new image for {name}"
+    elif vitals.image_problem(view, service):
+        code, said = Code.IMAGE_UNCHECKED, f"it is unknown whether {name} has a new image"
+    else:
+        return
+    more, row = (vitals.about_image(view, service),), vitals.observation_of(view, service)
+    yield Problem(code, name, said, more=more, since_ms=row.checked_at_ms, occurrence=digest)
+
+
+def _of_run(view: View, service: Service, row: Run, now_ms: int) -> Iterator[Problem]:
+    """Yield a failed run that belongs to no job, or a run whose tasks are in trouble."""
+    if service.spec.task.is_one_off:
+        return
+    name = owner_of(view, service)
+    if row.job_id is None and has_failed(row):
+        yield _failed_run(name, row)
+    elif not row.phase.is_over:
+        replicas = _replicas(view, service, now_ms)
+        if first := next((one for one in replicas if one.tone is Tone.WARN), None):
+            yield Problem(
+                Code.JOB_STUCK,
+                name,
+                f"job {name} makes no progress",
+                first.clause,
+                more=tuple(filter(None, [explanation(view, service, first, now_ms)])),
+                since_ms=first.since_ms,
+                node=first.blamed,
+            )
+
+
+def _failed_run(name: str, row: Run) -> Problem:
+    what = f"run {row.number} of job {name}" if row.number else f"job {name}"
+    since_ms = row.ended_at_ms or row.started_at_ms
+    return Problem(Code.JOB_FAILED, name, f"{what} failed", row.message, since_ms=since_ms)

@@ -1,0 +1,409 @@
+"""Find the problems of volumes with a standby: their takeovers, losses and copies."""
+
+from collections.abc import Iterator
+from functools import partial
+
+from attrs import evolve, frozen
+
+from meshswarm.control.nodes.liveness import LivenessPolicy
+from meshswarm.control.standby.candidates import takers_of
+from meshswarm.control.standby.prospects import prospect_of, without_room
+from meshswarm.control.standby.room import any_lack, lack_everywhere, lack_on_owner
+from meshswarm.control.standby.standbys import PATIENCE_MS
+from meshswarm.control.standby.takeovers import Wait, best_offer, patience_ms, wait_of
+from meshswarm.control.standby.wanted import Wanted, wishes_in
+from meshswarm.control.volumes.host_volumes import is_lost
+from meshswarm.formats.wording import count, listed, seconds, span
+from meshswarm.model.ailment import AilmentKind
+from meshswarm.model.node import Availability, NodeRole
+from meshswarm.model.service import Service
+from meshswarm.model.standby import (
+    DATA_GONE,
+    LEASE_S,
+    WAY_BACK,
+    CopyState,
+    Standby,
+    Switch,
+    Takeover,
+    TakeoverKind,
+    VolumeSet,
+)
+from meshswarm.reports.explain import standby_losses as losses
+from meshswarm.reports.explain.standby import copy_state, has_sync, is_deputised, takers_in_words
+from meshswarm.reports.explain.standby_joins import divisions
+from meshswarm.reports.explain.standby_losses import short_title
+from meshswarm.reports.problems.codes import NOTE, WARNING, Code
+from meshswarm.reports.problems.measures import START
+from meshswarm.reports.problems.problem import Problem, Remedy, run
+from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
+from meshswarm.store.lookups.standby import can_start_sets, needs_room, sets_by_volume, sorted_sets
+from meshswarm.store.lookups.standby_prospects import IF_ROOM, failed_checks, whole_copies
+from meshswarm.store.lookups.streams import can_keep
+from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
+from meshswarm.store.lookups.volumes import owner_of, places_of
+from meshswarm.store.view import View
+
+CATCH_UP_MS = 60_000
+"""How long a copy may be behind without an alert. A restart of its owner's node takes less."""
+
+ALONE_MS = 15_000
+"""How long a streamed set may lack a synchronous copy without an alert. A move takes less."""
+
+LEAST_LOSS_S = LEASE_S + 10
+"""The loss that a takeover after a power cut must allow for: the lease, and a copy's usual lag."""
+
+HELP = Code.STANDBY_MISSING.command
+
+
+@frozen
+class SetFinding(Problem):
+    """A problem of a set. Its subject is the first of the set's volumes."""
+
+    @property
+    def volume(self) -> str:
+        """Return the subject."""
+        return self.subject
+
+    @property
+    def statement(self) -> str:
+        """Return the text."""
+        return self.text
+
+
+def findings(view: View, now_ms: int, service: str | None = None) -> Iterator[SetFinding]:
+    """Yield the problems of all sets, or of those that move with the named service."""
+
+    def of(names: tuple[str, ...], found: Iterator[SetFinding]) -> Iterator[SetFinding]:
+        if service in (None, *names):
+            stacks = (row.spec.stack for row in filter(None, map(view.service_named, names)))
+            app = next(filter(None, (*stacks, *names)), "")
+            yield from (evolve(one, services=names, app=app or one.subject) for one in found)
+
+    for row in (one for one in sorted_sets(view) if not one.is_ended):
+        yield from of(tuple(row.services), _of_set(view, row, now_ms))
+    wishes = wishes_in(view)
+    for wanted in wishes.sets:
+        yield from of(tuple(one.name for one in wanted.members), _unformed(view, wanted))
+    for unit in wishes.units:
+        divided = (_divided(*one) for one in divisions(view, unit, wishes))
+        yield from of(tuple(one.name for one in unit.members), divided)
+
+
+def findings_of(view: View, service: Service, now_ms: int) -> list[SetFinding]:
+    """Return the problems of a service's sets."""
+    if not view.volume_sets and service.spec.standby is None:
+        return []
+    return list(findings(view, now_ms, owner_of(view, service)))
+
+
+def tell_sets(view: View, service: Service, now_ms: int) -> list[str]:
+    """Return the problems of a service's sets as sentences."""
+    return [str(one) for one in findings_of(view, service, now_ms)]
+
+
+def _divided(volume: str, text: str, is_trouble: bool) -> SetFinding:
+    code = Code.STANDBY_WEAK if is_trouble else Code.VOLUME_CHANGING
+    return SetFinding(code, volume, f"{volume} is copied separately", text)
+
+
+def _of_set(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
+    volume, owner = min(row.volumes), name_of(view, row.owner)
+    yield from _of_history(view, row, now_ms)
+    if back := losses.way_back(view, row):
+        said, harm = f"{volume} can return to its former primary", "later writes are lost"
+        remedies = (Remedy("standby", "fail back", harm, back.command, volume),)
+        yield SetFinding(Code.FAILBACK_OFFERED, volume, said, back.text, remedies=remedies)
+    if row.takeover is not None:
+        yield under_way(view, row, row.takeover)
+    elif not is_lost(view, row.owner):
+        yield from _of_sick_owner(view, row)
+        yield from _of_full_owner(view, row)
+    if row.obstacle:
+        said = f"{owner} cannot set up or copy {short_title(row)}"
+        yield SetFinding(Code.VOLUME_BLOCKED, volume, said, row.obstacle, node=owner)
+    if row.failure and now_ms < row.failed_ms + losses.LOSS_TOLD_MS:
+        said = f"{volume} stays on {owner}, since its move failed"
+        yield SetFinding(Code.VOLUME_STRANDED, volume, said, row.failure, since_ms=row.failed_ms)
+    if not is_lost(view, row.owner):
+        yield from (_of_stream if row.policy.streams else _of_copies)(view, row, now_ms)
+        said = f"the standby of {volume} may not take over"
+        yield from (SetFinding(Code.STANDBY_WEAK, volume, said, x) for x in weaknesses(view, row))
+        if why := "; ".join(failed_checks(view, row)):
+            said = f"{short_title(row)} lacks a standby that can take over"
+            is_due = not _gets_new_copy(view, row)
+            yield SetFinding(Code.STANDBY_MISSING, volume, said, why, is_due=is_due)
+
+
+def _of_history(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
+    """Yield what the takeovers and the failback of the last day have lost."""
+    volume, name, last = min(row.volumes), short_title(row), row.last_switch
+    recent = [one for one in row.history if now_ms < one.at_ms + losses.LOSS_TOLD_MS]
+    for back in [one for one in recent if one.cause == WAY_BACK][-1:]:
+        said = f"{name} has given up writes in a failback"
+        found = _of_loss(view, row, back, said, losses.switched(view, row, back), now_ms)
+        yield evolve(found, lost_ms=None, is_due=False)  # there may have been no writes
+    if lost := losses.recent_losses(row, now_ms):
+        said = losses.loss_sentence(view, row, now_ms)
+        found = _of_loss(view, row, lost[-1], said, lost[-1].cause, now_ms)
+        more = f"{count(len(lost) - 1, 'earlier takeover')} of the last day lost writes too"
+        yield evolve(found, more=(more, *found.more)) if len(lost) > 1 else found
+    if last and last in recent and last.kind is TakeoverKind.LOST and last.lost_ms == 0:
+        said, source = f"{name} has failed over", name_of(view, last.source)
+        how = losses.switched(view, row, last)
+        yield SetFinding(Code.TAKEN_OVER, volume, said, how, since_ms=last.at_ms, node=source)
+
+
+def _of_loss(
+    view: View, row: VolumeSet, last: Switch, headline: str, reason: str, now_ms: int
+) -> SetFinding:
+    source, is_well = name_of(view, last.source), can_start_sets(view, last.source)
+    more = []
+    if last.is_measured or (is_well and (not last.epoch or last.cause == WAY_BACK)):
+        more = [f"{source} retains the lost writes unless you remove them"]
+    elif DATA_GONE in last.cause:
+        more = [f"{source} may have nothing left of those writes"]
+    elif last.source in view.nodes and not is_well and last.cause != WAY_BACK:
+        more = [f"once {source} works again, it corrects that figure and retains the writes"]
+    is_new = now_ms < last.at_ms + losses.LOSS_ALERT_MS
+    return SetFinding(
+        Code.WRITES_LOST,
+        min(row.volumes),
+        headline,
+        reason,
+        more=tuple(more),
+        severity=WARNING if is_new else NOTE,
+        since_ms=last.at_ms,
+        node=source if _is_away_since(view, last) else "",
+        lost_ms=losses.lost_ms_of(last),
+        is_due=is_new,
+        occurrence=f"{last.at_ms} {last.lost_ms}",
+    )
+
+
+def _is_away_since(view: View, switch: Switch) -> bool:
+    """Return whether the present state of the former primary began before the takeover."""
+    return switch.source in view.nodes and view.nodes[switch.source].since_ms <= switch.at_ms
+
+
+def _of_sick_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:
+    """Yield why the set has not left an unhealthy owner."""
+    owner, volume = view.nodes[row.owner], min(row.volumes)
+    if not owner.is_sick_for_sets or owner.suffers(AilmentKind.STOPPING):
+        return
+    why, remedies = "no node that could run it has a copy that is in sync", run(HELP)
+    if crowded := without_room(view, row):
+        why, remedies = crowded.text, run(crowded.command)
+    elif takers := takers_in_words(view, row):
+        why = f"the copy on {takers} can take over"
+        harm = "nothing is lost" if row.stream.sync else "it may lack the last writes"
+        remedies = (Remedy("wait", f"repair {owner.name}"), _take_over(row, takers, harm))
+    said = f"{short_title(row)} is still on {owner.name}, which is unhealthy"
+    yield SetFinding(Code.VOLUME_STRANDED, volume, said, why, remedies=remedies, node=owner.name)
+
+
+def _take_over(row: VolumeSet, takers: str, harm: str) -> Remedy:
+    volume = min(row.volumes)
+    step, command = f"take the standby on {takers}", f"meshswarm volume takeover {volume}"
+    return Remedy("standby", step, harm, command, volume)
+
+
+def _of_full_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:
+    """Yield what helps if the set's tasks wait for capacity on its own node."""
+    if lack := lack_on_owner(view, row):
+        where = owner = name_of(view, row.owner)
+        if not row.policy.streams:
+            where += " or on a standby"
+        elif row.stream.sync and has_sync(view, row):
+            where += f" or {name_of(view, row.stream.sync)}"
+        step = f"free capacity on {where}"
+        yield SetFinding(
+            Code.VOLUME_STRANDED,
+            min(row.volumes),
+            f"the tasks with {short_title(row)} cannot start",
+            lack,
+            more=(step,),
+            remedies=(Remedy("repair", step, command=f"meshswarm node ps {owner}"),),
+        )
+
+
+def weaknesses(view: View, row: VolumeSet) -> Iterator[str]:
+    """Yield the ways in which the loss of one host would stop the set's tasks for long."""
+    if row.policy.max_loss_s < LEAST_LOSS_S:
+        yield (
+            f"after a power cut, the takeover of {row.title} may wait for you: a silent host can "
+            f"have served for {seconds(LEASE_S)}; set `max_loss` to {seconds(LEAST_LOSS_S)} or more"
+        )
+    if lack := lack_everywhere(any_lack(view, row, x.node_id) for x in takers_of(view, row)):
+        yield f"the tasks with {row.title} fit on no standby, since {lack}"
+    managers = [one for one in view.sorted_nodes() if one.role is NodeRole.MANAGER]
+    is_on_manager = any(one.id == row.owner for one in managers)
+    if len(managers) < 3 and is_on_manager and row.standbys:
+        yield (
+            f"no standby could take {row.title} over if {name_of(view, row.owner)} went down, "
+            "since the majority needs its vote; use three managers"
+        )
+    # Without a majority, the owner of a streamed set cannot stop waiting for its standby.
+    if len(managers) < 3 and (row.policy.streams or not is_on_manager):
+        for node in (one for one in managers if row.standby(one.id)):
+            yield (
+                f"the tasks with {row.title} would stop if {node.name} went down, since it has "
+                "both their copy and a vote that the majority needs; use three managers"
+            )
+
+
+def under_way(view: View, row: VolumeSet, takeover: Takeover) -> SetFinding:
+    """Return what the takeover waits for."""
+    volume, name, owner = min(row.volumes), short_title(row), name_of(view, row.owner)
+    found = partial(SetFinding, subject=volume, since_ms=takeover.began_ms, node=owner)
+    takers = takers_in_words(view, row)
+    if takeover.target is not None:
+        target = name_of(view, takeover.target)
+        step = f"{target} has the last writes" if takeover.is_stopped else "its tasks have stopped"
+        does = "returns to a snapshot" if target == owner else f"moves from {owner} to {target}"
+        return found(Code.VOLUME_CHANGING, headline=f"{name} {does} once {step}")
+    if row.is_seized:
+        said, lease = f"{owner} cuts off the tasks with {name}", seconds(row.policy.lease_s)
+        more = (f"{takers} takes over in {lease}",)
+        return found(Code.TAKEOVER_RUNNING, headline=said, reason=takeover.cause, more=more)
+    if is_deputised(view, row):
+        start = Remedy("wait", f"start the node on {owner}", command=START, node=owner)
+        return found(
+            Code.STANDBY_BEHIND,
+            headline=f"nothing of {name} is copied while its tasks run on",
+            reason=f"the node on {owner} is stopped",
+            remedies=(start, _take_over(row, takers, "it loses the writes since the stop")),
+        )
+    said, wait = f"{name} is on {owner}, which is down", wait_of(view, row, takeover)
+    if wait not in (Wait.OFFER, None):
+        why, remedy = _awaiting_person(view, row, wait)
+        remedies = (Remedy("wait", f"bring {owner} back"), *remedy)
+        problem = found(Code.TAKEOVER_WAITS, headline=said, reason=why, remedies=remedies)
+        return evolve(problem, occurrence=f"{takeover.began_ms} {wait.name}")
+    silence = span(round(patience_ms(view, row, LivenessPolicy()), -3))
+    when = (
+        f"{takers} takes over once it has offered its copy and the old tasks are surely cut off, "
+        f"by default after about {silence} of silence"
+    )
+    when += f", {IF_ROOM}" if needs_room(view, row) else ""
+    return found(Code.TAKEOVER_RUNNING, headline=said, more=(when,))
+
+
+def _awaiting_person(view: View, row: VolumeSet, wait: Wait) -> tuple[str, tuple[Remedy, ...]]:
+    """Return the reason of a takeover that waits for a person, and what helps beside the owner."""
+    best = best_offer(view, row)
+    if wait is Wait.CONSENT and best is not None:
+        taker, lack = name_of(view, best[0]), losses.lack_of(row, best[1])
+        limit = f", and `max_loss` is {seconds(row.policy.max_loss_s)}" * (not row.policy.streams)
+        remedy = _take_over(row, taker, f"it loses {lack}")
+        return f"the copy on {taker} may lack {lack}{limit}", (remedy,)
+    way = prospect_of(view, row)
+    if wait is not Wait.CAPACITY and (takers := takers_in_words(view, row)):
+        return way.text, (_take_over(row, takers, "it may lack the last writes"),)
+    if all(is_lost(view, one) for one in whole_copies(view, row)):
+        return way.text, (Remedy("empty", "start empty", "the data is given up", way.command),)
+    return way.text, run(way.command)
+
+
+def _of_copies(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
+    present = 0
+    for one in (one for one in row.standbys if one.node_id in view.nodes):
+        node = view.nodes[one.node_id]
+        present += not is_lost(view, node.id) or now_ms < node.since_ms + PATIENCE_MS
+        yield from _of_copy(view, row, one, now_ms)
+    if present < row.policy.copies:
+        has = f"only {present} of {row.policy.copies} standbys" if present else "no standby"
+        needs = "an active node that can run its services and has space in its volume pool"
+        said, more = f"{short_title(row)} has {has}", (f"a copy needs {needs}",)
+        yield SetFinding(Code.STANDBY_MISSING, min(row.volumes), said, more=more, node=_lost(view))
+
+
+def _lost(view: View) -> str:
+    """Return the name of a node that could keep copies if it were not down; else ""."""
+    down = (one for one in view.sorted_nodes() if is_lost(view, one.id))
+    return next((one.name for one in down if one.description.keeps_sets), "")
+
+
+def _of_copy(view: View, row: VolumeSet, one: Standby, now_ms: int) -> Iterator[SetFinding]:
+    node, state = view.nodes[one.node_id], copy_state(view, row, one)
+    found = partial(SetFinding, subject=min(row.volumes), node=node.name)
+    copy, away = f"the copy of {short_title(row)} on {node.name}", Code.STANDBY_AWAY
+    if is_lost(view, node.id) or node.sickness:
+        state = "unhealthy" if node.sickness else "down"
+        said = f"the standby of {short_title(row)} on {node.name} is {state}"
+        yield found(away, headline=said, since_ms=node.since_ms)
+    elif one.obstacle or one.state is CopyState.BEHIND:
+        yield found(
+            Code.STANDBY_BEHIND,
+            headline=f"{copy} {state}",
+            reason=one.obstacle,
+            since_ms=one.since_ms,
+            is_due=now_ms >= one.since_ms + CATCH_UP_MS,
+        )
+    elif one.state is CopyState.COPYING:
+        is_needed = len(takers_of(view, row)) < row.policy.copies
+        code = Code.STANDBY_COPYING if is_needed else Code.VOLUME_CHANGING
+        yield found(code, headline=f"{copy} {state}", since_ms=one.since_ms, node=_lost(view))
+    elif node.availability is Availability.DRAIN and _gets_new_copy(view, row):
+        yield found(away, headline=f"{copy} is being replaced", reason=f"{node.name} is drained")
+    elif node.id in view.members and view.members[node.id].leaves:
+        yield found(away, headline=f"{copy} {state}, but {node.name} is leaving the cluster")
+    elif node.availability is not Availability.ACTIVE:
+        remedies = run(f"meshswarm node activate {node.name}")
+        said = f"{copy} {state}, but {node.name} takes no tasks"
+        yield found(away, headline=said, remedies=remedies)
+
+
+def _gets_new_copy(view: View, row: VolumeSet) -> bool:
+    copying = (x.node_id for x in row.standbys if x.state is CopyState.COPYING and not x.obstacle)
+    nodes = (view.nodes[one] for one in copying if not is_lost(view, one))
+    return any(one.availability is Availability.ACTIVE and not one.sickness for one in nodes)
+
+
+def _of_stream(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
+    """Yield the problems of the copies of a streamed set."""
+    volume, stream = min(row.volumes), row.stream
+    for remark in stream.remarks:
+        said = f"PostgreSQL in {volume} needs your attention"
+        yield SetFinding(Code.DATABASE_REMARK, volume, said, remark)
+    sync, found = row.standby(stream.sync), list(_of_copies(view, row, now_ms))
+    if sync is not None and sync.state is not CopyState.COPYING:
+        yield from found
+        return
+    why = [one.text for one in found]
+    if not tasks_using(view, row.owner, row.names):
+        why = ["a copy becomes synchronous only while PostgreSQL runs"]
+    yield SetFinding(
+        Code.STANDBY_MISSING,
+        volume,
+        f"only the disk of {name_of(view, row.owner)} has the newest commits of {volume}",
+        more=tuple(why),
+        severity=WARNING if row.services else NOTE,
+        since_ms=stream.alone_ms,
+        remedies=run("meshswarm volume ls"),
+        node=next((one.node for one in found if one.node), ""),
+        is_due=now_ms >= stream.alone_ms + ALONE_MS and bool(row.services),
+    )
+
+
+def _unformed(view: View, wanted: Wanted) -> Iterator[SetFinding]:
+    """Yield why volumes with data are in no set, unless the leader is about to put them there."""
+    sets = sets_by_volume(view)
+    if not (outside := sorted(wanted.names - sets.keys())):
+        return
+    places = (pair for held in view.held_volumes.values() for pair in places_of(held).items())
+    nodes = {node_id for name, node_id in places if name in wanted.names}
+    where, why = listed(sorted(name_of(view, one) for one in nodes)), ""
+    node = view.nodes.get(min(nodes)) if nodes else None
+    if len(nodes) > 1:
+        why = f"the data that must move together is on {where}"
+    elif node is not None and not can_keep(node, wanted.members):
+        pool = node.description.volume_pool
+        lack = pool and (pool.stream_obstacle if wanted.policy.streams else pool.obstacle)
+        why = f"{where} has no volume pool" + (f" ({lack})" if lack else "")
+    elif wanted.policy.streams and len(wanted.names) > 1:
+        why = "`standby: postgres` copies only one volume"
+    elif len(wanted.names) > MAX_VOLUMES or len(view.volume_sets) >= MAX_SETS:
+        why = f"the limits are {MAX_SETS} volume groups of {MAX_VOLUMES} volumes"
+    if why:
+        said = f"{listed(outside, most=2)} cannot get a standby"
+        yield SetFinding(Code.STANDBY_MISSING, outside[0], said, why)
