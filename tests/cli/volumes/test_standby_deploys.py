@@ -73,7 +73,7 @@ def test_replicas_with_their_own_volumes_get_their_own_sets(cluster):
 def test_the_limits_are_refused(cluster, monkeypatch):
     monkeypatch.setattr(checks, "MAX_SETS", 1)
     assert CONFLICT == cluster.deploy(db=DB, two=DB.replace("data:", "more:"))
-    assert "more than 1 sets" in cluster.err
+    assert "more than 1 volume groups" in cluster.err
     monkeypatch.setattr(checks, "MAX_VOLUMES", 1)
     assert CONFLICT == cluster.deploy(db=DB.replace("'data:/data'", "'data:/data', 'more:/m'"))
     assert "more than 1 volumes" in cluster.err
