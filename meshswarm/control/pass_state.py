@@ -196,7 +196,7 @@ class PassState:
 
         `loads` are the resulting loads of the nodes, as far as the caller knows them.
         """
-        assert len(commands) <= self.room, f"{len(commands)} commands, room for {self.room}"
+        assert len(commands) <= self.room, f"{len(commands)} commands, at most {self.room}"
         errors = place_tasks(self._transaction, commands)
         for error in errors:
             if error is not None:

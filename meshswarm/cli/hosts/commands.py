@@ -127,7 +127,7 @@ def upgrade(
     """Roll this build over the hosts by SSH, one at a time.
 
     Tasks keep running. Workers come first, and the leader last. The command stops at the first node
-    that does not work again, and prints the way back.
+    that does not work again, and prints how to roll back.
 
     Example: `meshswarm cluster upgrade --dry-run`
     """

@@ -128,9 +128,9 @@ def autoscale(
 ) -> None:
     """Let a pool of workers follow the load, or show its state.
 
-    The leader asks the provider for nodes when tasks wait for room, and drains and removes idle
-    nodes. Options that you leave out keep their values. Without options, the command shows the pool
-    and what it waits for. Only admins may use it.
+    The leader asks the provider for nodes when tasks wait for capacity, and drains and removes
+    idle nodes. Options that you leave out keep their values. Without options, the command shows
+    the pool and what it waits for. Only admins may use it.
 
     Example: `meshswarm node autoscale burst --provider /opt/provider --max 5 --cpus 4 --memory 8G`
     """

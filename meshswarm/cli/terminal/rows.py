@@ -178,15 +178,12 @@ def _revision_row(revision: Revision) -> Row:
 def nodes(view: View, leader: NodeId | None, votes: Votes = Votes()) -> Listing:
     """List the nodes that ever registered. `votes` says which managers vote."""
     overlay = Overlay(view)
+    states = {str(node.id): state_in_words(node) for node in view.nodes.values()}
     return Listing(
         columns=(
             Column("NAME", "name", is_kept=True),
             Column("ROLE", _role, is_kept=True),
-            Column(
-                "STATE",
-                lambda row: state_in_words(view.nodes[NodeId(str(row["id"]))]),
-                is_kept=True,
-            ),
+            Column("STATE", lambda row: states[str(row["id"])], is_kept=True),
             Column("AVAILABILITY", "availability"),
             Column("TASKS", "tasks"),
             Column("RUNTIMES", "runtimes"),

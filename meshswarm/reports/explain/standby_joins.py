@@ -22,7 +22,7 @@ def divisions(view: View, unit: Wanted, wishes: Wishes) -> Iterator[tuple[str, s
         elif has_own_snapshots(row):
             why = f"they are copied separately while {row.title} has snapshots"
         elif any(one is unit for one in wishes.sets):
-            why = f"they become one set once {where} has both, a standby and free disk space"
+            why = f"they become one volume group once {where} has both, a standby and disk space"
         else:
-            why = "their next release or restart makes them one set"
+            why = "their next release or restart makes them one volume group"
         yield min(row.volumes), f"{text} share a node; {why}", is_apart

@@ -190,7 +190,7 @@ def test_the_sets_of_an_earlier_release_take_over_together_without_a_restart(mon
     assert 2 == len({row.standbys[0].node_id for row in world.view.volume_sets.values()})
     assert [] == world.started_by(lambda: world.do(MoveSet(id=world.of("rows").id, node_id=None)))
     assert 1 == len({row.standbys[0].node_id for row in world.view.volume_sets.values()})
-    assert "their next release or restart makes them one set" in world.said()
+    assert "their next release or restart makes them one volume group" in world.said()
     assert world.survives_together()
 
 

@@ -346,7 +346,7 @@ async def test_data_stays_aside_until_it_is_removed_and_then_the_pool_goes(host,
     for wrong in (order("..", host.name), order(aside["id"], "..")):
         with pytest.raises(NotFound):
             await anext(asides.read(wrong))
-    with pytest.raises(Conflict, match="with all its volumes"):
+    with pytest.raises(Conflict, match="name all volumes"):
         await asides.remove(order(aside["id"], "other"))
     await asides.remove(order(aside["id"], host.name))
     monkeypatch.setattr(f"{BtrfsPool.__module__}.LOOK_S", 0.001)

@@ -102,9 +102,7 @@ class Asides:
         async with pool.used():
             if (aside := await self._find(pool, order)) is not None:
                 if set(order.volumes) != set(aside.volumes):
-                    raise Conflict(
-                        f"{aside.id} goes with all its volumes: {', '.join(aside.volumes)}"
-                    )
+                    raise Conflict(f"name all volumes of {aside.id}: {', '.join(aside.volumes)}")
                 await pool.discard(pool.root / "asides" / aside.id)
         return Reply()
 

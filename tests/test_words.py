@@ -1,0 +1,99 @@
+"""Messages use the words that readers know from Docker, Kubernetes and PostgreSQL."""
+
+import ast
+import re
+from pathlib import Path
+
+import pytest
+
+PACKAGE = Path(__file__).parents[1] / "meshswarm"
+
+PRIVATE = {
+    "capacity, memory or disk space": r"room",
+    "preempted": r"(make|makes|made|making) way",
+    "co-located": r"tie[sd]?",
+    "in sync, or complete": r"(is|are|was|were|not|(?<!as )a|no|last) whole(?! (number|stack|volume))",
+    "retained": r"(?<!volume )aside",
+    "unhealthy": r"sick(?!-hosts)|ailments?",
+    "volume group": r"(volume|a|the|its|one|another|this) sets?(?! up)|set=%s",
+    "primary": r"(the|new|old|lost|its) owner(?! of)",
+    "failback": r"way back",
+    "a scheduled run": r"fire[sd]?",
+    "unexpectedly": r"unasked",
+    "main container, sidecar or failover candidate": r"anchors?|followers?|heirs?",
+}
+"""The word to write, and a pattern for the private words that it replaces."""
+
+EXCEPTIONS = {
+    # Stored values, and parts of ids. Other managers and earlier releases must find the same.
+    "model/standby.py": ("the way back", "the former volume set"),
+    "control/standby/room.py": ("it had no room for the tasks",),
+    "control/standby/shapes.py": ("volume set",),
+    "store/handlers/jobs.py": ("fire",),
+    # The heading in the manual that `meshswarm help sick-hosts` opens.
+    "cli/manual.py": ("Sick hosts",),
+    # The usual words of YAML, Prometheus and Unix.
+    "compose/source/yaml_source.py": ("repeats an anchor",),
+    "api/metrics/table.py": ("An alert that fires",),
+    "cli/alerts/rows.py": ("no alert fires",),
+    "docs/commands.md": ("the alerts that fire", "do not keep the owner"),
+    "features/alerts/leader/documents.py": ("lists what fires",),
+    "actions/doctor/host_checks.py": ("only its owner can read",),
+}
+
+
+def sentences_in(path):
+    """Yield the strings with a space, apart from docstrings. A single word is a key or a value."""
+    nodes = list(ast.walk(ast.parse(path.read_text())))
+    docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
+    for node in nodes:
+        text = node.value if isinstance(node, ast.Constant) and node not in docstrings else None
+        if isinstance(text, str) and " " in text:
+            yield text
+
+
+def texts():
+    """Yield what people read, with its file: messages, help, and the dashboard's templates."""
+    for path in PACKAGE.rglob("*.py"):
+        yield from ((path, text) for text in sentences_in(path))
+    commands = PACKAGE / "docs" / "commands.md"  # generated from the help of every command
+    yield from ((commands, line) for line in commands.read_text().splitlines())
+    for path in (PACKAGE / "api" / "dashboard" / "templates").glob("*.html"):
+        yield path, re.sub(r"(?s)\{%.*?%\}|\{\{.*?\}\}|\{#.*?#\}|<.*?>", " ", path.read_text())
+
+
+def faults_in(text):
+    return [
+        f"write {usual!r} for {found[0]!r}"
+        for usual, pattern in PRIVATE.items()
+        if (found := re.search(rf"(?i)\b({pattern})\b", text))
+    ]
+
+
+def test_messages_use_the_words_of_the_field():
+    any_word = re.compile(rf"(?i)\b({'|'.join(PRIVATE.values())})\b")
+    faults, used = [], set()
+    for path, text in (one for one in texts() if any_word.search(one[1])):
+        name, rest = str(path.relative_to(PACKAGE)), text
+        for allowed in EXCEPTIONS.get(name, ()):
+            if allowed in rest:
+                used.add((name, allowed))
+                rest = rest.replace(allowed, "")
+        faults += [f"{name}: {fault} in {text[:100]!r}" for fault in faults_in(rest)]
+    assert [] == sorted(faults)
+    assert used == {(name, one) for name, some in EXCEPTIONS.items() for one in some}
+
+
+@pytest.mark.parametrize(
+    ("text", "is_private"),
+    [
+        ("the copy is not whole yet", True),
+        ("must be a whole number", False),
+        ("the set has changed", True),
+        ("set `listen` in its settings", False),
+        ("the data is kept aside", True),
+        ("meshswarm volume aside ls", False),
+    ],
+)
+def test_a_word_is_private_only_in_one_of_its_meanings(text, is_private):
+    assert is_private == bool(faults_in(text))
