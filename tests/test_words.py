@@ -12,7 +12,7 @@ PRIVATE = {
     "capacity, memory or disk space": r"room",
     "preempted": r"(make|makes|made|making) way",
     "co-located": r"tie[sd]?",
-    "in sync, or complete": r"(is|are|was|were|not|(?<!as )a|no|last) whole(?! (number|stack|volume))",
+    "in sync, or complete": r"(is|are|was|were|not|(?<!as )a|no|last) whole(?! (num|stack|vol))",
     "retained": r"(?<!volume )aside",
     "unhealthy": r"sick(?!-hosts)|ailments?",
     "volume group": r"(volume|a|the|its|one|another|this) sets?(?! up)|set=%s",

@@ -15,7 +15,7 @@ from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.control.services.slots import Slot, is_halted, slots_of
 from meshswarm.formats.wording import age
 from meshswarm.ids import TaskId
-from meshswarm.model.node import NodeState
+from meshswarm.model.node import Node, NodeState
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.reports.wording import instant, node_name, state_in_words
 from meshswarm.store.view import Table, View
@@ -242,6 +242,7 @@ def task_row(view: View, task: Task, *, is_replaced: bool = False) -> Row:
     """
     status = task.status
     node = node_name(view, task.node_id)
+    host = view.nodes.get(task.node_id) if task.node_id is not None else None
     revisions = view.revisions.get(task.service_id)
     revision = None if revisions is None else revisions.get(task.revision)
     is_over = is_replaced and status.state.is_terminal and task.desired < DesiredState.SHUTDOWN
@@ -251,11 +252,11 @@ def task_row(view: View, task: Task, *, is_replaced: bool = False) -> Row:
         "service": task.service_name,
         "slot": task.slot,
         "node": node,
-        "node_state": None if (its := _node_state(view, task)) is None else its.value,
+        "node_state": None if host is None else host.state.value,
         "desired": DesiredState.SHUTDOWN.label if is_over else task.desired.label,
         "state": status.state.label,
         "reason": status.reason.value,
-        "message": status.message or _of_its_node(view, task),
+        "message": status.message or _of_its_node(host, task),
         "runtime_id": status.runtime_id,
         "health": status.health.value,
         "exit_code": status.exit_code,
@@ -269,15 +270,8 @@ def task_row(view: View, task: Task, *, is_replaced: bool = False) -> Row:
     }
 
 
-def _node_state(view: View, task: Task) -> NodeState | None:
-    """Return the state of the task's node; None if it has no node, or the view lacks the node."""
-    node = view.nodes.get(task.node_id) if task.node_id is not None else None
-    return None if node is None else node.state
-
-
-def _of_its_node(view: View, task: Task) -> str:
+def _of_its_node(node: Node | None, task: Task) -> str:
     """Return why the state of a task may be outdated: its node does not answer."""
-    node = view.nodes.get(task.node_id) if task.node_id is not None else None
     is_silent = node is not None and node.state in (NodeState.SUSPECT, NodeState.DOWN)
     if node is None or not is_silent or not task.is_live:
         return ""
