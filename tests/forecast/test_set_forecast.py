@@ -31,7 +31,7 @@ def test_an_old_copy_would_wait_for_a_person(lag_ms):
     world = SetWorld.with_db()
     db, _, _ = foreseen(world, killed=(A.id,), lags={(world.row.id, B.id): lag_ms})
     assert db.is_out
-    assert db.standby[0].endswith("meshswarm volume takeover data")
+    assert db.standby[0].endswith("`meshswarm volume takeover data`")
 
 
 def test_a_takeover_under_way_does_not_count_the_silence_as_a_loss():

@@ -15,7 +15,7 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.rollouts.turns import began_ms, standing_of
 from meshswarm.control.scheduling.beside import next_beside
 from meshswarm.control.scheduling.followers import with_anchors
-from meshswarm.control.services.crash_loops import failures, is_stable, last_failure
+from meshswarm.control.services.crash_loops import LOOP_FAILURES, History, history_of, is_stable
 from meshswarm.control.services.dependencies import Unmet, runs_to_its_end, unmet
 from meshswarm.control.services.restart import restart_of, stays_down
 from meshswarm.control.services.slot_steps import belongs_on, slots_wanted
@@ -34,11 +34,7 @@ from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.view import View
 
-MOST_FAILURES = 5
-"""A slot that has failed this many times in a row is in a crash loop.
-
-By default the pauses between the failures add up to 3.5 s.
-"""
+MOST_FAILURES = LOOP_FAILURES  # the name up to release 0.5
 
 READY_MS = 20_000
 """The time that a service such as a database may need to answer after its start.
@@ -116,6 +112,7 @@ class SlotProgress:
     """The number of tasks in a row that ended in this slot without being asked to."""
     failed: Task | None = None
     """The last task that `failures` counts."""
+    is_looping: bool = False
     needs: str = ""
     """The service for which the slot waits; empty if it waits for none."""
     hint: str = ""
@@ -224,7 +221,7 @@ def crash_loops(slots: Sequence[SlotProgress]) -> list[SlotProgress]:
     looping = [
         slot
         for slot in slots
-        if slot.failures >= MOST_FAILURES
+        if slot.is_looping
         and not slot.is_watched
         and slot.failed is not None
         and max(slot.failed.created_at_ms, slot.failed.not_before_ms) >= settled_ms
@@ -419,7 +416,7 @@ def _slot(view: View, goal: Goal, service: Service, name: str, slot: Slot) -> Sl
             needs_user=beside.needs_user,
             is_passing=False,
         )
-    return _after_failures(view, slot, found)
+    return _after_failures(view, history_of(view, service, slot, now_ms), found)
 
 
 def _is_retried(service: Service, task: Task) -> bool:
@@ -432,13 +429,13 @@ def _policy(view: View, service: Service, task: Task) -> RestartPolicy:
     return restart_of(service, view.spec_of(task).task)
 
 
-def _after_failures(view: View, slot: Slot, found: SlotProgress) -> SlotProgress:
+def _after_failures(view: View, history: History, found: SlotProgress) -> SlotProgress:
     """Return the progress with the slot's failures. The last failure is the explanation, unless the
     present task has a better one."""
-    count, failed = failures(slot), last_failure(slot)
-    if not count or failed is None:
+    failed, task = history.failed, found.task
+    if failed is None:
         return found
-    found, task = evolve(found, failures=count, failed=failed), found.task
+    found = evolve(found, failures=history.failures, failed=failed, is_looping=history.is_looping)
     if task is not None and task is not failed and task.status.reason not in _RESTARTS:
         return found
     return evolve(

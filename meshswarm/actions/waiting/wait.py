@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence, Set
 from contextlib import aclosing, asynccontextmanager, contextmanager
 
 from attrs import evolve
@@ -36,6 +36,8 @@ from meshswarm.model.service import Service
 from meshswarm.model.task import Task, TaskState
 from meshswarm.pacing.timeouts import time_limit
 from meshswarm.reports.explain.rollout import after_rejection
+from meshswarm.reports.problems.folding import folded
+from meshswarm.reports.problems.listing import problems_in
 from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.view import Table, View
 
@@ -131,6 +133,7 @@ async def wait(client: Client, goal: Goal, timeout_s: float, tell: Tell = ignore
     slots: tuple[SlotProgress, ...] = ()
     log_time = LogTime(time.monotonic)
     ended: MeshswarmError | None = None
+    view = View()
     try:
         async with time_limit(timeout_s):
             with change_accepted():
@@ -147,7 +150,17 @@ async def wait(client: Client, goal: Goal, timeout_s: float, tell: Tell = ignore
         ended = _failed(WaitTimedOut, slots, f"after {timeout_s:g} s")
     finally:
         tell(WaitEnded())
+    names = {slot.service for slot in slots if not slot.is_done}
+    ended.details += tuple(causes_in(view, names, log_time.now_ms(view)))
     raise ended
+
+
+def causes_in(view: View, services: Set[str], now_ms: int) -> Iterator[str]:
+    """Yield the problems outside these services that keep them from working."""
+    for fold in folded([one for one in problems_in(view, now_ms) if one.is_trouble]):
+        is_hit = any(services.intersection(one.services) for one in fold.effects)
+        if is_hit and services.isdisjoint(fold.cause.services):
+            yield f"cause: {fold.cause}"
 
 
 @contextmanager

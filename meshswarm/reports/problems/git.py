@@ -46,7 +46,7 @@ def _lasting(view: View) -> Iterator[Problem]:
 
 
 def _of_commit(code: Code, row: GitStack) -> Problem:
-    state = "waits" if code is Code.COMMIT_WAITS else "has failed"
+    state = "waits" if code is Code.COMMIT_WAITS else "does not run"
     why = (outcome_remark(row).text, plain_line(summary_of(row.reason)))
     said = f"the last commit of stack {row.name} {state}"
     return Problem(

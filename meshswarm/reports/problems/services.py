@@ -219,16 +219,20 @@ def _of_requests(view: View, service: Service, requests: Requests | None) -> Ite
 
 def _of_image(view: View, service: Service) -> Iterator[Problem]:
     name, digest = service.spec.name, vitals.new_digest(view, service)
+    why, more = (
+        vitals.image_problem(view, service),
+        (vitals.about_image(view, service),) * bool(digest),
+    )
     if vitals.holds_up_updates(view, service):
         code, said, digest = Code.UPDATES_BLOCKED, f"{name} gets no updates", digest + FAILED
     elif digest:
-        code, said = Code.NEW_IMAGE, f"there is a new image for {name}"
-    elif vitals.image_problem(view, service):
+        code, said, why = Code.NEW_IMAGE, f"there is a new image for {name}", ""
+    elif why:
         code, said = Code.IMAGE_UNCHECKED, f"it is unknown whether {name} has a new image"
     else:
         return
-    more, row = (vitals.about_image(view, service),), vitals.observation_of(view, service)
-    yield Problem(code, name, said, more=more, since_ms=row.checked_at_ms, occurrence=digest)
+    since_ms = vitals.observation_of(view, service).checked_at_ms
+    yield Problem(code, name, said, why, more=more, since_ms=since_ms, occurrence=digest)
 
 
 def _of_run(view: View, service: Service, row: Run, now_ms: int) -> Iterator[Problem]:

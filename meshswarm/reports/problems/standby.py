@@ -128,10 +128,10 @@ def _of_set(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
         yield from (_of_stream if row.policy.streams else _of_copies)(view, row, now_ms)
         said = f"the standby of {volume} may not take over"
         yield from (SetFinding(Code.STANDBY_WEAK, volume, said, x) for x in weaknesses(view, row))
-        if why := "; ".join(failed_checks(view, row)):
+        if why := tuple(failed_checks(view, row)):
             said = f"{short_title(row)} lacks a standby that can take over"
-            is_due = not _gets_new_copy(view, row)
-            yield SetFinding(Code.STANDBY_MISSING, volume, said, why, is_due=is_due)
+            code, is_due = Code.STANDBY_MISSING, not _gets_new_copy(view, row)
+            yield SetFinding(code, volume, said, why[0], more=why[1:], is_due=is_due)
 
 
 def _of_history(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
@@ -344,7 +344,8 @@ def _of_copy(view: View, row: VolumeSet, one: Standby, now_ms: int) -> Iterator[
         code = Code.STANDBY_COPYING if is_needed else Code.VOLUME_CHANGING
         yield found(code, headline=f"{copy} {state}", since_ms=one.since_ms, node=_lost(view))
     elif node.availability is Availability.DRAIN and _gets_new_copy(view, row):
-        yield found(away, headline=f"{copy} is being replaced", reason=f"{node.name} is drained")
+        said = f"{copy} is being replaced because {node.name} is drained"
+        yield found(away, headline=said, remedies=())
     elif node.id in view.members and view.members[node.id].leaves:
         yield found(away, headline=f"{copy} {state}, but {node.name} is leaving the cluster")
     elif node.availability is not Availability.ACTIVE:

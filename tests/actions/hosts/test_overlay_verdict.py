@@ -4,7 +4,7 @@ from itertools import combinations
 
 import pytest
 
-from meshswarm.actions.doctor.cluster_checks import check_overlay
+from meshswarm.actions.doctor.former_checks import check_overlay
 from meshswarm.actions.hosts.overlay_trial import Verdict, judge
 from meshswarm.errors import MeshswarmError, NotFound, Unavailable
 from meshswarm.network.trial import Tried

@@ -4,7 +4,8 @@ from collections.abc import Mapping
 
 from attrs import evolve
 
-from meshswarm.actions.doctor.cluster_checks import check_clocks, check_cluster
+from meshswarm.actions.doctor.cluster_checks import check_cluster
+from meshswarm.actions.doctor.former_checks import check_clocks
 from meshswarm.actions.doctor.gather_cluster import ClockReading, ClusterFacts, HostReading
 from meshswarm.answers import LOCKED, Answer, ManagerMetrics, PeerProgress
 from meshswarm.errors import KeyRefused, Unavailable
@@ -91,7 +92,7 @@ def test_a_lost_manager_is_named_with_how_many_more_may_fail() -> None:
         (
             "warning",
             "quorum",
-            "2 of 3 managers take part in decisions: no further one may fail",
+            "2 of 3 managers take part in decisions: no further one may fail; the majority lacks n3",
             "meshswarm cluster status",
         ),
     ]
@@ -114,7 +115,7 @@ def test_without_a_leader_every_missing_manager_is_named() -> None:
     facts = evolve(CLUSTER, nodes=None, answers=answers_of(*THREE, silent=silent))
     found = troubles(check_cluster(facts))
     assert [each[1] for each in found] == ["quorum"] * 3
-    assert found[2][2].endswith("n1 leads, but n1 does not answer")
+    assert found[0][2].endswith("n1 leads, but n1 does not answer")
 
 
 def test_an_even_number_of_managers_is_no_help() -> None:
@@ -233,7 +234,7 @@ def test_nodes_without_an_engine_or_with_a_full_disk() -> None:
     hosts = {"w1": HostReading(free_bytes=5 << 20), "n1": both, "n3": both}
     facts = evolve(CLUSTER, nodes=nodes, hosts=hosts)
     assert [each[1:3] for each in troubles(check_cluster(facts))] == [
-        ("nodes", "n2 is down: nothing was heard from it for 9 s"),
+        ("nodes", "node n2 is down; nothing was heard from it for 9 s"),
         ("engine", "the container engine of n1 does not answer"),
         (
             "engine",

@@ -2,7 +2,7 @@
 
 from attrs import evolve
 
-from meshswarm.actions.doctor.cluster_checks import check_data
+from meshswarm.actions.doctor.former_checks import check_data
 from meshswarm.model.task import Reason, TaskState
 from tests.support.builders import node, service, task
 

@@ -257,9 +257,9 @@ def test_a_client_learns_about_the_cluster_alone(capsys: Capture) -> None:
     checks = {each["check"] for each in found}
     assert {"quorum", "clock", "versions", "nodes"} <= checks
     assert checks.isdisjoint({"settings", "port", "cgroups"})
-    assert [set(each) for each in found] == [{"check", "level", "what", "where", "hint"}] * len(
-        found
-    )
+    assert [set(each) for each in found] == [
+        {"check", "code", "cause", "level", "what", "where", "hint"}
+    ] * len(found)
     assert code == int(any(each["level"] == "error" for each in found))
 
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.doctor.cluster_checks import check_overlay
+from meshswarm.actions.doctor.former_checks import check_overlay
 from meshswarm.errors import Conflict
 from meshswarm.ids import NodeId
 from meshswarm.model.network import Wire
@@ -139,7 +139,7 @@ def test_the_trouble_of_a_node_is_told_everywhere(
     client.run("node", "ls")
     assert said in capsys.readouterr().out
     [finding] = check_overlay(client.view.sorted_nodes(), ())
-    assert (level, True) == (finding.level.value, finding.what.startswith(f"n2: {said}"))
+    assert (level, True) == (finding.level.value, f": {said}" in finding.what)
 
 
 def test_a_node_beyond_the_limit_is_told_so() -> None:

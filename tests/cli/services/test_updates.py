@@ -357,7 +357,7 @@ def test_a_wait_for_a_slot_that_cannot_have_its_turn_says_so_at_once() -> None:
         f"{WEB}.2 runs the replaced version on n2: its turn comes later",
         f"{WEB} held up: the new version cannot start: "
         f"no suitable node: 2 of 2 have 1 task of {WEB}, "
-        "its limit on a node; start-first needs room for one extra task; "
+        "its limit on a node; start-first needs capacity for one extra task; "
         f"`meshswarm service update {WEB} --order stop-first` needs none",
     ]
 

@@ -5,7 +5,7 @@ import json
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.doctor.cluster_checks import check_git
+from meshswarm.actions.doctor.former_checks import check_git
 from meshswarm.actions.doctor.gather_cluster import ClusterFacts
 from meshswarm.actions.stacks.prepare import Choices, prepare
 from meshswarm.answers import LEADER, Answer, ManagerStatus

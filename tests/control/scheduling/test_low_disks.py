@@ -3,7 +3,7 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.doctor.cluster_checks import check_room
+from meshswarm.actions.doctor.former_checks import check_room
 from meshswarm.actions.doctor.gather_cluster import ClusterFacts
 from meshswarm.cli.terminal import rows
 from meshswarm.cli.terminal.output import cells

@@ -186,5 +186,5 @@ def test_why_says_who_made_way_and_what_each_node_lacks() -> None:
     [exit_] = report.exits
     assert (exit_.reason, exit_.message) == (
         Reason.PREEMPTED,
-        "it made way for a task of greater priority",
+        "it was preempted by a task of greater priority",
     )

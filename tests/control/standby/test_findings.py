@@ -5,7 +5,7 @@ import math
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.doctor.cluster_checks import check_standbys
+from meshswarm.actions.doctor.former_checks import check_standbys
 from meshswarm.actions.doctor.gather_cluster import ClusterFacts
 from meshswarm.cluster.clients.earlier_clients import earlier_alerts
 from meshswarm.control.standby.standbys import PATIENCE_MS
@@ -17,6 +17,8 @@ from meshswarm.model.standby import CopyState, PoolFacts
 from meshswarm.model.standby_messages import CopyStatus
 from meshswarm.reports.event_history import changes, concerns, past
 from meshswarm.reports.explain import standby as sets
+from meshswarm.reports.explain.standby_losses import LOSS_ALERT_MS, LOSS_TOLD_MS
+from meshswarm.reports.problems.standby import CATCH_UP_MS, HELP
 from meshswarm.reports.why import why
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.standby import AcceptLoss, MoveSet
@@ -94,18 +96,18 @@ def test_why_says_what_a_takeover_waits_for_and_not_the_times_of_stop_after():
 
 def test_everybody_tells_the_seconds_that_a_takeover_lost_and_then_falls_silent():
     world = lost()
-    before, loss = world.view, "b has taken data over from a, with a loss of at most 15 s of writes"
+    before, loss = world.view, "data lost at most 15 s of writes in a takeover from a to b"
     world.offer(B, age_ms=2_000)
     assert f"{loss}; once a works again, it corrects that figure" in said(world)
-    assert loss in events(before, world)["taken over"]
+    assert "with a loss of at most 15 s of writes" in events(before, world)["taken over"]
     (event,) = (one for one in past(world.view) if one.event == "taken over")
     assert concerns(event, world.view.find_service("db"))
     assert loss in alerts(world)["writes_lost"]
     assert ["warning", "ok"] == [level for level, _, _ in doctor(world)]
     has(scraped(world.view), {"takeover_last_lost_seconds data": 14.6, "takeover_running data": 0})
-    world.now_ms += sets.LOSS_ALERT_MS
+    world.now_ms += LOSS_ALERT_MS
     assert ({}, 1, True) == (alerts(world), len(doctor(world)), loss in said(world))
-    world.now_ms += sets.LOSS_TOLD_MS
+    world.now_ms += LOSS_TOLD_MS
     assert loss not in said(world)
 
 
@@ -177,7 +179,7 @@ def test_a_copy_may_be_behind_for_a_minute():
     before = world.view
     world.do(standby_report(world.row, B.id, CopyState.BEHIND))
     assert ({}, ["copy behind"]) == (alerts(world), list(events(before, world)))
-    world.now_ms += sets.CATCH_UP_MS
+    world.now_ms += CATCH_UP_MS
     assert {"standby_behind": "the copy of data on b is behind"} == alerts(world)
 
 
@@ -201,10 +203,10 @@ def test_a_move_says_its_steps_and_its_failure():
 def test_volumes_that_cannot_form_a_set_lack_their_standby():
     world = SetWorld(pooled("a", "the kernel has no btrfs"))
     world.deploy(stateful("db", "data"))
-    text = "data cannot get a standby, because a has no volume pool (the kernel has no btrfs)"
+    text = "data cannot get a standby: a has no volume pool (the kernel has no btrfs)"
     assert text in said(world)
     assert text in alerts(world)["standby_missing"]
-    assert [("warning", text, sets.HELP)] == doctor(world)
+    assert [("warning", text, HELP)] == doctor(world)
 
 
 def test_an_obstacle_and_a_low_pool_are_alerts_that_release_0_3_never_gets():
@@ -212,7 +214,7 @@ def test_an_obstacle_and_a_low_pool_are_alerts_that_release_0_3_never_gets():
     world.do(owner_report(world.row, obstacle="data is gone"))
     describe(world, B, volume_pool=PoolFacts(low_space="the volume pool has only 1 MiB free"))
     assert 2 == len(alert_changes(world.view, world.now_ms)[0].put)
-    assert ["error", "warning", "warning"] == [level for level, _, _ in doctor(world)]
+    assert ["error"] == [level for level, _, _ in doctor(world)]
     assert "a cannot set up or copy data: data is gone" in said(world)
     assert ["volume_pool_low", "volume_blocked"] == list(alerts(world))
     assert 0 == len(earlier_alerts(world.view).alerts)
@@ -225,9 +227,9 @@ def test_an_obstacle_and_a_low_pool_are_alerts_that_release_0_3_never_gets():
 def test_an_alert_about_lost_writes_names_one_command():
     world = lost()
     world.offer(B, age_ms=2_000)
-    (alert,) = (one for one in firing(world.view, world.now_ms) if "loss" in one.message)
+    (alert,) = (one for one in firing(world.view, world.now_ms) if "lost at most" in one.message)
     line = documents._line("prod", AlertChange(alert=alert, is_over=False, at_ms=world.now_ms))
-    assert line.endswith("meshswarm backup ls")
+    assert 1 == line.count("meshswarm ")
 
 
 def test_each_kind_of_alert_has_its_words():

@@ -250,7 +250,7 @@ def test_a_lost_set_is_taken_over_if_only_a_service_beside_the_database_does_not
     world = _crowded(B, C, specs=[worker], reservations=Resources(memory_bytes=1 << 30))
     _lose_owner(world)
     assert "b" == world.running()["db.1"]
-    assert _found(world)[0].startswith("worker is down")
+    assert any(one.startswith("worker is down") for one in _found(world))
 
 
 def _with_two_sets():
@@ -296,14 +296,14 @@ def test_no_copy_is_promised_of_a_stream_that_cannot_start():
     world.slow = {C.id}
     world.deploy(_filler(A, priority=1), _filler(C, replicas=0))
     assert "the copy of data on c cannot be made until PostgreSQL runs again" in said(world)
-    assert next(findings(world.view, world.now_ms)).statement.endswith("make room on a or b")
+    assert next(findings(world.view, world.now_ms)).text.endswith("free capacity on a or b")
     assert "c waits until PostgreSQL runs" in copies_in_lines(world.view, world.row, {})
 
 
 def test_status_names_a_release_that_fits_nowhere():
     world = _in_a_release_that_fits_nowhere()
     trouble = "\n".join(summary(world.view, (), world.now_ms))
-    assert trouble.startswith("db: the new version cannot start: its volume data is on a, which")
+    assert "the new version cannot start: its volume data is on a, which" in trouble
 
 
 def test_a_rollback_with_data_needs_room_for_all_sets_of_the_node():

@@ -162,7 +162,7 @@ def test_a_standby_without_an_engine_does_not_take_over():
     world.wait(20_000)
     world.offer(B)
     assert A.id == world.row.owner
-    assert "down until you act" in summary(world)[0]
+    assert "db is down until you act" in summary(world)[1]
 
 
 def test_a_failing_task_tries_the_other_node_once():
@@ -171,7 +171,7 @@ def test_a_failing_task_tries_the_other_node_once():
     hand_over(world, B)
     crash(world, 8)
     assert (B.id, None, 1) == (world.row.owner, world.row.takeover, world.row.takeovers)
-    assert ["db is down"] == [one.what for one in check_services(world.view, ())]
+    assert ["crash_loop"] == [one.problem.code.label for one in check_services(world.view, ())]
 
 
 def test_a_bad_release_does_not_move():
@@ -217,8 +217,8 @@ def come_back(world):
 
 def test_the_loss_is_corrected_on_the_return_and_outlasts_a_move():
     world = after_a_power_cut()
-    said = "db works again: b has taken data over from a, with a loss of at most {} of writes"
-    assert summary(world)[0].startswith(said.format("15 s"))
+    said = "data lost at most {} of writes in a takeover from a to b"
+    assert summary(world)[1].startswith(said.format("15 s"))
 
     come_back(world)
     world.do(MoveSet(id=world.row.id, node_id=C.id))
@@ -226,8 +226,7 @@ def test_the_loss_is_corrected_on_the_return_and_outlasts_a_move():
 
     (alert,) = (one for one in findings(world.view, world.now_ms) if one.alert)
     assert summary(world)[0] == str(alert)
-    assert alert.text.startswith("db works again; earlier, at ")
-    assert "from a, with a loss of at most 1.5 s of writes" in alert.text
+    assert said.format("1.5 s") == alert.sentence
     events = [word for _, word, _ in set_changes(View(), world.view, world.row)]
     assert ["taken over", "moved"] == events[:2]
 
@@ -256,7 +255,7 @@ def test_the_way_back_is_offered_if_the_service_cannot_start():
 
     world.wait(10_000)
     assert ({"db.1": "a"}, "aside-1") == (world.running(), world.row.base)
-    assert "loss" not in str(summary(world))
+    assert "lost at most" not in str(summary(world))
 
 
 def test_the_way_back_names_the_writes_that_it_gives_up_before_and_after():
@@ -271,8 +270,8 @@ def test_the_way_back_names_the_writes_that_it_gives_up_before_and_after():
     world.do(ReturnSet(id=world.row.id, epoch=1))
     world.wait(10_000)
 
-    said = f"data has returned to the data that a had kept aside, giving up {since}; b keeps them"
-    assert summary(world)[0].startswith(said)
+    said = f"data has returned to the data that a had retained, giving up {since}; b retains"
+    assert said in summary(world)[0]
     told = [
         [(one.is_trouble, one.alert) for one in findings(world.view, at_ms) if one.is_loss]
         for at_ms in (world.now_ms, world.now_ms + 3_600_000, world.now_ms + 86_400_000)
@@ -348,8 +347,8 @@ def test_the_way_back_ends_the_loss_also_where_the_set_has_moved_back_before():
 
     world.do(ReturnSet(id=world.row.id, epoch=1))
 
-    assert "loss" not in str(summary(world))
-    assert "had kept aside" in str(list(set_changes(View(), world.view, world.row)))
+    assert "lost at most" not in str(summary(world))
+    assert "had retained" in str(list(set_changes(View(), world.view, world.row)))
 
 
 def test_nothing_moves_if_the_standby_is_stopped_just_after_the_owner():

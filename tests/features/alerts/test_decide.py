@@ -7,7 +7,6 @@ from attrs import evolve
 
 from meshswarm.features.alerts.decide import conditions
 from meshswarm.features.alerts.decide.firing import (
-    FRESH_MS,
     GATHER_MS,
     PAUSE_MS,
     RECOVERY_MS,
@@ -22,6 +21,7 @@ from meshswarm.model.rollout import Rollout, RolloutPhase, RolloutReason
 from meshswarm.model.service import Mode, RestartCondition, RestartPolicy
 from meshswarm.model.task import Reason, TaskState
 from meshswarm.model.volume_backup import BackupSpec
+from meshswarm.reports.problems.causes import FRESH_MS
 from meshswarm.store.handlers import alerts as handlers
 from meshswarm.store.lookups.alerts import queue_of
 from meshswarm.store.persistent_map import Map
@@ -65,7 +65,7 @@ class Cluster:
         return ["+-"[one.is_over] + one.alert.key for row in queue for one in row.changes]
 
 
-def crashed(of, times=3, *, then=TaskState.PENDING, ran_ms=100):
+def crashed(of, times=5, *, then=TaskState.PENDING, ran_ms=100):
     """The tasks of a slot that has failed several times, and its next task, created at NOW_MS."""
     failed = [
         task(
@@ -122,9 +122,9 @@ def test_a_low_disk_fires_and_lasts_while_its_node_is_lost():
     assert ["-disk_low/b", "-node_lost/b"] == cluster.reported(view([BACK]))
 
 
-@pytest.mark.parametrize(("ran_ms", "calm_ms"), [(100, 60_000), (120_000, 240_000)])
-def test_a_crash_loop_needs_three_failures_and_ends_when_a_task_lasts(ran_ms, calm_ms):
-    assert [] == keys(view([UP], [WEB], crashed(WEB, 2)))
+@pytest.mark.parametrize(("ran_ms", "calm_ms"), [(100, 10_000), (120_000, 240_000)])
+def test_a_crash_loop_needs_five_failures_and_ends_when_a_task_lasts(ran_ms, calm_ms):
+    assert [] == keys(view([UP], [WEB], crashed(WEB, 4)))
     state = view([UP], [WEB], crashed(WEB, then=TaskState.RUNNING, ran_ms=ran_ms))
     (alert,) = firing(state, NOW_MS + calm_ms - 1)
     assert "service web keeps crashing: the last task failed (exit 1)" == alert.message
@@ -136,7 +136,7 @@ def test_a_crash_loop_needs_three_failures_and_ends_when_a_task_lasts(ran_ms, ca
 def test_the_end_of_a_task_that_has_run_well_revives_no_old_crash_loop(end, lasted_ms, fires):
     *failed, last = crashed(WEB, then=TaskState.RUNNING)
     last = evolve(last, status=evolve(last.status, state=end, since_ms=NOW_MS + lasted_ms))
-    follows = task(WEB, id="next", attempt=3, created_at_ms=NOW_MS + lasted_ms)
+    follows = task(WEB, id="next", attempt=5, created_at_ms=NOW_MS + lasted_ms)
     for tasks in ([*failed, last], [*failed, last, follows]):
         assert fires == bool(keys(view([UP], [WEB], tasks), lasted_ms))
 
@@ -146,7 +146,7 @@ def test_a_task_that_is_stopped_by_hand_is_no_part_of_an_old_crash_loop(ran_ms, 
     *failed, last = crashed(WEB, then=TaskState.RUNNING)
     end = {"state": TaskState.FAILED, "reason": Reason.STOPPED, "since_ms": NOW_MS + ran_ms}
     last = evolve(last, status=evolve(last.status, started_at_ms=NOW_MS, **end))
-    follows = task(WEB, id="next", attempt=3, created_at_ms=NOW_MS + ran_ms)
+    follows = task(WEB, id="next", attempt=5, created_at_ms=NOW_MS + ran_ms)
     alerts = firing(view([UP], [WEB], [*failed, last, follows]), NOW_MS + ran_ms)
     said = "service web keeps crashing: an earlier task failed (exit 1)"
     assert [said] * told == [one.message for one in alerts]
@@ -219,7 +219,7 @@ def test_a_lost_node_is_one_message_and_an_effect_that_outlasts_it_is_told_later
     assert {"", "node_lost/b"} == {one.cause for one in cluster.view.alerts.values()}
     assert [] == cluster.reported(view([UP, DOWN], [db, *apps], tasks), hour := 3_600_000)
     assert ["-node_lost/b"] == cluster.reported(view([UP, BACK], [db, *apps], tasks), hour)
-    one_left = view([UP, BACK], [db, *apps], tasks[:5])
+    one_left = view([UP, BACK], [db, *apps], tasks[:7])
     assert [] == cluster.reported(one_left, hour + RECOVERY_MS - 1)
     assert ["+crash_loop/app0"] == cluster.reported(one_left, hour + RECOVERY_MS)
 
@@ -292,8 +292,8 @@ def test_no_control_character_reaches_a_receiver():
     cluster = Cluster()
     cluster.look(view([evolve(DOWN, message="\x1b]0;TITLE\x07\x1b[2J")]))
     document = json.loads(notification_json("prod", queue_of(cluster.view, "chat")[0]))
-    assert "node b is lost: TITLE" == document["alerts"][0]["message"]
-    assert "node b is lost: TITLE; try" in document["text"]
+    assert "node b is down; TITLE" == document["alerts"][0]["message"]
+    assert "node b is down; TITLE; try" in document["text"]
 
 
 def test_a_tasks_output_is_no_markup_for_chats():
@@ -301,6 +301,6 @@ def test_a_tasks_output_is_no_markup_for_chats():
     cluster.look(view([evolve(DOWN, message="<!channel>\nRESOLVED & <http://a|b>")]))
     document = json.loads(notification_json("prod", queue_of(cluster.view, "chat")[0]))
     assert document["text"] == (
-        "[prod] FIRING: node b is lost: &lt;!channel&gt; RESOLVED &amp; &lt;http://a|b&gt;; "
+        "[prod] FIRING: node b is down; &lt;!channel&gt; RESOLVED &amp; &lt;http://a|b&gt;; "
         "try `meshswarm node ls`"
     )

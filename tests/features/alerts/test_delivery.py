@@ -101,7 +101,7 @@ async def test_a_message_outlives_failures_and_a_leader_that_dies_while_it_sends
         await until(lambda: not view_of(leader).notifications)
         assert len(hook.bodies) > before + 1
         assert all(hook.bodies[0] == body for body in hook.bodies)
-        assert hook.bodies[0]["text"].startswith("[prod] FIRING: node w1 is lost")
+        assert hook.bodies[0]["text"].startswith("[prod] FIRING: node w1 is down")
 
         await leader.propose(ForgetNode(node_id=WORKER.node_id))
         await until(lambda: hook.bodies[-1]["status"] == "resolved")

@@ -6,12 +6,12 @@ import pytest
 from attrs import evolve
 
 from meshswarm.features.alerts.decide.firing import TABLES, alert_changes, firing
-from meshswarm.features.alerts.decide.git import PATIENCE_MS
 from meshswarm.features.alerts.leader.documents import notification_json
 from meshswarm.model.alert_target import Payload
 from meshswarm.model.rollout import FailureAction, UpdatePolicy
 from meshswarm.model.service import Mode, RestartCondition, RestartPolicy
 from meshswarm.model.task import Reason, TaskState
+from meshswarm.reports.problems.git import PATIENCE_MS
 from meshswarm.store.commands import PutService
 from meshswarm.store.topics.alerts import RecordDelivery
 from meshswarm.store.topics.git import PauseSource, RemoveSource, SyncSource
@@ -153,6 +153,8 @@ def test_a_commit_stays_text_in_a_chat_and_leaves_room_for_the_reason():
     world = Alerted()
     world.refuse("a", f"{HOSTILE}; no image\nhunter2", author=HOSTILE * 9, subject=HOSTILE * 9)
     text = json.loads(notification_json("prod", world.sent[0], Payload.SLACK))["text"]
-    assert text.startswith("[prod] FIRING: stack shop: commit a by &lt;!channel&gt;")
+    assert text.startswith(
+        "[prod] FIRING: the last commit of stack shop does not run: commit a by &lt;!channel&gt;"
+    )
     assert text.endswith("; no image; try `meshswarm why shop`")
     assert (True, False) == (text.isprintable(), "<" in text)

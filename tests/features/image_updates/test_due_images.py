@@ -101,10 +101,10 @@ def messages(view):
 async def test_a_failed_check_is_an_alert_where_updates_depend_on_it(monkeypatch):
     never_checked = {"checked_digest": "", "newest_digest": ""}
     (message,) = messages(await after_a_refused_check(monkeypatch, AUTO, **never_checked))
-    assert message.startswith("the check for a new image of shop_web has failed: ")
+    assert message.startswith("shop_web gets no updates: ")
     only_told = await after_a_refused_check(monkeypatch, {}, **never_checked)
     assert [] == messages(only_told)
-    line = "it is unknown whether there are new images for shop_web; see `meshswarm why shop_web`"
+    line = "note: it is unknown whether shop_web has a new image"
     assert line in summary(only_told, [], 0)
 
 
@@ -146,7 +146,7 @@ def test_status_counts_a_failed_check_as_a_problem_only_where_updates_depend_on_
     verdict, problem, *rest = summary(state(AUTO, **failed), [], MIDNIGHT_MS)
 
     assert "not all is well: 1 problem" == verdict
-    assert problem.endswith("shop_web has failed: the login was refused")
+    assert problem.startswith("  - shop_web gets no updates: the login was refused")
     assert not any("image" in one for one in rest)
     for view in (state({}, **failed), state(AUTO)):
         assert "all is well" == summary(view, [], MIDNIGHT_MS)[0]

@@ -77,9 +77,9 @@ def to_node(name):
     return f"volumes: {{data: {{x-meshswarm: {{backup: {backup}}}}}}}"
 
 
-def test_every_front_end_begins_with_the_outage_and_none_advises_the_empty_start():
+def test_every_front_end_tells_the_outage_and_none_advises_the_empty_start():
     view = backed_up(lost(shop(web="")))
-    assert why(view, view.find_service("shop_db"), FOUR_MS).summary[:6] == (
+    assert why(view, view.find_service("shop_db"), FOUR_MS).summary[1:7] == (
         DOWN,
         "  1. wait for a, or start it (nothing is lost)",
         f"  2. {RESTORE}",

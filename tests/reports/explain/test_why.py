@@ -194,7 +194,7 @@ def test_a_rollout_without_room_beside_the_old_tasks_says_what_needs_none() -> N
     assert summary[-2] == (
         "the new version cannot start: "
         "no suitable node: 2 of 2 have 1 task of web, its limit on a node;"
-        " start-first needs room for one extra task; "
+        " start-first needs capacity for one extra task; "
         "`meshswarm service update web --order stop-first` needs none"
     )
     assert not [line for line in summary if "its turn" in line], "which it has not"
@@ -225,7 +225,7 @@ def test_a_task_that_has_just_begun_again_after_failures_runs_and_is_still_repor
     assert (slot.message, slot.failures) == ("it has run for 2 s after 5 failures in a row", 5)
     assert why(view([N1], [WEB], [failed, again, whole]), WEB, NOW_MS + 60_000).slots == ()
     told = summary(view([N1], [WEB], [failed, evolve(again, attempt=1), whole]), [], NOW_MS)
-    assert "  - web has just started again after a failure" == told[1]
+    assert ("all is well", "note: web has just started again after a failure") == (told[0], told[2])
 
 
 @pytest.mark.parametrize(
