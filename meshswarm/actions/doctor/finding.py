@@ -43,7 +43,7 @@ def findings_of(problems: Iterable[Problem]) -> Iterator[Finding]:
 
 def _finding(problem: Problem) -> Finding:
     advised, steps = problem.advised, [one.text for one in problem.remedies if one.step]
-    look = f"meshswarm why {problem.app}" if problem.app else ""
+    look = f"meshswarm why {problem.services[0]}" if problem.services else ""
     return Finding(
         check=problem.code.check,
         level=Level.ERROR if problem.severity is Severity.ERROR else Level.WARNING,

@@ -23,7 +23,7 @@ from meshswarm.model.node import NodeState
 from meshswarm.model.vitals import Requests
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.managers import may_elect
-from meshswarm.reports.problems.codes import ERROR, NOTE, Code
+from meshswarm.reports.problems.codes import ERROR, NOTE
 from meshswarm.reports.problems.folding import Fold, folded
 from meshswarm.reports.problems.listing import problems_in
 from meshswarm.reports.problems.measures import Measures
@@ -139,8 +139,7 @@ def _help_lines(problem: Problem, indent: str) -> Iterator[str]:
     """Yield the reason that the sentence lacks, and the command that helps with an error."""
     if not problem.is_brief:
         yield f"{indent}{plain_line(problem.reason)}"
-    if problem.severity is ERROR and problem.remedies and problem.code is not Code.SERVICE_STARTING:
-        first = problem.remedies[0]
-        command = first.command if first.kind == "repair" else f"meshswarm why {problem.app}"
-        where = f" on {first.node}" if first.node and command == first.command else ""
-        yield f"{indent}try{where}: `{command}`"
+    first = problem.remedies[0] if problem.severity is ERROR and problem.remedies else None
+    # The last line of the summary names `why`, which also lists the remedies that cost data.
+    if first and first.kind == "repair" and first.command != f"meshswarm why {problem.subject}":
+        yield f"{indent}try{f' on {first.node}' if first.node else ''}: `{first.command}`"

@@ -29,7 +29,7 @@ class History:
     failed: Task | None = None
     """The last of them."""
     since_ms: int = 0
-    """When the first of them ended that is still known."""
+    """When the slot last worked for a while, as far as that is still known."""
     is_looping: bool = False
     """Whether the slot is in a crash loop."""
     is_given_up: bool = False
@@ -51,10 +51,12 @@ def history_of(view: View, service: Service, slot: Slot, now_ms: int) -> History
     is_broken = slot.tasks[-1].status.state in (TaskState.FAILED, TaskState.REJECTED)
     # The count outlives a task that is stopped or lost.
     is_restarted = live is not None and live.attempt > 0 and slot.dead[-1] is failed
+    series = slot.dead[-count:]
+    began = next((x for x in reversed(series) if ran_ms(x) >= LONGEST_WATCH_MS), series[0])
     return History(
         failures=count,
         failed=failed,
-        since_ms=slot.dead[-count:][0].status.since_ms,
+        since_ms=began.status.since_ms,
         is_looping=is_looping(service, slot, now_ms),
         is_given_up=is_broken and why_over(view, service, slot) is not None,
         is_fresh=bool(live and is_restarted and not is_stable(view, service, slot, live, now_ms)),

@@ -100,7 +100,8 @@ def replica_of(view: View, service: Service, slot: Slot, now_ms: int) -> Replica
     if live is not None and (node := silent_node(view, live)) is not None:
         return _on_silent_node(found, node)
     has_own_trouble = live is not None and live.status.reason in TROUBLES
-    if history.failed is not None and not has_own_trouble:
+    is_current = history.failed is not None and (history.is_looping or history.failed is dead[-1])
+    if history.failed is not None and is_current and not has_own_trouble:
         return _with_reason(evolve(found, since_ms=history.since_ms), history.failed.status.reason)
     if dead and dead[-1].status.state is TaskState.LOST:
         lost_on = node_name(view, dead[-1].node_id) or ""

@@ -97,7 +97,8 @@ def loss_sentence(view: View, row: VolumeSet, now_ms: int) -> str:
     for last in recent_losses(row, now_ms)[-1:]:
         lost = writes_in_words(lost_ms_of(last), last.copied_ms)
         source = last.source_name or name_of(view, last.source)
-        return f"{short_title(row)} lost {lost} in a takeover from {source} to {name_of(view, last.target)}"
+        target = name_of(view, last.target)
+        return f"{short_title(row)} lost {lost} in a takeover from {source} to {target}"
     return ""
 
 

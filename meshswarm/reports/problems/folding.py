@@ -22,7 +22,7 @@ class Hit:
 
     @property
     def besides(self) -> str:
-        """Return a clause about lost writes and copies, unless `lead` tells of them; else ""."""
+        """Return a clause about lost writes, copies and takeovers that `lead` omits; else ""."""
         losses = [one.lost_ms for one in self.others if one.is_loss]
         clauses = []
         if losses and not self.lead.is_loss:
@@ -30,6 +30,8 @@ class Hit:
             clauses.append(f"lost {writes_in_words(most_ms)}")
         if self.lead.code is Code.RECOVERED and any(x.code in _UNPROTECTED for x in self.others):
             clauses.append("lacks a standby")
+        if any(one.code is Code.TAKEOVER_RUNNING for one in self.others):
+            clauses.append("is about to fail over")
         return f"it {', and '.join(clauses)}" if clauses else ""
 
     def __str__(self) -> str:

@@ -65,7 +65,9 @@ def _is_emptied(node: Node) -> bool:
 
 def _of_state(view: View, node: Node, start: str) -> Iterator[Problem]:
     name, why = node.name, tuple(filter(None, [node.message]))
-    remedies: tuple[Remedy, ...] = (Remedy("wait", f"start {name}", command=start, node=name),)
+    remedies: tuple[Remedy, ...] = (
+        Remedy("wait", f"switch {name} on, and start its node", command=start, node=name),
+    )
     if node.message == GONE:  # its key is unknown here, so it cannot return
         remedies = run(f"meshswarm node rm {name}", name)
     if node.state is NodeState.UNSTABLE:

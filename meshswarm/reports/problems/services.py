@@ -80,6 +80,7 @@ def of_outage(view: View, outage: Outage) -> Problem:
         since_ms=outage.since_ms,
         remedies=tuple(ways_out(view, outage)),
         node=node_name(view, outage.node_id) or "",
+        services=(outage.service,),
         occurrence="down" if outage.is_total else "short",
     )
 
@@ -193,13 +194,22 @@ def _of_missing(
         code,
         name,
         said,
-        first.clause,
+        _reason(view, first),
         more=tuple(filter(None, [explanation(view, service, first, now_ms)])),
         since_ms=since_ms,
         node=first.blamed,
         is_due=now_ms - since_ms >= DOWN_MS,
         occurrence="down" if is_down else "short",
     )
+
+
+def _reason(view: View, replica: Replica) -> str:
+    """Return in a few words why the replica does not serve."""
+    if replica.reason is not Reason.NODE_DOWN:
+        return replica.clause
+    now_on = node_name(view, replica.slot.live.node_id) if replica.slot.live else None
+    is_replaced = now_on not in (None, replica.blamed)
+    return f"it is starting on {now_on}" if is_replaced else f"it ran on {replica.blamed}"
 
 
 def _of_requests(view: View, service: Service, requests: Requests | None) -> Iterator[Problem]:
@@ -249,7 +259,7 @@ def _of_run(view: View, service: Service, row: Run, now_ms: int) -> Iterator[Pro
                 Code.JOB_STUCK,
                 name,
                 f"job {name} makes no progress",
-                first.clause,
+                _reason(view, first),
                 more=tuple(filter(None, [explanation(view, service, first, now_ms)])),
                 since_ms=first.since_ms,
                 node=first.blamed,

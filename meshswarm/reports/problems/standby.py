@@ -126,7 +126,7 @@ def _of_set(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
         yield SetFinding(Code.VOLUME_STRANDED, volume, said, row.failure, since_ms=row.failed_ms)
     if not is_lost(view, row.owner):
         yield from (_of_stream if row.policy.streams else _of_copies)(view, row, now_ms)
-        said = f"the standby of {volume} may not take over"
+        said = f"{short_title(row)} is not protected"
         yield from (SetFinding(Code.STANDBY_WEAK, volume, said, x) for x in weaknesses(view, row))
         if why := tuple(failed_checks(view, row)):
             said = f"{short_title(row)} lacks a standby that can take over"
@@ -381,7 +381,7 @@ def _of_stream(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
         severity=WARNING if row.services else NOTE,
         since_ms=stream.alone_ms,
         remedies=run("meshswarm volume ls"),
-        node=next((one.node for one in found if one.node), ""),
+        node=next((one.node for one in found if one.node), _lost(view)),
         is_due=now_ms >= stream.alone_ms + ALONE_MS and bool(row.services),
     )
 

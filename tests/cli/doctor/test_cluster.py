@@ -92,7 +92,8 @@ def test_a_lost_manager_is_named_with_how_many_more_may_fail() -> None:
         (
             "warning",
             "quorum",
-            "2 of 3 managers take part in decisions: no further one may fail; the majority lacks n3",
+            "2 of 3 managers take part in decisions: no further one may fail; "
+            "the majority lacks n3",
             "meshswarm cluster status",
         ),
     ]
@@ -234,7 +235,10 @@ def test_nodes_without_an_engine_or_with_a_full_disk() -> None:
     hosts = {"w1": HostReading(free_bytes=5 << 20), "n1": both, "n3": both}
     facts = evolve(CLUSTER, nodes=nodes, hosts=hosts)
     assert [each[1:3] for each in troubles(check_cluster(facts))] == [
-        ("nodes", "node n2 is down; nothing was heard from it for 9 s"),
+        (
+            "nodes",
+            "node n2 is down, so the majority needs n1 and n3; nothing was heard from it for 9 s",
+        ),
         ("engine", "the container engine of n1 does not answer"),
         (
             "engine",

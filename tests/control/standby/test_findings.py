@@ -214,7 +214,7 @@ def test_an_obstacle_and_a_low_pool_are_alerts_that_release_0_3_never_gets():
     world.do(owner_report(world.row, obstacle="data is gone"))
     describe(world, B, volume_pool=PoolFacts(low_space="the volume pool has only 1 MiB free"))
     assert 2 == len(alert_changes(world.view, world.now_ms)[0].put)
-    assert ["error"] == [level for level, _, _ in doctor(world)]
+    assert ["error", "warning"] == [level for level, _, _ in doctor(world)]
     assert "a cannot set up or copy data: data is gone" in said(world)
     assert ["volume_pool_low", "volume_blocked"] == list(alerts(world))
     assert 0 == len(earlier_alerts(world.view).alerts)

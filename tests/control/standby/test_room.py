@@ -20,6 +20,7 @@ from meshswarm.model.service import Comparison, Constraint, RuntimeKind
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import TaskState
 from meshswarm.reports.explain.standby import copies_in_lines
+from meshswarm.reports.problems.listing import problems_in
 from meshswarm.reports.problems.standby import findings
 from meshswarm.store.commands import RegisterNode, UpdateNode
 from meshswarm.store.lookups.standby_prospects import sets_keeping
@@ -41,6 +42,7 @@ from tests.support.set_world import (
 
 HALF, MOST = Resources(memory_bytes=4 << 30), Resources(memory_bytes=6 << 30)
 DRAIN = UpdateNode(node_id=A.id, availability=Availability.DRAIN)
+WEAK = "data is not protected"
 LACKS = "b has less than 4 GiB of memory unreserved"
 
 
@@ -100,7 +102,7 @@ def test_a_node_with_room_gets_the_copy():
 def test_a_copy_without_room_stays_if_no_node_has_any_and_is_no_protection():
     world = _crowded(B, C)
     assert "b" == world.standbys()
-    assert [f"the tasks with data fit on no standby, since {LACKS}"] == _found(world)
+    assert [f"{WEAK}: the tasks with data fit on no standby, since {LACKS}"] == _found(world)
 
 
 def test_what_a_follower_reserves_counts():
@@ -250,7 +252,7 @@ def test_a_lost_set_is_taken_over_if_only_a_service_beside_the_database_does_not
     world = _crowded(B, C, specs=[worker], reservations=Resources(memory_bytes=1 << 30))
     _lose_owner(world)
     assert "b" == world.running()["db.1"]
-    assert any(one.startswith("worker is down") for one in _found(world))
+    assert "service_down/worker" in {x.key for x in problems_in(world.view, world.now_ms)}
 
 
 def _with_two_sets():
@@ -278,7 +280,7 @@ def test_the_old_version_takes_over_if_the_owner_is_lost_while_it_fetches_a_larg
 
 
 def test_a_standby_with_room_for_only_one_of_two_sets_is_no_protection_for_the_other():
-    (warning,) = _found(_with_two_sets())
+    (warning,) = (one for one in _found(_with_two_sets()) if "three managers" not in one)
     assert f"fit on no standby, since {LACKS} after a takeover of" in warning
 
 
@@ -325,7 +327,7 @@ def test_a_set_without_room_returns_to_its_node_after_a_reboot():
     _shut_owner_down(world)
     world.kill(A)
     world.wait(15_000)
-    assert f"the tasks with data cannot start, since {LACKS}" in said(world)
+    assert f"the tasks with data cannot start: {LACKS}" in said(world)
     assert "meshswarm node ps b" in said(world)
     world.revive(A)
     same = {key: getattr(A, key) for key in ("name", "role", "address", "labels", "description")}

@@ -52,8 +52,8 @@ def test_if_all_nodes_fail_one_copy_stays_until_a_node_passes():
     world.slow = set()
     world.wait(600_000)
     assert ("b", ()) == (world.standbys(), world.row.dropped)
-    said = "data lacks a standby that can take over, since"
-    assert [(f"{said} {one} {CAUSE}", AlertKind.STANDBY_MISSING) for one in "bc"] == [
+    said = "data lacks a standby that can take over:"
+    assert [(f"{said} b {CAUSE}; c {CAUSE}", AlertKind.STANDBY_MISSING)] == [
         (one.statement, one.alert) for one in findings(world.view, world.now_ms)
     ]
     world.check(C, "")

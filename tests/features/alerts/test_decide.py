@@ -135,7 +135,8 @@ def test_a_crash_loop_needs_five_failures_and_ends_when_a_task_lasts(ran_ms, cal
 @pytest.mark.parametrize("end", [TaskState.LOST, TaskState.FAILED])
 def test_the_end_of_a_task_that_has_run_well_revives_no_old_crash_loop(end, lasted_ms, fires):
     *failed, last = crashed(WEB, then=TaskState.RUNNING)
-    last = evolve(last, status=evolve(last.status, state=end, since_ms=NOW_MS + lasted_ms))
+    times = {"started_at_ms": NOW_MS, "since_ms": NOW_MS + lasted_ms}
+    last = evolve(last, status=evolve(last.status, state=end, **times))
     follows = task(WEB, id="next", attempt=5, created_at_ms=NOW_MS + lasted_ms)
     for tasks in ([*failed, last], [*failed, last, follows]):
         assert fires == bool(keys(view([UP], [WEB], tasks), lasted_ms))
@@ -228,8 +229,12 @@ def test_a_lost_node_explains_its_stacks_for_a_while_and_no_others():
     db, web, other = service("db", stack="s"), service("web", stack="s"), service("other")
     tasks = [task(db, 1, DOWN, TaskState.LOST), *crashed(web), *crashed(other)]
     state = view([UP, DOWN], [db, web, other], tasks)
-    assert ["", "", "node_lost/b"] == [one.cause for one in firing(state, NOW_MS)]
-    assert ["", "", ""] == [one.cause for one in firing(state, NOW_MS + FRESH_MS)]
+
+    def causes(now_ms):
+        return {x.subject: x.cause for x in firing(state, now_ms) if x.code == "crash_loop"}
+
+    assert {"other": "", "web": "node_lost/b"} == causes(NOW_MS)
+    assert {"other": "", "web": ""} == causes(NOW_MS + FRESH_MS)
 
 
 def test_a_crashing_dependency_explains_its_dependents():

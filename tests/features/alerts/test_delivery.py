@@ -105,7 +105,7 @@ async def test_a_message_outlives_failures_and_a_leader_that_dies_while_it_sends
 
         await leader.propose(ForgetNode(node_id=WORKER.node_id))
         await until(lambda: hook.bodies[-1]["status"] == "resolved")
-        assert "[prod] RESOLVED: node w1 is no longer lost" == hook.bodies[-1]["text"]
+        assert "[prod] RESOLVED: node w1 is back, or was removed" == hook.bodies[-1]["text"]
         assert 2 == len({body["id"] for body in hook.bodies})
         for asked in (("alert", "ls", "-o", "json"), ("cluster", "log")):
             assert 0 == await cluster.command(*asked)
@@ -198,7 +198,7 @@ async def test_a_refused_message_is_reported_and_blocks_no_later_one(tmp_path, c
         await until(lambda: not view_of(leader).notifications)
         refusal, later = hook.bodies
         assert "REFUSED: the webhook answered 400 to a message about 1 change;" in refusal
-        assert "[prod] RESOLVED: node w1 is no longer lost" == later
+        assert "[prod] RESOLVED: node w1 is back, or was removed" == later
         assert "alerts=node_lost/w1: the webhook answered 400" in caplog.text
 
 

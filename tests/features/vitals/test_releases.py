@@ -6,14 +6,14 @@ import pytest
 from attrs import evolve
 
 from meshswarm.entry.traffic import CLIENTS, Counts
-from meshswarm.features.alerts.decide.firing import Causes
 from meshswarm.features.vitals.decide import releases
 from meshswarm.features.vitals.decide.releases import Comparison, Evidence, gathered, verdict
 from meshswarm.features.vitals.decide.requests import Interval, baseline
-from meshswarm.model.alert import Alert, AlertKind
+from meshswarm.model.node import NodeState
 from meshswarm.model.rollout import FailureAction, RolloutPhase, UpdateOrder
 from meshswarm.model.task import Health, TaskState
 from meshswarm.model.vitals import Observation
+from meshswarm.reports.problems.listing import problems_in
 from meshswarm.store.commands import ResumeRollout
 from meshswarm.store.lookups.stopped import stopped
 from meshswarm.store.topics.vitals import Observe
@@ -86,13 +86,10 @@ def test_a_rollout_goes_no_further_before_the_verdict(counts, seconds, running):
 def test_a_lost_node_does_not_explain_a_release_that_fails_requests():
     shop = waiting_shop()
     watch(shop, {1: answers(2), 2: answers(1, 1)})
-    lost, failed = (
-        Alert(kind=kind, subject=subject, message="", since_ms=0)
-        for kind, subject in ((AlertKind.NODE_LOST, "n1"), (AlertKind.ROLLOUT_FAILED, "web"))
-    )
-    causes = Causes(shop.view, {lost.key: lost}, shop.now_ms)
-    crashes = evolve(failed, kind=AlertKind.CRASH_LOOP)
-    assert ("", lost.key) == (causes.cause_of(failed), causes.cause_of(crashes))
+    down = evolve(shop.view.node_named("n1"), state=NodeState.DOWN, since_ms=shop.now_ms)
+    found = problems_in(evolve(shop.view, nodes=shop.view.nodes.set(down.id, down)), shop.now_ms)
+    causes = {one.key: one.cause for one in found}
+    assert ("", "") == (causes["node_down/n1"], causes["rollout_failed/web"])
 
 
 def test_a_resumed_rollout_is_judged_again():

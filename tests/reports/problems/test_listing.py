@@ -1,0 +1,152 @@
+"""One list has the problems, and `status`, `doctor`, `why` and alerts tell the same story."""
+
+import pytest
+from attrs import evolve
+
+from meshswarm.actions.doctor.finding import findings_of
+from meshswarm.actions.waiting.wait import causes_in
+from meshswarm.cli.cluster.summary import summary
+from meshswarm.cli.doctor.command import in_words, row_of
+from meshswarm.cluster.clients.earlier_clients import unknown_alerts
+from meshswarm.features.alerts.decide.firing import firing
+from meshswarm.model.alert import AlertKind
+from meshswarm.model.dependency import Dependency
+from meshswarm.model.node import NodeRole, NodeState
+from meshswarm.model.service import Mode
+from meshswarm.model.task import Reason, TaskState
+from meshswarm.reports.problems.codes import NOTE, Code
+from meshswarm.reports.problems.listing import problems_in
+from meshswarm.reports.problems.problem import MAX_SENTENCE, Problem, problem_row
+from meshswarm.reports.problems.services import DOWN_MS, WAIT_MS
+from meshswarm.reports.why import why
+from tests.control.standby.test_findings import describe, lost
+from tests.features.alerts.test_decide import DOWN, UP, WEB, crashed
+from tests.support.builders import NOW_MS, node, service, task, view
+from tests.support.set_world import A, B, C, SetWorld, stateful
+
+
+def troubles(state, now_ms=NOW_MS):
+    return {one.key: one.cause for one in problems_in(state, now_ms) if one.is_trouble}
+
+
+def status(world):
+    return summary(world.view, (), world.now_ms)[:-2]
+
+
+def test_a_lost_host_is_one_line_with_one_more_for_the_app_from_the_cut_to_its_return():
+    world = SetWorld.with_db()
+    assert "all is well" == summary(world.view, (), world.now_ms)[0]
+    world.kill(A)
+    world.wait(6_000)
+    assert [
+        "not all is well: 1 problem",
+        "  - node a is down, so the majority needs b and c (for 2s)",
+        "    - db is down: it ran on a; it is about to fail over",
+    ] == status(world)
+    world.wait(9_000)
+    world.offer(B, age_ms=2_000)
+    assert ["    - db works again; it lost at most 15 s of writes"] == status(world)[2:]
+    world.revive(A)
+    world.wait(1_000)
+    assert [
+        "not all is well: 1 problem",
+        "  - data lost at most 15 s of writes in a takeover from a to b (1s ago)",
+    ] == status(world)
+
+
+def test_every_report_gives_the_code_and_puts_the_cause_first():
+    world = lost()
+    world.offer(B, age_ms=94_000)
+    found = problems_in(world.view, world.now_ms)
+    effects = {"service_stuck/db": "node_down/a", "takeover_waits/data": "node_down/a"}
+    assert {"node_down/a": "", **effects} == troubles(world.view, world.now_ms)
+    alerts = {one.code for one in firing(world.view, world.now_ms) if not one.cause}
+    assert {"node_down", "service_stuck", "takeover_waits"} == alerts
+    findings = list(findings_of(found))
+    assert alerts < {row_of(one)["code"] for one in findings}
+    assert next(in_words(findings, None, show_all=False)).startswith("warning: node a is down")
+    assert (
+        why(world.view, world.view.find_service("db"), world.now_ms)
+        .summary[0]
+        .startswith("node a is down")
+    )
+    (cause,) = causes_in(world.view, {"db"}, world.now_ms)
+    assert cause.startswith("cause: node a is down")
+    remedies = problem_row(found[0])["remedies"]
+    assert ["", "meshswarm volume takeover data"] == [one["command"] for one in remedies]
+
+
+def test_a_copy_that_the_only_manager_could_not_promote_is_a_problem():
+    world = SetWorld(A, evolve(B, role=NodeRole.WORKER), evolve(C, role=NodeRole.WORKER))
+    world.deploy(stateful("db", "data"))
+    assert A.id == world.row.owner
+    (problem,) = (one for one in problems_in(world.view, world.now_ms) if one.is_trouble)
+    assert Code.STANDBY_WEAK is problem.code
+    assert problem.text.endswith("since the majority needs its vote; use three managers")
+
+
+def test_all_is_not_well_until_the_first_copy_can_take_over():
+    world = SetWorld(A, B, C)
+    world.slow = {B.id, C.id}
+    world.deploy(stateful("db", "data"))
+    assert {"standby_copying/data": ""} == troubles(world.view, world.now_ms)
+
+
+def test_a_second_writer_is_an_alert_that_clients_of_release_0_5_do_not_get():
+    world = SetWorld.with_db()
+    describe(world, A, second_writers={"shop-db-1": "db"})
+    (alert,) = firing(world.view, world.now_ms)
+    assert ("second_writer/db", True) == (alert.key, "docker rm -f shop-db-1" in alert.message)
+    marks = {"knows_fetched": True, "knows_vitals": True}
+    assert AlertKind.SECOND_WRITER in unknown_alerts(marks)
+    assert not unknown_alerts({**marks, "knows_problems": True})
+
+
+@pytest.mark.parametrize(("failures", "code"), [(4, "service_down"), (5, "crash_loop")])
+def test_a_crash_loop_begins_with_the_fifth_failure(failures, code):
+    assert {f"{code}/web": ""} == troubles(view([UP], [WEB], crashed(WEB, failures)))
+
+
+def test_a_service_that_stays_down_raises_an_alert_although_it_does_not_crash():
+    waiting = task(WEB, 1, None, TaskState.PENDING, reason=Reason.NO_SUITABLE_NODE)
+    state = view([UP], [WEB], [evolve(waiting, status=evolve(waiting.status, since_ms=NOW_MS))])
+    assert [] == firing(state, NOW_MS + DOWN_MS - 1)
+    assert ["service_down/web"] == [one.key for one in firing(state, NOW_MS + DOWN_MS)]
+
+
+def test_a_replica_that_starts_beside_others_is_a_problem_only_if_that_lasts():
+    web = service("web", replicas=2)
+    starting = task(web, 2, UP, TaskState.PREPARING, reason=Reason.PULLING_IMAGE)
+    starting = evolve(starting, status=evolve(starting.status, since_ms=NOW_MS))
+    state = view([UP], [web], [task(web, 1, UP), starting])
+    assert [NOTE] == [one.severity for one in problems_in(state, NOW_MS)]
+    assert {"service_short/web": ""} == troubles(state, NOW_MS + WAIT_MS)
+
+
+def test_a_global_service_is_not_missed_on_a_lost_node():
+    agent = service("agent", mode=Mode.GLOBAL)
+    state = view([UP, DOWN], [agent], [task(agent, 0, UP), task(agent, 0, DOWN)])
+    assert {"node_down/b": ""} == troubles(state)
+
+
+def test_a_chain_of_causes_folds_under_its_beginning():
+    db, web = service("db"), service("web", depends_on=(Dependency(service="db"),))
+    full = node("a", state=NodeState.READY)
+    full = evolve(full, description=evolve(full.description, low_disk="/ has 1 MiB free"))
+    tasks = [
+        evolve(one, status=evolve(one.status, reason=Reason.DISK_FULL)) for one in crashed(db)
+    ] + crashed(web)
+    state = view([full], [db, web], tasks)
+    chain = {"disk_low/a": "", "crash_loop/db": "disk_low/a", "crash_loop/web": "crash_loop/db"}
+    assert chain == troubles(state)
+    assert "not all is well: 1 problem" == summary(state, (), NOW_MS)[0]
+
+
+def test_a_long_reason_becomes_a_detail_and_no_sentence_is_cut_in_the_middle():
+    short, long = (Problem(Code.SERVICE_DOWN, "web", "web is down", "x" * n) for n in (87, 88))
+    assert (MAX_SENTENCE, ()) == (len(short.sentence), short.details)
+    assert ("web is down", ("x" * 88,)) == (long.sentence, long.details)
+
+
+def test_no_two_codes_share_a_label():
+    assert len(Code.__members__) == len({one.label for one in Code})
