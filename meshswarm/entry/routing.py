@@ -151,6 +151,29 @@ def _scopes(source: Source) -> tuple[str, ...]:
     return (f"service {source.name}", *([f"stack {source.stack}"] if source.stack else []))
 
 
+def unused_middlewares(parts: Sequence[Routed]) -> list[tuple[Source, str]]:
+    """Return the middlewares that no router reaches, each with the service that defines it.
+
+    `parts` must have whole stacks. The entry's middlewares are offers to all stacks, and a stack
+    with a refused router may have meant to use its own, so neither is listed.
+    """
+    defined = {name: options for part in parts for name, options in part.middlewares.items()}
+    waiting = [name for part in parts for one in part.routers for name in one.middlewares]
+    used = set[str]()
+    while waiting:
+        used.add(name := waiting.pop())
+        if isinstance(chain := defined.get(name, {}).get("chain"), dict):
+            waiting += set(str(chain.get("middlewares", "")).split(",")) - used
+    faulty = {f"service {ENTRY}", *(_scopes(part.source)[-1] for part in parts if part.problems)}
+    sources = (part.source for part in parts if faulty.isdisjoint(_scopes(part.source)))
+    return [
+        (source, name)
+        for source in sources
+        for name in site_of(source.labelled).middlewares
+        if full_name(name, source.id) not in used
+    ]
+
+
 def wanted_names(parts: Iterable[Routed], settings: EntrySettings) -> frozenset[str]:
     """Return the names that need a certificate."""
     return frozenset(wanting_routers(parts, settings))

@@ -150,6 +150,15 @@ def test_a_middleware_that_a_route_needs_cannot_be_dropped(user: User) -> None:
     user.enable(first, second)
 
 
+@pytest.mark.parametrize("verb", ["plan", "deploy -d"])
+def test_a_middleware_that_no_router_names_gets_a_warning(user: User, verb: str) -> None:
+    user.enable()
+    services = LABELS.replace("]", ", traefik.http.middlewares.auth.basicauth.users=a:b]")
+    (file := user.folder / "shop.yml").write_text(f"services: {{{services}}}")
+    said = user.run(*verb.split(), "-f", str(file), "-p", "shop")
+    assert "shop_web: no router uses the middleware auth" in said + user.out
+
+
 def test_a_filter_narrows_the_tables_that_have_its_key(user: User) -> None:
     user.enable()
     routed = "{0}: {{image: x, x-meshswarm: {{http: {{host: {0}.test}}}}}}"

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meshswarm.entry.labels import site_of
-from meshswarm.entry.routing import full_name, route
+from meshswarm.entry.routing import full_name, route, unused_middlewares
 from meshswarm.entry.services import labels_of
 from meshswarm.errors import Denied
 from meshswarm.features.entry.agent.document import document_of, file_name
@@ -215,3 +215,23 @@ def test_options_of_observability_and_servers_reach_traefik() -> None:
     server = {"url": "http://old/base", "preservepath": "true", "weight": "2"}
     assert [server] == service["loadbalancer"]["servers"]
     assert "metrics has no effect" in site_of(web.labelled).notes[0]
+
+
+AUTH, CHAIN = "middlewares.auth.basicauth.users=a:b", "middlewares.all.chain.middlewares=auth,all"
+
+
+@pytest.mark.parametrize(
+    ("definer", "named", "unused"),
+    [
+        ("shop_auth", "", ["auth", "all"]),
+        ("shop_auth", "auth@docker", ["all"]),
+        ("shop_auth", "all", []),
+        ("shop_auth", "all,missing", []),
+        ("blog_auth", "", ["auth", "all"]),
+        (ENTRY, "", []),
+    ],
+)
+def test_a_middleware_is_unused_unless_a_router_reaches_it(definer, named, unused):
+    web = source("shop_web", host("a"), *([f"routers.r.middlewares={named}"] if named else []))
+    found = unused_middlewares(route([web, source(definer, AUTH, CHAIN)]))
+    assert [(definer, name) for name in sorted(unused)] == [(x.name, name) for x, name in found]

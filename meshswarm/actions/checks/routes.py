@@ -15,6 +15,7 @@ from meshswarm.entry.routing import (
     names_of_others,
     route,
     sources_of,
+    unused_middlewares,
     wanting_routers,
 )
 from meshswarm.entry.rules import is_wildcard
@@ -80,7 +81,12 @@ def check_routes(view: View, stack: StackSpec, tell: Tell) -> None:
     specs = _for_entry(stack.services)
     if specs and (settings := _entry_for(view, specs, tell)):
         others = (one for one in view.services.values() if one.spec.stack != stack.name)
-        faults, notes = _findings(settings, _parts_after(others, specs))
+        faults, notes = _findings(settings, parts := _parts_after(others, specs))
+        notes += (
+            f"{source.name}: no router uses the middleware {name}, so it has no effect: "
+            f"add traefik.http.routers.ROUTER.middlewares={name}"
+            for source, name in unused_middlewares(parts)
+        )
         warn(tell, notes)
         _refuse(f"stack {stack.name}", faults)
 
