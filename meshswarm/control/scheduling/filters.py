@@ -91,7 +91,8 @@ def offers_runtime(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal
         return None
     if spec.runtime is RuntimeKind.DOCKER and node.suffers(AilmentKind.ENGINE):
         return Refusal(one="has", many="have", rest="no engine that answers")
-    return Refusal(one="does", many="do", rest=f"not offer the {spec.runtime.value} runtime")
+    rest = f"not offer the {spec.runtime.value} runtime (see `agent.runtimes`)"
+    return Refusal(one="does", many="do", rest=rest)
 
 
 def fits_platform(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal | None:

@@ -39,7 +39,7 @@ def _constraint(text: str) -> Constraint:
             node("n", runtimes=(RuntimeKind.PROCESS,)),
             task_spec(runtime=RuntimeKind.DOCKER),
             Load(),
-            "does not offer the docker runtime",
+            "does not offer the docker runtime (see `agent.runtimes`)",
         ),
         (
             N1,
@@ -173,7 +173,11 @@ def test_the_address_of_its_mesh_is_the_nodes_too_and_a_name_is_none(
 def test_all_reasons_of_a_node_are_known_and_the_first_one_is_told() -> None:
     one = node("n", state=NodeState.DOWN, availability=Availability.DRAIN, runtimes=())
     said = [str(found) for found in refusals(one, PLAIN, Load(), "web")]
-    assert said == ["is down", "is drained", "does not offer the process runtime"]
+    assert said == [
+        "is down",
+        "is drained",
+        "does not offer the process runtime (see `agent.runtimes`)",
+    ]
     assert str(refusal(one, PLAIN, Load(), "web")) == "is down"
 
 

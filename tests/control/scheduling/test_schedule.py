@@ -74,7 +74,8 @@ def test_a_waiting_task_says_why_and_is_not_explained_twice() -> None:
     before = view(nodes, [web])
     [created] = of_kind(decided(before), CreateTask)
     assert created.message == (
-        "no suitable node: 2 of 3 lack node.labels.disk==ssd; 1 does not offer the docker runtime"
+        "no suitable node: 2 of 3 lack node.labels.disk==ssd; 1 does not offer the docker runtime "
+        "(see `agent.runtimes`)"
     )
     assert decided(carried_out(before, decided(before))).commands == ()
 
