@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import os
+import shutil
 import tempfile
 from collections.abc import Callable
 from pathlib import Path
@@ -10,10 +11,13 @@ from pathlib import Path
 from attrs import evolve, frozen
 
 from meshswarm.agent.runtimes.bounded_threads import Calls
+from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.settings import AgentSettings
+from meshswarm.agent.volumes.folders import size_of
 from meshswarm.errors import Conflict
 from meshswarm.formats.linux_calls import syncfs
 from meshswarm.formats.wording import size
+from meshswarm.model import disk_use as kinds
 
 log = logging.getLogger(__name__)
 
@@ -22,6 +26,9 @@ RECOVERY = 1.25
 
 FULL_BYTES = 16 << 20
 """A disk with less free space counts as full."""
+
+SURVEY_LOOK_S, SURVEY_S = 2.0, 300.0
+"""How often a survey asks whether space is low, and how long its result is kept at least."""
 
 LARGE_FILES = "/var/tmp"
 """The folder for large temporary files. Many systems keep `/tmp` in memory."""
@@ -88,6 +95,46 @@ def _sync_disk(folder: Path) -> None:
         os.close(descriptor)
 
 
+def _size_of_pool(folder: Path) -> int:
+    """Return the bytes that a pool takes on the disk of its folder."""
+    files = sum(512 * one.stat().st_blocks for one in folder.glob("pool.img"))
+    return files if os.path.ismount(folder / "pool") else size_of(folder)
+
+
+class UseSurvey:
+    """Measures what fills a disk or a pool, but only while it is low: that visits every file.
+
+    `measure` blocks, and returns bytes by their kind.
+    """
+
+    def __init__(
+        self,
+        is_low: Callable[[], object],
+        measure: Callable[[], dict[str, int]],
+        on_change: Callable[[], None],
+    ) -> None:
+        self._is_low, self._measure, self._on_change = is_low, measure, on_change
+        self._calls = Calls("disk use", 1)
+        self.found: dict[str, int] = {}
+
+    async def run(self) -> None:
+        """Keep `found` current, until cancelled."""
+        due_s, clock = 0.0, asyncio.get_running_loop().time
+        while True:
+            before, began_s = self.found, clock()
+            if not self._is_low():
+                self.found = {}
+            elif began_s >= due_s + (SURVEY_S if before else 0):
+                try:
+                    self.found = await self._calls.run(self._measure)
+                except (OSError, RuntimeFailure) as error:
+                    log.info("cannot measure what fills the disk: %s", error)
+                due_s = clock() + 10 * max(SURVEY_LOOK_S, clock() - began_s)
+            if self.found != before:
+                self._on_change()
+            await asyncio.sleep(SURVEY_LOOK_S)
+
+
 class DiskSpace:
     """Knows whether this node is low on disk space, and whether more data fits."""
 
@@ -117,6 +164,31 @@ class DiskSpace:
         The text does not change with the free space, so only transitions enter the cluster's log.
         """
         return "; ".join(self._low.values())
+
+    def use(self, of_engine: Callable[[], dict[str, int]]) -> dict[str, int]:
+        """Return what fills the first low disk. `of_engine` returns the engine's own figures.
+
+        The call blocks.
+        """
+        device = next(iter(self._low), None)
+
+        def is_on_it(path: Path) -> bool:
+            return (disk := self._measure(path)) is not None and disk.device == device
+
+        found, root, images = {}, self.engine_root, self.image_root or self.engine_root
+        paths = [one for one in (root, images, self._data_dir) if one and is_on_it(one)]
+        if root in paths or images in paths:
+            places = {kinds.IMAGES: images, kinds.BUILD_CACHE: images}
+            found = {kind: n for kind, n in of_engine().items() if places.get(kind, root) in paths}
+        if root and root in paths:
+            found[kinds.LOGS] = size_of(root / "containers")
+        if self._data_dir in paths:
+            found[kinds.OWN_DATA] = size_of(self._data_dir)
+        if is_on_it(pools := Path(self._settings.volume_pool_dir)):
+            found[kinds.POOL] = sum(map(_size_of_pool, pools.glob("*")))
+        if paths:
+            found[kinds.OTHER_FILES] = shutil.disk_usage(paths[0]).used - sum(found.values())
+        return {kind: used for kind, used in found.items() if used > 0}
 
     async def look(self) -> tuple[Disk | None, Disk | None]:
         """Measure the disks of the engine and of the data directory, and update `low`."""

@@ -16,11 +16,16 @@ from attrs import evolve
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.task_record import HeldState, Records
 from meshswarm.formats import oom_killer
+from meshswarm.ids import TaskId
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.oom_scores import EXPENDABLE, REPORTED_S, score_of
 from meshswarm.model.service import RuntimeKind
+from meshswarm.pacing.wall_clock import now_ms
 
 LOOK_S = 0.5
+
+KILL_PAUSE_S = 10.0
+"""The least time between two reports of kills at memory limits. Each is an entry in the log."""
 
 MAX_STEPS = 64
 """How many containers of the classic builder are remembered."""
@@ -46,6 +51,14 @@ class MemoryWatch:
         self._counters: deque[tuple[int, int]] = deque(maxlen=3)
         self._reported_until_s = 0.0
         self._ran_out = False
+        self.now_ms: Callable[[], int] = now_ms
+        self.on_kill: Callable[[TaskId, int], None] = lambda *_: None
+        """Gets a task that has lost a process at its own memory limit, and the time of that."""
+        self._limited: dict[str, TaskId] = {}
+        """The running tasks with a memory limit, by a part of the name of their cgroup."""
+        self._of_tasks: dict[str, tuple[int, int]] = {}
+        self._unreported: dict[TaskId, int] = {}
+        self._quiet_until_s = 0.0
 
     def note_build(self, lines: Iterable[str]) -> None:
         """Learn the containers of the classic builder from a build's output."""
@@ -62,16 +75,45 @@ class MemoryWatch:
             await asyncio.sleep(LOOK_S)
 
     async def look(self, now_s: float) -> None:
-        """Give processes their scores, and note whether the host's memory has cost a process."""
+        """Give processes their scores, and note whose lack of memory has cost a process."""
         await self._calls.run(self._rank, *self._scores())
         past = self._counters
         past.append(await self._calls.run(oom_killer.counters))
         (kills, shortages), before = past[-1], past[max(0, len(past) - 2)]
-        if kills > before[0] and shortages > past[0][1]:  # the shortage may be one look older
+        is_short = shortages > past[0][1]  # the shortage may be one look older
+        at_limits = await self._kills_at_limits(has_killed=kills > before[0], is_short=is_short)
+        if kills > before[0] + at_limits and is_short:
             self._reported_until_s = now_s + REPORTED_S
+        if self._unreported and now_s >= self._quiet_until_s:
+            self._quiet_until_s = now_s + KILL_PAUSE_S
+            while self._unreported:
+                self.on_kill(*self._unreported.popitem())
         if self._ran_out != (now_s < self._reported_until_s):
             self._ran_out = not self._ran_out
             self._describe_again()
+
+    async def _kills_at_limits(self, *, has_killed: bool, is_short: bool) -> int:
+        """Note the tasks that have lost processes at their own limits, and count those processes.
+
+        A cgroup also counts the kills for the host's memory, so it must have had none itself, or
+        the host must have had enough.
+        """
+        known, self._limited = self._limited, {}
+        for task_id, record in self._records().items():
+            held, wanted = record.held, record.assignment
+            if held and wanted and record.runs and wanted.spec.limits.memory_bytes:
+                is_plain = held.runtime is RuntimeKind.PROCESS
+                self._limited[f"meshswarm-{task_id}" if is_plain else held.runtime_id] = task_id
+        if not self._limited or not (has_killed or self._limited.keys() - known.keys()):
+            return 0
+        before, total = self._of_tasks, 0
+        self._of_tasks = await self._calls.run(oom_killer.counters_of, self._limited)
+        for name, (kills, shortages) in self._of_tasks.items():
+            old_kills, old_shortages = before.get(name, (kills, shortages))
+            if kills > old_kills and (shortages > old_shortages or not is_short):
+                self._unreported[self._limited[name]] = self.now_ms()
+                total += kills - old_kills
+        return total
 
     def _scores(self) -> tuple[dict[str, int], dict[int, int]]:
         """Return the wanted scores of containers by short id, and of plain tasks by process id."""

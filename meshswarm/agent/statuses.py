@@ -33,6 +33,7 @@ def running(record: TaskRecord, held: Held, now_ms: int) -> TaskStatus:
         started_at_ms=held.started_at_ms,
         published=_published(record, held),
         has_unnamed_volumes=held.has_unnamed_volumes,
+        memory_killed_at_ms=held.memory_killed_at_ms or record.status.memory_killed_at_ms,
     )
     return since(record.status, status, now_ms)
 

@@ -75,6 +75,8 @@ class Held:
     none."""
     warning: str = ""
     """A request that the runtime could not fulfil, for example a limit."""
+    memory_killed_at_ms: int = 0
+    """When the kernel last killed one of its processes at its memory limit; 0 if not known."""
     grace_s: float = 10.0
     """Time from the stop signal to SIGKILL."""
     stop_after_s: float | None = None

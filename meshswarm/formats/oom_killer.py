@@ -3,11 +3,15 @@
 Refusals are ignored: without root or in a container, only some scores can be changed.
 """
 
+import os
 import re
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
 PROC, CGROUPS = Path("/proc"), Path("/sys/fs/cgroup")
+
+_MEMORY_V1, _MEMORY_V2 = re.compile(r"(?m)^[0-9]+:(memory):/(.*)"), re.compile(r"(?m)^0:():/(.*)")
 
 
 def protect_self(score: int) -> None:
@@ -47,6 +51,26 @@ def counters() -> tuple[int, int]:
             elif controllers == "memory":
                 shortages += _sum(CGROUPS / "memory" / group / "memory.failcnt", "")
     return _sum(PROC / "vmstat", "oom_kill "), shortages
+
+
+def counters_of(names: Iterable[str]) -> dict[str, tuple[int, int]]:
+    """Return `counters` for each cgroup that has processes and one of these names in its path.
+
+    Only cgroup v2 counts how often a cgroup had no memory. With v1, the second number stays 0.
+    """
+    paths: dict[str, Path] = {}
+    for pid in filter(str.isdigit, os.listdir(PROC)):
+        with suppress(OSError):  # the process has ended
+            groups = (PROC / pid / "cgroup").read_text(errors="replace")
+            if found := _MEMORY_V1.search(groups) or _MEMORY_V2.search(groups):
+                group = CGROUPS / found[1] / found[2]
+                paths |= {one.name: one for one in (group, *group.parents)}
+
+    def read(group: Path) -> tuple[int, int]:
+        v1, v2 = group / "memory.oom_control", group / "memory.events"
+        return _sum(v1, "oom_kill ") + _sum(v2, "oom_kill "), _sum(v2, "oom ")
+
+    return {name: read(paths[one]) for name in names for one in paths if name in one}
 
 
 def _sum(file: Path, key: str) -> int:

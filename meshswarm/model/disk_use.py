@@ -13,6 +13,13 @@ LIST_METHOD, REMOVE_METHOD = "disk.list", "disk.remove"
 DISK_LOW, DISK_OK = "disk low", "disk ok"
 """The events of a node that became low on disk space, and that recovered."""
 
+IMAGES, BUILD_CACHE, CONTAINERS, VOLUMES = "images", "build cache", "containers", "volumes"
+LOGS, POOL, OWN_DATA, OTHER_FILES = "containers' logs", "volume pool", "node's data", "other files"
+"""The keys of `NodeDescription.disk_use`."""
+
+LIVE_DATA, SNAPSHOTS, OLD_DATA = "live data", "snapshots", "retained old data"
+"""The keys of `NodeDescription.pool_use`. A standby's copy counts as live data."""
+
 _HASH = re.compile("[0-9a-f]{64}")
 _IMAGE_ID = re.compile("(?:sha256:)?([0-9a-f]{12})[0-9a-f]*")
 

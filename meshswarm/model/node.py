@@ -93,6 +93,10 @@ class NodeDescription:
     images."""
     images: tuple[str, ...] = ()
     """While `low_disk` is set, the names and digests of the images that the node has."""
+    disk_use: Mapping[str, int] = Factory(dict)
+    """While `low_disk` is set, the bytes on that disk by their kind; empty until measured."""
+    pool_use: Mapping[str, int] = Factory(dict)
+    """The same for the volume pool, while it is low or full, or while a disk is low."""
     volume_pool: PoolFacts | None = None
     """The node's storage for volumes with a standby; None for a node of an earlier release."""
     floating: AddressFacts | None = None

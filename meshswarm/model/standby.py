@@ -302,6 +302,9 @@ class VolumeSet:
     failed_ms: int = 0
     last_switch: Switch | None = None
     earlier_switches: tuple[Switch, ...] = ()
+    former_switches: tuple[Switch, ...] = ()
+    """The takeovers of ended sets of the same services, as before a restore. They are only a
+    record, since their epochs are not those of this set."""
     way_back: int = 0
     """The epoch that was lost with its owner, as long as the tasks have not worked since."""
     kept: tuple[KeptSnapshot, ...] = ()

@@ -155,6 +155,9 @@ class TaskStatus:
     """The ports as published on the node: `ADDRESS:PUBLISHED->TARGET/PROTOCOL`."""
     has_unnamed_volumes: bool = False
     """Whether the task has unnamed volumes, which exist as long as its slot stays on the node."""
+    memory_killed_at_ms: int = 0
+    """When the kernel last killed one of the task's processes at the task's memory limit, while the
+    task kept running; 0 if it never did."""
 
 
 @frozen(kw_only=True, order=True)

@@ -35,6 +35,7 @@ from meshswarm.features.standby.agent.keeper import SetKeeper
 from meshswarm.features.volume_backups.agent.server import BackupServer
 from meshswarm.features.volume_transfers.agent.steps import Fetch
 from meshswarm.features.volume_transfers.agent.transfers import Transfers
+from meshswarm.ids import TaskId
 from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.node_links import serve_call, serve_stream
 from meshswarm.model.kept_logs import LIST_KEPT, READ_KEPT
@@ -89,6 +90,12 @@ def _add_kept_logs(agent: Agent) -> LogKeeper:
 
 def _add_memory(agent: Agent) -> MemoryWatch:
     watch = MemoryWatch(lambda: agent.records, agent.session.describe_again)
+
+    def note_kill(task_id: TaskId, at_ms: int) -> None:
+        if (runtime := agent.runtime_of(task_id)) and (held := runtime.board.look(task_id)):
+            runtime.board.put(evolve(held, memory_killed_at_ms=at_ms))
+
+    watch.on_kill, watch.now_ms = note_kill, agent.session.clock.now_ms
     agent.describers.append(watch.described)
     agent.parts["memory"] = watch.run
     return watch
@@ -100,6 +107,7 @@ def _add_disks(agent: Agent) -> None:
         watch.serve(agent.endpoint, docker, agent.settings.docker_host, agent.identity)
     agent.describers.append(watch.described)
     agent.parts["disks"] = watch.run
+    agent.parts["disk use"] = watch.use.run
     agent.parts["disk faults"] = watch.keep_examining
     agent.symptoms.sources.append(lambda: watch.ailment)
 

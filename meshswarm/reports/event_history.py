@@ -19,6 +19,7 @@ from meshswarm.model.job import Run
 from meshswarm.model.node import CLOCK_SET, SHUTTING_DOWN, SICK, UNHEALTHY, WELL, Node, NodeState
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Service
+from meshswarm.model.standby import VolumeSet
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.network.endpoints import Standing
 from meshswarm.network.traffic_report import EndpointReport, endpoint_reports, traffic_changes
@@ -90,7 +91,7 @@ def past(view: View) -> list[Event]:
     found += (Event(**fields) for fields in backup_events(None, view))
     found += (Event(**fields) for fields in pool_events(None, view))
     found += (Event(**fields) for fields in git_events(View(), view))
-    found += _sets(View(), view)
+    found += _sets(View(), view, with_former=True)
     found += _backups(view, view.runs.values())
     for node in view.nodes.values():
         found += node_past(node)
@@ -204,6 +205,14 @@ def task_past(view: View, task: Task) -> Iterator[Event]:
         yield _task(view, task, "running", status.started_at_ms, why=task.is_healthy)
     if status.state > TaskState.PENDING and not (has_begun and status.state is TaskState.RUNNING):
         yield _task(view, task, status.state.label, status.since_ms or task.created_at_ms, why=True)
+    if status.memory_killed_at_ms:
+        yield _memory_kill(view, task)
+
+
+def _memory_kill(view: View, task: Task) -> Event:
+    event = _task(view, task, "process killed", task.status.memory_killed_at_ms)
+    message = "the task reached its memory limit, and kept running"
+    return evolve(event, reason=Reason.OUT_OF_MEMORY.value, message=message)
 
 
 def _task_changes(view: View, known: Task | None, task: Task) -> Iterator[Event]:
@@ -216,6 +225,8 @@ def _task_changes(view: View, known: Task | None, task: Task) -> Iterator[Event]
     if known.desired < task.desired and task.desired > DesiredState.RUNNING:
         event = _task(view, task, "asked to stop", now_ms)
         yield evolve(event, reason=task.ending.value)
+    if task.status.memory_killed_at_ms > known.status.memory_killed_at_ms:
+        yield _memory_kill(view, task)
     if known.status.state is not task.status.state:
         if task.status.state is not TaskState.ASSIGNED:
             at_ms = task.status.since_ms or now_ms
@@ -341,10 +352,16 @@ def _backups(view: View, runs: Iterable[Run]) -> Iterator[Event]:
             yield evolve(event, kind="backup", name=volume, reason=run.reason.value)
 
 
-def _sets(before: View, view: View) -> Iterator[Event]:
+def _sets(before: View, view: View, *, with_former: bool = False) -> Iterator[Event]:
     """Yield the events of volume sets, each under the name of its first volume."""
     for row in view.volume_sets.values():
-        for at_ms, word, text in set_changes(before, view, row):
+        found = list(set_changes(before, view, row))
+        if with_former and row.former_switches and not row.is_ended:
+            *earlier, last = row.former_switches
+            former = VolumeSet(id=row.id, names=row.names, owner=row.owner, policy=row.policy)
+            former = evolve(former, earlier_switches=tuple(earlier), last_switch=last)
+            found += set_changes(before, view, former)
+        for at_ms, word, text in found:
             event = Event(at_ms=at_ms, kind="volume", name=min(row.volumes), event=word, id=row.id)
             yield evolve(event, node=node_name(view, row.owner), message=text, members=row.services)
 

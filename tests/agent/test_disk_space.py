@@ -1,5 +1,6 @@
 """When a disk counts as low, and whether more data fits."""
 
+import asyncio
 import tempfile
 from contextlib import closing
 from pathlib import Path
@@ -7,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from meshswarm.agent import disk_space
-from meshswarm.agent.disk_space import Disk, DiskLow, DiskSpace
+from meshswarm.agent.disk_space import Disk, DiskLow, DiskSpace, UseSurvey
 from meshswarm.agent.settings import AgentSettings
 from meshswarm.features.images.agent.saved_archive import SavedImage
 
@@ -81,3 +82,50 @@ def test_a_client_keeps_images_on_a_disk_unless_tmpdir_names_a_folder(
         assert tmp_path == Path(f"/proc/self/fd/{saved._file.fileno()}").readlink().parent
     monkeypatch.setattr(disk_space, "LARGE_FILES", str(tmp_path / "missing"))
     assert usual == disk_space.scratch_folder()
+
+
+@pytest.mark.parametrize(
+    ("low", "kinds"),
+    [
+        ("engine", {"volumes", "containers' logs", "other files"}),
+        ("images", {"images", "build cache", "other files"}),
+        ("data", {"node's data", "volume pool", "other files"}),
+    ],
+)
+async def test_only_what_lies_on_the_low_disk_counts_as_filling_it(tmp_path, low, kinds):
+    for name in ("engine/containers/a/log", "images/a", "data/node/log", "data/pools/a/pool/b"):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_bytes(b"x" * 100_000)
+
+    def measure(path):
+        is_low = path.is_relative_to(tmp_path / low)
+        return Disk(path=path, device=is_low, free_bytes=0 if is_low else GIB, total_bytes=GIB)
+
+    settings = AgentSettings(volume_pool_dir=str(tmp_path / "data/pools"))
+    space = DiskSpace(settings, "n1", tmp_path / "data/node", measure)
+    space.engine_root, space.image_root = tmp_path / "engine", tmp_path / "images"
+    await space.look()
+    assert kinds == space.use(lambda: {"images": 5, "build cache": 6, "volumes": 7}).keys()
+
+
+async def test_a_disk_is_measured_once_while_it_is_low_and_again_after_a_failure(monkeypatch):
+    monkeypatch.setattr(disk_space, "SURVEY_LOOK_S", 0.001)
+    calls, changes = [], asyncio.Queue()
+    lows = iter([True] * 20)
+
+    def measure():
+        calls.append(1)
+        if len(calls) == 1:
+            raise OSError("no answer")
+        return {"images": 5}
+
+    survey = UseSurvey(
+        lambda: len(calls) < 2 or next(lows, False),
+        measure,
+        lambda: changes.put_nowait(survey.found),
+    )
+    async with asyncio.TaskGroup() as group:
+        running = group.create_task(survey.run())
+        assert [{"images": 5}, {}] == [await changes.get(), await changes.get()]
+        running.cancel()
+    assert len(calls) == 2

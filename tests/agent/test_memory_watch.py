@@ -16,7 +16,9 @@ from meshswarm.cluster.outbound.runner import running
 from meshswarm.formats import oom_killer
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.oom_scores import NODE, REPORTED_S, TASK
-from meshswarm.model.service import RuntimeKind
+from meshswarm.model.resources import Resources
+from meshswarm.model.service import RuntimeKind, TaskSpec
+from meshswarm.model.task import Fencing
 from tests.agent.assignments import assignment
 from tests.support.builders import NOW_MS, node, view
 
@@ -109,3 +111,55 @@ def test_status_names_the_host_that_ran_out_of_memory():
     verdict, problem, *_ = summary(view([n1], [], []), [], NOW_MS)
     assert "not all is well: 1 problem" == verdict
     assert problem.startswith("  - n1 ran out of memory within the last 15 minutes")
+
+
+V1 = ("4:memory:/docker/ID\n0::/\n", "memory/docker/ID/memory.oom_control")
+V2 = ("0::/system.slice/docker-ID.scope/init.scope\n", "system.slice/docker-ID.scope/memory.events")
+
+
+def limited(kernel, groups, file):
+    """Return a watch of one container with a limit, its reports, and a way to kill a process."""
+    container, reports = "c" * 64, []
+    kernel("proc/77/cgroup", groups.replace("ID", container))
+    spec = TaskSpec(runtime=RuntimeKind.DOCKER, image="a", limits=Resources(memory_bytes=1 << 26))
+    running = Held(
+        task_id="t1",
+        service_id="s",
+        slot=1,
+        fencing=Fencing(),
+        runtime=RuntimeKind.DOCKER,
+        runtime_id=container,
+        state=HeldState.RUNNING,
+    )
+    record = TaskRecord(task_id="t1", assignment=assignment(runs=spec), held=running)
+    watch = MemoryWatch(lambda: {"t1": record}, lambda: None)
+    watch.on_kill = lambda _, at_ms: reports.append(at_ms)
+
+    async def look(now_s, kills, own=0, stalls=7):
+        kernel("proc/vmstat", f"allocstall_normal {stalls}\noom_kill {kills}\n")
+        kernel(f"cgroup/{file.replace('ID', container)}", f"oom {own}\noom_kill {kills}\n")
+        watch.now_ms = lambda: 1_000 * now_s
+        await watch.look(now_s)
+
+    return watch, reports, look
+
+
+@pytest.mark.parametrize(
+    ("version", "own", "stalls", "is_the_limit"),
+    [(V1, 0, 7, True), (V1, 0, 8, False), (V2, 1, 7, True), (V2, 1, 8, True), (V2, 0, 8, False)],
+)
+async def test_a_kill_is_blamed_on_the_limit_or_on_the_host(
+    kernel, version, own, stalls, is_the_limit
+):
+    watch, reports, look = limited(kernel, *version)
+    await look(0, kills=3)
+    await look(1, kills=4, own=own, stalls=stalls)
+    assert [1_000] * is_the_limit == reports
+    assert is_the_limit != (await watch.described(NodeDescription())).ran_out_of_memory
+
+
+async def test_many_kills_give_few_reports_and_the_last_has_its_true_time(kernel):
+    _, reports, look = limited(kernel, *V1)
+    for now_s in range(60):
+        await look(now_s, kills=min(now_s, 15))
+    assert reports == [1_000, 11_000, 15_000]

@@ -48,7 +48,7 @@ ATTRIBUTES = {
         Observation.retry_at Opening.until PoolNode.awaited_until PoolNode.not_before
         PoolState.not_before Receiver.quiet_until Rollout.not_before Run.scheduled
         StackRevision.found_at Switch.drain_by Task.grace_until Task.not_before TaskStatus.since
-        TaskStatus.started_at
+        TaskStatus.memory_killed_at TaskStatus.started_at
     """,
     None: """
         Archive.gap Archive.until Commit.at Goal.at Issued.not_after Issued.not_before KeptLine.at

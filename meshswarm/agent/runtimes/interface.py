@@ -174,7 +174,10 @@ class Board:
         if known is not None and known.runtime_id == held.runtime_id:
             if held.progress < known.progress:
                 return known
-            held = evolve(held, warning=held.warning or known.warning)
+            killed_ms = held.memory_killed_at_ms or known.memory_killed_at_ms
+            held = evolve(
+                held, warning=held.warning or known.warning, memory_killed_at_ms=killed_ms
+            )
             if known.state is HeldState.RUNNING and held.state is HeldState.EXITED:
                 held = evolve(held, health=known.health, health_message=known.health_message)
         if held != known:

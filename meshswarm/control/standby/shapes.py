@@ -20,7 +20,7 @@ from meshswarm.control.standby.wanted import (
 from meshswarm.control.ties.groups import tasks_named
 from meshswarm.ids import NodeId, digest_id
 from meshswarm.model.node import Availability, NodeState
-from meshswarm.model.standby import Change, VolumeSet
+from meshswarm.model.standby import MAX_HISTORY, Change, Switch, VolumeSet
 from meshswarm.model.task import DesiredState, Reason, Task
 from meshswarm.store.commands import SetDesired
 from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
@@ -103,11 +103,15 @@ def _create(state: PassState, wanted: Wanted) -> None:
     if changes.keys() == wanted.names:
         set_id = digest_id("volume set", min(wanted.names), view.index, state.now_ms)
         services = tuple(spec.name for spec in wanted.members)
-        state.do(
-            ShapeSet(
-                id=set_id, node_id=owner, policy=wanted.policy, services=services, changes=changes
-            )
-        )
+        shape = ShapeSet(id=set_id, node_id=owner, policy=wanted.policy, services=services)
+        state.do(evolve(shape, changes=changes, former_switches=_former_switches(view, services)))
+
+
+def _former_switches(view: View, services: Iterable[str]) -> tuple[Switch, ...]:
+    """Return the last takeovers of these services' ended sets, the oldest first."""
+    ended = (row for row in sorted_sets(view) if row.is_ended and {*row.services} & {*services})
+    found = {one.at_ms: one for row in ended for one in (*row.former_switches, *row.history)}
+    return tuple(found[at_ms] for at_ms in sorted(found)[-MAX_HISTORY:])
 
 
 def _joining(state: PassState, owner: NodeId, names: Iterable[str]) -> dict[str, Change]:

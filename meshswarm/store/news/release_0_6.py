@@ -4,14 +4,19 @@ from meshswarm.model.alert import LISTED_KINDS, Alert, AlertKind
 from meshswarm.model.backup import Part
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.standby import VolumeSet
+from meshswarm.model.task import TaskStatus
 from meshswarm.store.news.news import News
 from meshswarm.store.topics.clock import SetClockBack
-from meshswarm.store.topics.standby import ReportStartCheck
+from meshswarm.store.topics.standby import ReportStartCheck, ShapeSet
 
 NEWS = News()
 
-# A host that has run out of memory.
-NEWS |= News(attributes={NodeDescription: frozenset({"ran_out_of_memory"})})
+# A host or a task that has run out of memory, and what fills a disk or a volume pool.
+NEWS |= News(attributes={NodeDescription: frozenset({"ran_out_of_memory", "disk_use", "pool_use"})})
+NEWS |= News(attributes={TaskStatus: frozenset({"memory_killed_at_ms"})})
+
+# The takeovers from before a restore.
+NEWS |= News(attributes=dict.fromkeys((VolumeSet, ShapeSet), frozenset({"former_switches"})))
 
 # The correction of the log's time.
 NEWS |= News(classes=frozenset({SetClockBack}))

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from attrs import Factory, frozen
 
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import Archive, Change, CopyState, StandbyPolicy, TakeoverKind
+from meshswarm.model.standby import Archive, Change, CopyState, StandbyPolicy, Switch, TakeoverKind
 
 # --- users --------------------------------------------------------------------------------------
 
@@ -82,6 +82,7 @@ class ShapeSet:
     policy: StandbyPolicy
     services: tuple[str, ...]
     changes: Mapping[str, Change] = Factory(dict)
+    former_switches: tuple[Switch, ...] = ()
 
 
 @frozen(kw_only=True)

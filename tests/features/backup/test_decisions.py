@@ -13,12 +13,14 @@ from meshswarm.model.backup import EXCLUDE, BackupPlan, Keep, Part, PartKind, Re
 from meshswarm.model.network import NetworkMode, Port
 from meshswarm.model.node import NodeRole
 from meshswarm.model.volume import Mount, MountKind
-from meshswarm.model.volume_transfer import aside_name, staged_name
+from meshswarm.model.volume_transfer import TransferPhase, aside_name, staged_name
+from meshswarm.reports.event_history import past
 from meshswarm.reports.feature_events import backup_events
 from meshswarm.store.commands import PutSecretsKey
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.disks import Needs, claims
 from meshswarm.store.topics import backups as commands
+from meshswarm.store.topics.volume_transfers import ClaimTransfer, ReportTransfer
 from tests.support.set_world import A, B, C, SetWorld, stateful
 
 DAY_MS, MIB = 86_400_000, 1 << 20
@@ -241,6 +243,33 @@ def test_a_backup_replaces_a_set_only_if_no_standby_has_its_data():
     world.lose(B)
     assert not world.refusal(world.begin("db"), RestorePhase.SWAPPING)
     assert world.row.is_ended
+
+
+def test_the_takeovers_stay_in_the_events_after_a_restore_has_replaced_the_set():
+    world = World(stateful("db", "data"))
+    world.back_up()
+    world.slow.add(C.id)
+    world.lose(A)
+    world.offer(B)
+    world.lose(B)
+
+    def takeovers():
+        return [(x.at_ms, x.message) for x in past(world.view) if "has taken data" in x.message]
+
+    before, old = takeovers(), world.row.id
+    assert len(before) == 1
+    world.slow.clear()
+    row = world.begin("db")
+    assert not world.refusal(row, RestorePhase.SWAPPING)
+    for _ in TransferPhase:
+        world.work()
+        if (transfer := world.view.volume_transfers[row.staging]).phase.is_open:
+            named = {"id": transfer.id, "node_id": C.id, "phase": transfer.phase}
+            world.propose(ClaimTransfer(**named, attempt=transfer.attempt + 1))
+            world.propose(ReportTransfer(**named, attempt=transfer.attempt + 1, is_done=True))
+    world.do(commands.AdvanceRestore(id=row.id, attempt=1, phase=RestorePhase.OVER))
+    [new] = [one for one in world.view.volume_sets.values() if one.id != old]
+    assert (before, ()) == (takeovers(), new.history)
 
 
 def test_only_the_present_attempt_swaps_and_a_swap_is_not_cancelled():

@@ -21,6 +21,7 @@ from meshswarm.features.standby.agent.btrfs import live_volumes, storage, system
 from meshswarm.features.standby.agent.btrfs.asides import Asides
 from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
 from meshswarm.features.standby.agent.btrfs.engine import PoolEngine
+from meshswarm.features.standby.agent.btrfs.pool_health import use_of
 from meshswarm.features.standby.agent.owner import Owner
 from meshswarm.features.standby.agent.pool import Contents
 from meshswarm.model.standby import (
@@ -218,6 +219,24 @@ async def test_a_file_grows_for_a_copy_until_its_limit_and_then_spares_some_room
         await copy(owner, standby, "1-2-0", "1-1-0")
     assert "free" in standby.facts.low_space
     assert {"1-1-0"} == (await standby.contents(SET)).snapshots
+
+
+async def test_the_use_of_a_pool_tells_live_data_snapshots_and_old_data_apart(host):
+    owner, standby = await host.owner(), host.pool("b")
+    for name, size_mib in (("deleted", 40), ("live", 20)):
+        (host.data(owner) / name).write_bytes(os.urandom(size_mib * MIB))
+    await owner.snapshot(SET, "1-1-0")
+    (host.data(owner) / "deleted").unlink()
+    await copy(owner, standby, "1-2-0")
+    (owner.root / "asides" / "old").write_bytes(os.urandom(60 * MIB))
+    system.sync(owner.root)
+
+    def tens_of_mib(pool):
+        found = {kind: used // (10 * MIB) for kind, used in use_of([pool.root]).items()}
+        return {kind: used for kind, used in found.items() if used}
+
+    assert tens_of_mib(owner) == {"live data": 2, "snapshots": 4, "retained old data": 6}
+    assert tens_of_mib(standby) == {"live data": 2}
 
 
 class Killed(BaseException):

@@ -21,7 +21,15 @@ from meshswarm.agent.runtimes.docker.labels import COMPOSE
 from meshswarm.agent.runtimes.docker.volumes.volume_engine import HELPER_LABEL
 from meshswarm.agent.volumes import folders
 from meshswarm.errors import Conflict
-from meshswarm.model.disk_use import Holder, Item, ItemKind
+from meshswarm.model.disk_use import (
+    BUILD_CACHE,
+    CONTAINERS,
+    IMAGES,
+    VOLUMES,
+    Holder,
+    Item,
+    ItemKind,
+)
 from meshswarm.model.task import Reason
 
 CONNECTIONS = 4
@@ -75,11 +83,9 @@ class EngineStorage(EngineConnection):
         began_s = time.monotonic()
         if began_s < self._fresh_until_s:
             return
+        usage = self._usage()
         with self._changes(Reason.RUNTIME_UNAVAILABLE) as client:
-            api = client.api_version if version_lt(client.api_version, USAGE_API) else USAGE_API
-            response = client.get(f"{client.base_url}/v{api}/system/df", timeout=SLOW_S)
-            response.raise_for_status()
-            usage, volumes = response.json(), client.volumes()["Volumes"] or ()
+            volumes = client.volumes()["Volumes"] or ()
         sizes = defaultdict[tuple[ItemKind, str], int](int)
         for one in usage.get("Containers") or ():
             sizes[ItemKind.CONTAINER, self._task_of(one)] += one.get("SizeRw", 0)
@@ -93,6 +99,25 @@ class EngineStorage(EngineConnection):
         self.sizes = {key: size for key, size in sizes.items() if size >= 0}
         if (took_s := time.monotonic() - began_s) > QUICK_S:
             self._fresh_until_s = began_s + REUSE * took_s
+
+    def totals(self) -> dict[str, int]:
+        """Return the bytes of the engine by their kind. Volumes with a standby do not count."""
+        usage = self._usage()
+        cache = (one for one in usage.get("BuildCache") or () if not one.get("Shared"))
+        volumes = (one.get("UsageData") or {} for one in usage.get("Volumes") or ())
+        return {
+            IMAGES: usage.get("LayersSize", 0),
+            BUILD_CACHE: sum(one.get("Size", 0) for one in cache),
+            CONTAINERS: sum(one.get("SizeRw", 0) for one in usage.get("Containers") or ()),
+            VOLUMES: sum(max(0, one.get("Size", 0)) for one in volumes),
+        }
+
+    def _usage(self) -> Json:
+        with self._changes(Reason.RUNTIME_UNAVAILABLE) as client:
+            api = client.api_version if version_lt(client.api_version, USAGE_API) else USAGE_API
+            response = client.get(f"{client.base_url}/v{api}/system/df", timeout=SLOW_S)
+            response.raise_for_status()
+            return dict(response.json())
 
     def image_names(self) -> list[Item]:
         """Return the images with their ids and names only, the newest first."""

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, cast
 
 from attrs import evolve
 
-from meshswarm.agent.disk_space import DiskSpace
+from meshswarm.agent.disk_space import DiskSpace, UseSurvey
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.interface import Runtime, RuntimeFailure
 from meshswarm.agent.settings import AgentIdentity
@@ -52,6 +52,10 @@ class DiskWatch:
         self._images: tuple[str, ...] = ()
         self._low = ""
         self.ailment: Ailment | None = None
+        self.use = UseSurvey(lambda: self._low, self._measure_use, describe_again)
+
+    def _measure_use(self) -> dict[str, int]:
+        return self._space.use(self._storage.totals if self._storage else dict)
 
     def serve(self, endpoint: Endpoint, runtime: Runtime, host: str, me: AgentIdentity) -> None:
         """Watch the disk of the Docker runtime too, and answer requests about its storage."""
@@ -100,7 +104,7 @@ class DiskWatch:
         if not facts.engine_version:
             self._knows_root = False  # the engine may return with another folder
         await self._look(asks_engine=bool(facts.engine_version))
-        return evolve(facts, low_disk=self._low, images=self._images)
+        return evolve(facts, low_disk=self._low, images=self._images, disk_use=self.use.found)
 
     async def _look(self, *, asks_engine: bool) -> None:
         storage, space = self._storage if asks_engine else None, self._space

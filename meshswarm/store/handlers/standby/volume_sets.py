@@ -121,6 +121,7 @@ def shape(transaction: Transaction, command: ShapeSet) -> Effects:
     _check_shape(view, row, command)
     if row is None:
         row = VolumeSet(id=command.id, names=(), owner=command.node_id, revision=0)
+        row = evolve(row, former_switches=command.former_switches)
     row = evolve(row, policy=command.policy, services=command.services)
     if row.policy.streams:
         service = next((spec.name for spec in streamed(members_of(view, row))), "")

@@ -11,6 +11,7 @@ from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.features.standby.agent.btrfs import system
 from meshswarm.features.standby.agent.btrfs.aside_folders import asides_in, snapshot_sizes
 from meshswarm.features.standby.agent.btrfs.btrfs_pool import names_in
+from meshswarm.features.standby.agent.btrfs.pool_health import PoolHealth
 from meshswarm.formats import codec
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import serve_call, serve_stream
@@ -31,6 +32,7 @@ class AsidePool(Protocol):
     """A pool with the folder `asides` in its `root`."""
 
     root: Path
+    health: PoolHealth
 
     def used(self) -> AbstractAsyncContextManager[None]:
         """Keep the pool in place during the block, and translate the block's errors."""

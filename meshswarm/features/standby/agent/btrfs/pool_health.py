@@ -1,13 +1,17 @@
-"""Judge whether tasks can still write to a pool."""
+"""Judge whether tasks can still write to a pool, and measure what fills it."""
 
 import errno
 import os
+import shutil
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
+from meshswarm.agent.volumes.folders import size_of
 from meshswarm.model.ailment import Ailment, AilmentKind
+from meshswarm.model.disk_use import LIVE_DATA, OLD_DATA, SNAPSHOTS
 
 FULL_BYTES, FULL_S = 32 << 20, 3.0
 """A pool is full once it has had less room for this time. Deleted snapshots free theirs late."""
@@ -23,6 +27,20 @@ HANGING = Ailment(AilmentKind.POOL, "its volume pool does not answer")
 UNREADABLE = Ailment(AilmentKind.POOL, "its volume pool fails to read data, with I/O errors")
 LOSING = Ailment(AilmentKind.POOL, "its volume pool has failed to write, with an I/O error")
 BROKEN = Ailment(AilmentKind.BROKEN_POOL, "its volume pool takes no writes, as after an I/O error")
+
+
+def use_of(roots: Iterable[Path]) -> dict[str, int]:
+    """Return the bytes in these pools by their kind. The call blocks.
+
+    Snapshots share their blocks, so they count as the rest of a pool's own file system.
+    """
+    found = Counter[str]()
+    for root in roots:
+        copies = ([*one.glob("live"), *one.glob("snapshots/*"), one] for one in root.glob("sets/*"))
+        live, old = sum(size_of(one[0]) for one in copies), sum(map(size_of, root.glob("asides")))
+        rest = shutil.disk_usage(root).used - live - old if os.path.ismount(root) else 0
+        found += Counter({LIVE_DATA: live, OLD_DATA: old, SNAPSHOTS: max(0, rest)})
+    return dict(found)
 
 
 class PoolHealth:

@@ -8,11 +8,13 @@ from typing import cast
 from attrs import evolve
 
 from meshswarm.agent.agent import Agent
+from meshswarm.agent.disk_space import UseSurvey
 from meshswarm.agent.runtimes.docker.runtime import DockerRuntime
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.features.standby.agent.btrfs.asides import AsidePool, Asides
 from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
+from meshswarm.features.standby.agent.btrfs.pool_health import FULL, use_of
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import Reason
@@ -33,8 +35,15 @@ def add_pool(agent: Agent, *others: AsidePool) -> BtrfsPool:
         agent.session.describe_again,
     )
 
+    def is_low() -> bool:
+        is_full = any(one.health.ailment() is FULL for one in others)
+        return is_full or bool(pool.facts.low_space or agent.space.low)
+
+    roots = [pool.root, *(one.root for one in others)]
+    use = UseSurvey(is_low, partial(use_of, roots), agent.session.describe_again)
+
     async def described(facts: NodeDescription) -> NodeDescription:
-        return evolve(facts, volume_pool=await pool.look())
+        return evolve(facts, volume_pool=await pool.look(), pool_use=use.found)
 
     docker = cast(DockerRuntime, agent.runtimes[RuntimeKind.DOCKER])
     docker.volumes.show_set = partial(_show, pool)
@@ -43,6 +52,7 @@ def add_pool(agent: Agent, *others: AsidePool) -> BtrfsPool:
     Asides(pool, *others).serve(agent.endpoint)
     agent.describers.append(described)
     agent.parts["volume pool"] = pool.run
+    agent.parts["pool use"] = use.run
     return pool
 
 
