@@ -49,6 +49,7 @@ class AlertKind(Enum):
     REQUESTS_FAILING = "requests_failing"
     NEW_IMAGE = "new_image"
     SECOND_WRITER = "second_writer"
+    MEMORY_LIMIT = "memory_limit"
 
 
 _RANKS = {kind: rank for rank, kind in enumerate(AlertKind)}

@@ -1,9 +1,12 @@
-"""Find the certificates that cannot be obtained or renewed, or that expire soon."""
+"""Find the certificates that cannot be obtained or renewed, or that expire soon, and the
+middlewares that have no effect."""
 
 from collections.abc import Iterator
 from datetime import UTC, datetime
+from itertools import groupby
 
-from meshswarm.entry.routing import route, sources_of, wanted_names
+from meshswarm.entry.routing import route, sources_of, unused_middlewares, wanted_names
+from meshswarm.formats.wording import listed
 from meshswarm.model.entry import ENTRY, Certificate
 from meshswarm.reports.problems.codes import Code
 from meshswarm.reports.problems.problem import Problem
@@ -30,6 +33,17 @@ def of_certificates(view: View, now_ms: int) -> Iterator[Problem]:
                 end = datetime.fromtimestamp(row.issued.not_after_ms // 1_000, UTC)
                 said += f" (valid until {end:%Y-%m-%d %H:%M} UTC)"
             yield Problem(Code.CERTIFICATE, row.name, said, row.error, occurrence=stage)
+
+
+def of_middlewares(view: View) -> Iterator[Problem]:
+    """Yield a problem for each service with middlewares that no router uses."""
+    sources = sources_of(view.services.values()) if ENTRY in view.service_ids else []
+    for source, found in groupby(unused_middlewares(route(sources)), key=lambda one: one[0]):
+        names, app = [name for _, name in found], source.stack or source.name
+        said = f"no router uses the middleware {listed(names)} of {source.name}"
+        why = f"add the label traefik.http.routers.ROUTER.middlewares={','.join(names)}"
+        code = Code.MIDDLEWARE_UNUSED
+        yield Problem(code, source.name, said, more=(why,), services=(source.name,), app=app)
 
 
 def _stage(row: Certificate, now_ms: int) -> str:

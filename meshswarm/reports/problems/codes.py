@@ -77,7 +77,7 @@ class Code(Enum):
     DISK_LOW = "disk_low", WARNING, "disk", "meshswarm prune --node {}", AlertKind.DISK_LOW
     """A disk of the node is nearly full, so the node gets no new images.
 
-    Free disk space."""
+    The problem names what fills the disk, and the command that frees or lists it."""
     POOL_LOW = "pool_low", WARNING, "disk", "meshswarm help sick-hosts", AlertKind.VOLUME_POOL_LOW
     """The node's volume pool is nearly full.
 
@@ -142,6 +142,10 @@ class Code(Enum):
     """Docker Compose runs a service beside the cluster, and writes data.
 
     Stop that container on its host."""
+    MEMORY_LIMIT = "memory_limit", WARNING, "memory", "", AlertKind.MEMORY_LIMIT
+    """Within ten minutes, the kernel has killed a process at a running task's memory limit.
+
+    Raise the limit, or let the program use less memory."""
     ROLLOUT_FAILED = "rollout_failed", ERROR, "services", _WHY, AlertKind.ROLLOUT_FAILED
     """A release has failed, and is paused. For ten minutes after its rollback it is a warning.
 
@@ -208,6 +212,10 @@ class Code(Enum):
     """A certificate cannot be obtained or renewed, or expires soon.
 
     Point the name's DNS records at the cluster, and open port 80."""
+    MIDDLEWARE_UNUSED = "middleware_unused", WARNING, "entry", "meshswarm help domains"
+    """No router uses a Traefik middleware, so a password or allow-list in it protects nothing.
+
+    Name it in a router's `middlewares` label, or remove it."""
 
     VOLUME_BLOCKED = "volume_blocked", ERROR, "standby", _STANDBY, AlertKind.VOLUME_BLOCKED
     """The primary cannot set up or copy a volume.

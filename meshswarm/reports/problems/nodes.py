@@ -1,13 +1,17 @@
 """Find the problems of nodes and their hosts."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+
+from attrs import evolve
 
 from meshswarm.control.nodes.mass_outage import MAX_NAMED, is_held
-from meshswarm.formats.wording import first_few, listed
+from meshswarm.formats.wording import first_few, listed, size
+from meshswarm.model import disk_use
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.disk_use import DISK_LOW
 from meshswarm.model.node import SICK, Availability, Node, NodeRole, NodeState
 from meshswarm.model.oom_scores import REPORTED_S
+from meshswarm.model.service import RuntimeKind
 from meshswarm.network.endpoints import network_problems
 from meshswarm.reports.explain.standby_losses import switched
 from meshswarm.reports.overlay import Overlay
@@ -28,6 +32,20 @@ _CURES = {
     AilmentKind.STOPPING: "systemctl start meshswarm",
 }
 
+_FREEING = {
+    disk_use.IMAGES: ("remove unused images", "meshswarm prune --node {}"),
+    disk_use.BUILD_CACHE: ("empty the build cache", "docker builder prune"),
+    disk_use.CONTAINERS: ("find the containers that write outside volumes", "docker ps -a --size"),
+    disk_use.LOGS: ("find the containers with large logs", "du -sh /var/lib/docker/containers/*"),
+    disk_use.VOLUMES: ("find large or unused volumes", "meshswarm volume ls"),
+    disk_use.OWN_DATA: ("remove spare layers of images", "meshswarm prune --node {}"),
+    disk_use.OTHER_FILES: ("find the large folders", "du -xh -d3 / | sort -h | tail"),
+    disk_use.LIVE_DATA: ("add disk space, or move a volume", "meshswarm volume ls"),
+    disk_use.SNAPSHOTS: ("remove snapshots that you do not need", "meshswarm volume snapshot ls"),
+    disk_use.OLD_DATA: ("list the old data, and remove it with `backup rm`", "meshswarm backup ls"),
+}
+"""The step and the command that help against each kind of data."""
+
 
 def of_nodes(view: View, start: str) -> Iterator[Problem]:
     """Yield the problems of all nodes. `start` is the command that starts one."""
@@ -40,7 +58,7 @@ def of_nodes(view: View, start: str) -> Iterator[Problem]:
         yield Problem(Code.MASS_OUTAGE, "cluster", said, more=(why,), since_ms=since_ms)
     for node in nodes:
         yield from _of_state(view, node, start.format(name=node.name))
-        yield from _of_health(node)
+        yield from (_with_use(one, _use_of(node)) for one in _of_health(node))
         if node.state is not NodeState.DOWN:
             yield from _of_host(node)
             if why := overlay.obstacle(node):
@@ -124,12 +142,15 @@ def cure_for(node: Node) -> str:
 
 def _of_health(node: Node) -> Iterator[Problem]:
     if node.sickness and not node.restart_ms:
+        more = [] if node.is_sick_for_sets else ["no node is better off, so nothing moves"]
+        if node.suffers(AilmentKind.ENGINE) and RuntimeKind.PROCESS in node.description.runtimes:
+            more.append("plain processes run on; for only those, set `agent.runtimes`")
         yield Problem(
             Code.NODE_UNHEALTHY,
             node.name,
             f"node {node.name} is unhealthy",
             node.sickness,
-            more=() if node.is_sick_for_sets else ("no node is better off, so nothing moves",),
+            more=tuple(more),
             since_ms=_last_ms(node, SICK),
             remedies=run(cure_for(node), node.name),
             node=node.name,
@@ -145,9 +166,43 @@ def _of_host(node: Node) -> Iterator[Problem]:
         yield _of(node, Code.HOST_OUT_OF_MEMORY, said, "the kernel killed processes")
     if facts.low_disk:
         said = f"node {name} is low on disk space, and gets no new images"
-        yield _of(node, Code.DISK_LOW, said, facts.low_disk, _last_ms(node, DISK_LOW))
+        low = _of(node, Code.DISK_LOW, said, facts.low_disk, _last_ms(node, DISK_LOW))
+        yield _with_use(low, _disk_use(node))
     if facts.low_volume_pool:
-        yield _of(node, Code.POOL_LOW, f"node {name} is low on space", facts.low_volume_pool)
+        low = _of(node, Code.POOL_LOW, f"node {name} is low on space", facts.low_volume_pool)
+        yield _with_use(low, facts.pool_use)
+
+
+def _disk_use(node: Node) -> Mapping[str, int]:
+    """Return what fills the node's disk, with the volume pool divided into its contents."""
+    use, of_pool = dict(node.description.disk_use), node.description.pool_use
+    if pool_bytes := use.pop(disk_use.POOL, 0):
+        use |= of_pool or {disk_use.LIVE_DATA: pool_bytes}
+    return use
+
+
+def _use_of(node: Node) -> Mapping[str, int]:
+    """Return what fills the disk or the pool, if that is low and makes the node unhealthy."""
+    if node.suffers(AilmentKind.POOL):
+        return node.description.pool_use
+    return _disk_use(node) if node.suffers(AilmentKind.DISK) else {}
+
+
+def _with_use(problem: Problem, use: Mapping[str, int]) -> Problem:
+    """Return the problem with the largest kinds of data as a detail, and with their remedies.
+
+    Live data is the hardest to remove, so its remedy comes last.
+    """
+    known = sorted(use.keys() & _FREEING.keys(), key=lambda kind: (-use[kind], kind))
+    if not (largest := [kind for kind in known[:3] if 10 * use[kind] >= use[known[0]]]):
+        return problem
+    remedies = []
+    for kind in sorted(largest, key=lambda kind: kind in (disk_use.LIVE_DATA, disk_use.VOLUMES)):
+        step, command = _FREEING[kind]
+        on = "" if command.startswith("meshswarm") else problem.node
+        remedies.append(Remedy("repair", step, command=command.format(problem.node), node=on))
+    filled = "it holds " + listed([f"{size(use[kind])} of {kind}" for kind in largest])
+    return evolve(problem, more=(filled, *problem.more), remedies=tuple(remedies))
 
 
 def _last_ms(node: Node, event: str) -> int:

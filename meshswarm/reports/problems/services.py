@@ -7,7 +7,7 @@ from attrs import evolve
 from meshswarm.control.services.restart import end_of
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.entry.services import has_option
-from meshswarm.formats.wording import count
+from meshswarm.formats.wording import count, size
 from meshswarm.model.alert import FAILED
 from meshswarm.model.job import Job, Run, RunPhase
 from meshswarm.model.node import NodeState
@@ -31,6 +31,9 @@ from meshswarm.store.view import View
 ROLLED_BACK_MS = 600_000
 """How long a failed rollout is a problem after the cluster has rolled the service back."""
 
+KILLED_MS = 600_000
+"""How long a kill at a memory limit is a problem."""
+
 WAIT_MS = 60_000
 """How long a replica may wait for its start while others serve."""
 
@@ -48,6 +51,7 @@ def of_service(
         found = [
             *_of_rollout(view, service, now_ms),
             *_of_replicas(view, service, now_ms),
+            *_of_memory(view, service, now_ms),
             *_of_requests(view, service, requests),
             *_of_image(view, service),
         ]
@@ -117,6 +121,25 @@ def _of_rollout(view: View, service: Service, now_ms: int) -> Iterator[Problem]:
     if why := why_rollout_waits(view, service, now_ms):
         said = f"the rollout of {name} waits"
         yield Problem(Code.ROLLOUT_BLOCKED, name, said, why, since_ms=rollout.progressed_at_ms)
+
+
+def _of_memory(view: View, service: Service, now_ms: int) -> Iterator[Problem]:
+    tasks = (view.tasks[one] for one in view.tasks_by_service.get(service.id, ()))
+    hit = (one for one in tasks if one.status.memory_killed_at_ms and one.is_live)
+    task = max(hit, key=lambda one: one.status.memory_killed_at_ms, default=None)
+    if task is None or now_ms - (at_ms := task.status.memory_killed_at_ms) >= KILLED_MS:
+        return
+    name, limit = service.spec.name, view.spec_of(task).task.limits.memory_bytes
+    step = "raise the limit, also in the Compose file" if task.stack else "raise the limit"
+    command = f"meshswarm service update {name} --limit-memory {2 * limit >> 20}M"
+    yield Problem(
+        Code.MEMORY_LIMIT,
+        name,
+        f"{name} reached its memory limit of {size(limit)}",
+        f"the kernel killed a process on {node_name(view, task.node_id)}",
+        since_ms=at_ms,
+        remedies=(Remedy("repair", step, "its tasks restart", command),),
+    )
 
 
 def _is_plainly_well(view: View, service: Service) -> bool:

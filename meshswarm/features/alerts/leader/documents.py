@@ -45,6 +45,7 @@ _HINTS = {
     AlertKind.REQUESTS_FAILING: "meshswarm why {}",
     AlertKind.NEW_IMAGE: "meshswarm why {}",
     AlertKind.SECOND_WRITER: "meshswarm why {}",
+    AlertKind.MEMORY_LIMIT: "meshswarm why {}",
 }
 _ENDS = {
     AlertKind.NODE_LOST: "node {} is back, or was removed",
@@ -72,6 +73,7 @@ _ENDS = {
     AlertKind.REQUESTS_FAILING: "{} no longer fails many requests",
     AlertKind.NEW_IMAGE: "{} no longer has a waiting image or a failed check for one",
     AlertKind.SECOND_WRITER: "Docker Compose no longer runs {}",
+    AlertKind.MEMORY_LIMIT: "{} no longer loses processes at its memory limit",
 }
 
 MAX_BYTES = 2_000
