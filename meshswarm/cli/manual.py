@@ -58,6 +58,7 @@ PARTS = {
         "metrics",
         "simulate",
         "operations",
+        "problems",
         "troubleshooting",
         "upgrade-notes",
     ),

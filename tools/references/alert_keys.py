@@ -27,6 +27,7 @@ SECTIONS = (
             "name": "`KIND/SUBJECT`",
             "kind": f"{_KINDS}, `hold` for a restored cluster that sends nothing, "
             "or `undelivered` for messages that a receiver has not accepted",
+            "code": "The [code](problems.md) of its problem; null if it has none",
             "subject": "Name of the node, service, job, certificate, volume or receiver",
             "state": "`firing`, `silenced` if another alert explains it, `retrying` or `held`",
             "since": "When it began; null if that is not known",

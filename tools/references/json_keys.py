@@ -5,7 +5,6 @@ from enum import Enum
 
 from attrs import frozen
 
-from meshswarm.actions.doctor.finding import Level
 from meshswarm.actions.stacks.revision_changes import Difference
 from meshswarm.actions.stacks.spec_changes import Change
 from meshswarm.actions.stacks.stack_plan import PlannedService, PlannedTask, StackPlan
@@ -16,7 +15,6 @@ from meshswarm.cli.cluster import commands as cluster
 from meshswarm.cli.cluster import join_tokens
 from meshswarm.cli.configs import config_and_secret
 from meshswarm.cli.contexts import commands as context
-from meshswarm.cli.doctor import command as doctor
 from meshswarm.cli.images.commands import image_row
 from meshswarm.cli.jobs import rows as job_rows
 from meshswarm.cli.logs import stream as log_stream
@@ -55,6 +53,7 @@ from tools.references import (
     manager_keys,
     network_keys,
     pool_keys,
+    problem_keys,
     registry_keys,
     stack_keys,
     transfer_keys,
@@ -251,18 +250,7 @@ SECTIONS = (
             "active": "Whether it answered lately",
         },
     ),
-    Section(
-        "Findings",
-        "`doctor`",
-        keys_of(doctor.row_of),
-        {
-            "check": "The check as one word, such as `clock`",
-            "level": one_of(Level),
-            "what": "What was found",
-            "where": "The node or file on which to look; empty means this host",
-            "hint": "The command that helps",
-        },
-    ),
+    *(Section(*one) for one in problem_keys.SECTIONS),
     Section(
         "Contexts",
         "`context ls` and `context show`",
@@ -408,7 +396,12 @@ SECTIONS = (
     Section(
         "Explanation of a service",
         "`why`; for a job, `run` of the document; for a stack, each of its `services`",
-        [*fields_of(WhyReport), *keys_of(why.traffic_document), *keys_of(why.git_document)],
+        [
+            *fields_of(WhyReport),
+            *keys_of(why.traffic_document),
+            *keys_of(why.git_document),
+            *keys_of(why.problems_document),
+        ],
         {
             "desired": "Slots that the service should have",
             "healthy": "Slots that run and are healthy, or have completed",
@@ -416,6 +409,7 @@ SECTIONS = (
             "slots": "The other slots",
             "traffic": "Where its traffic goes, in sentences; not for a job",
             "git": "Commit, outcome and drift in sentences; only if its stack follows git",
+            "problems": "Its [problems](#problems) and those of its nodes, each after its causes",
         },
     ),
     Section(

@@ -7,7 +7,16 @@ from collections.abc import Callable
 from pathlib import Path
 
 from meshswarm.cli.stacks import compose
-from tools.references import commands, contents, json_keys, limits, metrics, settings, tables
+from tools.references import (
+    commands,
+    contents,
+    json_keys,
+    limits,
+    metrics,
+    problems,
+    settings,
+    tables,
+)
 
 DOCS = Path(__file__).parents[2] / "meshswarm" / "docs"
 
@@ -18,6 +27,7 @@ GENERATED: dict[Path, Callable[[], str]] = {
     DOCS / "json.md": json_keys.markdown,
     DOCS / "limits.md": limits.markdown,
     DOCS / "metrics.md": metrics.markdown,
+    DOCS / "problems.md": problems.markdown,
     DOCS / "settings.md": settings.markdown,
     DOCS / "tables.md": tables.markdown,
 }

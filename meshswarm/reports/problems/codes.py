@@ -16,7 +16,7 @@ class Severity(StrEnum):
     WARNING = "warning"
     """Something is degraded, or a promised protection does not hold."""
     ADVICE = "advice"
-    """All works as it was set up, but the setup has a risk. Only `doctor` and `why` show it."""
+    """All works as it was set up, but the setup has a risk. `status` does not print it."""
     NOTE = "note"
     """The cluster is at work, or has recovered. Nobody needs to act."""
 
@@ -48,6 +48,7 @@ class Code(Enum):
 
     NO_LEADER = "no_leader", ERROR, "quorum"
     """No majority of the managers can reach each other, so nothing is changed or replaced.
+    After 30 s, each manager sends the alert `no_majority`.
 
     Start the missing managers. If they are lost for good, run `cluster recover`."""
     MASS_OUTAGE = "mass_outage", WARNING, "nodes", "meshswarm node ls"
@@ -55,7 +56,8 @@ class Code(Enum):
 
     Repair the network between the hosts."""
     NODE_DOWN = "node_down", WARNING, "nodes", "", AlertKind.NODE_LOST
-    """No manager hears the node, and its tasks are replaced.
+    """No manager hears the node. Its tasks are replaced, except in a mass outage. A drained worker
+    that is switched off is only a note, without an alert.
 
     Start the host and its node, or remove it with `node rm`."""
     NODE_SILENT = "node_silent", WARNING, "nodes"
@@ -69,7 +71,7 @@ class Code(Enum):
     NODE_UNHEALTHY = "node_unhealthy", ERROR, "nodes", "", AlertKind.NODE_LOST
     """The node is up, but its engine, disk, network or volume pool does not work.
 
-    Repair that part. Tasks and data move to other nodes meanwhile."""
+    Repair that part. Meanwhile tasks and data move, if another node is better off."""
     HOST_OUT_OF_MEMORY = "host_out_of_memory", WARNING, "memory", "meshswarm top"
     """The whole host has recently run out of memory, and the kernel has killed processes.
 
@@ -81,7 +83,7 @@ class Code(Enum):
     POOL_LOW = "pool_low", WARNING, "disk", "meshswarm help sick-hosts", AlertKind.VOLUME_POOL_LOW
     """The node's volume pool is nearly full.
 
-    Remove the snapshots and old data that `backup ls` lists, or enlarge the pool."""
+    Remove the snapshots or old data that the problem names, or enlarge the pool."""
     NETWORK_BROKEN = "network_broken", ERROR, "overlay", "meshswarm help networks"
     """A part of the node's network for tasks does not work.
 
@@ -120,11 +122,12 @@ class Code(Enum):
 
     Check the journal of the manager that differs from the others."""
     CLOCK_WRONG = "clock_wrong", WARNING, "clock", "timedatectl set-ntp true"
-    """A host's clock differs from the others. Less than a minute is only advice.
+    """A host's clock differs from the others by more than 1 s. Up to a minute is only advice.
 
     Run an NTP client on that host."""
     TIME_AHEAD = "time_ahead", WARNING, "clock"
-    """The cluster's time is ahead of the true time, so jobs and backups run early.
+    """The cluster's time is ahead of the true time, so jobs and backups run early. A small
+    difference is only advice.
 
     Correct the clocks. The cluster's time follows within ten minutes."""
     TASKS_FENCED = "tasks_fenced", ERROR, "services"
@@ -141,7 +144,7 @@ class Code(Enum):
     )
     """Docker Compose runs a service beside the cluster, and writes data.
 
-    Stop that container on its host."""
+    Stop that container on its host, with the command that the problem names."""
     MEMORY_LIMIT = "memory_limit", WARNING, "memory", "", AlertKind.MEMORY_LIMIT
     """Within ten minutes, the kernel has killed a process at a running task's memory limit.
 
@@ -159,11 +162,13 @@ class Code(Enum):
 
     Free the capacity or the port that the problem names."""
     CRASH_LOOP = "crash_loop", ERROR, "services", "meshswarm logs {}", AlertKind.CRASH_LOOP
-    """A replica has failed five times in a row, or its restart policy has given it up.
+    """A replica has failed five times in a row, or its restart policy has given it up. The loop
+    ends once a task has run twice as long as the failed ones, at least 10 s. While other replicas
+    serve, it is a warning.
 
     Read its log, and deploy a correction."""
     SERVICE_STUCK = "service_stuck", ERROR, "data", _WHY, AlertKind.SERVICE_DOWN
-    """A service waits for you, because its data is out of reach.
+    """A service, or some of its replicas, waits for you because its data is out of reach.
 
     `why` lists the remedies: bring the node back, take a standby, restore, or start empty."""
     SERVICE_STRANDED = "service_stranded", ERROR, "services", _WHY, AlertKind.SERVICE_DOWN
@@ -193,11 +198,13 @@ class Code(Enum):
         "meshswarm logs {}",
         AlertKind.REQUESTS_FAILING,
     )
-    """Many requests get a 5xx status or no answer. A tenth of one minute's requests is a warning.
+    """More than half of a service's requests get a 5xx status or no answer. A tenth of one minute's
+    requests is a warning, without an alert. Both need at least ten requests.
 
     Read the service's log."""
     JOB_FAILED = "job_failed", WARNING, "jobs", _WHY, AlertKind.JOB_FAILED
-    """The last run of a job has failed.
+    """The last run of a job, or of a scheduled volume backup, has failed. Cancelled runs do not
+    count.
 
     Read its log, and run the job again."""
     JOB_STUCK = "job_stuck", WARNING, "jobs", _WHY
@@ -209,20 +216,23 @@ class Code(Enum):
 
     Repair the registry's address or login."""
     CERTIFICATE = "certificate", WARNING, "entry", "meshswarm entry ls", AlertKind.CERTIFICATE
-    """A certificate cannot be obtained or renewed, or expires soon.
+    """Three orders of a certificate have failed in a row, your own certificate cannot be used, or a
+    certificate has less than a sixth of its life and less than 30 days left.
 
-    Point the name's DNS records at the cluster, and open port 80."""
+    Point the name's DNS records at the cluster and open port 80, or replace your own certificate.
+    """
     MIDDLEWARE_UNUSED = "middleware_unused", WARNING, "entry", "meshswarm help domains"
     """No router uses a Traefik middleware, so a password or allow-list in it protects nothing.
 
     Name it in a router's `middlewares` label, or remove it."""
 
     VOLUME_BLOCKED = "volume_blocked", ERROR, "standby", _STANDBY, AlertKind.VOLUME_BLOCKED
-    """The primary cannot set up or copy a volume.
+    """The primary cannot set up a volume in its pool, or cannot take its snapshots or copy it.
 
     Remove the obstacle that the problem names."""
     TAKEOVER_WAITS = "takeover_waits", ERROR, "standby", "", AlertKind.TAKEOVER_WAITS
-    """The primary is down, and no standby can take over by itself.
+    """The primary is down, and no standby can take over by itself: the copy is older than
+    `max_loss`, the service was removed, or no node that is up has the capacity and a copy in sync.
 
     Bring the primary back, free capacity on a standby, or accept the loss with `volume takeover`.
     """
@@ -239,11 +249,14 @@ class Code(Enum):
 
     `volume takeover --back` returns to that data, and gives up all later writes."""
     WRITES_LOST = "writes_lost", WARNING, "standby", "meshswarm backup ls", AlertKind.WRITES_LOST
-    """A takeover or a failback has lost writes. After an hour this is a note, for a day.
+    """A takeover or a failback has lost writes. After an hour this is a note, until a day has
+    passed. A failback raises no alert.
 
     `backup ls` lists the old data that the former primary retains, and `backup open` opens it."""
     STANDBY_MISSING = "standby_missing", WARNING, "standby", _STANDBY, AlertKind.STANDBY_MISSING
-    """A volume has fewer standbys that could take over than it asks for.
+    """A volume has fewer standbys that could take over than it asks for. A first copy counts, and
+    so does a standby that is down for less than five minutes. With `standby: postgres`, only a
+    synchronous copy counts, and the alert comes after 15 s.
 
     Add or repair a node that can run its services, and has space in its volume pool."""
     STANDBY_BEHIND = (
@@ -253,7 +266,8 @@ class Code(Enum):
         "meshswarm volume ls",
         AlertKind.STANDBY_BEHIND,
     )
-    """A copy is stuck, or lags so far that a takeover may wait for you.
+    """A copy is stuck, or lags so far that a takeover may wait for you; the alert comes after a
+    minute. Or the primary's node stays stopped, so nothing is copied.
 
     Remove the obstacle that the problem names."""
     STANDBY_COPYING = "standby_copying", WARNING, "standby", "meshswarm volume ls"
@@ -265,7 +279,7 @@ class Code(Enum):
 
     Bring that node back, or wait until another node has a copy."""
     STANDBY_WEAK = "standby_weak", WARNING, "standby", _STANDBY
-    """A copy is in sync, but the loss of one host would still stop the service.
+    """The loss of one host would stop the service, even with a copy that is in sync.
 
     Use three managers, free capacity on the standby, or change what the problem names."""
     DATABASE_REMARK = "database_remark", WARNING, "standby", "meshswarm help postgres"
@@ -282,11 +296,11 @@ class Code(Enum):
 
     Repair the cause, and run `backup run`."""
     BACKUP_OLD = "backup_old", WARNING, "backup", "", AlertKind.BACKUP_OLD
-    """Two scheduled times have passed without a complete backup.
+    """Two scheduled times and an hour have passed without a complete backup.
 
     Run `backup run`."""
     BACKUP_SHRUNK = "backup_shrunk", WARNING, "backup", "", AlertKind.BACKUP_SHRUNK
-    """A volume has lost most of its size, so its earlier backups are kept.
+    """A volume or path has lost nearly all of its size, so its earlier backups are kept.
 
     Restore the volume, or run `backup run --accept-sizes`."""
     DRILL_FAILED = "drill_failed", WARNING, "backup", "", AlertKind.DRILL_FAILED
@@ -309,15 +323,18 @@ class Code(Enum):
 
     Repair its address or key."""
     COMMIT_FAILED = "commit_failed", WARNING, "git", _WHY, AlertKind.COMMIT_FAILED
-    """The last commit of a stack was refused, has failed or was rolled back.
+    """The last commit of a stack was refused, has failed, was rolled back, or lacks the stack's
+    Compose file.
 
     Push a correction."""
     COMMIT_WAITS = "commit_waits", WARNING, "git", _WHY, AlertKind.COMMIT_WAITS
-    """A commit cannot be deployed yet. The alert comes after five minutes.
+    """Something blocks a commit, such as a build node that is down. A long build alone does not
+    count. The alert comes after five minutes.
 
     Repair the cause. The cluster keeps trying."""
     DRIFT = "drift", WARNING, "git", _WHY, AlertKind.DRIFT
-    """A change by hand makes a stack differ from git. The alert comes after five minutes.
+    """A change by hand makes a stack differ from git, and the stack is not held after a rollback.
+    The alert comes after five minutes.
 
     Commit the change, or undo it with `git sync --force`."""
 

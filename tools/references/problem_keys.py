@@ -1,0 +1,42 @@
+"""The meanings of the JSON keys of problems, and of the findings of `doctor`."""
+
+from meshswarm.actions.doctor.finding import Level
+from meshswarm.cli.doctor import command as doctor
+from meshswarm.reports.problems.codes import Severity
+from meshswarm.reports.problems.problem import problem_row
+from tools.references.source import keys_of
+
+_CAUSE = "`CODE/SUBJECT` of the problem that has caused it"
+
+SECTIONS = (
+    (
+        "Problems",
+        "`problems` of `why` and of `status`, which has `null` there if the state cannot be read",
+        keys_of(problem_row),
+        {
+            "code": "Its [code](problems.md)",
+            "subject": "Name of the node, service, job, volume, certificate, stack or git source",
+            "severity": ", ".join(f"`{one.value}`" for one in Severity),
+            "since_ms": "When it began",
+            "sentence": "What is wrong, in at most 100 characters",
+            "cause": _CAUSE,
+            "details": "Further clauses",
+            "remedies": "Each with `step`, `harm`, `command`, and the `node` on which to run it; "
+            "the least harmful first",
+        },
+    ),
+    (
+        "Findings",
+        "`doctor`",
+        keys_of(doctor.row_of),
+        {
+            "check": "The check as one word, such as `clock`",
+            "code": "The [code](problems.md) of its problem; `null` for other findings",
+            "cause": _CAUSE,
+            "level": ", ".join(f"`{one.value}`" for one in Level),
+            "what": "What was found",
+            "where": "The node or file on which to look; empty means this host",
+            "hint": "The command that helps",
+        },
+    ),
+)
