@@ -25,6 +25,7 @@ from meshswarm.compose.convert.project_files import (
     with_files,
 )
 from meshswarm.compose.convert.shared_folders import with_shared_folders
+from meshswarm.compose.convert.standby import exempt_in
 from meshswarm.compose.convert.volume_backups import with_backups
 from meshswarm.compose.default_names import normalised
 from meshswarm.compose.diagnostics import Report
@@ -69,6 +70,12 @@ class Loaded:
     """The absolute path of the project's folder."""
     rollback_on_failure: bool = False
     """Whether the file asks for a rollback of the whole stack if its deploy fails."""
+    standby: bool | None = None
+    """Whether the file asks for `standby: auto`, or refuses it; None if it says neither."""
+    exempt: frozenset[str] = frozenset()
+    """The full names of the services and jobs with `standby: false`."""
+    is_settled: bool = False
+    """Whether `spec` has the standbys that `standby` or the cluster's default have chosen."""
 
 
 def load(
@@ -215,6 +222,8 @@ def _made(cursor: Cursor, name: str, read: Read, look: Look | None) -> Loaded | 
         folders=folders,
         directory=cursor.session.directory,
         rollback_on_failure=own is not None and own.get("rollback_on_failure", False),
+        standby=own.get("standby") if own else None,
+        exempt=frozenset(f"{name}_{key}" for key in exempt_in(root)),
     )
 
 

@@ -40,6 +40,19 @@ MAX_HISTORY = 50
 _SNAPSHOT = re.compile(r"([0-9]{1,12})-([0-9]{1,15})-([0-9]{1,15})")
 _KEPT = re.compile(rf"{KEPT_PREFIX}[0-9]{{1,15}}-[0-9]{{1,15}}")
 
+PROTECTION = "meshswarm.standby"
+"""The label with the `Protection` of each service of a stack that is protected as a whole."""
+
+
+class Protection(Enum):
+    """Why a service is, or is not, a part of its stack's protection."""
+
+    AUTO = "auto"
+    """The file says `standby: auto`."""
+    DEFAULT = "default"
+    """The cluster's default has applied to the stack."""
+    EXEMPT = "false"
+
 
 @frozen(kw_only=True)
 class StandbyPolicy:
@@ -51,6 +64,8 @@ class StandbyPolicy:
     """A copy that lacks more seconds of writes takes over only after a user has accepted that."""
     streams: bool = False
     """Whether PostgreSQL streams its WAL to the copy, in place of snapshots of btrfs."""
+    is_joint: bool = False
+    """Whether the volumes form one set with those of the stack's other services that have this."""
 
     @property
     def lease_s(self) -> float:

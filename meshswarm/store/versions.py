@@ -92,6 +92,9 @@ WITH_AGREED_TIME = (0, 6)
 WITH_ARCHITECTURES = (0, 6)
 """The first release whose backups record the CPU architecture of PostgreSQL's files."""
 
+WITH_PROTECTION = (0, 6)
+"""The first release that keeps all data of a stack in one set."""
+
 WITH_PROBLEMS = (0, 6)
 """The first release whose alerts come from the list of problems."""
 

@@ -88,7 +88,7 @@ class _Layout:
             asker = next(spec.name for spec in wanted.members if spec.standby)
             for spec in own.values():
                 who = spec.name if spec.standby else f"{spec.name}, which moves with {asker},"
-                for text, hint in _faults_of_member(spec):
+                for text, hint in faults_of_member(spec):
                     yield own, Conflict(f"{who} {text}", hint=hint)
             yield from ((own, one) for one in _faults_of_stream(wanted))
             yield from ((own, one) for one in self._faults_of_set(wanted, asker))
@@ -143,8 +143,9 @@ class _Layout:
         places = sorted((name, on) for name in wanted.names for on in self.holders.get(name, ()))
         said = [f"{name} on {name_of(self.view, on)}" for name, on in places]
         sets = sets_by_volume(self.view)
-        can_meet = all(name in sets and sets[name].owner == on for name, on in places)
-        if len({on for _, on in places}) > 1 and not (can_meet and has_set):
+        can_meet = has_set and all(name in sets and sets[name].owner == on for name, on in places)
+        can_meet |= wanted.is_joint and self._can_gather(places, wanted)
+        if len({on for _, on in places}) > 1 and not can_meet:
             yield Conflict(
                 f"volumes with one standby must be on one node, but there is {listed(said)}",
                 hint="bring them together with `meshswarm volume move`, or remove an outdated one "
@@ -162,6 +163,12 @@ class _Layout:
                     ],
                     hint=f"correct that, or first: meshswarm volume move {places[0][0]} --to NODE",
                 )
+
+    def _can_gather(self, places: Sequence[tuple[str, NodeId]], wanted: Wanted) -> bool:
+        """Return whether each volume is on one node, which can put it into a set."""
+        nodes = [self.view.nodes.get(on) for _, on in places]
+        is_unique = len({name for name, _ in places}) == len(places)
+        return is_unique and all(node and can_keep(node, wanted.members) for node in nodes)
 
 
 def why_unfit(node: Node, members: Sequence[ServiceSpec]) -> str:
@@ -211,7 +218,7 @@ def _faults_of_stream(wanted: Wanted) -> Iterator[Conflict]:
         yield from (Conflict(f"{said}: {x}", hint=postgres.HELP) for x in faults_of(spec.task))
 
 
-def _faults_of_member(spec: ServiceSpec) -> Iterator[tuple[str, str]]:
+def faults_of_member(spec: ServiceSpec) -> Iterator[tuple[str, str]]:
     """Yield why the service cannot move with a set, each time with the hint."""
     task, own = spec.task, volumes_in(spec, 1)
     if task.runtime is not RuntimeKind.DOCKER:
@@ -242,6 +249,20 @@ def _faults_of_member(spec: ServiceSpec) -> Iterator[tuple[str, str]]:
         )
 
 
+def new_faults(
+    view: View, specs: Sequence[ServiceSpec], gone: Collection[str]
+) -> Iterator[tuple[Collection[str], Conflict]]:
+    """Yield the faults that these specs would bring, each after the services that it concerns."""
+    known = {fault.message for _, fault in _Layout(view, specs_in(view)).faults()}
+    faults = _Layout(view, _after(view, specs, gone)).faults()
+    return (one for one in faults if one[1].message not in known)
+
+
+def _after(view: View, specs: Sequence[ServiceSpec], gone: Collection[str]) -> list[ServiceSpec]:
+    replaced = {*gone, *(spec.name for spec in specs)}
+    return [*(one for one in specs_in(view) if one.name not in replaced), *specs]
+
+
 def check_standby(
     view: View, specs: Sequence[ServiceSpec], gone: Collection[str], tell: Tell
 ) -> None:
@@ -250,16 +271,13 @@ def check_standby(
     :raises Conflict: if they bring a new fault. A present one only gives a warning, so that a
         running service can still be changed when a node has lost its pool.
     """
-    present, names = specs_in(view), {spec.name for spec in specs}
-    after = [*(one for one in present if one.name not in names and one.name not in gone), *specs]
+    names, after = {spec.name for spec in specs}, _after(view, specs, gone)
     if not view.volume_sets and not any(spec.standby for spec in after):
         return
-    old, new = _Layout(view, present), _Layout(view, after)
-    known = {fault.message for _, fault in old.faults()}
-    faults = list(new.faults())
-    for _, fault in faults:
-        if fault.message not in known:
-            raise fault
+    for _, fault in new_faults(view, specs, gone):
+        raise fault
+    old, new = _Layout(view, specs_in(view)), _Layout(view, after)
+    faults = new.faults()
     own = ((one.message, *one.details) for who, one in faults if not names.isdisjoint(who))
     for text in dict.fromkeys(own):
         tell(warning("; ".join(text)))
@@ -283,7 +301,7 @@ def volumes_changing(view: View, specs: Sequence[ServiceSpec], gone: Collection[
     if not view.volume_sets and not any(spec.standby for spec in specs):
         return []
     replaced, pooled = {*gone, *(spec.name for spec in specs)}, sets_by_volume(view).keys()
-    layout = _Layout(view, [*(x for x in specs_in(view) if x.name not in replaced), *specs])
+    layout = _Layout(view, _after(view, specs, gone))
     wishes = layout.wishes
     own = (one for one in wishes.sets if any(spec.name in replaced for spec in one.members))
     rows = ((one, name, sets_by_volume(view).get(name)) for one in own for name in one.names)
@@ -334,7 +352,8 @@ def _tell_of_joining(old: _Layout, new: _Layout, tell: Tell) -> None:
         pause = "and stay stopped while the data is copied into the node's volume pool"
         tell(note(f"{listed(sorted(users))} will be restarted once, {pause}"))
     for spec in members.values():
-        if spec.standby and not spec.standby.streams and database_of(spec.task) == POSTGRES:
+        is_apart = spec.standby and not (spec.standby.streams or spec.standby.is_joint)
+        if is_apart and database_of(spec.task) == POSTGRES:
             better = "with `standby: postgres`, it loses no commit and writes faster"
             tell(note(f"{spec.name} runs PostgreSQL: {better}; see `{postgres.HELP}`"))
         unnamed = (one for one in spec.task.mounts if one.kind is MountKind.VOLUME)

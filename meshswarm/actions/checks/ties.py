@@ -5,6 +5,7 @@ from itertools import combinations
 
 from meshswarm.actions.events import Tell, note, warn, warning
 from meshswarm.control.scheduling.filters import suits
+from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.control.ties.finding import Group, groups_of, most_replicas
 from meshswarm.control.ties.groups import (
     all_groups,
@@ -110,7 +111,15 @@ def changes_ties(old: ServiceSpec, new: ServiceSpec) -> bool:
         task, labels = spec.task, [spec.labels.get(key) for key in (SHARED_PATHS, TOGETHER)]
         most = min(most_replicas(spec), max(1, task.placement.max_replicas_per_node) + 1)
         rules = task.constraints, task.placement, most, spec.on_lost_node
-        return task.mounts, task.networks, task.network_mode, task.ports, rules, labels
+        return (
+            spec.standby,
+            task.mounts,
+            task.networks,
+            task.network_mode,
+            task.ports,
+            rules,
+            labels,
+        )
 
     return facts(old) != facts(new)
 
@@ -148,7 +157,9 @@ def _against(view: View, group: Group) -> str:
     places = "; ".join(
         f"{listed(names)} on {_names(view, [on])}" for on, names in sorted(named.items())
     )
-    if len(named) > 1 and not all(x in sets_by_volume(view) for on in named for x in named[on]):
+    joint = (one for one in group.members if one.standby and one.standby.is_joint)
+    movable = {*sets_by_volume(view), *(name for one in joint for name in volumes_in(one, 1))}
+    if len(named) > 1 and not all(name in movable for on in named for name in named[on]):
         return f"their data is on several nodes ({places})"
     if any(on in view.nodes and not suits_all(group)(view.nodes[on]) for on in named):
         return f"their constraints exclude the node of their data ({places})"

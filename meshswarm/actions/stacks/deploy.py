@@ -44,6 +44,7 @@ from meshswarm.actions.stacks.same_images import with_kept_digests
 from meshswarm.actions.stacks.selection import builds_for, part_of, with_rest
 from meshswarm.actions.stacks.waiting_tasks import try_again, with_same_tasks
 from meshswarm.actions.standby.examination import examine_databases
+from meshswarm.actions.standby.protection import settled
 from meshswarm.actions.standby.snapshots import before_deploy
 from meshswarm.actions.waiting.slots import Goal, is_step_done
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
@@ -104,7 +105,7 @@ async def deploy(
     if choices.project is not None and not choices.replace:
         await check_project(client, loaded.spec, choices.project)
     choices = await revisions.with_base(client, loaded.spec.name, choices)
-    built = await with_images(client, loaded, choices, record)
+    built = await settled(client, await with_images(client, loaded, choices, record), record)
     if choices.only or choices.keeps_orphans:
         built, choices = await in_part(client, built, choices, record)
     if choices.with_logins:

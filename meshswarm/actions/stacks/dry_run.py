@@ -20,6 +20,7 @@ from meshswarm.actions.stacks.same_images import with_kept_digests
 from meshswarm.actions.stacks.selection import part_of, with_rest
 from meshswarm.actions.stacks.stack_plan import SOURCES, StackPlan, plan_of
 from meshswarm.actions.standby.examination import has_moved_tag
+from meshswarm.actions.standby.protection import protected
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import Conflict, Invalid, MeshswarmError
@@ -84,6 +85,7 @@ async def dry_run(
             view = after = with_bindings(view, old.bindings())
             choices = evolve(choices, moves_in=True)
         images = await foretell_builds(client, loaded, choices.rebuild, tell, choices.only)
+        loaded = protected(view, loaded, tell)
         if choices.only or choices.keeps_orphans:
             loaded, choices = await in_part(client, loaded, choices, tell)
         stack, bindings = await prepare(client, view, loaded, choices, tell)

@@ -29,6 +29,7 @@ from meshswarm.actions.stacks.project import load_with
 from meshswarm.actions.stacks.same_images import Comparer
 from meshswarm.actions.stacks.selection import builds_for, part_of, scaled
 from meshswarm.actions.standby.examination import examine_databases
+from meshswarm.actions.standby.protection import settled
 from meshswarm.actions.volumes.sights import sights_of
 from meshswarm.client import Client
 from meshswarm.compose.convert.shared_folders import with_services
@@ -150,6 +151,7 @@ async def move_in(
             loaded = scaled(load_with(choices.project, list(choices.only)), counts)
         for command in old.bindings():
             await client.propose(command)
+        loaded = await settled(client, loaded, tell)
         plain = _without_new_standbys(await client.read(Table.VOLUME_SETS), loaded.spec)
         first = tell if plain == loaded.spec else partial(_without_notices, tell)
         await deploy(client, evolve(loaded, spec=plain), choices, wait_s=wait_s, tell=first)

@@ -23,6 +23,7 @@ from meshswarm.actions.stacks.changes import removed_by, with_kept_replicas
 from meshswarm.actions.stacks.contents import warn_of_kept_files
 from meshswarm.actions.stacks.folder_sending import check_folders
 from meshswarm.actions.stacks.selection import narrowed
+from meshswarm.actions.standby.protection import protected
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
 from meshswarm.compose.project import Project
@@ -101,7 +102,7 @@ def checked_stack(view: View, loaded: Loaded, choices: Choices, tell: Tell) -> S
     """
     for text in upgrade_notes(view, specs_of(loaded.spec)):
         tell(note(text))
-    stack = with_kept_replicas(view, loaded)
+    stack = with_kept_replicas(view, protected(view, loaded, tell))
     before.check_stack(view, stack, tell)
     removed = removed_by(view, stack, replace=choices.replace, left_out=loaded.left_out)
     allowed = removed if choices.may_remove is None else choices.may_remove

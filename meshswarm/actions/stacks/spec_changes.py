@@ -13,6 +13,7 @@ from meshswarm.model.file import FileForm, FileKind, FileUse
 from meshswarm.model.image import short
 from meshswarm.model.job import JobSpec
 from meshswarm.model.service import ServiceSpec
+from meshswarm.model.standby import PROTECTION
 from meshswarm.model.volume import MountKind
 from meshswarm.reports.plain import plain
 
@@ -98,6 +99,8 @@ def _values(part: Any, path: Path, paths: Mapping[str, str]) -> dict[Path, objec
         return {path: short(part) or None}
     if path == ("standby",) and part is not None and part.streams:
         return {path: "postgres", (*path, "copies"): part.copies}
+    if path == ("labels", PROTECTION):
+        return {("x-meshswarm", "standby"): part}
     if path == ("task", "files"):
         return {(FILES, name): uses for name, uses in _named_files(part, paths).items()}
     if path == ("task", "mounts"):

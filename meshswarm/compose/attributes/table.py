@@ -81,6 +81,7 @@ _TOP: _Rows = (
         value_types.flag,
         "Whether a failed deploy returns the whole stack to its last good revision (false)",
     ),
+    standby.OF_STACK,
 )
 
 _SERVICE: _Rows = (

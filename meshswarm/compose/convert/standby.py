@@ -1,4 +1,6 @@
-"""Read `x-meshswarm.volumes.standby` and `max_loss`."""
+"""Read `standby` of a stack, and `standby` and `max_loss` of a service."""
+
+from collections.abc import Iterator
 
 from meshswarm.compose.attributes.located_value import Cursor, Section
 from meshswarm.compose.attributes.notation import Rows, yes
@@ -31,12 +33,27 @@ def _max_loss(cursor: Cursor) -> float:
     return seconds
 
 
+def _is_auto(cursor: Cursor) -> bool:
+    try:
+        return cursor.scalar() == "auto" or flag(cursor)
+    except Unfit:
+        raise Unfit("must be auto or false; a service has `volumes: {standby: ...}`") from None
+
+
+OF_STACK = yes(
+    "x-meshswarm.standby",
+    _is_auto,
+    "`auto`: all data of the stack gets a standby, which copies it at one moment. `false`: the "
+    "cluster's default does not apply",
+)
+
 ATTRIBUTES: Rows = (
     yes(
         "volumes.standby",
         _copies,
         f"true, or a number up to {MAX_COPIES}: other nodes keep copies of the named volumes, "
-        "and take over when the node is lost. With `postgres`, no confirmed commit is lost",
+        "and take over when the node is lost. With `postgres`, no confirmed commit is lost. "
+        "`false` exempts the service from its stack's `standby: auto`",
     ),
     yes(
         "volumes.max_loss",
@@ -44,6 +61,14 @@ ATTRIBUTES: Rows = (
         "A copy that lacks more writes takes over only after `volume takeover`; 1m by default",
     ),
 )
+
+
+def exempt_in(root: Section) -> Iterator[str]:
+    """Yield the keys of the services and jobs that say `standby: false`."""
+    for key, section in {**root.get("services", {}), **root.get("jobs", {})}.items():
+        volumes = (own := section.get("x-meshswarm")) and own.get("volumes")
+        if volumes and volumes.get("standby") == 0:
+            yield key
 
 
 def standby_of(volumes: Section | None) -> StandbyPolicy | None:

@@ -41,20 +41,31 @@ def shape_sets(state: PassState) -> None:
     """Bring the sets in line with the specs, and stop the tasks whose volumes change."""
     wishes = wishes_in(state.view)
     for wanted in wishes.sets:
-        if not (rows := sets_with(state.view, wanted)):
+        rows = sets_with(state.view, wanted)
+        if not rows and not (wanted.is_joint and len(nodes_with(state, wanted)) > 1):
             _create(state, wanted)
         elif not wanted.policy.streams:
-            # A takeover between release and adoption leaves volumes behind. A set brings them over.
-            plain = wanted.names - sets_by_volume(state.view).keys()
-            if left := frozenset(x for x in plain if holders_of(state, x) - {rows[0].owner}):
-                own = (x for x in wanted.members if left.intersection(volumes_in(x, 1)))
-                _create(state, evolve(wanted, names=left, members=tuple(own)))
+            _gather(state, wanted, rows[0].owner if rows else None)
     for row in sorted_sets(state.view):
         if not row.is_ended and _is_ready(state.view, row.owner):
             _reshape(state, row, wishes)
     for row in sorted_sets(state.view):
         users = tasks_using(state.view, row.owner, row.changes) if row.changes else ()
         stop_tasks(state, (task for task in users if task.fencing.index < row.changed_at))
+
+
+def _gather(state: PassState, wanted: Wanted, leading: NodeId | None) -> None:
+    """Put the plain volumes on each other node into a set, which brings them to the leading one.
+
+    A stack has such volumes before it is protected, and after a takeover in the middle of a join.
+    """
+    plain = wanted.names - sets_by_volume(state.view).keys()
+    holders = {name: holders_of(state, name) for name in plain}
+    for node_id in sorted(set[NodeId]().union(*holders.values()) - {leading}):
+        names = frozenset(name for name in plain if holders[name] == {node_id})
+        own = tuple(one for one in wanted.members if names.intersection(volumes_in(one, 1)))
+        if names:
+            _create(state, evolve(wanted, names=names, members=own))
 
 
 def stop_tasks(state: PassState, tasks: Iterable[Task]) -> None:

@@ -36,6 +36,11 @@ class Wanted:
     parts: tuple["Wanted", ...] = ()
     """If only affinities join some of the volumes: the sets that they would form without these."""
 
+    @property
+    def is_joint(self) -> bool:
+        """Return whether this is all data of a stack. It is gathered from several nodes."""
+        return any(one.standby and one.standby.is_joint for one in self.members)
+
 
 @frozen(kw_only=True)
 class Wishes:

@@ -38,7 +38,7 @@ class Tie:
     reason: str
     """The end of a sentence that begins with "they"."""
     is_of_host: bool = True
-    """Whether they meet at a path, network or address of their host."""
+    """Whether they meet at a path, network, address or volume set of their host."""
 
 
 @frozen(kw_only=True)
@@ -85,6 +85,7 @@ def groups_of(specs: Iterable[ServiceSpec], spanning: Collection[str] = ()) -> l
     stacks = [list(some) for _, some in groupby(by_stack, key=_stack_of)]
     ties = [*_by_networks(able, {*spanning, *_defined_networks(everyone)})]
     ties += [tie for stack in stacks for tie in (*_by_paths(stack), *_by_host_network(stack))]
+    ties += [tie for stack in stacks for tie in _by_joint_data(stack)]
     if not ties and not any(one.standby for one in able):
         return []
     # The scheduler has rules of its own for these pairs. They join a group so that both agree.
@@ -206,6 +207,13 @@ def _by_host_network(stack: Sequence[ServiceSpec]) -> Iterator[Tie]:
     for callers, called in ((inside, listening), (calling, [*inside, *listening])):
         if callers and called and len(names := sorted({*callers, *called})) > 1:
             yield Tie(services=tuple(names), reason="meet at ports of their host")
+
+
+def _by_joint_data(stack: Sequence[ServiceSpec]) -> Iterator[Tie]:
+    """Yield the tie of the services whose volumes are copied as one state."""
+    names = tuple(one.name for one in stack if one.standby and one.standby.is_joint)
+    if len(names) > 1:
+        yield Tie(services=names, reason="have their data copied at one moment")
 
 
 def _has_host_network(spec: ServiceSpec) -> bool:

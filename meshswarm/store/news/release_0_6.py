@@ -3,7 +3,7 @@
 from meshswarm.model.alert import LISTED_KINDS, Alert, AlertKind
 from meshswarm.model.backup import Part
 from meshswarm.model.node import NodeDescription
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import StandbyPolicy, VolumeSet
 from meshswarm.model.task import TaskStatus
 from meshswarm.store.news.news import News
 from meshswarm.store.topics.clock import SetClockBack
@@ -33,3 +33,6 @@ NEWS |= News(
     attributes={Alert: frozenset({"code"})},
     members={AlertKind: frozenset(kind.name for kind in LISTED_KINDS)},
 )
+
+# One set for all data of a stack.
+NEWS |= News(attributes={StandbyPolicy: frozenset({"is_joint"})})

@@ -1,0 +1,193 @@
+"""Choose the standbys of a stack with `standby: auto`, by its file or by the cluster's default.
+
+The choice becomes a part of each service's spec, so the revision records it. A later deploy starts
+from that record, and never changes the kind of a standby by itself.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from attrs import evolve
+
+from meshswarm.actions.checks import before
+from meshswarm.actions.checks.standby import HELP, faults_of_member, new_faults
+from meshswarm.actions.checks.ties import MOST_NAMED, check_ties, names_in
+from meshswarm.actions.events import Tell, ignore, note, warning
+from meshswarm.actions.stacks.changes import with_kept_replicas
+from meshswarm.actions.standby.examination import examine_databases
+from meshswarm.client import Client
+from meshswarm.compose.load import Loaded
+from meshswarm.control.scheduling.fit import WITHOUT_COMPANY, fits
+from meshswarm.control.scheduling.loads import Load
+from meshswarm.control.scheduling.units import Unit
+from meshswarm.control.standby.wanted import volumes_in
+from meshswarm.control.ties.finding import most_replicas
+from meshswarm.control.ties.groups import specs_in
+from meshswarm.errors import Conflict
+from meshswarm.formats.wording import listed
+from meshswarm.model.databases import POSTGRES, database_of
+from meshswarm.model.service import ServiceSpec
+from meshswarm.model.stack import specs_of
+from meshswarm.model.standby import PROTECTION, Protection, StandbyPolicy
+from meshswarm.store.lookups.protection import protection_of, protects_by_default
+from meshswarm.store.lookups.standby import sets_by_volume
+from meshswarm.store.versions import WITH_PROTECTION, managers_know
+from meshswarm.store.view import View
+
+SNAPSHOTS, STREAM = StandbyPolicy(), StandbyPolicy(streams=True)
+
+Specs = dict[str, ServiceSpec]
+
+
+async def settled(client: Client, loaded: Loaded, tell: Tell) -> Loaded:
+    """Return `protected`, after a node has examined a database that is to get its first stream."""
+    if loaded.is_settled:
+        return loaded
+    view = await client.read(*before.TABLES)
+    keyed = {one.name for one in specs_of(loaded.spec) if one.standby}
+    for spec in protected(view, loaded, ignore).spec.services:
+        if spec.standby == STREAM and spec.name not in keyed and _recorded(view, spec) is None:
+            try:
+                await examine_databases(client, view, [spec])
+            except Conflict as error:
+                tell(note(f"{error.message}; so it gets `standby: true`"))
+                return protected(view, loaded, tell, may_stream=False)
+    return protected(view, loaded, tell)
+
+
+def protected(view: View, loaded: Loaded, tell: Tell, *, may_stream: bool = True) -> Loaded:
+    """Return the project with a standby for all data that can have one. Pure.
+
+    :raises Conflict: if the file asks for that, and a manager runs an earlier release.
+    """
+    if loaded.is_settled or (origin := origin_of(view, loaded)) is None:
+        return evolve(loaded, is_settled=True)
+    stack = loaded.spec
+    written = {one.name: one for one in specs_of(with_kept_replicas(view, loaded))}
+    with_data = [one for one in written.values() if _writes_volumes(one)]
+    open_ = [one for one in with_data if not one.standby and one.name not in loaded.exempt]
+    is_alone = sum(one.name not in loaded.exempt for one in with_data) == 1
+    # A change that would end a standby which the file asks for is refused by the later checks.
+    firm = {x.name for x in open_ if origin is Protection.AUTO and _recorded(view, x) is not None}
+    chosen = {
+        one.name: evolve(one, standby=_kind_for(view, one, may_stream and is_alone))
+        for one in open_
+        if one.name in firm or _can_have_one(view, one, tell)
+    }
+    written |= {name: chosen.pop(name) for name in firm}
+    chosen = _without_faults(view, stack.name, written, chosen, tell)
+    specs = _joined(view, stack.name, written | chosen, tell)
+
+    def marked(spec: ServiceSpec) -> ServiceSpec:
+        mark = Protection.EXEMPT if spec.name in loaded.exempt else origin
+        labels = {**spec.labels, PROTECTION: mark.value}
+        return evolve(spec, standby=specs[spec.name].standby, labels=labels)
+
+    stack = evolve(
+        stack,
+        services=tuple(map(marked, stack.services)),
+        jobs=tuple(evolve(one, service=marked(one.service)) for one in stack.jobs),
+    )
+    return evolve(loaded, spec=stack, is_settled=True)
+
+
+def origin_of(view: View, loaded: Loaded) -> Protection | None:
+    """Return why the stack is protected as a whole; None if it is not."""
+    if not managers_know(view, WITH_PROTECTION):
+        if loaded.standby:
+            hint = "upgrade them first: meshswarm help upgrade"
+            raise Conflict("`standby: auto` needs release 0.6 on all managers", hint=hint)
+        return None
+    if loaded.standby is not None:
+        return Protection.AUTO if loaded.standby else None
+    name = loaded.spec.name
+    was = protection_of(one for one in specs_in(view) if one.stack == name)
+    is_due = protects_by_default(view) and (was is not None or name not in view.stacks)
+    return Protection.DEFAULT if is_due or was is Protection.DEFAULT else None
+
+
+def _writes_volumes(spec: ServiceSpec) -> bool:
+    written = tuple(one for one in spec.task.mounts if not one.read_only)
+    own = evolve(spec, task=evolve(spec.task, mounts=written))
+    return spec.backup is None and not spec.mode.is_global and bool(volumes_in(own, 1))
+
+
+def _recorded(view: View, spec: ServiceSpec) -> StandbyPolicy | None:
+    """Return the standby that an earlier deploy has chosen. Volumes keep theirs after `down`."""
+    if present := next((one for one in specs_in(view) if one.name == spec.name), None):
+        return present.standby if protection_of([present]) else None
+    rows = filter(None, map(sets_by_volume(view).get, volumes_in(spec, 1)))
+    return next((row.policy for row in rows), None)
+
+
+def _kind_for(view: View, spec: ServiceSpec, is_only_data: bool) -> StandbyPolicy:
+    if (recorded := _recorded(view, spec)) is not None:
+        return STREAM if recorded.streams else SNAPSHOTS
+    is_postgres = database_of(spec.task) == POSTGRES and not spec.mode.is_job
+    return STREAM if is_postgres and is_only_data else SNAPSHOTS
+
+
+def _can_have_one(view: View, spec: ServiceSpec, tell: Tell) -> bool:
+    """Return whether the service's own spec allows a standby, and warn if it does not."""
+    faults = [*faults_of_member(spec)]
+    if most_replicas(spec) > 1 and _recorded(view, spec) is None:
+        faults.append(("has several replicas", "give it `standby: true` if it needs one"))
+    for text, hint in faults[:1]:
+        tell(warning(f"{spec.name} gets no standby, since it {text}; {hint}"))
+    return not faults
+
+
+def _without_faults(view: View, stack: str, written: Specs, chosen: Specs, tell: Tell) -> Specs:
+    """Return the choices that the checks accept. A stream falls back to snapshots."""
+    chosen = dict(chosen)
+    while found := next(_choices_at_fault(view, stack, written, chosen), None):
+        names, fault = found
+        if streams := [name for name in names if chosen[name].standby == STREAM]:
+            chosen |= {name: evolve(chosen[name], standby=SNAPSHOTS) for name in streams}
+            continue
+        who, why = listed(names, most=MOST_NAMED), "; ".join((fault.message, *fault.details))
+        tell(warning(f"{who} {'get' if names[1:] else 'gets'} no standby: {why}; see `{HELP}`"))
+        chosen = {name: spec for name, spec in chosen.items() if name not in names}
+    return chosen
+
+
+def _choices_at_fault(
+    view: View, stack: str, written: Specs, chosen: Specs
+) -> Iterator[tuple[list[str], Conflict]]:
+    for who, fault in new_faults(view, [*(written | chosen).values()], names_in(view, stack)):
+        if names := [name for name in sorted(who) if name in chosen]:
+            yield names, fault
+
+
+def _joined(view: View, stack: str, specs: Specs, tell: Tell) -> Mapping[str, ServiceSpec]:
+    """Return the specs with one set for all snapshots, if their services can share a node."""
+    joint = {
+        name: evolve(one, standby=evolve(one.standby, is_joint=True))
+        for name, one in specs.items()
+        if one.standby and not one.standby.streams and most_replicas(one) <= 1
+    }
+    was_joint = {one.name for one in specs_in(view) if one.standby and one.standby.is_joint}
+    if len(joint) < 2 or not (why := _why_apart(view, stack, specs | joint, [*joint.values()])):
+        return specs | joint
+    who = listed(sorted(joint), most=MOST_NAMED)
+    tell(warning(f"the data of {who} is not copied at one moment: {why}"))
+    return specs | {name: one for name, one in joint.items() if name in was_joint}
+
+
+def _why_apart(view: View, stack: str, specs: Specs, joint: Sequence[ServiceSpec]) -> str:
+    """Return why these services cannot have one set; "" if they can."""
+    everyone, gone = [*specs.values()], names_in(view, stack)
+    try:
+        check_ties(view, everyone, gone, ignore)
+    except Conflict as error:
+        return error.message
+    for _, fault in new_faults(view, everyone, gone):
+        return fault.message
+    unit = Unit(tasks=tuple((one.name, one.task) for one in joint if not one.mode.is_job))
+    alone = [Unit(tasks=(task,)) for task in unit.tasks]
+    if all(_has_node(view, one) for one in alone) and not _has_node(view, unit):
+        return "no node has the capacity for all of them"
+    return ""
+
+
+def _has_node(view: View, unit: Unit) -> bool:
+    return any(fits(unit, node, Load(), WITHOUT_COMPANY) for node in view.nodes.values())

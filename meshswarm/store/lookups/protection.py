@@ -1,0 +1,18 @@
+"""Look up which stacks are protected as a whole."""
+
+from collections.abc import Iterable
+
+from meshswarm.model.service import ServiceSpec
+from meshswarm.model.standby import PROTECTION, Protection
+from meshswarm.store.view import View
+
+
+def protects_by_default(view: View) -> bool:
+    """Return whether a new stack gets `standby: auto` without asking for it."""
+    return False
+
+
+def protection_of(specs: Iterable[ServiceSpec]) -> Protection | None:
+    """Return why the stack of these services is protected as a whole; None if it is not."""
+    marks = {one.labels.get(PROTECTION) for one in specs}
+    return next((one for one in (Protection.AUTO, Protection.DEFAULT) if one.value in marks), None)

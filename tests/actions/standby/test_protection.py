@@ -1,0 +1,194 @@
+"""`standby: auto` gives all data of a stack one set, and a later deploy keeps that choice."""
+
+import pytest
+
+from meshswarm.actions.stacks.prepare import USUAL, checked_stack
+from meshswarm.actions.standby import protection
+from meshswarm.compose.load import load
+from meshswarm.errors import Conflict, Invalid
+from meshswarm.model.standby import PoolFacts
+from meshswarm.store.commands import PutStack, RemoveStack
+from tests.control.standby.test_findings import describe
+from tests.control.standby.test_joins import World
+from tests.support.set_world import A, B, C
+
+AUTO = "x-meshswarm: {standby: auto}"
+DB = "image: postgres:17, volumes: ['rows:/var/lib/postgresql/data']"
+WEB = "image: web, volumes: ['files:/files']"
+CACHE = "image: redis, volumes: ['cache:/data']"
+ALL_THREE = {("shop_cache", "shop_files", "shop_rows")}
+
+
+def keyed(service, standby):
+    return f"{service}, x-meshswarm: {{volumes: {{standby: {standby}}}}}"
+
+
+def project(top, **services):
+    lines = [top, "services:", *(f"  {name}: {{{text}}}" for name, text in services.items())]
+    text = "\n".join([*lines, "volumes: {rows: , files: , cache: }"])
+    places = {"file": "compose.yaml", "directory": "/shop", "read": lambda _: None}
+    return load(text.encode(), name="shop", environment={}, **places)
+
+
+class Shop(World):
+    def up(self, top=AUTO, **services):
+        self.told = []
+        stack = checked_stack(self.view, project(top, **services), USUAL, self.told.append)
+        self.do(PutStack(spec=stack))
+        self.wait(300_000)
+        return self
+
+    def kinds(self):
+        standbys = {x.spec.name[5:]: x.spec.standby for x in self.view.services.values()}
+        return {k: v and ("postgres" if v.streams else "true") for k, v in standbys.items()}
+
+    def has_told(self, words):
+        return any(words in one.text for one in self.told)
+
+
+@pytest.fixture
+def by_default(monkeypatch):
+    monkeypatch.setattr(protection, "protects_by_default", lambda _: True)
+
+
+def test_one_line_makes_one_set_that_takes_over_together():
+    shop = Shop().up(db=DB, web=WEB, cache=CACHE)
+    assert (ALL_THREE, True) == (shop.sets(), shop.survives_together())
+
+
+def test_services_without_data_still_spread():
+    shop = Shop().up(db=DB, web=WEB, proxy="image: proxy, deploy: {replicas: 3}")
+    assert 3 == len({on for name, on in shop.running().items() if "proxy" in name})
+
+
+def test_postgres_streams_if_it_is_the_only_data():
+    shop = Shop().up(db=DB, app="image: app", cache=keyed(CACHE, "false"))
+    assert {"db": "postgres", "app": None, "cache": None} == shop.kinds()
+
+
+def test_postgres_that_cannot_stream_gets_snapshots():
+    assert {"db": "true"} == Shop().up(db=f"{DB}, command: -c fsync=off").kinds()
+
+
+def test_a_key_on_a_service_overrides_the_line():
+    shop = Shop().up(db=keyed(DB, "postgres"), web=keyed(WEB, 2), cache=CACHE)
+    assert {("shop_rows",), ("shop_cache", "shop_files")} == shop.sets()
+    assert 2 == shop.of("shop_cache").policy.copies
+
+
+def test_a_later_release_never_changes_the_kind():
+    streaming = Shop().up(db=DB).up(db=DB, web=WEB)
+    assert {"db": "postgres", "web": "true"} == streaming.kinds()
+    assert {"db": "true"} == Shop().up(db=DB, web=WEB).up(db=DB).kinds()
+    streaming.up(db=keyed(DB, "true"), web=WEB)
+    assert {("shop_files", "shop_rows")} == streaming.sets()
+
+
+def test_the_same_file_again_changes_nothing():
+    shop = Shop().up(db=DB, web=WEB)
+    services = shop.view.services
+    assert [] == shop.started_by(lambda: shop.up(db=DB, web=WEB))
+    assert services == shop.view.services
+
+
+def test_the_line_gathers_plain_volumes_from_three_nodes():
+    shop = Shop().up("", db=DB, web=WEB, cache=CACHE)
+    assert (set(), 3) == (shop.sets(), len(set(shop.running().values())))
+    shop.up(db=DB, web=WEB, cache=CACHE)
+    assert (ALL_THREE, True) == (shop.sets(), shop.survives_together())
+
+
+def test_the_line_replaces_the_keys_of_each_service():
+    shop = Shop().up("", db=keyed(DB, "postgres"), web=keyed(WEB, "true"), cache=CACHE)
+    shop.up(db=DB, web=WEB, cache=CACHE)
+    assert (ALL_THREE, True) == (shop.sets(), shop.survives_together())
+
+
+def test_removing_the_line_ends_the_standby_with_a_warning():
+    shop = Shop().up(db=DB, web=WEB).up("", db=DB, web=WEB)
+    assert ({"db": None, "web": None}, True) == (shop.kinds(), shop.has_told("ends"))
+
+
+@pytest.mark.parametrize(
+    ("web", "why"),
+    [
+        ("image: web, volumes: ['files:/files', '/srv/media:/media']", "the path /srv/media"),
+        (f"{WEB}, network_mode: host", "the host's network"),
+        (f"{WEB}, deploy: {{replicas: 2}}", "several replicas"),
+    ],
+)
+def test_what_cannot_be_protected_runs_as_before_and_is_named(web, why):
+    shop = Shop().up(db=DB, web=web, cache=CACHE)
+    assert {("shop_cache", "shop_rows")} == shop.sets()
+    assert (True, True) == (shop.has_told("shop_web gets no standby"), shop.has_told(why))
+    assert "shop_web.1" in shop.running()
+
+
+def test_services_that_cannot_share_a_node_get_a_set_each():
+    db = f"{DB}, deploy: {{placement: {{constraints: [node.hostname != a]}}}}"
+    apart = "x-meshswarm: {placement: {anti_affinity: [db]}}"
+    shop = Shop().up(db=db, web=f"{WEB}, {apart}")
+    assert ({("shop_rows",), ("shop_files",)}, True) == (shop.sets(), shop.has_told("one moment"))
+
+
+def test_services_that_fit_no_node_together_get_a_set_each():
+    large = "deploy: {resources: {reservations: {memory: 5g}}}"
+    shop = Shop().up(db=f"{DB}, {large}", web=f"{WEB}, {large}")
+    assert (2, 2, True) == (len(shop.sets()), len(shop.running()), shop.has_told("capacity"))
+
+
+def test_a_change_that_would_end_what_the_file_asks_for_is_refused():
+    shop = Shop().up(db=DB, web=WEB)
+    with pytest.raises(Conflict, match="host's network"):
+        shop.up(db=DB, web=f"{WEB}, network_mode: host")
+
+
+@pytest.mark.usefixtures("by_default")
+def test_the_default_protects_a_new_stack_unless_its_file_refuses():
+    assert {("shop_files", "shop_rows")} == Shop().up("", db=DB, web=WEB).sets()
+    assert set() == Shop().up("x-meshswarm: {standby: false}", db=DB, web=WEB).sets()
+
+
+def test_the_default_changes_no_stack_that_exists(monkeypatch):
+    shop = Shop().up("", db=DB, web=WEB)
+    monkeypatch.setattr(protection, "protects_by_default", lambda _: True)
+    assert set() == shop.up("", db=DB, web=WEB).sets()
+
+
+@pytest.mark.usefixtures("by_default")
+def test_a_stack_keeps_the_default_that_it_began_with(monkeypatch):
+    shop = Shop().up("", app="image: app")
+    monkeypatch.setattr(protection, "protects_by_default", lambda _: False)
+    assert {"app": None, "web": "true"} == shop.up("", app="image: app", web=WEB).kinds()
+
+
+@pytest.mark.usefixtures("by_default")
+def test_the_default_refuses_no_deploy():
+    shop = Shop().up("", db=DB, web=WEB).up("", db=DB, web=f"{WEB}, network_mode: host")
+    assert ({("shop_rows",)}, 2) == (shop.sets(), len(shop.running()))
+    bare = Shop()
+    for node in (A, B, C):
+        describe(bare, node, volume_pool=PoolFacts(obstacle="no btrfs"))
+    bare.up("", web=WEB, cache=CACHE)
+    assert (set(), 2, True) == (bare.sets(), len(bare.running()), bare.has_told("no btrfs"))
+
+
+@pytest.mark.usefixtures("by_default")
+def test_volumes_keep_their_kind_of_standby_after_down():
+    shop = Shop().up("", db=DB, web=WEB)
+    shop.do(RemoveStack(name="shop"))
+    shop.wait(60_000)
+    assert {"db": "true"} == shop.up("", db=DB).kinds()
+
+
+def test_the_line_needs_managers_that_know_it():
+    shop = Shop()
+    describe(shop, A, meshswarm_version="0.5.13")
+    with pytest.raises(Conflict, match="on all managers"):
+        shop.up(db=DB)
+
+
+def test_another_value_at_the_top_is_refused():
+    with pytest.raises(Invalid) as refused:
+        project("x-meshswarm: {standby: postgres}", db=DB)
+    assert "must be auto or false" in str(refused.value.details)
