@@ -1,7 +1,6 @@
 """Refuse specs whose volumes could not be taken over, and say what a standby changes. Pure."""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from itertools import filterfalse
 
 from meshswarm.actions.checks.ties import MOST_NAMED, has_several_hosts
 from meshswarm.actions.events import Tell, note, warning
@@ -20,7 +19,7 @@ from meshswarm.control.ties.groups import specs_in, tasks_named
 from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.errors import Conflict
 from meshswarm.features.standby.launch import faults_of
-from meshswarm.formats.wording import count, listed
+from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
 from meshswarm.model import postgres
 from meshswarm.model.databases import POSTGRES, database_of
@@ -130,13 +129,12 @@ class _Layout:
         new = (one for one in self.wishes.sets if sets_by_volume(view).keys().isdisjoint(one.names))
         if not rows and len(view.volume_sets) + sum(1 for _ in new) > MAX_SETS:
             yield Conflict(f"with {asker}, more than {MAX_SETS} volume groups have a standby")
-        members, needed = list(wanted.members), wanted.policy.copies + 1
-        unfit = list(filterfalse(can_run(members), view.sorted_nodes()))
-        if (fit := len(view.nodes) - len(unfit)) < needed:
+        members = list(wanted.members)
+        if not any(map(can_run(members), view.nodes.values())):
             yield Conflict(
-                f"{asker} and its standby need {needed} nodes, and {count(fit, 'node')} can run it",
-                details=[why_unfit(node, members) for node in unfit[:MOST_NAMED]],
-                hint=f"correct that, add a node, or ask for fewer copies: {HELP}",
+                f"no node can run {asker} with a standby",
+                details=[why_unfit(node, members) for node in view.sorted_nodes()[:MOST_NAMED]],
+                hint=f"correct that, add a node, or remove its `standby`: {HELP}",
             )
 
     def _faults_of_data(self, wanted: Wanted, *, has_set: bool) -> Iterator[Conflict]:

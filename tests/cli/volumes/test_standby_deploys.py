@@ -40,7 +40,6 @@ def with_keys(keys, more=""):
         ),
         ({"db": with_keys("standby: true, on_lost_node: empty")}, "remove `on_lost_node`"),
         ({"db": with_keys("standby: true", ", stop_after: 30s")}, "remove `stop_after`"),
-        ({"db": with_keys("standby: 3")}, "need 4 nodes, and 3 nodes can run it"),
         (
             {"db": "command: [db], x-meshswarm: {runtime: process, volumes: {standby: true}}"},
             "t_db is a plain process",
@@ -52,8 +51,8 @@ def with_keys(keys, more=""):
         ({"db": DB.replace("'data:/data'", "'data:/data', 'more:/m'")}, "keeps data in t_more"),
         ({"db": DB, "all": f"{PLAIN}, deploy: {{mode: global}}"}, "t_all is global and mounts"),
         (
-            {"db": f"{DB}, deploy: {{placement: {{constraints: [node.hostname==n1]}}}}"},
-            "n2 lacks node.hostname==n1, so it cannot run t_db",
+            {"db": f"{DB}, deploy: {{placement: {{constraints: [node.hostname==n4]}}}}"},
+            "n2 lacks node.hostname==n4, so it cannot run t_db",
         ),
     ],
 )
@@ -173,7 +172,12 @@ def test_a_running_set_is_not_scaled_but_can_be_deployed_without_its_nodes(guard
     for name in ("n2", "n3"):
         guarded.describe(name, volume_pool=PoolFacts(obstacle="its disk is gone"))
     assert 0 == guarded.deploy(db=DB), guarded.err
-    assert "warning: t_db and its standby need 2 nodes" in guarded.err
+
+
+def test_a_set_needs_only_one_node_that_can_keep_it(cluster):
+    pinned = f"{DB}, deploy: {{placement: {{constraints: [node.hostname==n1]}}}}"
+    assert 0 == cluster.deploy(db=pinned), cluster.err
+    assert [()] == [one.standbys for one in cluster.view.volume_sets.values()]
 
 
 def test_a_plan_announces_the_restarts_and_a_deploy_waits_for_them(cluster):
