@@ -8,6 +8,7 @@ from attrs import frozen
 
 if TYPE_CHECKING:
     from meshswarm.actions.waiting.slots import SlotProgress
+    from meshswarm.reports.verdict import Verdict
     from meshswarm.store.view import View
 
 Effects = tuple[tuple[str, str], ...]
@@ -79,6 +80,7 @@ class Serving:
 
     view: "View"
     """The state at the end, with tasks, rollouts and the entry."""
+    verdict: "Verdict | None" = None
 
 
 Event = Notice | Proposing | Accepted | Applied | Progress | WaitEnded | Serving

@@ -12,7 +12,7 @@ _CHANGE = ", ".join(f"`{key}`" for key in fields_of(Change))
 SECTIONS = (
     (
         "Deployed service",
-        "`deploy`, at its end. The last five keys describe the whole deploy",
+        "`deploy`, at its end. The last six keys describe the whole deploy",
         keys_of(ending.row),
         {
             "name": "Name of the service or job; `null` if the file could not be read",
@@ -25,6 +25,7 @@ SECTIONS = (
             "revision": "Number of the stack's revision once the cluster had accepted the deploy",
             "warnings": "The warnings of the deploy, except those about reading the file",
             "error": "The [error](#error-of-a-deploy) that ended the deploy",
+            "verdict": "The stack's [verdict](#verdicts); `null` unless the deploy has waited",
         },
     ),
     (

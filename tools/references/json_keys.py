@@ -434,10 +434,11 @@ SECTIONS = (
     Section(
         "Plan",
         "`plan`",
-        fields_of(StackPlan),
+        (*fields_of(StackPlan), "verdict"),
         {
             "services": "Services and jobs that would change, in order",
             "unchanged": "Number of services that would not change",
+            "verdict": "The stack's [verdict](#verdicts) after the deploy; `null` if it has none",
         },
     ),
     Section(

@@ -4,6 +4,7 @@ from meshswarm.actions.doctor.finding import Level
 from meshswarm.cli.doctor import command as doctor
 from meshswarm.reports.problems.codes import Severity
 from meshswarm.reports.problems.problem import problem_row
+from meshswarm.reports.verdict import Outcome, caveat_row, verdict_row
 from tools.references.source import keys_of
 
 _CAUSE = "`CODE/SUBJECT` of the problem that has caused it"
@@ -23,6 +24,33 @@ SECTIONS = (
             "details": "Further clauses",
             "remedies": "Each with `step`, `harm`, `command`, and the `node` on which to run it; "
             "the least harmful first",
+        },
+    ),
+    (
+        "Verdicts",
+        "`verdicts` of `status`, and `verdict` of `plan` and `up`",
+        keys_of(verdict_row),
+        {
+            "survives": "Whether the stack would [come back](verdict.md) if any one server lost "
+            "its power now",
+            "outcome": ", ".join(f"`{one.value}`" for one in Outcome),
+            "back_s": "The longest outage in seconds; `null` unless the stack comes back",
+            "loss_s": "The most seconds of writes that are lost; `null` likewise",
+            "fatal_nodes": "Names of the nodes whose loss the stack would not survive",
+            "sentence": "The verdict in words, without its exceptions",
+            "exceptions": "Its [exceptions](#exceptions-of-a-verdict), the fatal ones first",
+        },
+    ),
+    (
+        "Exceptions of a verdict",
+        "`exceptions` of a verdict",
+        keys_of(caveat_row),
+        {
+            "code": "Its [code](verdict.md#exceptions)",
+            "sentence": "What would happen",
+            "help": "What helps",
+            "services": "Names of the services that it concerns",
+            "is_fatal": "Whether the stack does not come back because of it",
         },
     ),
     (

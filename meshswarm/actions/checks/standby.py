@@ -15,7 +15,7 @@ from meshswarm.control.standby.wanted import (
     wishes_of,
 )
 from meshswarm.control.ties.finding import Group, groups_of, most_replicas, partners_of
-from meshswarm.control.ties.groups import specs_in, tasks_named
+from meshswarm.control.ties.groups import specs_in
 from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.errors import Conflict
 from meshswarm.features.standby.launch import faults_of
@@ -27,16 +27,15 @@ from meshswarm.model.host_data import data_paths, fenced, is_shared_data
 from meshswarm.model.network import NetworkMode
 from meshswarm.model.node import Node
 from meshswarm.model.service import RuntimeKind, ServiceSpec
-from meshswarm.model.standby import CopyState, VolumeSet
+from meshswarm.model.standby import VolumeSet
 from meshswarm.model.volume import LostNode, MountKind
 from meshswarm.reports.explain.standby_joins import divisions
-from meshswarm.reports.problems.standby import weaknesses
 from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
 from meshswarm.store.handlers.volumes import bound_by
 from meshswarm.store.lookups.disks import can_mean
 from meshswarm.store.lookups.standby import sets_by_volume, sorted_sets
-from meshswarm.store.lookups.standby_prospects import copies_in_words, start_warnings
+from meshswarm.store.lookups.standby_prospects import copies_in_words
 from meshswarm.store.lookups.streams import can_keep, streamed, why_no_sets
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import name_for, places_of
@@ -360,26 +359,9 @@ def _tell_of_joining(old: _Layout, new: _Layout, tell: Tell) -> None:
             tell(warning(f"{said}, which is empty if another node takes over; name the volume"))
 
 
-def tell_of_protection(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> None:
-    """After a deploy, name the data that would not survive its host at present."""
-    names = {spec.name for spec in specs}
-    rows = [row for row in sorted_sets(view) if not names.isdisjoint(row.services)]
-    bare = [row.title for row in rows if all(s.state is CopyState.COPYING for s in row.standbys)]
-    bare += (
-        x.title for x in rows if x.policy.streams and not x.stream.sync and x.title not in bare
-    )
-    if bare:
-        said = f"the standby copy of {listed(bare, most=MOST_NAMED)} is not in sync yet"
-        tell(note(f"{said}, so no node can take over; `meshswarm volume ls` shows its state"))
-    for text in (
-        text for row in rows for text in (*weaknesses(view, row), *start_warnings(view, row))
-    ):
-        tell(warning(text))
-    covered = {name for row in rows for name in row.services}
-    tasks = (task for name in covered & names for task in tasks_named(view, name) if task.is_live)
-    if unnamed := sorted({one.service_name for one in tasks if one.status.has_unnamed_volumes}):
-        said = f"the unnamed volumes of {listed(unnamed)} are empty if another node takes over"
-        tell(warning(f"{said}; mount a named volume at each `VOLUME` of the image that has data"))
+def warn_of_shared_storage(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> None:
+    """Warn of the services whose old writes can arrive after another host has taken over."""
+    covered = {name for row in view.volume_sets.values() for name in row.services}
     for spec in specs:
         is_replaced = spec.name in covered or fenced(spec, spec.task).stop_after_s is not None
         shared = [one.target for one in spec.task.mounts if is_shared_data(spec, one)]
@@ -391,14 +373,3 @@ def tell_of_protection(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> 
                     "old host off before you reconnect it (`meshswarm help volumes`)"
                 )
             )
-    lasting = (one for one in specs if not (one.mode.is_global or one.mode.is_job or one.standby))
-    alone = [one.name for one in lasting if one.name not in covered and _keeps_data(one)]
-    if alone and has_several_hosts(view):
-        who = listed(sorted(alone), most=MOST_NAMED)
-        tell(note(f"the data of {who} would not survive the loss of its host; see `{HELP}`"))
-
-
-def _keeps_data(spec: ServiceSpec) -> bool:
-    written = {one.source for one in spec.task.mounts if not one.read_only}
-    has_data = data_paths(spec) or written & volumes_of(spec.task).keys()
-    return bool(has_data) and spec.on_lost_node is LostNode.WAIT

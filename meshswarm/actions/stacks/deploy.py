@@ -1,6 +1,7 @@
 """Deploy a stack: build its images, prepare and propose it, and wait until it runs."""
 
 from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
 
 from attrs import Factory, evolve, frozen
 
@@ -9,7 +10,7 @@ from meshswarm.actions.checks.after import warn_of_names, warn_of_ports, warn_of
 from meshswarm.actions.checks.crowding import warn_of_crowding
 from meshswarm.actions.checks.effect import effect_of
 from meshswarm.actions.checks.routes import confirm_routes
-from meshswarm.actions.checks.standby import tell_of_protection
+from meshswarm.actions.checks.standby import warn_of_shared_storage
 from meshswarm.actions.events import (
     Accepted,
     Applied,
@@ -42,6 +43,7 @@ from meshswarm.actions.stacks.prepare import USUAL, Choices, in_part, prepare, s
 from meshswarm.actions.stacks.report import APPLIED_TABLES, DeployRecorder, DeployReport
 from meshswarm.actions.stacks.same_images import with_kept_digests
 from meshswarm.actions.stacks.selection import builds_for, part_of, with_rest
+from meshswarm.actions.stacks.verdicts import verdicts_of
 from meshswarm.actions.stacks.waiting_tasks import try_again, with_same_tasks
 from meshswarm.actions.standby.examination import examine_databases
 from meshswarm.actions.standby.protection import settled
@@ -266,9 +268,12 @@ async def _await_stack(client: Client, stack: Submitted, wait_s: float, tell: Te
         tell(info(line))
     warn_of_names(view, spec.name, known, tell=tell)
     warn_of_running(view, goal.whole, tell)
-    tell_of_protection(view, spec.services, tell)
+    warn_of_shared_storage(view, spec.services, tell)
     await confirm_routes(client, view, spec, tell)
-    tell(Serving(view))
+    verdicts = []
+    with suppress(Unavailable):  # the deploy has succeeded, whatever becomes of the managers now
+        verdicts = await verdicts_of(client, await client.read(), [spec.name])
+    tell(Serving(view, next(iter(verdicts), None)))
 
 
 def _removals(removed: list[str], left_out: Collection[str]) -> Iterator[str]:

@@ -19,6 +19,7 @@ from meshswarm.actions.stacks.prepare import USUAL, Choices, in_part, prepare
 from meshswarm.actions.stacks.same_images import with_kept_digests
 from meshswarm.actions.stacks.selection import part_of, with_rest
 from meshswarm.actions.stacks.stack_plan import SOURCES, StackPlan, plan_of
+from meshswarm.actions.stacks.verdicts import verdicts_of
 from meshswarm.actions.standby.examination import has_moved_tag
 from meshswarm.actions.standby.protection import protected
 from meshswarm.client import Client
@@ -32,6 +33,7 @@ from meshswarm.model.resolve import Resolve
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import specs_of
 from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.reports.verdict import Verdict
 from meshswarm.store.apply import apply_command
 from meshswarm.store.commands import Command, PutSecretsKey, PutStack
 from meshswarm.store.lookups.streams import streamed
@@ -146,6 +148,8 @@ class Plan:
     """None if nothing would change."""
     dry_run: Planned
     warnings: tuple[str, ...]
+    verdict: Verdict | None = None
+    """Whether the stack would survive the loss of a server after the deploy."""
 
 
 async def plan(
@@ -170,4 +174,12 @@ async def plan(
     changes = plan_of(
         loaded.spec.name, found.before, found.after, found.effects, by_name, found.rebuilt
     )
-    return Plan(changes=changes, forecast=foreseen, dry_run=found, warnings=record.result.warnings)
+    commands = found.commands if found.changes else ()
+    verdicts = await verdicts_of(client, found.before, [loaded.spec.name], commands=commands)
+    return Plan(
+        changes=changes,
+        forecast=foreseen,
+        dry_run=found,
+        warnings=record.result.warnings,
+        verdict=next(iter(verdicts), None),
+    )

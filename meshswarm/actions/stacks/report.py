@@ -24,6 +24,7 @@ from meshswarm.actions.waiting.wait import LINES_MAX
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import MeshswarmError, OutcomeUnknown, RolledBack, Unavailable, WaitTimedOut
 from meshswarm.model.config import PATH_LABEL
+from meshswarm.reports.verdict import Verdict
 from meshswarm.store.handlers.jobs import jobs_of
 from meshswarm.store.view import Table, View
 
@@ -81,6 +82,8 @@ class DeployReport(Result):
     """The stack's revision right after the cluster accepted the deploy; None if it has none."""
     services: tuple[ServiceReport, ...]
     error: MeshswarmError | None = None
+    verdict: Verdict | None = None
+    """Whether the stack survives the loss of a server; None unless the deploy has waited."""
 
 
 class DeployRecorder(Recorder):
@@ -99,6 +102,7 @@ class DeployRecorder(Recorder):
         self._applied = Applied(before=View(), after=View())
         self._slots: tuple[SlotProgress, ...] = ()
         self._end: View | None = None
+        self._verdict: Verdict | None = None
 
     def __call__(self, event: Event) -> None:
         """Take an event."""
@@ -114,8 +118,8 @@ class DeployRecorder(Recorder):
                 self._applied = event
             case Progress(slots):
                 self._slots = slots
-            case Serving(view):
-                self._end = view
+            case Serving(view, verdict):
+                self._end, self._verdict = view, verdict
         super().__call__(event)
 
     def report(self, error: MeshswarmError | None = None) -> DeployReport:
@@ -130,6 +134,7 @@ class DeployRecorder(Recorder):
             revision=stack.revision if stack and stack.revision else None,
             services=() if self._loaded is None else tuple(self._services(self._loaded)),
             error=error,
+            verdict=self._verdict,
         )
 
     def _success(self, stack: str) -> DeployOutcome:

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 import typer
 
+from meshswarm.actions.stacks.verdicts import verdicts_of
 from meshswarm.actions.vitals import requests_now
 from meshswarm.answers import Answer, leader_of
 from meshswarm.cli.cluster import commands
@@ -28,6 +29,7 @@ from meshswarm.reports.problems.folding import Fold, folded
 from meshswarm.reports.problems.listing import problems_in
 from meshswarm.reports.problems.measures import Measures
 from meshswarm.reports.problems.problem import Problem, problem_row
+from meshswarm.reports.verdict import Verdict, verdict_row
 from meshswarm.reports.wording import state_in_words
 from meshswarm.store.lookups.backups import is_trial
 from meshswarm.store.view import View
@@ -43,14 +45,15 @@ UNKNOWN = "it is unknown whether all is well, since the state could not be read;
 def status(ctx: typer.Context, output: Output = None) -> None:
     """Say whether all is well, and what is wrong now.
 
-    With `-o`, and in a pipe, the output is that of `cluster status`; JSON also has the `problems`.
-    In a pipe, the summary goes to standard error. The exit code is 7 if no manager leads.
+    With `-o`, and in a pipe, the output is that of `cluster status`; JSON also has the `problems`
+    and the `verdicts`. In a pipe, the summary goes to standard error. The exit code is 7 if no
+    manager leads.
 
     Example: `meshswarm status`
     """
     options = options_of(ctx, output)
     if options.wants_document:
-        commands.show_status(options, problems=ask(options, _rows))
+        commands.show_status(options, **ask(options, _rows))
         return
     lines = ask(options, _look) if options.format is Format.TABLE else []
     if lines and is_terminal(options):
@@ -87,13 +90,22 @@ async def _measure(client: Client) -> tuple[View, Measures] | None:
 
 
 async def _look(client: Client) -> list[str]:
-    found = await _measure(client)
-    return summary(found[0], found[1].answers, now_ms(), found[1].requests) if found else []
+    if (found := await _measure(client)) is None:
+        return []
+    view, measures = found
+    verdicts = await verdicts_of(client, view, answers=measures.answers)
+    return summary(view, measures.answers, now_ms(), measures.requests, verdicts)
 
 
-async def _rows(client: Client) -> list[dict[str, object]] | None:
-    found = await _measure(client)
-    return found and [problem_row(one) for one in problems_in(found[0], now_ms(), found[1])]
+async def _rows(client: Client) -> dict[str, object]:
+    if (found := await _measure(client)) is None:
+        return {"problems": None, "verdicts": None}
+    view, measures = found
+    verdicts = await verdicts_of(client, view, answers=measures.answers)
+    return {
+        "problems": [problem_row(one) for one in problems_in(view, now_ms(), measures)],
+        "verdicts": [verdict_row(one) for one in verdicts],
+    }
 
 
 def summary(
@@ -101,8 +113,9 @@ def summary(
     answers: Sequence[Answer],
     at_ms: int,
     requests: Mapping[ServiceId, Requests] | None = None,
+    verdicts: Sequence[Verdict] = (),
 ) -> list[str]:
-    """Return the verdict, each cause with the apps that it has hit, and the cluster's size."""
+    """Return each cause with the apps that it has hit, the cluster's size, and the verdicts."""
     problems = problems_in(view, at_ms, Measures(answers=answers, requests=requests or {}))
     folds = folded(problems)
     found = [one for one in folds if one.cause.is_trouble]
@@ -115,6 +128,7 @@ def summary(
     busy = (pair for pair in (requests or {}).items() if pair[1].per_s)
     for key, one in sorted(busy, key=lambda x: (-x[1].error_share, -x[1].per_s))[:MOST_TOLD]:
         lines += [f"{view.services[key].spec.name}: {one}"] if key in view.services else []
+    lines += (plain_line(line) for one in verdicts for line in one.lines())
     notes = [one.cause for one in folds if one.cause.severity is NOTE]
     lines += (f"note: {one.sentence}" for one in notes[:MOST_TOLD])
     lines += ["for more: meshswarm why NAME, or meshswarm doctor"] if found else []

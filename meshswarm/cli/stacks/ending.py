@@ -21,6 +21,7 @@ from meshswarm.cli.terminal.progress import printing
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import MeshswarmError
 from meshswarm.reports.plain import plain
+from meshswarm.reports.verdict import verdict_row
 
 NODES_MAX = 3
 """The number of a service's addresses on single nodes that people see. The others are counted."""
@@ -67,6 +68,8 @@ def reported(options: Options, loaded: Loaded) -> Iterator[DeployRecorder]:
 def _show(options: Options, report: DeployReport) -> None:
     for service in report.services:
         say_addresses(service.name, service.addresses)
+    for line in report.verdict.lines() if report.verdict else ():
+        say(line)
     if options.wants_document:
         show_document(options, document(report))
 
@@ -113,6 +116,7 @@ def row(report: DeployReport, service: ServiceReport) -> Row:
         "revision": report.revision,
         "warnings": list(report.warnings),
         "error": None if report.error is None else error_row(report.error),
+        "verdict": report.verdict and verdict_row(report.verdict),
     }
 
 

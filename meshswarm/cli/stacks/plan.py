@@ -18,11 +18,13 @@ from meshswarm.cli.stacks.project import (
     Rebuild,
     ResolveImage,
 )
+from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Output, options_of
 from meshswarm.cli.terminal.output import show_document
 from meshswarm.formats.wording import count
 from meshswarm.model.resolve import Resolve
 from meshswarm.reports.plain import plain
+from meshswarm.reports.verdict import verdict_row
 
 CHANGES = 10
 """The exit code with `--exit-code` if a deploy would change something."""
@@ -64,9 +66,10 @@ def plan(
     loaded = load(project, options.on_notice)
     choices = Choices(project=project, replace=replace, resolve=resolve, rebuild=build)
     planning = partial(plan_stack, loaded=loaded, choices=choices, tell=options.on_notice)
-    found = ask(options, planning).changes
+    planned = ask(options, planning)
+    found, verdict = planned.changes, planned.verdict
     if options.wants_document:
-        show_document(options, plain(found))
+        show_document(options, {**plain(found), "verdict": verdict and verdict_row(verdict)})
     elif options.format is Format.NAME:
         for service in found.services:
             print(service.name)
@@ -77,5 +80,7 @@ def plan(
             print("nothing would change")
         elif found.unchanged:
             print(f"{count(found.unchanged, 'service')} unchanged")
+        for line in verdict.lines() if verdict else ():
+            say(line)
     if exit_code and found.services:
         raise typer.Exit(CHANGES)

@@ -80,7 +80,7 @@ def test_the_limits_are_refused(cluster, monkeypatch):
 
 def test_data_must_be_on_one_node_that_has_a_pool(cluster):
     assert 0 == cluster.deploy(db=PLAIN)
-    assert "the data of t_db would not survive the loss of its host" in cluster.err
+    assert "because: the data of db has no standby" in cluster.err
     cluster.describe("n1", volume_pool=PoolFacts(obstacle="install btrfs-progs"))
     assert CONFLICT == cluster.deploy(db=DB)
     assert "t_data on n1 cannot get a standby there" in cluster.err
@@ -188,8 +188,8 @@ def test_a_plan_announces_the_restarts_and_a_deploy_waits_for_them(cluster):
     cluster.copy_state = CopyState.COPYING
     assert 0 == cluster.deploy(db=DB)
     assert 2 == len(cluster.started)
-    assert "the standby copy of t_data is not in sync yet" in cluster.err
-    assert "would not survive" not in cluster.err
+    assert "once its standby copy is in sync, t will survive" in cluster.err
+    assert "does not survive" not in cluster.err
 
     assert 0 == cluster.run("volume snapshot create t_data")
     assert 0 == cluster.deploy("plan", db=PLAIN)

@@ -1,0 +1,55 @@
+"""Measure what a verdict needs, and compute it within a budget."""
+
+import asyncio
+import time
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+
+from attrs import evolve
+
+from meshswarm.actions.standby.copies import copy_statuses
+from meshswarm.answers import Answer
+from meshswarm.client import Client
+from meshswarm.pacing.timeouts import time_limit
+from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.reports.verdict import Verdict
+from meshswarm.store.commands import Command
+from meshswarm.store.view import View
+
+ANSWER_S = 1.0
+"""How long the verdict waits for the lags of copies, and for the managers' settings."""
+
+BUDGET_S = 3.0
+"""After this much processor time, no further forecast begins."""
+
+
+async def verdicts_of(
+    client: Client,
+    view: View,
+    only: Collection[str] | None = None,
+    *,
+    answers: Sequence[Answer] = (),
+    commands: tuple[Command, ...] = (),
+    budget_s: float = BUDGET_S,
+) -> list[Verdict]:
+    """Return the verdict of each stack, or of those in `only`, as it is after the `commands`.
+
+    `view` is the whole state. The forecasts run in a thread; a manager leaves them to a child.
+    """
+    if not (view.stacks or commands):
+        return []
+    from meshswarm.actions.simulation import question_of  # slow to import
+    from meshswarm.forecast.verdicts import verdicts
+
+    if not answers:
+        with suppress(TimeoutError):  # a manager is silent, so the default settings are assumed
+            async with time_limit(ANSWER_S):
+                answers = await client.statuses()
+    lags = {key: one.lag_ms for key, one in (await copy_statuses(client, view, ANSWER_S)).items()}
+    question = evolve(question_of(view, answers), commands=commands, lags=lags)
+
+    def judge() -> list[Verdict]:
+        end_s = time.thread_time() + budget_s
+        return verdicts(view, question, now_ms(), only, lambda: time.thread_time() > end_s)
+
+    return await asyncio.to_thread(judge)

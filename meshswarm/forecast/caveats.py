@@ -1,0 +1,126 @@
+"""Find the exceptions of a verdict: why a service stays down, and which data no copy has. Pure."""
+
+from collections.abc import Iterable, Iterator, Sequence
+
+from attrs import evolve
+
+from meshswarm.control.volumes.host_volumes import volumes_of
+from meshswarm.forecast.forecast_result import ServiceForecast
+from meshswarm.formats.wording import listed
+from meshswarm.ids import NodeId
+from meshswarm.model.config import Config
+from meshswarm.model.databases import buffering_of
+from meshswarm.model.file import FileKind
+from meshswarm.model.host_data import data_paths
+from meshswarm.model.service import Service, ServiceSpec
+from meshswarm.model.standby import PROTECTION, Protection, VolumeSet
+from meshswarm.model.volume import LostNode
+from meshswarm.reports.verdict import MOST_NAMED, Caveat, Gap
+from meshswarm.store.lookups.protection import protection_of
+from meshswarm.store.lookups.standby import sets_of, why_cannot_start
+from meshswarm.store.lookups.standby_prospects import whole_copies
+from meshswarm.store.view import View
+
+WHO = "{who}"
+"""Stands for the services in a sentence, until `merged` has collected them."""
+
+HELP = "see `meshswarm help standby`"
+ONE_SERVER = Caveat(
+    Gap.ONE_SERVER, "it is the only server", "three servers survive the loss of one", is_fatal=True
+)
+NO_MAJORITY = Caveat(
+    Gap.NO_MAJORITY,
+    "the other managers are no majority, so nothing takes over",
+    "keep three managers running",
+    is_fatal=True,
+)
+
+
+def why_down(end: View, spec: ServiceSpec, fate: ServiceForecast, lost: NodeId) -> Caveat:
+    """Return why the service lacks tasks in the view `end`, long after the loss of a node."""
+    rows, look = sets_of(end, spec.name), f"see `meshswarm simulate --kill {end.nodes[lost].name}`"
+    if not rows and _has_data(spec) and spec.on_lost_node is LostNode.WAIT:
+        if spec.labels.get(PROTECTION) == Protection.EXEMPT.value:
+            said = f"with `standby: false`, the data of {WHO} waits for its server"
+            return Caveat(Gap.EXEMPT, said, "a cache can set `on_lost_node: empty`", (spec.name,))
+        line = "add `x-meshswarm: {standby: auto}` to the file"
+        way = "`meshswarm plan` says why" if protection_of([spec]) else line
+        found = Caveat(Gap.NO_STANDBY, f"the data of {WHO} has no standby", way)
+    elif stuck := next(filter(None, (_why_stuck(end, row, lost) for row in rows)), None):
+        found = stuck
+    elif fate.serving:
+        found = Caveat(Gap.FEWER_REPLICAS, f"fewer replicas of {WHO} run afterwards", look)
+    else:
+        reason = next((f" ({one.message})" for one in fate.down if one.message), "")
+        found = Caveat(Gap.STAYS_DOWN, f"no other server runs {WHO}{reason}", look)
+    is_fatal = found.code is not Gap.FEWER_REPLICAS
+    return evolve(found, services=(spec.name,), is_fatal=is_fatal)
+
+
+def _why_stuck(end: View, row: VolumeSet, lost: NodeId) -> Caveat | None:
+    if row.owner != lost:
+        obstacle = why_cannot_start(end, row, row.owner)
+        return Caveat(Gap.CANNOT_START, obstacle, HELP) if obstacle else None
+    if not (offers := [one.offer for one in row.standbys if one.offer]):
+        state = "is on a server that is down" if whole_copies(end, row) else "is missing"
+        said = f"a complete copy of the data of {WHO} {state}"
+        return Caveat(Gap.NO_COPY, said, "see `meshswarm volume ls`")
+    if any(row.policy.bears(one.lacks_ms) for one in offers):
+        return None
+    said = f"the copy of {WHO} may lack too many writes, so the takeover waits for you"
+    return Caveat(Gap.COPY_BEHIND, said, "see `max_loss`, and `meshswarm volume ls`")
+
+
+def _has_data(spec: ServiceSpec) -> bool:
+    written = {one.source for one in spec.task.mounts if not one.read_only}
+    has_data = data_paths(spec) or written & volumes_of(spec.task).keys()
+    return bool(has_data) and not spec.mode.is_global
+
+
+def of_data(view: View, services: Sequence[Service]) -> Iterator[Caveat]:
+    """Yield the ways in which these services come back with less data than their copies promise."""
+    sets: dict[str, tuple[str, ...]] = {}
+    for service in (one for one in services if not one.spec.mode.is_global):
+        spec, name = service.spec, (service.spec.name,)
+        rows = sets_of(view, spec.name)
+        sets |= {row.id: name for row in rows[:1] if row.id not in sets}
+        tasks = (one for one in view.tasks_of(service.id) if one.is_live)
+        if not rows and _has_data(spec) and spec.on_lost_node is LostNode.EMPTY:
+            said = f"the data of {WHO} starts empty on another server"
+            yield Caveat(Gap.STARTS_EMPTY, said, "`on_lost_node: empty` asks for that", name)
+        elif any(one.status.has_unnamed_volumes for one in tasks):
+            said = f"the unnamed volumes of {WHO} start empty on another server"
+            yield Caveat(Gap.STARTS_EMPTY, said, "name each volume that has data", name)
+        if rows and (rule := buffering_of(spec.task, _configs(view, spec))):
+            yield Caveat(
+                Gap.IN_MEMORY, f"{_short(spec.name, spec.stack)} {rule.effect}", rule.help, name
+            )
+    if len(sets) > 1 and not all(view.volume_sets[key].policy.streams for key in sets):
+        said = f"the data of {WHO} comes back from different moments"
+        way = "`standby: auto` copies it together, if no service has a `standby` of its own"
+        yield from (Caveat(Gap.DIFFERENT_MOMENTS, said, way, name) for name in sets.values())
+
+
+def _configs(view: View, spec: ServiceSpec) -> Iterator[str]:
+    uses = (one for one in spec.task.files if one.kind is FileKind.CONFIG)
+    for config in map(view.content, uses):
+        if isinstance(config, Config):
+            yield config.data.decode(errors="replace")
+
+
+def merged(stack: str, caveats: Iterable[Caveat]) -> tuple[Caveat, ...]:
+    """Return each exception once, with all of its services. The fatal ones come first."""
+    found: dict[tuple[Gap, str], Caveat] = {}
+    for one in caveats:
+        known = found.setdefault(key := (one.code, one.sentence), one)
+        found[key] = evolve(known, services=tuple(sorted({*known.services, *one.services})))
+
+    def named(one: Caveat) -> Caveat:
+        who = listed([_short(name, stack) for name in one.services], most=MOST_NAMED)
+        return evolve(one, sentence=one.sentence.replace(WHO, who))
+
+    return tuple(sorted(map(named, found.values()), key=lambda one: not one.is_fatal))
+
+
+def _short(service: str, stack: str | None) -> str:
+    return service.removeprefix(f"{stack}_")

@@ -1,0 +1,40 @@
+"""Remove the stacks that cannot affect some others from a view, so that a forecast costs less."""
+
+from collections.abc import Collection, Iterator
+
+from meshswarm.control.ties.groups import all_groups, specs_in
+from meshswarm.store.lookups.standby import members_of, takes_capacity
+from meshswarm.store.transaction import Transaction
+from meshswarm.store.view import Table, View
+
+
+def narrowed(view: View, stacks: Collection[str]) -> View:
+    """Return the view with these stacks, the stacks that can affect them, and single services."""
+    entangled = set(_entangled(view))
+    kept = {None, *stacks, *(() if entangled.isdisjoint(stacks) else entangled)}
+    gone = {one.name for one in specs_in(view) if one.stack not in kept}
+    change = Transaction(view, view.index, view.term, view.clock_ms, replaying=True)
+    for service in (one for one in view.services.values() if one.spec.stack not in kept):
+        change.drop_tasks(view.tasks_of(service.id))
+        change.drop_rollout(service.id)
+        change.drop_run(service.id)
+        change.drop_service(service)
+    for job in (one for one in view.jobs.values() if one.name in gone):
+        change.drop_job(job.id)
+    for row in (one for one in view.volume_sets.values() if not gone.isdisjoint(one.services)):
+        change.drop_row(Table.VOLUME_SETS, row.id)
+    return change.view
+
+
+def _entangled(view: View) -> Iterator[str | None]:
+    """Yield the stacks that compete for capacity, or whose place depends on another stack."""
+    stack_of = {one.name: one.stack for one in specs_in(view)}
+    for spec in specs_in(view):
+        partners = (one.service for one in (*spec.task.placement.affinities, *spec.depends_on))
+        others = {stack_of[name] for name in partners if name in stack_of} - {spec.stack}
+        if others or takes_capacity(spec.task):
+            yield from (spec.stack, *others)
+    units = [one.members for one in all_groups(view)]
+    for members in (*units, *(members_of(view, row) for row in view.volume_sets.values())):
+        if len(own := {one.stack for one in members}) > 1:
+            yield from own

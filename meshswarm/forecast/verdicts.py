@@ -1,0 +1,237 @@
+"""Give each stack its verdict, from one forecast for the power cut of each server.
+
+A first forecast lets the cluster come to rest, so that rollouts end and first copies complete.
+"""
+
+import math
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+
+from attrs import evolve, frozen
+
+from meshswarm.features.standby.agent.streams.owner import STALL_MS
+from meshswarm.forecast import caveats
+from meshswarm.forecast.forecast import Question, forecast_with_view
+from meshswarm.forecast.forecast_result import ServiceForecast
+from meshswarm.forecast.narrowing import narrowed
+from meshswarm.forecast.outage_log import wanted
+from meshswarm.forecast.standby import USUAL_LAG_MS, Lags
+from meshswarm.ids import NodeId
+from meshswarm.model.node import NodeRole, NodeState
+from meshswarm.model.service import Service
+from meshswarm.model.standby import CopyState, VolumeSet
+from meshswarm.raft.quorum import majority_of
+from meshswarm.reports.verdict import Caveat, Gap, Outcome, Verdict
+from meshswarm.store.lookups.backups import is_trial
+from meshswarm.store.lookups.standby import sets_of, why_cannot_start
+from meshswarm.store.view import View
+
+SPAN_MS = 240_000
+"""A service that is not back after this time counts as staying down."""
+
+INTERVAL_MS = 2_000
+"""How often a standby fetches changes."""
+
+MOST_TASKS = 2_000
+"""A larger cluster gets no forecasts."""
+
+
+@frozen
+class _Cut:
+    """The end of a forecast in which a node has lost its power."""
+
+    node_id: NodeId
+    fates: Mapping[str, ServiceForecast]
+    end: View
+    has_quorum: bool
+
+
+def verdicts(
+    view: View,
+    question: Question,
+    now_ms: int,
+    only: Collection[str] | None = None,
+    is_late: Callable[[], bool] = bool,
+) -> list[Verdict]:
+    """Return the verdict of each running stack, or of those in `only`, by name.
+
+    They hold after the commands of `question`, which also has the managers and the copies' lags.
+    No further forecast begins once `is_late` returns True.
+    """
+    nodes = view.nodes.values()
+    if len(nodes) > 1 and all(one.description.wire.is_loopback for one in nodes):
+        return []  # the nodes of a dev cluster are not servers
+    if sum(one.is_live for one in view.tasks.values()) > MOST_TASKS:
+        return [Verdict(stack=x, outcome=Outcome.UNKNOWN) for x in only or _stacks(view, None)]
+    question = evolve(question, span_ms=SPAN_MS)
+    rest = view if only is None or question.commands else narrowed(view, only)
+    if question.commands or (len(nodes) > 1 and not _is_at_rest(rest)):
+        rest = forecast_with_view(rest, question, now_ms)[1]
+    stacks = _stacks(rest, only)
+    if len(nodes) == 1:
+        return [_of_one_server(rest, stack) for stack in stacks]
+    question = evolve(question, lags=_peak_lags(view, rest, question.lags))
+    hosts = {stack: _hosts_of(rest, services) for stack, services in stacks.items()}
+    cuts: dict[NodeId, _Cut] = {}
+    judged = []
+    for stack, services in stacks.items():
+        for node_id in (one for one in hosts[stack] if one not in cuts and not is_late()):
+            hit = [name for name in stacks if node_id in hosts[name]]
+            cuts[node_id] = _cut(narrowed(rest, hit), question, node_id, now_ms)
+        if all(one in cuts for one in hosts[stack]):
+            own = [cuts[one] for one in hosts[stack]]
+            judged.append(_judge(view, rest, services, own, question.lags))
+        else:
+            judged.append(Verdict(stack=stack, outcome=Outcome.UNKNOWN))
+    return judged
+
+
+def _is_at_rest(view: View) -> bool:
+    """Return whether all services work, and all copies that they ask for are in sync."""
+    rows = view.volume_sets.values()
+    return (
+        all(one.is_healthy for one in view.tasks.values() if one.is_live)
+        and not any(_is_idle(view, one) for one in view.services.values())
+        and not any(one.is_under_way for one in view.rollouts.values())
+        and all(one.state is NodeState.READY for one in view.nodes.values())
+        and all(_is_ready(view, row) and not row.moves_to for row in rows)
+        and all(one.state is CopyState.WHOLE for row in rows for one in row.standbys)
+    )
+
+
+def _is_idle(view: View, service: Service) -> bool:
+    is_served = any(one.is_live and one.is_healthy for one in view.tasks_of(service.id))
+    return not is_served and wanted(view, service, ()) > 0
+
+
+def _stacks(view: View, only: Collection[str] | None) -> dict[str, list[Service]]:
+    """Return the services that are meant to run, by their stacks."""
+    found: dict[str, list[Service]] = {}
+    for one in sorted(view.services.values(), key=lambda x: (x.spec.stack or "", x.spec.name)):
+        spec = one.spec
+        is_meant = (spec.replicas or spec.mode.is_global) and not (
+            spec.mode.is_job or is_trial(one)
+        )
+        if spec.stack and is_meant and (only is None or spec.stack in only):
+            found.setdefault(spec.stack, []).append(one)
+    return found
+
+
+def _peak_lags(now: View, rest: View, measured: Lags) -> Lags:
+    """Return the greatest lag that each copy at rest reaches before its next snapshot is there.
+
+    A long lag may be the time that one snapshot takes, and then the next one takes as long.
+    """
+    found: dict[tuple[str, NodeId], int | None] = {}
+    for row in (one for one in rest.volume_sets.values() if not one.policy.streams):
+        present = now.volume_sets.get(row.id)
+        for key in ((row.id, one.node_id) for one in row.standbys):
+            copy = present.standby(key[1]) if present and not present.takeover else None
+            lag_ms: int | None = USUAL_LAG_MS
+            if copy is not None and copy.state is not CopyState.COPYING:
+                lag_ms = measured.get(key, lag_ms if copy.state is CopyState.WHOLE else None)
+            if lag_ms is not None:
+                is_long = lag_ms > 2 * INTERVAL_MS
+                lag_ms = INTERVAL_MS + (2 * lag_ms if is_long else max(lag_ms, USUAL_LAG_MS))
+            found[key] = lag_ms
+    return found
+
+
+def _sets(view: View, services: Sequence[Service]) -> list[VolumeSet]:
+    return [*{row.id: row for one in services for row in sets_of(view, one.spec.name)}.values()]
+
+
+def _hosts_of(view: View, services: Sequence[Service]) -> list[NodeId]:
+    """Return the running nodes that have tasks or data of these services."""
+    used = {task.node_id for one in services for task in view.tasks_of(one.id) if task.is_live}
+    used |= {row.owner for row in _sets(view, services)}
+    return [x.id for x in view.sorted_nodes() if x.id in used and x.state is not NodeState.DOWN]
+
+
+def _cut(view: View, question: Question, node_id: NodeId, now_ms: int) -> _Cut:
+    managers = question.managers  # at worst, the lost manager is the leader
+    managers = evolve(managers, leader=node_id if node_id in managers.voters else None)
+    question = evolve(question, commands=(), killed=(node_id,), managers=managers)
+    found, end = forecast_with_view(view, question, now_ms)
+    return _Cut(node_id, {one.name: one for one in found.services}, end, found.has_quorum)
+
+
+def _of_one_server(view: View, stack: str) -> Verdict:
+    return Verdict(
+        stack=stack,
+        outcome=Outcome.FAILS,
+        fatal_nodes=tuple(one.name for one in view.nodes.values()),
+        exceptions=(caveats.ONE_SERVER,),
+    )
+
+
+def _judge(
+    now: View,
+    rest: View,
+    services: Sequence[Service],
+    cuts: Sequence[_Cut],
+    lags: Lags,
+) -> Verdict:
+    """Return the verdict of one stack."""
+    stack, rows = services[0].spec.stack or "", _sets(rest, services)
+    idle = [one.spec.name for one in services if _is_idle(rest, one)]
+    said = f"no task of {caveats.WHO} works even now"
+    found = [Caveat(Gap.NOT_RUNNING, said, "see `meshswarm status`", (x,), True) for x in idle]
+    working = [one for one in services if one.spec.name not in idle]
+    harms = [(cut.node_id, one) for cut in cuts for one in _harms(cut, working)]
+    harms += ((one, caveats.NO_MAJORITY) for one in _needed_voters(rest, rows))
+    found += (*(one for _, one in harms), *caveats.of_data(rest, services))
+    verdict = Verdict(
+        stack=stack,
+        outcome=Outcome.FAILS,
+        fatal_nodes=tuple(sorted({rest.nodes[on].name for on, one in harms if one.is_fatal})),
+        exceptions=caveats.merged(stack, found),
+    )
+    if any(one.is_fatal for one in found):
+        return verdict
+    fates = (cut.fates[one.spec.name] for cut in cuts for one in services)
+    away_ms = [_away_ms(one, sets_of(rest, one.name)) for one in fates if one.serving]
+    away_ms += (STALL_MS for row in rows if row.policy.streams)
+    losses_ms = [lags.get((row.id, x.node_id)) or 0 for row in rows for x in row.standbys]
+    is_ready = all(_is_ready(now, row) for row in rows)
+    return evolve(
+        verdict,
+        outcome=Outcome.SURVIVES if is_ready else Outcome.ONCE_IN_SYNC,
+        back_s=math.ceil(max(away_ms, default=0) / 1_000),
+        loss_s=math.ceil(max(losses_ms, default=0) / 1_000),
+    )
+
+
+def _harms(cut: _Cut, services: Sequence[Service]) -> Iterator[Caveat]:
+    for spec in (one.spec for one in services):
+        fate = cut.fates[spec.name]
+        if fate.serving < fate.serving_before and (fate.is_short or not fate.serving):
+            found = caveats.why_down(cut.end, spec, fate, cut.node_id)
+            is_own = cut.has_quorum or found.code in (Gap.NO_STANDBY, Gap.EXEMPT)
+            yield found if is_own else caveats.NO_MAJORITY
+
+
+def _needed_voters(view: View, rows: Sequence[VolumeSet]) -> list[NodeId]:
+    """Return the standbys without which neither they nor a leader could renew the tasks' leases."""
+    managers = [one for one in view.nodes.values() if one.role is NodeRole.MANAGER]
+    up = [one.id for one in managers if one.state is not NodeState.DOWN]
+    if len(up) > majority_of(len(managers)):
+        return []
+    return [one for one in up for row in rows if row.standby(one)]
+
+
+def _away_ms(fate: ServiceForecast, rows: Sequence[VolumeSet]) -> int:
+    """Return the outage. Replicas with data of their own do not stand in for each other."""
+    return fate.longest_short_ms if rows and not fate.is_short else fate.longest_outage_ms
+
+
+def _is_ready(now: View, later: VolumeSet) -> bool:
+    """Return whether a copy that the set has at rest could take over already."""
+    row = now.volume_sets.get(later.id)
+    if row is None or row.revision != later.revision or row.takeover or not row.is_ready:
+        return False
+    if row.policy.streams:
+        ready = [row.stream.sync] if row.stream.sync else []
+    else:
+        ready = [one.node_id for one in row.standbys if one.state is not CopyState.COPYING]
+    up = (one for one in ready if now.nodes[one].state is not NodeState.DOWN)
+    return any(later.standby(one) and not why_cannot_start(now, row, one) for one in up)

@@ -1,0 +1,143 @@
+"""A verdict says whether a stack survives the loss of any one server, and names the exceptions."""
+
+import pytest
+from attrs import evolve
+
+from meshswarm.actions.simulation import question_of
+from meshswarm.actions.stacks.prepare import USUAL, checked_stack
+from meshswarm.forecast import verdicts as judging
+from meshswarm.forecast.narrowing import narrowed
+from meshswarm.model.node import NodeRole
+from meshswarm.model.resources import Resources
+from meshswarm.reports.verdict import verdict_row
+from meshswarm.store.commands import PutStack
+from tests.actions.standby.test_protection import AUTO, CACHE, DB, WEB, Shop, keyed, project
+from tests.support.set_world import A, B, C, SetWorld, pooled, stateful
+
+
+def judged(world, lags=None, commands=(), **more):
+    question = evolve(question_of(world.view, []), lags=lags or {}, commands=commands)
+    return judging.verdicts(world.view, question, world.now_ms, **more)
+
+
+def brief(world, **more):
+    (verdict,) = judged(world, **more)
+    return verdict.outcome.value, *(one.code.value for one in verdict.exceptions)
+
+
+def with_db(*nodes, slow=()):
+    world = SetWorld(*nodes)
+    world.slow.update(one.id for one in slow)
+    world.deploy(evolve(stateful("db", "data"), stack="shop"))
+    return world
+
+
+def test_a_protected_stack_survives_except_for_the_memory_of_redis():
+    (verdict,) = judged(Shop().up(db=DB, web=WEB, redis=CACHE))
+    assert [
+        "shop survives the loss of any one server: back in about 17 s, and up to 4 s of writes "
+        "are lost",
+        "  except: redis saves only every few minutes; add `--appendonly yes` to its command "
+        "(to keep its data, first run `config set appendonly yes` in it)",
+    ] == [*verdict.lines()]
+    row = verdict_row(verdict)
+    assert (True, 17, 4) == (row["survives"], row["back_s"], row["loss_s"])
+    assert ["shop_redis"] == row["exceptions"][0]["services"]
+
+
+def test_postgres_alone_loses_nothing():
+    (verdict,) = judged(Shop().up(db=DB, proxy="image: proxy"))
+    assert (True, 0, ()) == (verdict.survives, verdict.loss_s, verdict.exceptions)
+
+
+def test_replicas_on_several_servers_keep_running():
+    (verdict,) = judged(Shop().up(proxy="image: proxy, deploy: {replicas: 3}"))
+    assert verdict.sentence.endswith("it keeps running, and no writes are lost")
+
+
+PINNED = "image: x, deploy: {placement: {constraints: [node.hostname == %s]}}"
+SPREAD = "image: x, deploy: {replicas: 3, placement: {max_replicas_per_node: 1}}"
+EMPTY = f"{WEB}, x-meshswarm: {{volumes: {{on_lost_node: empty}}}}"
+
+
+@pytest.mark.parametrize(
+    ("top", "services", "expected"),
+    [
+        ("", {"web": WEB}, ("fails", "no_standby")),
+        ("", {"web": EMPTY}, ("survives", "starts_empty")),
+        (AUTO, {"web": WEB, "cache": keyed(CACHE, "false")}, ("survives", "exempt")),
+        (AUTO, {"web": WEB, "db": keyed(DB, "postgres")}, ("survives", "different_moments")),
+        (AUTO, {"web": WEB, "x": PINNED % "c"}, ("fails", "stays_down")),
+        (AUTO, {"x": PINNED % "nowhere"}, ("fails", "not_running")),
+        (AUTO, {"x": SPREAD}, ("survives", "fewer_replicas")),
+        (AUTO, {"cache": f"{CACHE}, command: redis-server --appendonly yes"}, ("survives",)),
+    ],
+)
+def test_exceptions(top, services, expected):
+    assert expected == brief(Shop().up(top, **services))
+
+
+def test_a_plan_and_a_first_copy_say_what_will_hold():
+    shop = Shop()
+    put = PutStack(spec=checked_stack(shop.view, project(AUTO, web=WEB), USUAL, print))
+    assert ("once_in_sync",) == brief(shop, commands=(put,), only=["shop"])
+    (verdict,) = judged(with_db(slow=(B, C)))
+    assert (False, 4) == (verdict.survives, verdict.loss_s)
+    assert verdict.sentence.startswith("once its standby copy is in sync, shop will survive")
+
+
+def test_one_server_and_two_servers_do_not_survive():
+    alone = SetWorld(A)
+    alone.deploy(evolve(stateful("db", "data", standby=None), stack="shop"))
+    assert ("fails", "one_server") == brief(alone)
+    assert ("fails", "no_majority") == brief(with_db(A, B))
+
+
+def test_the_only_manager_may_be_lost_unless_it_has_the_data_or_its_copy():
+    workers = [pooled(name, role=NodeRole.WORKER) for name in "ab"]
+    assert ("survives",) == brief(with_db(*workers, C))
+    (verdict,) = judged(with_db(workers[0], C))
+    assert ("c",) == verdict.fatal_nodes
+
+
+def test_the_verdict_changes_with_the_cluster():
+    world = with_db()
+    assert ("survives",) == brief(world)
+    world.kill(C)
+    world.wait(20_000)
+    assert ("fails", "no_majority") == brief(world)
+
+
+def test_a_standby_that_cannot_start_the_service_is_no_protection():
+    world = with_db()
+    world.check(B)
+    world.check(C)
+    assert ("fails", "cannot_start") == brief(world)
+
+
+@pytest.mark.parametrize(("lag_ms", "loss_s"), [(300, 4), (2_400, 5), (10_000, 22)])
+def test_the_loss_follows_the_present_lag(lag_ms, loss_s):
+    world = with_db()
+    assert loss_s == judged(world, {(world.row.id, B.id): lag_ms})[0].loss_s
+
+
+@pytest.mark.parametrize("lag_ms", [90_000, None])
+def test_a_copy_beyond_max_loss_does_not_take_over(lag_ms):
+    world = with_db()
+    assert ("fails", "copy_behind") == brief(world, lags={(world.row.id, B.id): lag_ms})
+
+
+def test_a_large_cluster_says_that_it_has_no_verdict(monkeypatch):
+    assert ("unknown",) == brief(with_db(), is_late=lambda: True)
+    monkeypatch.setattr(judging, "MOST_TASKS", 0)
+    assert ("unknown",) == brief(with_db())
+
+
+def test_a_forecast_has_only_the_stacks_that_can_affect_each_other():
+    world, needs = SetWorld(), {"reservations": Resources(memory_bytes=1 << 20)}
+    specs = stateful("a", "a"), stateful("b", "b", **needs), stateful("c", "c", **needs)
+    world.deploy(*(evolve(one, stack=one.name) for one in specs))
+    for stack, kept in (("a", {"a"}), ("b", {"b", "c"})):
+        view = narrowed(world.view, [stack])
+        assert kept == {one.stack for one in view.tasks.values()}
+        assert kept == {one.names[0] for one in view.volume_sets.values()}

@@ -1,0 +1,36 @@
+"""Programs that confirm writes from memory are recognised by their images and settings."""
+
+import pytest
+
+from meshswarm.model.databases import buffering_of, database_of
+from meshswarm.model.service import TaskSpec
+
+
+@pytest.mark.parametrize(
+    ("image", "command", "environment", "config", "is_risky"),
+    [
+        ("redis:8", "", {}, "", True),
+        ("registry.example:5000/valkey/valkey:8@sha256:00", "--save 60 1", {}, "", True),
+        ("redis", "redis-server --appendonly yes", {}, "", False),
+        ("redis", 'sh -c redis-server --appendonly "yes"', {}, "", False),
+        ("redis", "redis-server /r.conf", {}, "appendonly yes", False),
+        ("redis", "redis-server /r.conf", {}, "# appendonly yes", True),
+        ("redis", "redis-server /r.conf --appendonly no", {}, "appendonly yes", True),
+        ("redis/redis-stack", "", {"REDIS_ARGS": "--appendonly yes"}, "", False),
+        ("bitnami/redis", "", {}, "", False),
+        ("bitnami/redis", "", {"REDIS_AOF_ENABLED": "no"}, "", True),
+        ("oliver006/redis_exporter", "", {}, "", False),
+        ("mariadb:11", "", {}, "", False),
+        ("mariadb:11", "--innodb-flush-log-at-trx-commit=0", {}, "", True),
+        ("mysql", "", {}, "innodb_flush_log_at_trx_commit = 2", False),
+        ("postgres", "-c synchronous_commit=off", {}, "", True),
+        ("eclipse-mosquitto", "", {}, "autosave_interval 1", False),
+    ],
+)
+def test_settings(image, command, environment, config, is_risky):
+    task = TaskSpec(image=image, command=tuple(command.split()), environment=environment)
+    assert is_risky == (buffering_of(task, [config]) is not None)
+
+
+def test_redis_is_not_a_database_whose_files_need_one_moment():
+    assert "" == database_of(TaskSpec(image="redis"))
