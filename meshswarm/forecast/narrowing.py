@@ -19,7 +19,7 @@ def narrowed(view: View, stacks: Collection[str]) -> View:
         change.drop_rollout(service.id)
         change.drop_run(service.id)
         change.drop_service(service)
-    for job in (one for one in view.jobs.values() if one.name in gone):
+    for job in (one for one in view.jobs.values() if one.spec.service.stack not in kept):
         change.drop_job(job.id)
     for row in (one for one in view.volume_sets.values() if not gone.isdisjoint(one.services)):
         change.drop_row(Table.VOLUME_SETS, row.id)
@@ -30,7 +30,8 @@ def _entangled(view: View) -> Iterator[str | None]:
     """Yield the stacks that compete for capacity, or whose place depends on another stack."""
     stack_of = {one.name: one.stack for one in specs_in(view)}
     for spec in specs_in(view):
-        partners = (one.service for one in (*spec.task.placement.affinities, *spec.depends_on))
+        partners = [one.service for one in spec.task.placement.affinities]
+        partners += (one.service for one in spec.depends_on)
         others = {stack_of[name] for name in partners if name in stack_of} - {spec.stack}
         if others or takes_capacity(spec.task):
             yield from (spec.stack, *others)

@@ -5,6 +5,7 @@ from enum import Enum
 
 from attrs import frozen
 
+from meshswarm.formats.plain_text import plain_line
 from meshswarm.formats.wording import listed, seconds
 
 MOST_NAMED = 3
@@ -93,7 +94,7 @@ class Verdict:
         yield self.sentence
         for one in self.exceptions:
             word = "because" if one.is_fatal else "also" if self.back_s is None else "except"
-            yield f"  {word}: {one}"
+            yield f"  {word}: {plain_line(str(one))}"
 
 
 def verdict_row(verdict: Verdict) -> dict[str, object]:

@@ -210,7 +210,12 @@ def test_status_tells_people_what_is_wrong_and_keeps_its_table_for_programs(clus
     cluster.answers = list(managers("n1", "n2", "n3", leader="n2"))
     assert 0 == cluster.deploy(db=PLAIN)
     assert 0 == cluster.run("--color always status")
-    assert "all is well\n3 of 3 nodes ready, 1 service\n" == cluster.out
+    assert [
+        "all is well",
+        "3 of 3 nodes ready, 1 service",
+        "t does not survive the loss of n1",
+        "  because: the data of db has no standby; add `x-meshswarm: {standby: auto}` to the file",
+    ] == cluster.out.splitlines()
 
     cluster.down = {"n1"}
     cluster.settle()

@@ -91,7 +91,8 @@ def check_ties(
         present = groups_in(view).get(group.names[0])
         is_known = present is not None and {*group.names} <= {*present.names}
         if not against:
-            if is_whole or not is_known:
+            is_joint = all(one.standby and one.standby.is_joint for one in group.members)
+            if (is_whole or not is_known) and not is_joint:  # the verdict speaks of a joint set
                 tell(note(f"{who} are kept on one node, since they {group.reasons()}"))
             continue
         text = f"{who} must run on one node, since they {group.reasons()}; but {against}"

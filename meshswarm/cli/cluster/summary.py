@@ -128,7 +128,7 @@ def summary(
     busy = (pair for pair in (requests or {}).items() if pair[1].per_s)
     for key, one in sorted(busy, key=lambda x: (-x[1].error_share, -x[1].per_s))[:MOST_TOLD]:
         lines += [f"{view.services[key].spec.name}: {one}"] if key in view.services else []
-    lines += (plain_line(line) for one in verdicts for line in one.lines())
+    lines += (line for one in verdicts for line in one.lines())
     notes = [one.cause for one in folds if one.cause.severity is NOTE]
     lines += (f"note: {one.sentence}" for one in notes[:MOST_TOLD])
     lines += ["for more: meshswarm why NAME, or meshswarm doctor"] if found else []

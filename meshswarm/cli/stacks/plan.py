@@ -1,7 +1,7 @@
 """`meshswarm plan`: show what a deploy would create, change and remove."""
 
 from functools import partial
-from typing import Annotated
+from typing import Annotated, cast
 
 import typer
 
@@ -69,7 +69,8 @@ def plan(
     planned = ask(options, planning)
     found, verdict = planned.changes, planned.verdict
     if options.wants_document:
-        show_document(options, {**plain(found), "verdict": verdict and verdict_row(verdict)})
+        document = cast("dict[str, object]", plain(found))
+        show_document(options, {**document, "verdict": verdict and verdict_row(verdict)})
     elif options.format is Format.NAME:
         for service in found.services:
             print(service.name)

@@ -111,7 +111,9 @@ def test_a_plan_warns_of_services_on_different_nodes_as_a_deploy_does(project, c
 
 def test_the_keys_for_programs_are_stable(project, capsys):
     project.deploy(WEB % ("a", 1))
-    assert project.plan(WEB % ("b", 1), capsys) == {
+    found = project.plan(WEB % ("b", 1), capsys)
+    assert found.pop("verdict")["survives"]
+    assert found == {
         "stack": "shop",
         "services": [
             {
