@@ -27,7 +27,8 @@ NO_QUORUM = (
     "start the missing managers; only if most managers are lost for good, with their disks: "
     "`meshswarm cluster recover`, on the host of one that is left"
 )
-"""The hint of errors that a cluster without a quorum causes."""
+"""The hint of errors that a cluster without a quorum causes. Peers know them by it, so it is a
+code like those in `formats.text_codes`, and may never change."""
 
 NOTHING_CHANGED = "nothing was changed"
 """The end of the message about a request that no manager has carried out."""
@@ -37,7 +38,8 @@ class MeshswarmError(Exception):
     """An error that this program reports to its user. Each subclass says who must act.
 
     `where` is a place to look at (`compose.yml:14, services.web`), `hint` a sentence with the
-    command that helps, and `details` are further lines, one for each problem.
+    command that helps, and `details` are further lines, one for each problem. `outlook` ends the
+    message with what happens next; a caller who knows better can replace it.
     """
 
     code: ClassVar[str] = "failed"
@@ -50,12 +52,19 @@ class MeshswarmError(Exception):
         where: str | None = None,
         hint: str | None = None,
         details: Sequence[str] = (),
+        outlook: str = "",
     ) -> None:
-        super().__init__(message)
-        self.message = message
+        self._fact = message if outlook else None
+        self.message = f"{message}; {outlook}" if outlook else message
+        super().__init__(self.message)
         self.where = where
         self.hint = hint
         self.details = tuple(details)
+
+    def replace_outlook(self, outlook: str) -> None:
+        """End the message with another outlook, or with none, if the error was given one."""
+        if self._fact is not None:
+            self.message = f"{self._fact}; {outlook}" if outlook else self._fact
 
     @property
     def sentence(self) -> str:

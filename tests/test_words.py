@@ -26,8 +26,8 @@ PRIVATE = {
 
 EXCEPTIONS = {
     # Stored values, and parts of ids. Other managers and earlier releases must find the same.
-    "model/standby.py": ("the way back", "the former volume set"),
-    "control/standby/room.py": ("it had no room for the tasks",),
+    "model/standby.py": ("the former volume set",),
+    "formats/text_codes.py": ("it had no room for the tasks", "the way back"),
     "control/standby/shapes.py": ("volume set",),
     "store/handlers/jobs.py": ("fire",),
     # The heading in the manual that `meshswarm help sick-hosts` opens.

@@ -10,6 +10,7 @@ from meshswarm.client import Client
 from meshswarm.cluster.clients.http_access import END, PUT, SIGN
 from meshswarm.errors import Conflict, NotFound, Unavailable
 from meshswarm.formats import codec
+from meshswarm.formats.text_codes import UNKNOWN_METHOD
 from meshswarm.ids import NodeId
 from meshswarm.mesh.peers import Lane
 from meshswarm.model.access import Access, AccessRole
@@ -83,7 +84,7 @@ async def _ask(client: Client, method: str, body: object, *payloads: bytes) -> o
     try:
         return (await client.call(Lane.DATA, method, body, payloads=payloads)).body
     except NotFound as error:
-        if f"`{method}`" not in error.message:
+        if UNKNOWN_METHOD.format(name=method) not in error.message:
             raise
         raise Unavailable(
             "a manager runs a release without logins over HTTP",

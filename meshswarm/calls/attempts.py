@@ -146,7 +146,8 @@ class Attempts:
         end = "whether it was carried out is unknown" if is_unknown else NOTHING_CHANGED
         waited_s = max(self._patience.limit_s, round(self._now() - self._began))
         return (OutcomeUnknown if is_unknown else Unavailable)(
-            f"no manager could answer within {waited_s:g} s; {end}",
+            f"no manager could answer within {waited_s:g} s",
+            outlook=end,
             details=[f"{who}: {said.message}" for who, said in sorted(self._said.items())],
             hint=self._hint,
         )

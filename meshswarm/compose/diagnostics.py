@@ -78,6 +78,7 @@ class Report:
         self._faults: dict[str, set[Fault]] = {file: set()}
         self._warnings: dict[tuple[str, str], list[Fault]] = {}
         """The warnings by message and file, so that each message is shown once a file."""
+        self._unset: dict[str, set[Fault]] = defaultdict(set)
         self._texts: dict[str, str] = {}
         """The text of each file, which is searched for invisible causes if the file has errors."""
 
@@ -126,8 +127,15 @@ class Report:
 
     def warn_unset(self, name: str, line: int, *, file: str | None = None) -> None:
         """Report an unset variable."""
-        message = f"the variable {name} is not set; an empty string is used"
-        self._warn(Fault(line, "", message), file)
+        message = f"the variable {name} is not set"
+        self._unset[file or self.file].add(Fault(line, "", message))
+        self._warn(Fault(line, "", f"{message}; an empty string is used"), file)
+
+    @property
+    def unset(self) -> tuple[str, ...]:
+        """Return a line with the places of each unset variable, for callers that refuse them."""
+        lines = [line for file, found in self._unset.items() for line in told_together(file, found)]
+        return tuple(lines[:MAX_TOLD])
 
     def _warn(self, found: Fault, file: str | None) -> None:
         self._warnings.setdefault((found.message, file or self.file), []).append(found)

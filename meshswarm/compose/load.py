@@ -69,6 +69,8 @@ class Loaded:
     """The absolute path of the project's folder."""
     rollback_on_failure: bool = False
     """Whether the file asks for a rollback of the whole stack if its deploy fails."""
+    unset: tuple[str, ...] = ()
+    """A line with the places of each variable that is not set."""
 
 
 def load(
@@ -113,7 +115,7 @@ def load_project(
         made = _made(cursor, session.name, read, look)
     report.raise_faults()
     assert made is not None, "a file without a stack has an error"
-    return evolve(made, warnings=report.warnings)
+    return evolve(made, warnings=report.warnings, unset=report.unset)
 
 
 def resolved(

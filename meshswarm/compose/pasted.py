@@ -4,7 +4,6 @@ Such a file has no project folder and no environment. It must get neither from t
 reads it, so every other file is refused, and its variables are those that were pasted with it.
 """
 
-import re
 from collections.abc import Container, Iterator
 
 from meshswarm.compose.convert.project_files import Entry
@@ -12,6 +11,7 @@ from meshswarm.compose.diagnostics import Report
 from meshswarm.compose.load import Loaded, load_project, resolved
 from meshswarm.compose.project import Project, SourceFile
 from meshswarm.compose.source import yaml_source
+from meshswarm.compose.stack_name import NO_NAME
 from meshswarm.errors import Invalid
 
 FILE = "compose.yml"
@@ -22,8 +22,6 @@ _FOLDER = "/(-)"
 """Stands for the project's folder. Its name gives no name for the stack."""
 
 _NO_FILES = "a pasted file has no other files; use `meshswarm up` in the project's folder"
-_UNSET = re.compile(r"(.* is not set); an empty string is used")
-_NO_NAME = "the directory gives no name for the stack"
 
 
 def load_pasted(text: bytes, variables: bytes, name: str | None) -> Loaded:
@@ -46,8 +44,7 @@ def load_pasted(text: bytes, variables: bytes, name: str | None) -> Loaded:
         loaded = load_project(project, read, look)
     except Invalid as error:
         raise Invalid(error.message, details=[_reworded(one) for one in error.details]) from error
-    unset = filter(None, map(_UNSET.fullmatch, loaded.warnings))
-    faults = [f"{found[1]}; give it a value under Variables" for found in unset]
+    faults = [f"{line}; give it a value under Variables" for line in loaded.unset]
     if loaded.builds or loaded.writable:
         root, _ = resolved(project, read, Report(FILE))
         mounting = {one.service.removeprefix(f"{loaded.spec.name}_") for one in loaded.writable}
@@ -60,7 +57,7 @@ def load_pasted(text: bytes, variables: bytes, name: str | None) -> Loaded:
 
 
 def _reworded(detail: str) -> str:
-    if _NO_NAME in detail:
+    if NO_NAME in detail:
         return UNNAMED
     return detail.replace(f"{_FOLDER}/", "").replace(_FOLDER, ".")
 

@@ -11,6 +11,8 @@ from meshswarm.compose.source.assembly import Assembler, ComposeFile, Read
 from meshswarm.compose.source.expansion import expanded
 from meshswarm.compose.source.interpolate import Variables
 
+NO_NAME = "the directory gives no name for the stack: use `meshswarm up -d -p NAME`"
+
 _STACK_NAME = re.compile(r"[a-z0-9][a-z0-9_-]*")
 _STACK_NAME_RULE = "is made of a-z, 0-9, - and _, and begins with a letter or digit"
 
@@ -57,9 +59,7 @@ def stack_name(
             return name
     name = normalised(posixpath.basename(project.directory.rstrip("/")))
     if not name:
-        report.fault(
-            0, "", "the directory gives no name for the stack: use `meshswarm up -d -p NAME`"
-        )
+        report.fault(0, "", NO_NAME)
     return name
 
 

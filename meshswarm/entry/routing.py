@@ -20,7 +20,6 @@ TO_HTTPS = "https-redirect"
 """A middleware that every stack may use without defining it."""
 
 UNDEFINED = "no label defines"
-"""The words in each problem that a definition in another service of the stack would remove."""
 
 _MIDDLEWARE, _BALANCER = "middleware", "service"
 _BUILT_IN = {(_MIDDLEWARE, TO_HTTPS), (_BALANCER, "noop@internal")}
@@ -46,6 +45,12 @@ class Routed:
     balancers: Mapping[str, Balancer]
     problems: tuple[str, ...]
     """Why labels, routers or middlewares are left out."""
+    undefined: tuple[str, ...] = ()
+    """Those of the problems that a definition in another service of the stack would remove."""
+
+
+class _Undefined(Invalid):
+    """A label names a middleware or a balancer that no label defines."""
 
 
 def sources_of(services: Iterable[Service]) -> list[Source]:
@@ -84,23 +89,26 @@ class _Joining:
     def routed(self, source: Source) -> Routed:
         site = site_of(source.labelled)
         problems = [site.fault] if site.fault else []
-        routers, middlewares = [], {}
+        routers, middlewares, undefined = [], {}, []
         for name, options in site.middlewares.items():
             try:
                 middlewares[full_name(name, source.id)] = self._middleware(source, options)
             except Invalid as error:
                 problems.append(f"middleware {name}: {error.message}")
+                undefined += problems[-1:] if isinstance(error, _Undefined) else []
         for router in site.routers:
             try:
                 routers.append(self._router(source, router))
             except Invalid as error:
                 problems.append(f"router {router.name}: {error.message}")
+                undefined += problems[-1:] if isinstance(error, _Undefined) else []
         return Routed(
             source=source,
             routers=tuple(routers),
             middlewares=middlewares,
             balancers={full_name(name, source.id): one for name, one in site.balancers.items()},
             problems=tuple(problems),
+            undefined=tuple(undefined),
         )
 
     def _router(self, source: Source, router: Router) -> Router:
@@ -141,7 +149,7 @@ class _Joining:
             return name
         if "@" in name:
             raise Invalid(f"the entry does not offer {name:.60}")
-        raise Invalid(
+        raise _Undefined(
             f"{UNDEFINED} traefik.http.{kind}s.{name:.60}: define it in this stack, "
             "or for all stacks with `meshswarm entry enable --label`"
         )

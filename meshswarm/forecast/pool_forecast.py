@@ -15,6 +15,7 @@ from meshswarm.features.pools.decide.steps import decide_pool
 from meshswarm.forecast.clock import Clock
 from meshswarm.forecast.ideal import IdealManagers
 from meshswarm.forecast.outage_log import OutageLog
+from meshswarm.formats.text_codes import ADD_FAILED, REMOVE_FAILED
 from meshswarm.ids import NodeId
 from meshswarm.model.member import MemberRole
 from meshswarm.model.node import Node, NodeDescription, NodeRole
@@ -95,7 +96,7 @@ def _assumed(view: View, pool: NodePool, start_ms: int | None) -> AssumedProvide
         basis="history" if times else "default",
         samples=len(times),
         like=like,
-        error=pool.state.error.removeprefix("`add` failed: ") if is_failing else None,
+        error=pool.state.error.removeprefix(ADD_FAILED) if is_failing else None,
     )
 
 
@@ -200,9 +201,7 @@ class SimulatedPools:
             verb = due.get(one.name)
             has_booted = now_ms + LOOK_MS // 2 >= one.since_ms + assumed.start_ms
             if verb is Verb.REMOVE:
-                error = (
-                    one.error.removeprefix("`remove` failed: ") if assumed.basis != "given" else ""
-                )
+                error = one.error.removeprefix(REMOVE_FAILED) if assumed.basis != "given" else ""
                 yield ProviderAnswer(verb=verb, node=one.name, error=error)
             elif verb is Verb.ADD:
                 token_id = f"simulated-{one.name}"

@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 
 from meshswarm.errors import Denied, KeyRefused, MeshswarmError, NotFound, Unavailable
 from meshswarm.formats.codec import Undecodable
+from meshswarm.formats.text_codes import NO_CONNECTION
 from meshswarm.mesh.drop_counts import DropCause
 from meshswarm.mesh.frames import BadFrame, Message, Type, decode
 from meshswarm.mesh.incoming_calls import IncomingCalls
@@ -253,7 +254,7 @@ class Channel:
         is_refused = self._refusal is not None and self.last_error == self._refusal
         kind = KeyRefused if is_refused else Unavailable
         return kind(
-            f"no connection to {peer.name}: {self.last_error or 'it has not answered yet'}",
+            NO_CONNECTION.format(name=peer.name) + (self.last_error or "it has not answered yet"),
             where=peer.address,
             hint=f"is its node running? `meshswarm node start` on {peer.name}",
         )

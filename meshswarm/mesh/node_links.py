@@ -10,6 +10,7 @@ from contextlib import AbstractAsyncContextManager, suppress
 from attrs import frozen
 
 from meshswarm.errors import NotFound, Unavailable
+from meshswarm.formats.text_codes import UNKNOWN_METHOD
 from meshswarm.ids import NodeId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.links import Link
@@ -64,7 +65,7 @@ async def reach(managers: Sequence[Link], node_id: NodeId) -> NodeLink:
             failure = error.message
             continue
         except NotFound as error:
-            if f"`{WAY}`" not in error.message:  # release 0.2 names the method that it lacks
+            if UNKNOWN_METHOD.format(name=WAY) not in error.message:  # release 0.2 lacks it
                 raise
             failure = failure or f"{link.peer.name} still runs an earlier release: upgrade it"
             continue

@@ -6,6 +6,7 @@ from typing import Generic, TypeVar
 from attrs import frozen
 
 from meshswarm.errors import Denied, KeyRefused, NotFound, Unavailable
+from meshswarm.formats.text_codes import UNKNOWN_METHOD
 from meshswarm.mesh.peers import EVERYONE, Peer, PeerRole
 from meshswarm.model.access import AccessRole, Need, check_role
 
@@ -86,7 +87,8 @@ class Handlers(Generic[H]):
         if name not in self._by_name:
             if (missing := self.missing) is not None:
                 raise type(missing)(missing.message, hint=missing.hint)
-            raise NotFound(f"this node does not answer `{name:.100}`", hint="ask a manager")
+            method = UNKNOWN_METHOD.format(name=name)
+            raise NotFound(f"this node does not answer {method}", hint="ask a manager")
         handler, roles = self._by_name[name]
         if peer.role not in EVERYONE and peer.role not in roles:
             # It may be a member that was added a moment ago, and other nodes may know it already.

@@ -91,7 +91,7 @@ def with_payload(url: str, payload: Payload | None) -> str:
     return url if payload is webhook.payload else url + _PAYLOAD + payload.value
 
 
-def words_of(command: str) -> list[str]:
+def words_of(command: str, option: str = "--command") -> list[str]:
     """Split a command into words as a shell would, but expand nothing. Raises `Invalid`."""
     try:
         command.encode()
@@ -105,7 +105,7 @@ def words_of(command: str) -> list[str]:
     if "=" in words[0] or {"|", ">", ">>", "<", "&&", "||", ";"}.intersection(words):
         raise Invalid(
             "the command has a pipe, redirection or variable, but runs without a shell",
-            hint="""put it into a script, or name a shell: --command "sh -c '...'" """.rstrip(),
+            hint=f"put it into a script, or name a shell: {option} \"sh -c '...'\"",
         )
     if "/" in words[0] and not words[0].startswith("/"):
         raise Invalid(

@@ -6,6 +6,7 @@ from enum import Enum
 from attrs import Factory, field, frozen
 
 from meshswarm.errors import MeshswarmError
+from meshswarm.formats.text_codes import LEAVES_DATA, OF_STACK
 from meshswarm.ids import Version
 from meshswarm.model.access import Access, AccessRole
 
@@ -25,9 +26,6 @@ MAX_TEXT = 2_000
 """The longest URL or path, in characters. Reasons and warnings are cut to this length."""
 
 MAX_WARNINGS = 10
-
-LEAVES_DATA = "a service would start without its data"
-"""The first line of the one refusal that a user can overrule, by forcing the stack by its name."""
 
 SHORT_COMMIT = 7
 """How many characters of a commit's id are shown."""
@@ -154,7 +152,7 @@ class GitSource:
     @property
     def is_unreadable(self) -> bool:
         """Return whether the trouble concerns the repository, and not only the `unread` stacks."""
-        is_of_stack = self.unread and self.trouble.startswith(f"stack {self.unread[0]}: ")
+        is_of_stack = self.unread and self.trouble.startswith(OF_STACK.format(name=self.unread[0]))
         return bool(self.trouble) and not is_of_stack
 
     @property

@@ -20,9 +20,6 @@ READ, OFFER = "image.read", "image.offer"
 INVENTORY, KEEP = "image.inventory", "image.keep"
 """The methods of agents for the leader. Clients may ask for the inventory too."""
 
-ON_NO_NODE = "is on no node that answers"
-"""The words by which the leader knows a task that failed since nobody could send its image."""
-
 DAMAGED = "damaged_layer"
 """The event of a node that received a layer with a wrong digest."""
 

@@ -12,12 +12,6 @@ KEPT_DAYS, KEPT_BYTES, KEPT_TASKS = 7, 512 << 20, 2_000
 TASK_LINES, TASK_BYTES = 200_000, 32 << 20
 """How many last lines of one task are kept, and their compressed size at most."""
 
-COPYING = "its node is still copying it"
-"""The only gap that closes by itself."""
-
-ROTATED = "it is near its node's `log_bytes_max`, beyond which the oldest lines are dropped"
-"""The only gap that is not certain."""
-
 
 @frozen(kw_only=True)
 class KeptLog:

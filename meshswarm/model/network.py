@@ -8,6 +8,7 @@ from typing import Any
 from attrs import Factory, field, frozen
 from attrs.validators import and_, ge, le, matches_re
 
+from meshswarm.formats.text_codes import CANNOT_LISTEN, IN_CONTAINER
 from meshswarm.ids import ServiceId, Version
 from meshswarm.model import addresses
 
@@ -182,12 +183,8 @@ class Wire:
 
     def port_problem(self, port: int, protocol: Protocol) -> str:
         """Return why the node cannot listen on a published port; empty if it can."""
-        start = _cannot_listen(port, protocol)
+        start = CANNOT_LISTEN.format(port=port, protocol=protocol.value)
         return next((one for one in self.problems if one.startswith(start)), "")
-
-
-IN_CONTAINER = "in the container with the address"
-"""Marks the reason for a closed port that is not on the host."""
 
 
 def about_closed_port(port: int, protocol: Protocol, owner: str, reason: str) -> str:
@@ -197,11 +194,8 @@ def about_closed_port(port: int, protocol: Protocol, owner: str, reason: str) ->
         advice = f"start the node as root, or `sysctl net.ipv4.ip_unprivileged_port_start={port}`"
     elif IN_CONTAINER in reason:
         advice = "leave the port free there, and `meshswarm restart` that container's service"
-    return f"{_cannot_listen(port, protocol)}for {owner} ({reason}): {advice}"
-
-
-def _cannot_listen(port: int, protocol: Protocol) -> str:
-    return f"it cannot listen on port {port}/{protocol.value} "
+    start = CANNOT_LISTEN.format(port=port, protocol=protocol.value)
+    return f"{start}for {owner} ({reason}): {advice}"
 
 
 def is_ndots(option: str) -> bool:

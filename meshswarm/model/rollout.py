@@ -6,6 +6,7 @@ from enum import Enum
 from attrs import field, frozen
 from attrs.validators import and_, ge, gt, le, optional
 
+from meshswarm.formats.text_codes import USER_ROLLBACK
 from meshswarm.ids import ServiceId, Version
 
 
@@ -160,9 +161,7 @@ class Rollout:
     @property
     def cause(self) -> str:
         """Return the message without the service's own revisions, which people need not know."""
-        return (
-            "a user has asked for it" if self.message.startswith("a user wants") else self.message
-        )
+        return "a user has asked for it" if self.message.startswith(USER_ROLLBACK) else self.message
 
     @property
     def has_failed(self) -> bool:

@@ -10,6 +10,7 @@ from enum import Enum
 from attrs import Factory, field, frozen
 from attrs.validators import and_, ge, gt, le
 
+from meshswarm.formats.text_codes import DATA_GONE
 from meshswarm.ids import Index, NodeId, Version
 
 LEASE_S = 10.0
@@ -24,12 +25,6 @@ MAX_COPIES = 4
 
 KEPT_PREFIX = "kept-"
 """The beginning of the names of the snapshots that users keep."""
-
-WAY_BACK = "the way back"
-"""The cause of a return to the data that a lost owner has kept aside."""
-
-DATA_GONE = "its volume pool no longer has the data of"
-"""Begins the obstacle of an owner that finds nothing of a set, as after the change of a disk."""
 
 ASIDE_PREFIX = "aside-"
 """A `base` of `aside-EPOCH` names the data of that epoch that a node has kept aside."""

@@ -12,6 +12,7 @@ from attrs import Factory, evolve, frozen
 from meshswarm.entry.labels import Labelled
 from meshswarm.entry.services import goes_to_zero, served_labels
 from meshswarm.formats import codec
+from meshswarm.formats.text_codes import GONE
 from meshswarm.ids import Index, NodeId, ServiceId, TaskId, digest_id
 from meshswarm.model.entry import HttpEntry
 from meshswarm.model.network import EndpointMode, Network, Port, Wire
@@ -21,7 +22,6 @@ from meshswarm.model.standby import Stream
 from meshswarm.network.endpoints import Endpoint, endpoint_of
 from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.lookups.ports import open_ports
-from meshswarm.store.lookups.restored import GONE
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import Key, Table, View
 

@@ -6,6 +6,7 @@ from typing import Any
 from meshswarm.control.volumes.transfer_locks import state_of
 from meshswarm.model.backup import Backup, Restore
 from meshswarm.model.git import Drift, GitEvent, GitSource, GitStack
+from meshswarm.model.volume_transfer import TransferPhase
 from meshswarm.reports.git import commit_line, drift_line, hold_line, reason_line
 from meshswarm.store.lookups.volume_transfers import name_of, title_of
 from meshswarm.store.view import View
@@ -70,7 +71,8 @@ def transfer_events(before: View | None, view: View) -> Iterator[dict[str, Any]]
             yield {**common, "at_ms": row.started_at_ms, "event": "begun", "message": title}
         if known is None or known.phase is not row.phase:
             phase, state = row.phase.value, state_of(view, row)
-            message = title if state == phase else f"{title}: {state.removeprefix('done; ')}"
+            state = (row.message or phase) if row.phase is TransferPhase.DONE else state
+            message = title if state == phase else f"{title}: {state}"
             yield {**common, "at_ms": row.advanced_at_ms, "event": phase, "message": message}
 
 

@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from attrs import evolve, frozen
 
 from meshswarm.formats.plain_text import plain_line, plain_text
+from meshswarm.formats.text_codes import ON_NO_NODE
 from meshswarm.formats.wording import age, listed
 from meshswarm.model.git import Commit, Drift, GitSource, GitStack, SyncOutcome, summary_of
-from meshswarm.model.image_messages import ON_NO_NODE
 from meshswarm.model.task import TaskState
 from meshswarm.store.lookups.git import is_followed, is_mended
 from meshswarm.store.view import View

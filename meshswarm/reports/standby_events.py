@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 from meshswarm.control.volumes.host_volumes import is_lost
+from meshswarm.formats.text_codes import in_words
 from meshswarm.model.standby import CopyState, TakeoverKind, VolumeSet
 from meshswarm.reports.explain.standby import copy_state
 from meshswarm.reports.explain.standby_losses import switched
@@ -25,7 +26,8 @@ def set_changes(before: View, view: View, row: VolumeSet) -> Iterator[tuple[int,
     yield from _switch_changes(view, known, row)
     if row.failure and row.failed_ms != known.failed_ms:
         stays = f"{row.title} stays on {name_of(view, row.owner)}"
-        yield row.failed_ms, "move failed", f"{stays}, since its move failed: {row.failure}"
+        why = in_words(row.failure)
+        yield row.failed_ms, "move failed", f"{stays}, since its move failed: {why}"
     elif known.takeover and not row.takeover and row.epoch == known.epoch:
         stays = f"{row.title} stays on {name_of(view, row.owner)}"
         yield view.clock_ms, f"{_NOUNS[known.takeover.kind][0]} cancelled", stays

@@ -15,9 +15,10 @@ from meshswarm.answers import TaskLines
 from meshswarm.cli.main import main
 from meshswarm.errors import NotFound, Unavailable
 from meshswarm.formats import codec
+from meshswarm.formats.text_codes import COPYING, ROTATED
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.mesh.requests import Reply
-from meshswarm.model.kept_logs import COPYING, ROTATED, KeptLog
+from meshswarm.model.kept_logs import KeptLog
 from meshswarm.model.last_words import KeptLine
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import Mode

@@ -95,12 +95,13 @@ async def resume(client: Client) -> bool:
 
 def _changed(plan: BackupPlan, settings: dict[str, Any]) -> BackupPlan:
     plan = evolve(plan, **settings)
+    hint = None
     try:
         cron.zone_named(plan.timezone)
+        hint = "`0 4 * * *` means each day at 04:00"
         for schedule in filter(None, (plan.schedule, plan.drills)):
             cron.check(schedule, plan.timezone)
     except cron.BadSchedule as error:
-        hint = "`0 4 * * *` means each day at 04:00" if "zone" not in str(error) else None
         raise Invalid(f"the schedule is not valid: {error}", hint=hint) from error
     return plan
 

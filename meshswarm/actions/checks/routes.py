@@ -9,7 +9,6 @@ from meshswarm.actions.events import Tell, warn, warning
 from meshswarm.client import Client
 from meshswarm.entry.labels import Router, site_of
 from meshswarm.entry.routing import (
-    UNDEFINED,
     Routed,
     Source,
     names_of_others,
@@ -159,15 +158,20 @@ def check_routes_of(view: View, spec: ServiceSpec, tell: Tell) -> None:
     if (settings := _entry_for(view, [spec], tell)) is None:
         return
 
-    def new_findings(around: list[Service]) -> tuple[list[str], list[str]]:
+    def new_findings(around: list[Service], *, is_final: bool) -> tuple[list[str], list[str]]:
         had, _ = _findings(settings, _parts_after(around, old))
-        faults, notes = _findings(settings, _parts_after(around, [spec]))
+        parts = _parts_after(around, [spec])
+        faults, notes = _findings(settings, parts if is_final else map(_if_all_defined, parts))
         return [why for why in faults if why not in had], notes
 
-    faults, notes = new_findings(others)
-    lasting = [why for why in new_findings(foreign)[0] if not (spec.stack and UNDEFINED in why)]
+    faults, notes = new_findings(others, is_final=True)
+    lasting = new_findings(foreign, is_final=not spec.stack)[0]
     _refuse(f"service {spec.name}", lasting)
     warn(tell, (*notes, *faults))
+
+
+def _if_all_defined(part: Routed) -> Routed:
+    return evolve(part, problems=tuple(one for one in part.problems if one not in part.undefined))
 
 
 def _is_routed_alike(old: ServiceSpec, new: ServiceSpec) -> bool:

@@ -16,6 +16,7 @@ from meshswarm.compose.convert.build_specs import Build
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.features.images.holders import Holders, find_holders
+from meshswarm.formats.text_codes import ENGINE_SILENT, ENGINE_STOPPED
 from meshswarm.formats.wording import listed
 from meshswarm.model import image as images
 from meshswarm.model.image import familiar
@@ -28,9 +29,6 @@ from meshswarm.store.view import Table, View
 
 LAST_LINES = 20
 """How many lines of output an error gets if the engine names no failing step."""
-
-_ENGINE_LOST = ("its Docker engine does not answer", "the Docker engine stopped ")
-"""How a node's errors begin if its engine went away, as it does before the host restarts."""
 
 
 async def with_current_images(
@@ -155,7 +153,7 @@ async def _build(
     except Unavailable:
         raise
     except MeshswarmError as error:
-        is_lost = str(error.__cause__).startswith(_ENGINE_LOST)
+        is_lost = str(error.__cause__).startswith((ENGINE_SILENT, ENGINE_STOPPED))
         raise (Unavailable if is_lost else type(error))(
             without_place(error.message),
             where=error.where,

@@ -8,7 +8,6 @@ Links are followed step by step, because the system would follow them out of the
 
 import os
 import posixpath
-import re
 import stat
 import sys
 from collections.abc import Iterable, Iterator, Mapping
@@ -31,7 +30,6 @@ from meshswarm.compose.source.yaml_source import MAIN
 from meshswarm.compose.stack_name import stack_name
 from meshswarm.errors import Invalid, NotFound
 
-_UNSET = re.compile(r"(.* is not set); an empty string is used", re.DOTALL)
 _SET_IT = "give it a default, or commit it in `.env`; for passwords see `meshswarm help git`"
 
 TOP = "/(repository)"
@@ -220,10 +218,7 @@ def _check_name(project: Project, read: Read, path: str, stack: str) -> None:
 
 
 def _unset_variables(loaded: Loaded) -> Iterator[str]:
-    for found in filter(None, map(_UNSET.fullmatch, loaded.warnings)):
-        yield f"{found[1]}; {_SET_IT}"
-    if len(loaded.warnings) > MAX_TOLD:
-        yield f"over {MAX_TOLD} warnings may hide an unset variable; `meshswarm plan` lists them"
+    yield from (f"{line}; {_SET_IT}" for line in loaded.unset)
     for spec in (*loaded.spec.services, *(job.service for job in loaded.spec.jobs)):
         for name in spec.task.unset_variables:
             yield f"{spec.name}: the variable {name:.80} is not set; {_SET_IT}"

@@ -23,9 +23,10 @@ from meshswarm.compose.convert.shared_folders import with_services
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import Conflict, Invalid, Unavailable, WaitTimedOut
 from meshswarm.features.git.decide.polls import is_behind_another
+from meshswarm.formats.text_codes import LEAVES_DATA
 from meshswarm.formats.wording import listed
 from meshswarm.ids import Index
-from meshswarm.model.git import LEAVES_DATA, Folder, GitStack
+from meshswarm.model.git import Folder, GitStack
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec, specs_of

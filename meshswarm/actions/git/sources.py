@@ -14,10 +14,11 @@ from meshswarm.errors import Invalid, NotFound, Unavailable
 from meshswarm.features.git.decide.addresses import parsed
 from meshswarm.features.git.decide.logins import is_same_server
 from meshswarm.formats import codec
+from meshswarm.formats.text_codes import LEAVES_DATA
 from meshswarm.formats.wording import listed
 from meshswarm.mesh.links import Link
 from meshswarm.mesh.peers import Lane
-from meshswarm.model.git import LEAVES_DATA, GitSource, GitStack, SealedLogin, SourceSpec
+from meshswarm.model.git import GitSource, GitStack, SealedLogin, SourceSpec
 from meshswarm.model.git_messages import (
     HOOKS,
     KEYS,

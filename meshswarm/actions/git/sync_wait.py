@@ -15,7 +15,7 @@ from meshswarm.errors import (
     Unavailable,
     WaitTimedOut,
 )
-from meshswarm.features.git.program.failures import KEY_REFUSED, PUSH_BRANCH
+from meshswarm.formats.text_codes import KEY_REFUSED, PUSH_BRANCH
 from meshswarm.formats.wording import listed, seconds
 from meshswarm.model.git import GitSource, GitStack, SyncOutcome
 from meshswarm.model.stack_revision import RevisionOutcome

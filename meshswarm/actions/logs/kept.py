@@ -11,9 +11,10 @@ from meshswarm.answers import TaskLines
 from meshswarm.client import Client
 from meshswarm.errors import MeshswarmError, NotFound
 from meshswarm.formats import codec
+from meshswarm.formats.text_codes import COPYING
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId, TaskId
-from meshswarm.model.kept_logs import COPYING, KEPT_DAYS, LIST_KEPT, READ_KEPT, KeptLog, KeptRequest
+from meshswarm.model.kept_logs import KEPT_DAYS, LIST_KEPT, READ_KEPT, KeptLog, KeptRequest
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.task import Task
 from meshswarm.pacing.timeouts import time_limit

@@ -28,9 +28,10 @@ from meshswarm.actions.node_answer import watching_node
 from meshswarm.answers import TaskLines
 from meshswarm.client import Client
 from meshswarm.errors import MeshswarmError, NotFound, first_of
+from meshswarm.formats.text_codes import ROTATED, in_words
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId, TaskId
-from meshswarm.model.kept_logs import ROTATED, KeptLog
+from meshswarm.model.kept_logs import KeptLog
 from meshswarm.model.node import NodeState
 from meshswarm.model.task import Task, TaskState
 from meshswarm.reports.wording import node_name
@@ -189,7 +190,7 @@ class _Reader:
 
     def _tell_gap(self, names: str, gap: str) -> None:
         lacks = "may lack" if gap == ROTATED else "lacks"
-        self._tell(warning(f"the log of {names} {lacks} lines: {gap}"))
+        self._tell(warning(f"the log of {names} {lacks} lines: {in_words(gap)}"))
 
     async def _read(self, task: Task, tail: int | None) -> None:
         client, request, name = self._client, self._request, self._labels[task.id]

@@ -11,6 +11,7 @@ from meshswarm.client import Client, manager_peers
 from meshswarm.cluster.members.join_token import JoinToken
 from meshswarm.control.nodes.kept_tasks import why_node_stays
 from meshswarm.errors import Conflict, MeshswarmError, Unavailable, WaitTimedOut
+from meshswarm.formats.text_codes import REFUSED
 from meshswarm.ids import NodeId
 from meshswarm.mesh.links import Link
 from meshswarm.mesh.peers import Lane
@@ -44,7 +45,7 @@ async def add_member(client: Client, member: NewMember) -> None:
     await client.read(Table.MEMBERS)  # in a new cluster, this waits until the names are taken
     for _, effect in (await client.propose(ImportMembers(members=(member,)))).effects:
         if effect != "added":
-            raise Conflict(effect.removeprefix("refused: "), hint="meshswarm node ls")
+            raise Conflict(effect.removeprefix(REFUSED), hint="meshswarm node ls")
 
 
 async def create_token(

@@ -245,7 +245,7 @@ async def _give_back(client: Client, old: OldProject, error: MeshswarmError, tel
     try:
         with suppress(NotFound):
             await verbs.remove_stacks(client, [name])
-        error.message = error.message.partition("; the cluster ")[0]  # the rollout has ended
+        error.replace_outlook("")  # the rollout has ended
         await _call(client, old, RESUME)
     except MeshswarmError as second:
         error.details += (f"the containers of Compose do not run either: {second.message}",)

@@ -12,7 +12,7 @@ from meshswarm.actions.events import Tell, info, note, warning
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.waiting.crash_output import last_lines
 from meshswarm.actions.waiting.slots import Goal, slot_name
-from meshswarm.actions.waiting.wait import TABLES, wait
+from meshswarm.actions.waiting.wait import TABLES, RolloutFailed, wait
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import (
@@ -200,7 +200,7 @@ async def add_way_back(client: Client, error: MeshswarmError, stack: str, number
         f"to return all services from stack revision {number} to {good.number}: "
         f"meshswarm rollback -p {stack}"
     )
-    look = (error.hint or "").partition("; then meshswarm rollback ")[0]  # one way back is enough
+    look = error.look if isinstance(error, RolloutFailed) else error.hint  # one rollback is enough
     error.hint = f"{look}; {way}" if look else way
 
 

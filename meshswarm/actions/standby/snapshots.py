@@ -13,6 +13,7 @@ from meshswarm.client import Client
 from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.errors import Conflict, Denied, NotFound, WaitTimedOut
+from meshswarm.formats.text_codes import BEFORE_DEPLOY
 from meshswarm.formats.wording import listed, seconds
 from meshswarm.ids import Version
 from meshswarm.model.backup import Opening, Restore
@@ -31,8 +32,6 @@ from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.topics.standby import DropSnapshot, KeepSnapshot, RestoreSnapshot
 from meshswarm.store.view import Table, View
-
-BEFORE_DEPLOY = "before a deploy"
 
 TAKE_S = 30.0
 """How long an owner may take for a snapshot."""

@@ -18,6 +18,7 @@ from meshswarm.control.standby.takeovers import best_offer
 from meshswarm.control.standby.wanted import leaders_in
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.errors import Conflict, MeshswarmError, NotFound, WaitTimedOut
+from meshswarm.formats.text_codes import in_words
 from meshswarm.formats.wording import listed, seconds
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Node
@@ -101,7 +102,9 @@ def switched(row: VolumeSet) -> Step:
             is_stopped = now.takeover.is_stopped or now.is_lost
             return "the standby takes over" if is_stopped else "its tasks stop"
         if now.moves_to is None:
-            why = now.failure or ("its node is back" if row.is_lost else "it was cancelled")
+            why = in_words(now.failure) or (
+                "its node is back" if row.is_lost else "it was cancelled"
+            )
             raise MeshswarmError(f"{row.title} stays as it is on {name_of(view, row.owner)}: {why}")
         standby, target = now.standby(now.moves_to), name_of(view, now.moves_to)
         if standby is not None and standby.state is CopyState.WHOLE:

@@ -99,7 +99,8 @@ async def _follow_within(
             await follow(client, move_id, tell)
     except TimeoutError:
         raise WaitTimedOut(
-            f"{volume} has not moved within {span(1_000 * timeout_s)}; the cluster continues",
+            f"{volume} has not moved within {span(1_000 * timeout_s)}",
+            outlook="the cluster continues",
             hint="`meshswarm volume moves` shows how far it is, and "
             f"`meshswarm volume move {volume} --cancel` gives it up",
         ) from None

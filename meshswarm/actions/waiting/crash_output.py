@@ -79,18 +79,20 @@ async def crash_error(
     ):  # a rejected task never ran, so it has no output
         hint = f"meshswarm logs {first.name}"
         lines = await last_lines(client, task.id, first.name, task.status.message, tell)
+    headline, outlook = _headline(failing)
     return MeshswarmError(
-        _headline(failing),
+        headline,
+        outlook=outlook,
         details=[*details, *(f"{first.name} | {line}" for line in lines)],
         hint=hint,
     )
 
 
-def _headline(failing: Sequence[SlotProgress]) -> str:
+def _headline(failing: Sequence[SlotProgress]) -> tuple[str, str]:
     services = sorted({slot.service for slot in failing})
     names, is_one = ", ".join(services), len(services) == 1
     if all(slot.needs_user for slot in failing):
         verb = "has failed, and is" if is_one else "have failed, and are"
-        return f"{names} {verb} not started again"
+        return f"{names} {verb} not started again", ""
     verb, them = ("keeps", "it") if is_one else ("keep", "them")
-    return f"{names} {verb} failing; the cluster goes on starting {them}"
+    return f"{names} {verb} failing", f"the cluster goes on starting {them}"

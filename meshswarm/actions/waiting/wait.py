@@ -21,9 +21,9 @@ from meshswarm.actions.waiting.slots import (
 from meshswarm.client import Client
 from meshswarm.control.services.dependencies import runs_to_its_end
 from meshswarm.errors import (
-    NOTHING_CHANGED,
     Conflict,
     MeshswarmError,
+    OutcomeUnknown,
     RolledBack,
     Unavailable,
     WaitTimedOut,
@@ -169,8 +169,8 @@ def change_accepted() -> Iterator[None]:
     try:
         yield
     except Unavailable as error:
-        accepted = "the change was accepted before, and the cluster completes it"
-        error.message = error.message.replace(NOTHING_CHANGED, accepted)
+        if not isinstance(error, OutcomeUnknown):
+            error.replace_outlook("the change was accepted before, and the cluster completes it")
         raise
 
 
@@ -274,6 +274,12 @@ def ending(view: View, goal: Goal) -> MeshswarmError | None:
     return None
 
 
+class RolloutFailed(MeshswarmError):
+    """A rollout is paused after failures. The hint is the command `look`, and then a rollback."""
+
+    look = ""
+
+
 def _paused(view: View, service: Service, rollout: Rollout) -> MeshswarmError:
     """Return the error for a paused rollout, with the commands that help."""
     name, goes_back = service.spec.name, rollout.phase.goes_back
@@ -281,14 +287,17 @@ def _paused(view: View, service: Service, rollout: Rollout) -> MeshswarmError:
         hint = f"{_where_to_look(view, name)}; the next deploy runs it again"
         return MeshswarmError(f"{name} has not completed: {rollout.message}", hint=hint)
     way = f"the {'rollback' if goes_back else 'rollout'} of {name}"
-    hint = f"meshswarm why {name}; then meshswarm service resume {name}"
-    if not goes_back and rollout.has_failed:  # a resumed rollout would fail again
-        hint = f"meshswarm why {name}; then meshswarm rollback {name}"
-    elif not goes_back:
-        hint += f", or meshswarm rollback {name}"
+    message, look = f"{way} is paused: {rollout.message}", f"meshswarm why {name}"
+    hint = f"{look}; then meshswarm service resume {name}"
     if rollout.rejection:
         hint = after_rejection(view, service)
-    return MeshswarmError(f"{way} is paused: {rollout.message}", hint=hint)
+    elif not goes_back and rollout.has_failed:  # a resumed rollout would fail again
+        failed = RolloutFailed(message, hint=f"{look}; then meshswarm rollback {name}")
+        failed.look = look
+        return failed
+    elif not goes_back:
+        hint += f", or meshswarm rollback {name}"
+    return MeshswarmError(message, hint=hint)
 
 
 def blamed(view: View, name: str) -> Task | None:

@@ -3,6 +3,7 @@
 import shlex
 
 from meshswarm.agent.runtimes.interface import RuntimeFailure
+from meshswarm.formats.text_codes import GONE_FROM
 from meshswarm.model.task import Reason
 
 
@@ -13,7 +14,7 @@ class DataGone(RuntimeFailure):
         forget = shlex.join(("meshswarm", "volume", "forget", name, "--node", node_name))
         super().__init__(
             Reason.MOUNT_FAILED,
-            f"it waits for its data: {name} is gone from node {node_name}. {way_back}; "
+            f"it waits for its data{GONE_FROM.format(name=name)} node {node_name}. {way_back}; "
             f"or start without that data: `{forget}`",
         )
 

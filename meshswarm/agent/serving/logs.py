@@ -8,11 +8,11 @@ from attrs import define
 
 from meshswarm.agent.runtimes.interface import LogLine, Runtime, Stream
 from meshswarm.errors import Invalid, NotFound
+from meshswarm.formats.text_codes import ROTATED
 from meshswarm.ids import TaskId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import PeerRole
 from meshswarm.mesh.requests import Chunk, Request
-from meshswarm.model.kept_logs import ROTATED
 from meshswarm.pacing.wall_clock import now_ms
 
 METHOD = "task.logs"

@@ -79,10 +79,9 @@ def _read(given: V | None, read: Callable[[V], T], otherwise: T) -> T:
 
 def _command(text: str) -> tuple[str, ...]:
     try:
-        return tuple(words_of(text))
+        return tuple(words_of(text, "--provider"))
     except Invalid as error:
-        hint = error.hint and error.hint.replace("--command", "--provider")
-        raise Invalid(error.message, where="--provider", hint=hint) from error
+        raise Invalid(error.message, where="--provider", hint=error.hint) from error
 
 
 def _ms(text: str, option: str) -> int:

@@ -20,6 +20,7 @@ from meshswarm.cli.terminal.options import Options, When
 from meshswarm.cli.terminal.output import show
 from meshswarm.cli.terminal.rows import effects
 from meshswarm.client import Client
+from meshswarm.formats.text_codes import TO_REVISION
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -56,7 +57,7 @@ def printing(options: Options) -> Iterator[Tell]:
                 options.on_notice(event)
             case Accepted(done):
                 if not options.wants_document:  # people count only the revisions of stacks
-                    done = tuple((name, text.partition(" to revision ")[0]) for name, text in done)
+                    done = tuple((name, text.partition(TO_REVISION)[0]) for name, text in done)
                 show(options, effects(done))
             case Progress(slots):
                 report = report or live.enter_context(reporting(options))

@@ -1,6 +1,7 @@
 """Post a message to a webhook."""
 
 from meshswarm.cluster.outbound.http_client import FAILURES, failure_of, request
+from meshswarm.formats.text_codes import WEBHOOK_ANSWERED
 from meshswarm.model.alert_target import Payload, Webhook
 
 MAX_HEAD_BYTES = 64 << 10
@@ -22,4 +23,4 @@ async def post(webhook: Webhook, body: bytes) -> str:
         return failure_of(error, "the webhook")
     if 300 <= status < 400:
         return f"the webhook answered {status}, and redirects are not followed"
-    return "" if 200 <= status < 300 else f"the webhook answered {status}"
+    return "" if 200 <= status < 300 else WEBHOOK_ANSWERED.format(status=status)

@@ -75,7 +75,7 @@ def log_options(cursor: Cursor) -> dict[str, str]:
 
 def storage_options(cursor: Cursor) -> dict[str, str]:
     """Read a mapping of strings and numbers."""
-    if cursor.kind != "a list":
+    if not cursor.is_list:
         return value_types.options(cursor)
     cursor.not_in_compose("must be a mapping: write `size: 10G`")
     return pairs(cursor)
@@ -117,7 +117,7 @@ def ulimits(cursor: Cursor) -> dict[str, dict[str, int]]:
     """Read limits by name: one number, or `soft` and `hard`."""
     found: dict[str, dict[str, int]] = {}
     for name, place in (cursor.entries(named=True) or {}).items():
-        if place.kind == "a mapping":
+        if place.is_mapping:
             both: Section | None = applied(value_types.section, place)
             if both is not None and not {"soft", "hard"} <= both.places.keys():
                 place.fault("needs `soft` and `hard`")
@@ -134,7 +134,7 @@ def devices(cursor: Cursor) -> list[dict[str, str]]:
 
 
 def _device(cursor: Cursor) -> dict[str, str] | None:
-    if cursor.kind == "a mapping":
+    if cursor.is_mapping:
         long: Section | None = value_types.section(cursor)
         if long is None or "source" not in long.values:
             cursor.fault("needs a `source`: the device on the host")
@@ -241,9 +241,9 @@ def logging(cursor: Cursor) -> dict[str, Plain] | None:
 def hosts(cursor: Cursor) -> list[str]:
     """Read names with their addresses: `NAME=ADDRESS`, `NAME:ADDRESS`, or a mapping."""
     found: list[str] = []
-    if cursor.kind == "a mapping":
+    if cursor.is_mapping:
         for name, place in (cursor.entries(named=True) or {}).items():
-            given = place.items() if place.kind == "a list" else (place,)
+            given = place.items() if place.is_list else (place,)
             found += [f"{name}:{_address(text(one))}" for one in given]
         return found
     for item in cursor.items():

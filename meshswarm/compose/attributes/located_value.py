@@ -96,6 +96,16 @@ class Cursor:
         return isinstance(self.node, yaml_source.Scalar) and isinstance(self.node.value, str)
 
     @property
+    def is_list(self) -> bool:
+        """Return whether the value here is a list."""
+        return isinstance(self.node, yaml_source.Sequence)
+
+    @property
+    def is_mapping(self) -> bool:
+        """Return whether the value here is a mapping."""
+        return isinstance(self.node, yaml_source.Mapping)
+
+    @property
     def kind(self) -> str:
         """Return a description of the value here for people."""
         return yaml_source.kind(self.node)

@@ -30,7 +30,7 @@ class Wait:
 
 def waits(cursor: Cursor) -> tuple[Wait, ...]:
     """Read a list of names, or `NAME: {condition, restart, required}`."""
-    found = _short(cursor) if cursor.kind == "a list" else _long(cursor)
+    found = _short(cursor) if cursor.is_list else _long(cursor)
     once: dict[str, Wait] = {}
     for wait in found:
         if wait.key in once:

@@ -65,7 +65,7 @@ def uses(cursor: Cursor) -> tuple[tuple[Section | str, Cursor], ...]:
     """Read the configs or secrets that a service uses, as names or mappings, with their places."""
     found: list[tuple[Section | str, Cursor]] = []
     for item in cursor.items():
-        use = applied(section if item.kind == "a mapping" else text, item)
+        use = applied(section if item.is_mapping else text, item)
         if use is not None:
             found.append((use, item))
     return tuple(found)

@@ -33,7 +33,7 @@ def _host(text: str) -> str:
 
 
 def _hosts(cursor: Cursor) -> object:
-    if cursor.kind == "a list":
+    if cursor.is_list:
         if not list(cursor.items()):
             raise Unfit("names no host")
         return list_of(written(_host))(cursor)
@@ -47,11 +47,7 @@ def _path(text: str) -> str:
 
 
 def _tls(cursor: Cursor) -> object:
-    return (
-        section(cursor)
-        if cursor.kind == "a mapping"
-        else choice({x.value: x for x in _Tls})(cursor)
-    )
+    return section(cursor) if cursor.is_mapping else choice({x.value: x for x in _Tls})(cursor)
 
 
 ATTRIBUTES: Rows = (

@@ -24,7 +24,7 @@ def build(cursor: Cursor) -> Section | None:
 def contexts(cursor: Cursor) -> dict[str, str]:
     """Read `additional_contexts`: a mapping of names to folders or images, or a list of
     `NAME=CONTEXT`."""
-    if cursor.kind != "a list":
+    if not cursor.is_list:
         places = (cursor.entries(named=True) or {}).items()
         return {key: value_types.applied(value_types.text, place) or "" for key, place in places}
     found = {}
@@ -39,7 +39,7 @@ def contexts(cursor: Cursor) -> dict[str, str]:
 def ssh(cursor: Cursor) -> dict[str, str | None]:
     """Read the SSH agents or keys: `default`, or `NAME=PATH`."""
     found = value_types.environment(cursor)
-    for name, path in found.items() if cursor.kind == "a list" else ():
+    for name, path in found.items() if cursor.is_list else ():
         if path is None and name != "default":
             cursor.fault(f"`{name:.80}` is not an SSH key: write `default`, or NAME=PATH")
     return found

@@ -26,7 +26,7 @@ def mounts(cursor: Cursor) -> tuple[tuple[Mount, Cursor], ...]:
     in Compose."""
     found: dict[str, tuple[Mount, Cursor]] = {}
     for item in cursor.items():
-        mount = applied(_long if item.kind == "a mapping" else _short, item)
+        mount = applied(_long if item.is_mapping else _short, item)
         if mount is None:
             continue
         before, other = found.get(mount.target, (mount, item))

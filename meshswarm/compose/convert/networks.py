@@ -31,7 +31,7 @@ _DRIVER = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.:/-]{0,100}")
 
 def uses(cursor: Cursor) -> dict[str, tuple[Section, Cursor]]:
     """Read a list of network names, or a mapping of names to settings, with their places."""
-    if cursor.kind == "a mapping":
+    if cursor.is_mapping:
         sections: dict[str, Section] = names_of("network")(cursor)
         return {name: (section, section.cursor) for name, section in sections.items()}
     found: dict[str, tuple[Section, Cursor]] = {}

@@ -57,7 +57,7 @@ def rules(cursor: Cursor) -> tuple[tuple[str, bool, Cursor], ...]:
     """Read services with their places, each as a name or as `{service, required}`."""
     found: list[tuple[str, bool, Cursor]] = []
     for item in cursor.items():
-        rule = applied(_long_rule if item.kind == "a mapping" else _short_rule, item)
+        rule = applied(_long_rule if item.is_mapping else _short_rule, item)
         if rule is not None:
             found.append((*rule, item))
     if len(found) > MAX_RULES:

@@ -34,7 +34,7 @@ def ports(cursor: Cursor) -> Written:
     found: dict[Port, Cursor] = {}
     taken: set[tuple[str, int, Protocol]] = set()
     for item in cursor.items():
-        for port in applied(_long if item.kind == "a mapping" else _short, item) or ():
+        for port in applied(_long if item.is_mapping else _short, item) or ():
             place = (port.host_ip, port.published, port.protocol)
             if port not in found and port.published and place in taken:
                 item.cannot_run(f"publishes {port.published}/{port.protocol.value} twice")
@@ -135,7 +135,7 @@ def variable_faults(task: TaskSpec) -> Iterator[str]:
 
 def _mode_of(item: Cursor) -> str:
     """Return the `mode` that is written for the port; empty if there is none."""
-    place = (item.entries() or {}).get("mode") if item.kind == "a mapping" else None
+    place = (item.entries() or {}).get("mode") if item.is_mapping else None
     return str(place.node.value) if place and isinstance(place.node, Scalar) else ""
 
 

@@ -120,9 +120,8 @@ def _verdict(
 def _restarts(silence: Silence) -> SetNodeState | None:
     """Return the state of a node that is restarting; None if its row says so already."""
     node, borne_s = silence.node, silence.borne_ms / 1_000
-    message = f"back soon; its tasks are replaced after {borne_s:g} s of silence"
-    if node.suffers(AilmentKind.STOPPING):
-        message = message.removeprefix("back soon; ")
+    soon = "" if node.suffers(AilmentKind.STOPPING) else "back soon; "
+    message = f"{soon}its tasks are replaced after {borne_s:g} s of silence"
     if node.is_shutting_down:
         message = f"its host has shut down; it counts as down after {borne_s:g} s of silence"
     if (node.state, node.message) == (NodeState.SUSPECT, message):

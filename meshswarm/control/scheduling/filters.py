@@ -327,8 +327,10 @@ def in_one_sentence(found: Iterable[Refusal]) -> str:
     if total == 0:
         return "no suitable node: the cluster has no nodes"
     ranked = sorted(counts.items(), key=lambda item: (-item[1], str(item[0])))
-    parts = [f"{n} {r.one if n == 1 else r.many} {r.rest}" for r, n in ranked[:MAX_REASONS]]
-    parts[0] = parts[0].replace(" ", f" of {total} ", 1)
+    parts: list[str] = []
+    for refusal, n in ranked[:MAX_REASONS]:
+        share = n if parts else f"{n} of {total}"
+        parts.append(f"{share} {refusal.one if n == 1 else refusal.many} {refusal.rest}")
     others = sum(n for _, n in ranked[MAX_REASONS:])
     if others:
         parts.append(f"{others} for other reasons")

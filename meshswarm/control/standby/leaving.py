@@ -10,9 +10,10 @@ from meshswarm.control.services.restart import is_failure, stays_down
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.services.slots import Slot
 from meshswarm.control.standby.candidates import can_own
-from meshswarm.control.standby.room import CROWDED, lack_on_owner
+from meshswarm.control.standby.room import lack_on_owner
 from meshswarm.control.standby.standbys import is_being_replaced, may_have_to_take_over
 from meshswarm.control.standby.wanted import volumes_in
+from meshswarm.formats.text_codes import CROWDED, FAILING
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability, NodeState
 from meshswarm.model.service import RuntimeKind, Service
@@ -23,8 +24,6 @@ from meshswarm.store.lookups.streams import why_no_sets
 from meshswarm.store.topics.standby import CloseWayBack
 from meshswarm.store.versions import WITH_AILMENTS, managers_know
 from meshswarm.store.view import View
-
-FAILING = "a task kept failing there"
 
 FAILURES = 4
 """After this many failures of a task in a row, its set tries another node."""

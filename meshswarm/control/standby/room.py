@@ -12,6 +12,7 @@ from meshswarm.control.scheduling.units import Unit, needed_by, unit_of
 from meshswarm.control.standby.candidates import can_run
 from meshswarm.control.standby.wanted import company_of, volumes_in, wishes_in
 from meshswarm.control.ties.groups import groups_in
+from meshswarm.formats.text_codes import CROWDED
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeState
@@ -20,9 +21,6 @@ from meshswarm.store.lookups.standby import needs_room, sorted_sets, why_cannot_
 from meshswarm.store.lookups.volume_transfers import tasks_beside
 from meshswarm.store.lookups.volumes import slot_of
 from meshswarm.store.view import View
-
-CROWDED = "it had no room for the tasks"
-"""The cause of a move away from a full owner."""
 
 
 def lack_of_room(view: View, row: VolumeSet, node_id: NodeId) -> str:

@@ -27,6 +27,7 @@ from meshswarm.control.standby.shapes import stop_tasks
 from meshswarm.control.standby.standbys import ANSWERING
 from meshswarm.control.standby.wanted import company_of, wishes_in
 from meshswarm.control.volumes.host_volumes import is_lost
+from meshswarm.formats.text_codes import TOO_OLD
 from meshswarm.formats.wording import span
 from meshswarm.ids import NodeId
 from meshswarm.model.ailment import AilmentKind
@@ -68,8 +69,6 @@ PAUSE_MS = 300_000
 
 SHORT_PAUSE_MS = 10_000
 """The pause if the owner cannot start the tasks anyway."""
-
-TOO_OLD = "the copy may lack more writes than `max_loss` allows"
 
 TOGETHER_MS = 2_000
 """How long the sets of a stopping node stay, in case its standbys are being stopped too."""

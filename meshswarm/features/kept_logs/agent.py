@@ -21,14 +21,13 @@ from meshswarm.agent.serving.logs import Fullness, chunks_of
 from meshswarm.agent.task_record import HeldState, TaskRecord
 from meshswarm.errors import Corrupt, MeshswarmError, NotFound
 from meshswarm.formats import codec
+from meshswarm.formats.text_codes import COPYING, ROTATED
 from meshswarm.ids import TaskId
 from meshswarm.mesh.requests import Chunk, Reply, Request, in_parts
 from meshswarm.model.kept_logs import (
-    COPYING,
     KEPT_BYTES,
     KEPT_DAYS,
     KEPT_TASKS,
-    ROTATED,
     TASK_BYTES,
     TASK_LINES,
     KeptLog,

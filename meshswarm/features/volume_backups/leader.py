@@ -13,6 +13,7 @@ from attrs import evolve
 from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.formats import codec
+from meshswarm.formats.text_codes import KEPT_ON
 from meshswarm.ids import NodeId, ServiceId
 from meshswarm.mesh.node_links import NodeLink
 from meshswarm.model.job import Run, RunPhase, RunReason
@@ -96,7 +97,7 @@ class BackupRunner:
             link = await self._reach(keeper)
             async with link.stream(KEEP, codec.unstructure(order)) as chunks:
                 async for _ in chunks:
-                    return f"{order.name} is kept on {name_of(view, keeper)}"
+                    return f"{order.name}{KEPT_ON}{name_of(view, keeper)}"
             raise Unavailable(f"{name_of(view, keeper)} did not confirm the backup")
 
 

@@ -14,6 +14,7 @@ from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.control.standby.takeovers import Wait, wait_of
 from meshswarm.control.volumes.homes import home_of
 from meshswarm.control.volumes.host_volumes import is_lost
+from meshswarm.formats.text_codes import GONE_FROM
 from meshswarm.formats.wording import count, listed
 from meshswarm.ids import NodeId
 from meshswarm.model.service import Service
@@ -97,7 +98,7 @@ def _without_data(state: PassState, service: Service, task: Task) -> Outage | No
     view, node_id, since_ms = state.view, task.node_id, task.status.since_ms or task.created_at_ms
     if node_id is not None and not is_lost(view, node_id):
         said = task.status.message  # only the text tells `DataGone` from other failed mounts
-        data = tuple(name for name in kept_for(view, task) if f": {name} is gone from" in said)
+        data = tuple(name for name in kept_for(view, task) if GONE_FROM.format(name=name) in said)
         where = f"gone from {name_of(view, node_id)}"
     else:
         home = home_of(state, service, task.slot, view.spec_of(task).task)

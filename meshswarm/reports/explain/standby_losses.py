@@ -4,8 +4,9 @@ import math
 from datetime import UTC, datetime
 
 from meshswarm.control.standby.leaving import is_failing, users_of, working_since_ms
+from meshswarm.formats.text_codes import WAY_BACK, in_words
 from meshswarm.formats.wording import listed, span
-from meshswarm.model.standby import LEASE_S, WAY_BACK, Offer, Switch, TakeoverKind, VolumeSet
+from meshswarm.model.standby import LEASE_S, Offer, Switch, TakeoverKind, VolumeSet
 from meshswarm.store.lookups.standby import copied_ms, way_back_of
 from meshswarm.store.lookups.standby_prospects import Prospect
 from meshswarm.store.lookups.volume_transfers import name_of
@@ -59,7 +60,7 @@ def switched(view: View, row: VolumeSet, switch: Switch) -> str:
     if switch.lost_ms == 0:
         is_measured = switch.is_measured and not row.policy.streams
         loss = "with all writes that had reached its disk" if is_measured else "without loss"
-    cause = f" ({switch.cause})" if switch.cause else ""
+    cause = f" ({in_words(switch.cause)})" if switch.cause else ""
     return f"{target} has taken {row.title} over from {source}{cause}, {loss}"
 
 

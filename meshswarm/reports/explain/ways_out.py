@@ -7,6 +7,7 @@ from meshswarm.control.standby.prospects import prospect_of, without_room
 from meshswarm.control.standby.takeovers import best_offer
 from meshswarm.control.volumes.homes import forget_command
 from meshswarm.control.volumes.host_volumes import is_lost
+from meshswarm.formats.text_codes import GONE, KEPT_ON
 from meshswarm.formats.wording import listed
 from meshswarm.model.backup import Backup
 from meshswarm.model.file import FileForm
@@ -15,7 +16,6 @@ from meshswarm.model.standby import CopyState, VolumeSet
 from meshswarm.reports.explain.outages import Outage
 from meshswarm.reports.explain.standby_losses import lack_of
 from meshswarm.reports.problems.problem import Remedy
-from meshswarm.store.handlers.restored import GONE
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.standby import set_among
 from meshswarm.store.lookups.standby_prospects import doubt_of_fence, prospect_of_data
@@ -149,7 +149,7 @@ def _from_nodes(view: View, outage: Outage) -> Iterator[Remedy]:
         if spec is None or spec.volume not in outage.data:
             continue
         for run in reversed(view.runs_of(job.id)):
-            name, _, place = run.message.partition(" is kept on ")
+            name, _, place = run.message.partition(KEPT_ON)
             keeper = view.node_named(place)
             if run.phase is RunPhase.COMPLETE and keeper and not is_lost(view, keeper.id):
                 at = datetime.fromtimestamp(run.started_at_ms // 1_000, UTC)

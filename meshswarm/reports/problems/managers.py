@@ -5,6 +5,7 @@ from statistics import median_low
 
 from meshswarm.answers import LOCKED, Answer, ManagerStatus, leader_of
 from meshswarm.control.clock import AHEAD_MS
+from meshswarm.formats.text_codes import NO_CONNECTION
 from meshswarm.formats.wording import listed, span
 from meshswarm.reports.managers import (
     LAG_MAX,
@@ -51,7 +52,7 @@ def of_quorum(
 def _of_silent(answer: Answer, error: str, start: str, is_reached: bool) -> Problem:
     name, port = answer.name, answer.address.rpartition(":")[2]
     said = f"manager {name} does not answer at {answer.address}"
-    why = error.removeprefix(f"no connection to {name}: ")
+    why = error.removeprefix(NO_CONNECTION.format(name=name))
     if is_reached:
         more, remedies = ("the other managers reach it",), run(f"ufw allow {port}/tcp", name)
         return Problem(Code.MANAGER_BLOCKED, name, said, why, more=more, remedies=remedies)

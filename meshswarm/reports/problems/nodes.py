@@ -5,6 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from attrs import evolve
 
 from meshswarm.control.nodes.mass_outage import MAX_NAMED, is_held
+from meshswarm.formats.text_codes import GONE
 from meshswarm.formats.wording import first_few, listed, size
 from meshswarm.model import disk_use
 from meshswarm.model.ailment import AilmentKind
@@ -18,7 +19,6 @@ from meshswarm.reports.overlay import Overlay
 from meshswarm.reports.problems.codes import NOTE, Code
 from meshswarm.reports.problems.problem import Problem, Remedy, run
 from meshswarm.reports.wording import is_restarting
-from meshswarm.store.handlers.restored import GONE
 from meshswarm.store.lookups.standby import sorted_sets
 from meshswarm.store.view import View
 

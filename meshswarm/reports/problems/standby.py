@@ -13,14 +13,13 @@ from meshswarm.control.standby.standbys import PATIENCE_MS
 from meshswarm.control.standby.takeovers import Wait, best_offer, patience_ms, wait_of
 from meshswarm.control.standby.wanted import Wanted, wishes_in
 from meshswarm.control.volumes.host_volumes import is_lost
+from meshswarm.formats.text_codes import DATA_GONE, WAY_BACK, in_words
 from meshswarm.formats.wording import count, listed, seconds, span
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import Availability, NodeRole
 from meshswarm.model.service import Service
 from meshswarm.model.standby import (
-    DATA_GONE,
     LEASE_S,
-    WAY_BACK,
     CopyState,
     Standby,
     Switch,
@@ -123,7 +122,8 @@ def _of_set(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
         yield SetFinding(Code.VOLUME_BLOCKED, volume, said, row.obstacle, node=owner)
     if row.failure and now_ms < row.failed_ms + losses.LOSS_TOLD_MS:
         said = f"{volume} stays on {owner}, since its move failed"
-        yield SetFinding(Code.VOLUME_STRANDED, volume, said, row.failure, since_ms=row.failed_ms)
+        failure = in_words(row.failure)
+        yield SetFinding(Code.VOLUME_STRANDED, volume, said, failure, since_ms=row.failed_ms)
     if not is_lost(view, row.owner):
         yield from (_of_stream if row.policy.streams else _of_copies)(view, row, now_ms)
         said = f"{short_title(row)} is not protected"
@@ -144,7 +144,7 @@ def _of_history(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]
         yield evolve(found, lost_ms=None, is_due=False)  # there may have been no writes
     if lost := losses.recent_losses(row, now_ms):
         said = losses.loss_sentence(view, row, now_ms)
-        found = _of_loss(view, row, lost[-1], said, lost[-1].cause, now_ms)
+        found = _of_loss(view, row, lost[-1], said, in_words(lost[-1].cause), now_ms)
         more = f"{count(len(lost) - 1, 'earlier takeover')} of the last day lost writes too"
         yield evolve(found, more=(more, *found.more)) if len(lost) > 1 else found
     if last and last in recent and last.kind is TakeoverKind.LOST and last.lost_ms == 0:
@@ -264,7 +264,9 @@ def under_way(view: View, row: VolumeSet, takeover: Takeover) -> SetFinding:
     if row.is_seized:
         said, lease = f"{owner} cuts off the tasks with {name}", seconds(row.policy.lease_s)
         more = (f"{takers} takes over in {lease}",)
-        return found(Code.TAKEOVER_RUNNING, headline=said, reason=takeover.cause, more=more)
+        return found(
+            Code.TAKEOVER_RUNNING, headline=said, reason=in_words(takeover.cause), more=more
+        )
     if is_deputised(view, row):
         start = Remedy("wait", f"start the node on {owner}", command=START, node=owner)
         return found(

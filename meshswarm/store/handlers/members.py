@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from attrs import evolve
 
 from meshswarm.errors import Conflict, Denied, Invalid, NotFound
+from meshswarm.formats.text_codes import REFUSED
 from meshswarm.ids import NodeId, node_id_of
 from meshswarm.model.access import AccessRole
 from meshswarm.model.member import JoinToken, Member, MemberRole
@@ -51,7 +52,7 @@ def import_members(transaction: Transaction, command: ImportMembers) -> Effects:
         try:
             _add(transaction, new)
         except Conflict as error:
-            effects.append((new.name, f"refused: {error.message}"))
+            effects.append((new.name, REFUSED + error.message))
         else:
             effects.append((new.name, "added"))
     return tuple(effects)

@@ -5,13 +5,13 @@ from collections.abc import Collection
 from attrs import evolve
 
 from meshswarm.errors import Conflict
+from meshswarm.formats.text_codes import GONE
 from meshswarm.ids import node_id_of
 from meshswarm.model.node import MAX_EVENTS, Node, NodeEvent, NodeRole, NodeState
 from meshswarm.store.handlers.backups import hold
 from meshswarm.store.handlers.git.sources import pause_source
 from meshswarm.store.handlers.members import import_members
 from meshswarm.store.lookups.backups import is_held
-from meshswarm.store.lookups.restored import GONE as GONE
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.git import PauseSource
 from meshswarm.store.topics.members import BeginAnew, ImportMembers

@@ -7,6 +7,7 @@ it.
 from attrs import evolve
 
 from meshswarm.errors import Conflict, Invalid, NotFound
+from meshswarm.formats.text_codes import TO_REVISION, USER_ROLLBACK
 from meshswarm.ids import ServiceId, Version
 from meshswarm.model.rollout import (
     FailureAction,
@@ -212,12 +213,12 @@ def roll_back_service(transaction: Transaction, command: RollBackService) -> Eff
         )
     if target == service.revision:
         raise Conflict(f"service {service.spec.name} is at revision {target} already")
-    message = f"a user wants revision {target} instead of {service.revision}"
+    message = f"{USER_ROLLBACK} revision {target} instead of {service.revision}"
     before = transaction.view.services
     _go_back(transaction, service, target, RolloutReason.BY_HAND, message)
     if command.is_stable:
         transaction.put_rollout(evolve(transaction.view.rollouts[service.id], is_stable=True))
-    effect = (service.spec.name, f"rolled back to revision {target}")
+    effect = (service.spec.name, f"rolled back{TO_REVISION}{target}")
     return (effect, *restart_dependents(transaction, before))
 
 

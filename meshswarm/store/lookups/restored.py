@@ -2,11 +2,10 @@
 
 import re
 
+from meshswarm.formats.text_codes import GONE
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Node
 from meshswarm.store.view import View
-
-GONE = "it was left behind when the cluster was restored from a backup"
 
 
 def awaits_restore(view: View, node_id: NodeId | None) -> bool:

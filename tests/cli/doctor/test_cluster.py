@@ -9,10 +9,10 @@ from meshswarm.actions.doctor.former_checks import check_clocks
 from meshswarm.actions.doctor.gather_cluster import ClockReading, ClusterFacts, HostReading
 from meshswarm.answers import LOCKED, Answer, ManagerMetrics, PeerProgress
 from meshswarm.errors import KeyRefused, Unavailable
+from meshswarm.formats.text_codes import GONE
 from meshswarm.ids import Index, NodeId
 from meshswarm.model.node import Node, NodeDescription, NodeState
 from meshswarm.model.service import RuntimeKind
-from meshswarm.store.handlers.restored import GONE
 from tests.cli.troubles import troubles
 from tests.support.fake_cluster import cluster_of, managers
 

@@ -274,7 +274,7 @@ def test_a_cluster_that_is_lost_during_the_wait_has_accepted_the_change(
     client: FakeClient, compose: Path, capsys: Capture, words: list[str]
 ) -> None:
     def lose(_: View) -> View:
-        raise Unavailable("no manager could answer within 10 s; nothing was changed")
+        raise Unavailable("no manager could answer within 10 s", outlook="nothing was changed")
 
     client.on_change = lose
     assert main([*words, *([str(compose)] if "deploy" in words else [])], client.connect) == 7

@@ -12,7 +12,7 @@ from meshswarm.answers import LEADER, Answer, ManagerStatus
 from meshswarm.cli.main import main
 from meshswarm.cluster.status import git_programs
 from meshswarm.compose.load import Loaded
-from meshswarm.model.image_messages import ON_NO_NODE
+from meshswarm.formats.text_codes import ON_NO_NODE
 from meshswarm.model.service import Mode
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import TaskState, TaskStatus

@@ -5,8 +5,9 @@ from attrs import evolve
 
 from meshswarm.actions.doctor.former_checks import check_services
 from meshswarm.features.standby.decide import needs_takeover
+from meshswarm.formats.text_codes import DATA_GONE
 from meshswarm.model.ailment import AilmentKind
-from meshswarm.model.standby import DATA_GONE, CopyState, PoolFacts
+from meshswarm.model.standby import CopyState, PoolFacts
 from meshswarm.model.task import TaskState
 from meshswarm.reports.explain.standby_losses import return_in_words
 from meshswarm.reports.problems.standby import findings

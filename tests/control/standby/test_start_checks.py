@@ -3,10 +3,11 @@
 import pytest
 from attrs import evolve
 
+from meshswarm.formats.text_codes import DATA_GONE
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.alert import AlertKind
 from meshswarm.model.node import Availability
-from meshswarm.model.standby import DATA_GONE, StandbyPolicy
+from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.task import Reason, TaskState, TaskStatus
 from meshswarm.reports.problems.standby import findings
 from meshswarm.store.commands import ReportTasks, TaskReport, UpdateNode

@@ -8,12 +8,13 @@ from meshswarm.actions.hosts.reboot import unrest
 from meshswarm.cluster.members.member_changes import gone
 from meshswarm.control.nodes.liveness import LivenessPolicy
 from meshswarm.control.standby.prospects import prospect_of
+from meshswarm.formats.text_codes import DATA_GONE
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.alert import AlertKind
 from meshswarm.model.backup import PLAN, BackupPlan
 from meshswarm.model.member import Member, MemberRole
 from meshswarm.model.node import Availability, NodeRole
-from meshswarm.model.standby import DATA_GONE, Archive, CopyState, StandbyPolicy
+from meshswarm.model.standby import Archive, CopyState, StandbyPolicy
 from meshswarm.model.task import TaskState
 from meshswarm.raft.types import ConfState
 from meshswarm.reports.problems.standby import findings

@@ -5,6 +5,7 @@ from attrs import evolve
 
 from meshswarm.cluster.members.membership import Membership
 from meshswarm.features.backup.decide.rebuild import needless_nodes, plan_rebuild
+from meshswarm.formats.text_codes import GONE
 from meshswarm.mesh import keys
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.backup import PLAN, Backup, BackupPlan, Part, PartKind
@@ -13,7 +14,6 @@ from meshswarm.model.member import Member, MemberRole
 from meshswarm.model.node import NodeState
 from meshswarm.model.volume import HeldVolumes, Mount, MountKind
 from meshswarm.network.routes import routes_of
-from meshswarm.store.lookups.restored import GONE
 from meshswarm.store.persistent_map import Map
 from tests.support.builders import node, service, view
 from tests.support.jobs import FAILED, FIRST, MINUTE, RUN, SKIP, START_MS, JobCluster, job_spec

@@ -10,9 +10,10 @@ from meshswarm.errors import Unavailable
 from meshswarm.features.images.holders import find_holders
 from meshswarm.features.images.reminders import ImageReminders
 from meshswarm.formats import codec
+from meshswarm.formats.text_codes import ON_NO_NODE
 from meshswarm.mesh.requests import Reply
 from meshswarm.model.image import Image, ImageName
-from meshswarm.model.image_messages import KEEP, ON_NO_NODE, Inventory
+from meshswarm.model.image_messages import KEEP, Inventory
 from meshswarm.model.task import TaskState
 from meshswarm.store.commands import RetryService
 from meshswarm.store.persistent_map import Map

@@ -15,7 +15,8 @@ from meshswarm.agent.task_record import HeldState, TaskRecord
 from meshswarm.errors import Corrupt, NotFound
 from meshswarm.features.kept_logs import agent
 from meshswarm.formats import codec
-from meshswarm.model.kept_logs import ROTATED, KeptLog
+from meshswarm.formats.text_codes import ROTATED
+from meshswarm.model.kept_logs import KeptLog
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import DesiredState
 from meshswarm.model.volume import Mount, MountKind

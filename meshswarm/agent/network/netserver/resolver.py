@@ -15,7 +15,7 @@ from attrs import evolve
 from meshswarm.agent.network.netserver import sockets
 from meshswarm.agent.network.netserver.outposts import Outpost
 from meshswarm.agent.network.netserver.sockets import Receiver, Sender
-from meshswarm.model.network import IN_CONTAINER
+from meshswarm.formats.text_codes import IN_CONTAINER
 from meshswarm.network import dns
 from meshswarm.network.dns import AskEngine, Decision, Relay, Reply
 from meshswarm.network.served import ENGINES_RESOLVER, OpenNamespace, Served

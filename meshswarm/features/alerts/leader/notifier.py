@@ -15,6 +15,7 @@ from meshswarm.errors import MeshswarmError
 from meshswarm.features.alerts.decide.firing import TABLES, alert_changes
 from meshswarm.features.alerts.leader.documents import check_json, notification_json, refusal_json
 from meshswarm.features.alerts.leader.life_signs import LifeSigns
+from meshswarm.formats.text_codes import WEBHOOK_ANSWERED
 from meshswarm.model.alert import DELIVERY_S, SEALED_RECEIVER, Notification, Receiver, ReceiverKind
 from meshswarm.model.alert_target import Payload, webhook_of
 from meshswarm.pacing.timeouts import time_limit
@@ -39,7 +40,7 @@ DUE_S = 1.0
 RETRY_MS, MAX_RETRY_MS = 5_000, 600_000
 """The pause after the first failed attempt. It doubles up to the maximum."""
 
-REFUSALS = frozenset(f"the webhook answered {status}" for status in (400, 403, 413, 422))
+REFUSALS = frozenset(WEBHOOK_ANSWERED.format(status=status) for status in (400, 403, 413, 422))
 """The errors that the content of a message can cause."""
 
 MAX_REFUSALS = 3

@@ -25,6 +25,7 @@ from meshswarm.errors import Invalid, MeshswarmError
 from meshswarm.features.builds.agent.dockerfile import plain_images, renamed
 from meshswarm.features.builds.agent.logins import Logins, all_logins, logins_for, registry_of
 from meshswarm.features.builds.agent.output import BuildOutput
+from meshswarm.formats.text_codes import ENGINE_SILENT, ENGINE_STOPPED
 from meshswarm.model.build import OWN_NETWORKS, Recipe, name_on_node
 
 Lines = Generator[list[str], None, None]
@@ -76,7 +77,7 @@ class EngineBuild:
         except (errors.DockerException, urllib3.exceptions.HTTPError, OSError, ValueError) as error:
             # The error's own text may have the URL, and so the values of `args`.
             cause = cause_of(error)
-            raise MeshswarmError(f"the Docker engine stopped answering: {cause}") from error
+            raise MeshswarmError(f"{ENGINE_STOPPED}answering: {cause}") from error
 
     def _work(self) -> Lines:
         version, recipe = self._api.version(), self._recipe
@@ -100,7 +101,7 @@ class EngineBuild:
             output = BuildOutput()
             yield from self._build(output, is_classic=True)
         if output.error or not output.image_id:
-            message = output.error or "the Docker engine stopped before the build had ended"
+            message = output.error or f"{ENGINE_STOPPED}before the build had ended"
             raise MeshswarmError(message, details=output.failing_step())
         self.image_id = output.image_id
 
@@ -176,7 +177,7 @@ def node_engine(host: str, timeout_s: float) -> Clients:
     try:
         return clients_of(host, 1, timeout_s, timeout_s)
     except (errors.DockerException, OSError) as error:
-        raise MeshswarmError(f"its Docker engine does not answer: {cause_of(error)}") from error
+        raise MeshswarmError(f"{ENGINE_SILENT}: {cause_of(error)}") from error
 
 
 # With a containerd store, BuildKit asks the registry first if the build comes through the engine's

@@ -2,6 +2,7 @@
 
 import re
 
+from meshswarm.formats.text_codes import OF_STACK
 from meshswarm.model.git import MAX_TEXT, GitSource, SyncOutcome
 from meshswarm.store.topics.git import Found, RecordPoll
 from meshswarm.store.view import View
@@ -26,7 +27,8 @@ def result_of(source: GitSource, found: Found | None) -> RecordPoll:
     """Return the command that records a poll. If a stack was not loaded, `trouble` says why."""
     trouble = ""
     if found is not None and found.unread:
-        trouble = f"stack {found.unread[0]}: {found.readings[found.unread[0]].reason}"[:MAX_TEXT]
+        name = found.unread[0]
+        trouble = (OF_STACK.format(name=name) + found.readings[name].reason)[:MAX_TEXT]
         if source.is_read and (found.commit, found.unread) == (source.commit, source.unread):
             found = None
     return RecordPoll(

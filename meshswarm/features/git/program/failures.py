@@ -6,11 +6,10 @@ from collections.abc import Sequence
 from meshswarm.errors import Denied, Invalid, MeshswarmError, NotFound, Unavailable
 from meshswarm.features.git.program import bounded
 from meshswarm.formats.plain_text import plain_line
+from meshswarm.formats.text_codes import KEY_REFUSED, PUSH_BRANCH
 
 QUOTED = 200
 SMALLER = "keep large files in images or volumes, or the stacks in a repository of their own"
-KEY_REFUSED = "refuses the cluster's deploy key"
-PUSH_BRANCH = "push the branch, or name another with --branch; tags and commits cannot be followed"
 REDIRECTED = re.compile(r"returned error: 30\d")
 
 _NOISE = re.compile(

@@ -11,8 +11,9 @@ from meshswarm.features.images.agent.blob_files import PartialBlob
 from meshswarm.features.images.agent.cluster_calls import ClusterCalls
 from meshswarm.features.images.agent.uploads import Uploads
 from meshswarm.formats import codec
+from meshswarm.formats.text_codes import ON_NO_NODE
 from meshswarm.model.image import Blob, Image, short
-from meshswarm.model.image_messages import ON_NO_NODE, READ, Location, Read, Source
+from meshswarm.model.image_messages import READ, Location, Read, Source
 from meshswarm.pacing.timeouts import time_limit
 
 log = logging.getLogger(__name__)

@@ -9,6 +9,7 @@ from enum import Enum
 from attrs import evolve, frozen
 
 from meshswarm.features.pools.decide.draft import Draft, pause_ms
+from meshswarm.formats.text_codes import ADD_FAILED, LIST_FAILED, REMOVE_FAILED
 from meshswarm.formats.wording import first_few, span
 from meshswarm.model.node import NodeState
 from meshswarm.model.node_pool import MAX_POOL_NODES, MAX_TEXT, NodePool, PoolNode, PoolPhase
@@ -63,7 +64,7 @@ def take_answer(draft: Draft, answer: ProviderAnswer) -> None:
 
 def _take_add(draft: Draft, one: PoolNode, error: str) -> None:
     if error and one.node_id is None:
-        draft.fail(one, f"`add` failed: {error}")
+        draft.fail(one, ADD_FAILED + error)
         return
     draft.nodes[one.name] = evolve(one, phase=PoolPhase.JOINING)
     if error:
@@ -77,7 +78,7 @@ def _take_remove(draft: Draft, one: PoolNode, error: str) -> None:
         del draft.nodes[one.name]
         draft.tell("removed", one.name, f"the pool has {len(draft.nodes)} left")
         return
-    pause, why = pause_ms(one.attempts + 1), f"`remove` failed: {error}"[:MAX_TEXT]
+    pause, why = pause_ms(one.attempts + 1), (REMOVE_FAILED + error)[:MAX_TEXT]
     draft.nodes[one.name] = evolve(
         one, attempts=one.attempts + 1, not_before_ms=draft.now_ms + pause, error=why
     )
@@ -86,7 +87,7 @@ def _take_remove(draft: Draft, one: PoolNode, error: str) -> None:
 
 def _take_list(draft: Draft, answer: ProviderAnswer) -> None:
     state = draft.state
-    error, unknown = f"`list` failed: {answer.error}", state.unknown
+    error, unknown = LIST_FAILED + answer.error, state.unknown
     if not answer.error:
         settled = {one.name for one in answer.before if one.phase is PoolPhase.RUNNING}
         omitted = [
@@ -99,7 +100,7 @@ def _take_list(draft: Draft, answer: ProviderAnswer) -> None:
         error = f"`list` omits running nodes: {named(omitted)}" if omitted else ""
         known = {one.name for one in answer.before} | draft.nodes.keys()
         unknown = tuple(sorted(answer.listed - known))[:MAX_POOL_NODES]
-    if error and state.list_error.startswith("`list` failed") and answer.error:
+    if error and state.list_error.startswith(LIST_FAILED) and answer.error:
         error = state.list_error  # errors with a time or a request id would fill the log
     draft.state = evolve(state, list_error=error[:MAX_TEXT], unknown=unknown)
     if error and draft.state.list_error != state.list_error:

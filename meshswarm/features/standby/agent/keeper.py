@@ -32,6 +32,7 @@ from meshswarm.features.standby.agent.streams.owner import StreamOwner
 from meshswarm.features.standby.agent.streams.servers import Servers
 from meshswarm.formats import codec
 from meshswarm.formats.durable_file import replace_file, sync_folder
+from meshswarm.formats.text_codes import DATA_GONE
 from meshswarm.ids import NodeId
 from meshswarm.mesh.node_links import serve_call, serve_stream
 from meshswarm.mesh.requests import Reply, Request
@@ -39,7 +40,7 @@ from meshswarm.model.ailment import Ailment, AilmentKind
 from meshswarm.model.postgres import FOLLOW
 from meshswarm.model.registry import NeededImage
 from meshswarm.model.service import RuntimeKind
-from meshswarm.model.standby import DATA_GONE, VolumeSet
+from meshswarm.model.standby import VolumeSet
 from meshswarm.model.standby_messages import POLL, SEND, STATUS, CopyStatus
 from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.assignments import SetAssignment

@@ -9,11 +9,11 @@ from meshswarm.errors import Conflict, Denied, MeshswarmError, Unavailable
 from meshswarm.features.standby import decide
 from meshswarm.features.standby.agent.pool import Contents, LivePool, Pool
 from meshswarm.formats import codec
+from meshswarm.formats.text_codes import DATA_GONE
 from meshswarm.ids import NodeId
 from meshswarm.mesh.requests import Chunk, Reply, Request
 from meshswarm.model.standby import (
     ASIDE_PREFIX,
-    DATA_GONE,
     Change,
     TakeoverKind,
     VolumeSet,

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 import attrs
 from attrs import evolve
 
+from meshswarm.formats.text_codes import FIELDS_CHANGED
 from meshswarm.ids import Version
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.file import FileKind, FileUse
@@ -112,7 +113,7 @@ def _drift(before: View, view: View, row: GitStack, user: str) -> dict[str, Drif
             found[part] = Drift(what=what, by=user, at_ms=view.clock_ms)
         elif part in row.drift:
             found[part] = evolve(row.drift[part], what=what)
-        elif is_settled and part in changed and what.startswith("changed "):
+        elif is_settled and part in changed and what.startswith(FIELDS_CHANGED):
             found[part] = Drift(what=what, by=CLUSTER, at_ms=view.clock_ms)
     return found
 
@@ -189,7 +190,7 @@ def _of_service(
         for field in attrs.fields(type(was))
         if field.name != "task" and getattr(was, field.name) != getattr(now, field.name)
     }
-    return f"changed {', '.join(sorted(names))}" if names else ""
+    return FIELDS_CHANGED + ", ".join(sorted(names)) if names else ""
 
 
 def _decided_by_file(view: View, revision: StackRevision, spec: ServiceSpec) -> ServiceSpec:

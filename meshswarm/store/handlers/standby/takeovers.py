@@ -9,13 +9,13 @@ from typing import Any
 from attrs import evolve
 
 from meshswarm.errors import Conflict, NotFound
+from meshswarm.formats.text_codes import WAY_BACK
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeState
 from meshswarm.model.standby import (
     ASIDE_PREFIX,
     LEASE_S,
     MAX_HISTORY,
-    WAY_BACK,
     Change,
     Offer,
     Standby,

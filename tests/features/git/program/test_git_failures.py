@@ -1,6 +1,7 @@
 """The words of other servers than the one that the tests run."""
 
-from meshswarm.features.git.program.failures import KEY_REFUSED, failure
+from meshswarm.features.git.program.failures import failure
+from meshswarm.formats.text_codes import KEY_REFUSED
 
 
 def test_gitea_refuses_a_key_between_empty_lines():

@@ -16,7 +16,7 @@ from attrs import evolve
 from meshswarm.agent.filled_placeholders import filled
 from meshswarm.agent.runtimes.docker.containers.spec import PREFIX
 from meshswarm.agent.runtimes.docker.engine.calls import Engine, Json
-from meshswarm.agent.runtimes.docker.engine.errors import about_source, no_source
+from meshswarm.agent.runtimes.docker.engine.errors import NoSource, about_source
 from meshswarm.agent.runtimes.docker.images.pinned import PinnedImages, with_image
 from meshswarm.agent.runtimes.docker.images.shared_pulls import max_age_s
 from meshswarm.agent.runtimes.docker.volumes.task_volumes import Volumes
@@ -112,10 +112,9 @@ class Trials:
 
     def _in_words(self, failure: RuntimeFailure, spec: TaskSpec) -> RuntimeFailure:
         failure = about_source(failure, self._node_name)
-        for path in _device_paths(spec):
-            if failure.message == no_source(path, self._node_name).message:
-                message = f"there is no device {path} on node {self._node_name}: attach it there"
-                return RuntimeFailure(Reason.START_FAILED, message)
+        if isinstance(failure, NoSource) and (path := failure.path) in _device_paths(spec):
+            message = f"there is no device {path} on node {self._node_name}: attach it there"
+            return RuntimeFailure(Reason.START_FAILED, message)
         return failure
 
 

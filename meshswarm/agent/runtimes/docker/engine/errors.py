@@ -146,13 +146,21 @@ def about_source(failure: RuntimeFailure, node_name: str) -> RuntimeFailure:
     return failure if found is None else no_source(found[1], node_name)
 
 
-def no_source(path: str, node_name: str) -> RuntimeFailure:
+class NoSource(RuntimeFailure):
+    """Raised if a path that should be mounted does not exist on the node."""
+
+    path = ""
+
+
+def no_source(path: str, node_name: str) -> NoSource:
     """Return the failure for a path that should be mounted and does not exist on the node."""
-    return RuntimeFailure(
+    failure = NoSource(
         Reason.MOUNT_FAILED,
         f"there is no {path} on node {node_name}: bring it there. Data belongs in a named "
         "volume; files come with the project (`./FILE:TARGET:ro`) or `configs:`",
     )
+    failure.path = path
+    return failure
 
 
 def pull_failure(

@@ -34,7 +34,7 @@ from meshswarm.agent.runtimes.docker import labels as docker_labels
 from meshswarm.agent.runtimes.docker.containers import spec as container_spec
 from meshswarm.agent.runtimes.docker.engine import descriptions
 from meshswarm.agent.runtimes.docker.engine.calls import Engine, Json
-from meshswarm.agent.runtimes.docker.engine.errors import no_source
+from meshswarm.agent.runtimes.docker.engine.errors import NoSource, no_source
 from meshswarm.agent.runtimes.docker.labels import quoted_or_unset
 from meshswarm.agent.runtimes.docker.volumes.known_folders import KnownFolders
 from meshswarm.agent.runtimes.interface import Board, Place, RuntimeFailure
@@ -136,10 +136,9 @@ class Volumes:
         """Raise `DataGone` if the block fails because one of these paths does not exist."""
         try:
             yield
-        except RuntimeFailure as failure:
-            for source, path in paths.items():
-                if failure.message == no_source(source, self._node_name).message:
-                    raise DataGone(path, self._node_name, _PUT_BACK) from failure
+        except NoSource as failure:
+            if failure.path in paths:
+                raise DataGone(paths[failure.path], self._node_name, _PUT_BACK) from failure
             raise
 
     def _marked(self, mount: Mount) -> Mount:
