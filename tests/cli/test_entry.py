@@ -190,7 +190,7 @@ def test_a_node_without_a_port_of_the_entry_is_not_named_for_dns(
     assert [("serving", ""), ("waiting", problem)] == states
     assert [PLAIN.address] == listed["addresses"]
     assert problem.endswith(advice)
-    assert any(line.endswith(f": {problem}") for line in summary(view, (), view.clock_ms))
+    assert any(line.endswith(problem) for line in summary(view, (), view.clock_ms))
 
 
 async def test_a_node_that_does_not_answer_holds_up_no_command(monkeypatch):

@@ -158,7 +158,7 @@ async def wait(client: Client, goal: Goal, timeout_s: float, tell: Tell = ignore
 def causes_in(view: View, services: Set[str], now_ms: int) -> Iterator[str]:
     """Yield the problems outside these services that keep them from working."""
     for fold in folded([one for one in problems_in(view, now_ms) if one.is_trouble]):
-        is_hit = any(services.intersection(one.services) for one in fold.effects)
+        is_hit = any(not services.isdisjoint(one.services) for one in fold.effects)
         if is_hit and services.isdisjoint(fold.cause.services):
             yield f"cause: {fold.cause}"
 
