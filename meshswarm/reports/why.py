@@ -137,11 +137,13 @@ def why(
         if id(slot) in unwell or has_just_restarted(view, service, slot, now_ms)
     ]
     known = problems_of(view, service, now_ms) if problems is None else problems
-    told = [one for one in concerning(view, service, known) if one.code not in IN_SUMMARY]
+    own = (one for one in known if service.spec.name in one.services)
+    drawn = {one.key for one in own if one.code in IN_SUMMARY}
+    told = [one for one in concerning(view, service, known) if one.key not in drawn]
     summary = summary_of(view, service, slots, broken, len(shown) - len(broken), now_ms)
     if (rollout := view.rollouts.get(service.id)) and rollout.rejection:
         summary.sort(key=lambda line: rollout.rejection not in line)
-    urgent = [one for one in told if one.is_trouble or one.is_loss]
+    urgent = [x for x in told if (x.is_trouble and x.cause not in drawn) or x.is_loss]
     others = [one for one in told if one not in urgent]
     state = _amid_preemptions(view, service, now_ms) if shown else PassState(view, now_ms)
     return WhyReport(

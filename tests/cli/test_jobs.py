@@ -332,7 +332,7 @@ def test_why_takes_jobs_and_runs(capsys: Capture) -> None:
     client = _under_way()
     assert main(["why", "shop_backup"], client.connect) == 0
     reported = capsys.readouterr().out.splitlines()
-    assert reported[0].startswith("job shop_backup fires at `*/5 * * * *` in Europe/Paris")
+    assert reported[0].startswith("job shop_backup runs at `*/5 * * * *` in Europe/Paris")
     assert "run 1 is under way as well" in reported
     assert "0 of 1 slots of the job shop_backup-2 are complete; 1 runs" in reported
     assert main(["why", "shop_backup", "-o", "json"], client.connect) == 0

@@ -5,7 +5,12 @@ from functools import wraps
 from itertools import chain
 from typing import ParamSpec
 
-from meshswarm.actions.doctor.cluster_checks import check_copies, check_free_space, check_transport
+from meshswarm.actions.doctor.cluster_checks import (
+    check_copies,
+    check_free_space,
+    check_manager_hosts,
+    check_transport,
+)
 from meshswarm.actions.doctor.finding import Finding, error, findings_of
 from meshswarm.actions.doctor.gather_cluster import ClusterFacts
 from meshswarm.model.network import Network
@@ -39,8 +44,9 @@ def _only(check: str, view: View, now_ms: int = 0, start: str = START) -> Iterat
 
 
 def check_git(facts: ClusterFacts) -> Iterator[Finding]:
-    """Judge the git sources and their stacks."""
-    return _only("git", facts.view, facts.now_ms)
+    """Judge the git sources, their stacks, and whether each manager could follow them."""
+    programs = (one for one in check_manager_hosts(facts.answers) if one.check == "git")
+    return chain(programs, _only("git", facts.view, facts.now_ms))
 
 
 def check_standbys(facts: ClusterFacts) -> Iterator[Finding]:

@@ -235,5 +235,5 @@ def test_doctor_names_missing_programs_and_drift(monkeypatch, tmp_path):
     assert [] == found(View())
     assert found(world.view) == [
         "a cannot follow git sources when it leads; install git there",
-        "stack shop differs from git: eve removed stack shop 0s ago",
+        "stack shop differs from git source repo: eve removed stack shop",
     ]

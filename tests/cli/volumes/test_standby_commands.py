@@ -205,7 +205,9 @@ def test_why_advises_forgetting_only_without_a_whole_copy(guarded):
     guarded.run("why t_db")
     assert "volume takeover t_data" in guarded.out
     assert "volume forget" not in guarded.out
-    assert guarded.out.startswith("t_db is down until you act: t_data is on n1, which is down")
+    cause, effect, *_ = guarded.out.splitlines()
+    assert cause.startswith("node n1 is down")
+    assert effect == "t_db is down until you act: t_data is on n1, which is down"
     assert "2. take the standby on n2 (it loses at most " in guarded.out
     guarded.copy_state = CopyState.COPYING
     guarded.settle()

@@ -12,15 +12,18 @@ from meshswarm.features.alerts.decide.firing import firing
 from meshswarm.model.alert import AlertKind
 from meshswarm.model.dependency import Dependency
 from meshswarm.model.node import NodeRole, NodeState
+from meshswarm.model.rollout import RolloutPhase
 from meshswarm.model.service import Mode
 from meshswarm.model.task import Reason, TaskState
+from meshswarm.model.vitals import Requests
 from meshswarm.reports.problems.codes import NOTE, Code
 from meshswarm.reports.problems.listing import problems_in
+from meshswarm.reports.problems.measures import Measures
 from meshswarm.reports.problems.problem import MAX_SENTENCE, Problem, problem_row
 from meshswarm.reports.problems.services import DOWN_MS, WAIT_MS
 from meshswarm.reports.why import why
 from tests.control.standby.test_findings import describe, lost
-from tests.features.alerts.test_decide import DOWN, UP, WEB, crashed
+from tests.features.alerts.test_decide import DOWN, UP, WEB, crashed, rolling
 from tests.support.builders import NOW_MS, node, service, task, view
 from tests.support.set_world import A, B, C, SetWorld, stateful
 
@@ -140,6 +143,21 @@ def test_a_chain_of_causes_folds_under_its_beginning():
     chain = {"disk_low/a": "", "crash_loop/db": "disk_low/a", "crash_loop/web": "crash_loop/db"}
     assert chain == troubles(state)
     assert "not all is well: 1 problem" == summary(state, (), NOW_MS)[0]
+
+
+def test_why_tells_a_failed_rollout_before_the_requests_that_it_has_failed():
+    state = rolling(view([UP], [WEB], [task(WEB, 1, UP)]), RolloutPhase.PAUSED)
+    requests = {WEB.id: Requests(per_s=10, error_share=0.3, p95_ms=5)}
+    found = problems_in(state, NOW_MS, Measures(requests=requests))
+    lines = why(state, WEB, NOW_MS, found).summary
+    assert lines[-1].startswith("web has failed 30% of the last minute's requests")
+
+
+def test_why_begins_with_a_cause_in_another_service():
+    db, web = service("db"), service("web", depends_on=(Dependency(service="db"),))
+    state = view([UP], [db, web], crashed(db) + crashed(web))
+    lines = why(state, web, NOW_MS, problems_in(state, NOW_MS)).summary
+    assert lines[0].startswith("service db keeps crashing")
 
 
 def test_a_long_reason_becomes_a_detail_and_no_sentence_is_cut_in_the_middle():
