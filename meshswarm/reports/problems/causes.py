@@ -86,6 +86,7 @@ class Causes:
         needed = self._dependencies(service)
         yield from (self._hit_services.get(one.id) for one in (service, *needed))
         yield self._hit_stacks.get(service.spec.stack)
+        yield from self._of_preemptions(service)
         for task in view.tasks_of(service.id):
             if task.node_id and task.status.reason in _BY_REASON:
                 yield self._key(name_of(view, task.node_id), _BY_REASON[task.status.reason])
@@ -99,6 +100,15 @@ class Causes:
             yield self._key(name, *down)
         # The store refuses cycles of dependencies, so some service is left without a cause.
         yield from (self._key(one.spec.name, *down) for one in reversed(needed))
+
+    def _of_preemptions(self, service: Service) -> Iterator[str]:
+        """Yield the nodes that were lost just before a task of the service was preempted."""
+        view = self._view
+        for task in (one for one in view.tasks_of(service.id) if one.ending is Reason.PREEMPTED):
+            at_ms = task.status.since_ms if task.status.state.is_terminal else view.clock_ms
+            for node_id, key in self._lost.items():
+                if 0 <= at_ms - view.nodes[node_id].since_ms < FRESH_MS:
+                    yield key
 
     def _service_of(self, problem: Problem) -> Service | None:
         view = self._view

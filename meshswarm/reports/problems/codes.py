@@ -180,7 +180,8 @@ class Code(Enum):
 
     The problem names the mount, and what holds it."""
     SERVICE_DOWN = "service_down", ERROR, "services", _WHY, AlertKind.SERVICE_DOWN
-    """No replica serves, and the cluster keeps trying. The alert comes after two minutes.
+    """No replica serves, and the cluster keeps trying. The alert comes after two minutes. A global
+    service without any node is only a warning.
 
     `why` says what each replica waits for."""
     SERVICE_STARTING = "service_starting", ERROR, "services", _WHY

@@ -166,7 +166,11 @@ def _of_replicas(view: View, service: Service, now_ms: int) -> Iterator[Problem]
         return
     name, replicas = service.spec.name, _replicas(view, service, now_ms)
     missing = [one for one in replicas if not one.serves and not is_unwatched(view, one.slot)]
-    if not all(one.serves for one in replicas) and (outage := outage_of(view, service)):
+    if service.spec.mode.is_global and not replicas:
+        why = "each node is drained, or does not meet its constraints"
+        said = f"{name} runs nowhere"
+        yield Problem(Code.SERVICE_DOWN, name, said, why, severity=WARNING, is_due=False)
+    elif not all(one.serves for one in replicas) and (outage := outage_of(view, service)):
         yield of_outage(view, outage)
     elif crashing := [one for one in replicas if one.history.is_crashing]:
         yield _of_crashes(view, name, crashing, is_down=len(missing) == len(replicas))

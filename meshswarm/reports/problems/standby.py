@@ -127,7 +127,9 @@ def _of_set(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
     if not is_lost(view, row.owner):
         yield from (_of_stream if row.policy.streams else _of_copies)(view, row, now_ms)
         said = f"{short_title(row)} is not protected"
-        yield from (SetFinding(Code.STANDBY_WEAK, volume, said, x) for x in weaknesses(view, row))
+        weak = partial(SetFinding, Code.STANDBY_WEAK, volume, said)
+        yield from (weak(x, node=_lost(view)) for x in _crowding(view, row))
+        yield from (weak(x) for x in _weak_setup(view, row))
         if why := tuple(failed_checks(view, row)):
             said = f"{short_title(row)} lacks a standby that can take over"
             code, is_due = Code.STANDBY_MISSING, not _gets_new_copy(view, row)
@@ -228,13 +230,21 @@ def _of_full_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:
 
 def weaknesses(view: View, row: VolumeSet) -> Iterator[str]:
     """Yield the ways in which the loss of one host would stop the set's tasks for long."""
+    yield from _crowding(view, row)
+    yield from _weak_setup(view, row)
+
+
+def _crowding(view: View, row: VolumeSet) -> Iterator[str]:
+    if lack := lack_everywhere(any_lack(view, row, x.node_id) for x in takers_of(view, row)):
+        yield f"the tasks with {row.title} fit on no standby, since {lack}"
+
+
+def _weak_setup(view: View, row: VolumeSet) -> Iterator[str]:
     if row.policy.max_loss_s < LEAST_LOSS_S:
         yield (
             f"after a power cut, the takeover of {row.title} may wait for you: a silent host can "
             f"have served for {seconds(LEASE_S)}; set `max_loss` to {seconds(LEAST_LOSS_S)} or more"
         )
-    if lack := lack_everywhere(any_lack(view, row, x.node_id) for x in takers_of(view, row)):
-        yield f"the tasks with {row.title} fit on no standby, since {lack}"
     managers = [one for one in view.sorted_nodes() if one.role is NodeRole.MANAGER]
     is_on_manager = any(one.id == row.owner for one in managers)
     if len(managers) < 3 and is_on_manager and row.standbys:
@@ -339,6 +349,7 @@ def _of_copy(view: View, row: VolumeSet, one: Standby, now_ms: int) -> Iterator[
             headline=f"{copy} {state}",
             reason=one.obstacle,
             since_ms=one.since_ms,
+            node=(not one.obstacle and _lost_primary(view, row, one)) or node.name,
             is_due=now_ms >= one.since_ms + CATCH_UP_MS,
         )
     elif one.state is CopyState.COPYING:
@@ -354,6 +365,13 @@ def _of_copy(view: View, row: VolumeSet, one: Standby, now_ms: int) -> Iterator[
         remedies = run(f"meshswarm node activate {node.name}")
         said = f"{copy} {state}, but {node.name} takes no tasks"
         yield found(away, headline=said, remedies=remedies)
+
+
+def _lost_primary(view: View, row: VolumeSet, one: Standby) -> str:
+    """Return the name of the former primary, if the copy is behind since its loss; else ""."""
+    last = row.last_switch
+    is_since = last is not None and one.since_ms <= last.at_ms + CATCH_UP_MS
+    return name_of(view, last.source) if last and is_since and _is_away_since(view, last) else ""
 
 
 def _gets_new_copy(view: View, row: VolumeSet) -> bool:
