@@ -35,6 +35,9 @@ BITES: dict[Mistake, tuple[int, str]] = {
     standbys.keeps_nothing_aside: (3, "has not kept the writes"),
     standbys.keeps_all_snapshots: (1, "snapshots pile up"),
     standbys.never_promises: (1, "although the faults are harmless"),
+    standbys.reports_no_standby_problem: (6, "all (is|was) well"),
+    standbys.reports_no_outage: (1, "all is well for"),
+    standbys.keeps_an_error: (1, "an error remains"),
 }
 """For each mistake: a seed that has shown it, which is tried first, and the violation."""
 
@@ -46,6 +49,11 @@ def test_a_mistake_is_found(monkeypatch: pytest.MonkeyPatch, mistake: Mistake) -
     first, words = BITES[mistake]
     found = (run(seed, safety_ms=TROUBLE_MS).violation for seed in (first, *range(1, SEEDS + 1)))
     assert re.search(words, next(filter(None, found), "nothing found"))
+
+
+@pytest.mark.slow
+def test_a_copy_that_is_behind_since_a_takeover_folds_under_the_lost_host() -> None:
+    assert None is run(58, safety_ms=TROUBLE_MS).violation
 
 
 def test_every_mistake_has_its_bite() -> None:

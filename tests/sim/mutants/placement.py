@@ -3,6 +3,7 @@
 from typing import Any
 
 import pytest
+from attrs import evolve
 
 from meshswarm.actions.volumes import transfers
 from meshswarm.control import decide
@@ -10,7 +11,8 @@ from meshswarm.control.scheduling.claims import Claims
 from meshswarm.control.standby import standbys
 from meshswarm.features.volume_transfers.decide import MovePlan
 from meshswarm.model.service import TaskSpec
-from meshswarm.reports.explain import standby, why
+from meshswarm.reports import why
+from meshswarm.reports.problems import causes, listing, services, standby
 
 
 def moves_to_a_full_node(patch: pytest.MonkeyPatch) -> None:
@@ -29,7 +31,7 @@ def claims_nothing(patch: pytest.MonkeyPatch) -> None:
 
 def hides_a_full_standby(patch: pytest.MonkeyPatch) -> None:
     """No report says that the tasks of a set fit on no standby."""
-    patch.setattr(standby, "weaknesses", lambda view, row: ())
+    patch.setattr(standby, "_crowding", lambda view, row: ())
 
 
 def explains_without_memory(patch: pytest.MonkeyPatch) -> None:
@@ -61,3 +63,41 @@ def ignores_host_ports(patch: pytest.MonkeyPatch) -> None:
 def prefers_new_standbys(patch: pytest.MonkeyPatch) -> None:
     """A node without a copy is a better standby than one with a copy."""
     patch.setattr(standbys, "_rank", lambda row, node, *_: row.standby(node.id) is not None)
+
+
+def overlooks_waiting_tasks(patch: pytest.MonkeyPatch) -> None:
+    """A service counts as well although its tasks have no node."""
+    patch.setattr(services, "_is_plainly_well", lambda view, service: True)
+
+
+def promises_any_copy(patch: pytest.MonkeyPatch) -> None:
+    """The list has no problem of any standby."""
+    patch.setattr(listing, "findings", lambda view, now_ms: ())
+
+
+def misses_running_tasks(patch: pytest.MonkeyPatch) -> None:
+    """No replica counts as serving."""
+    right = services.replica_of
+    patch.setattr(services, "_is_plainly_well", lambda view, service: False)
+    patch.setattr(services, "replica_of", lambda *given: evolve(right(*given), serves=False))
+
+
+def advises_the_worst_first(patch: pytest.MonkeyPatch) -> None:
+    """The ways out of an outage begin with giving the data up."""
+    right = services.ways_out
+    patch.setattr(services, "ways_out", lambda view, outage: right(view, outage)[::-1])
+
+
+def blames_a_node_that_is_up(patch: pytest.MonkeyPatch) -> None:
+    """The remedy of an outage names another node than the lost one."""
+    patch.setattr(services, "node_name", lambda view, node_id: view.sorted_nodes()[-1].name)
+
+
+def names_a_missing_cause(patch: pytest.MonkeyPatch) -> None:
+    """A cause is named without a look at whether it is listed."""
+    patch.setattr(causes.Causes, "_key", lambda me, subject, code, *_: f"{code.label}/{subject}")
+
+
+def finds_no_causes(patch: pytest.MonkeyPatch) -> None:
+    """Each problem stands alone."""
+    patch.setattr(causes.Causes, "cause_of", lambda me, problem: "")

@@ -1,4 +1,4 @@
-"""Mistakes that let two copies of a volume answer, or that lose its writes."""
+"""Mistakes that let two copies of a volume answer, that lose its writes, or that misreport it."""
 
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
@@ -14,6 +14,7 @@ from meshswarm.features.standby.agent.owner import Owner
 from meshswarm.features.standby.agent.promises import Promises, Question
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.standby import Offer, VolumeSet, order_of
+from meshswarm.reports.problems import listing, services
 from meshswarm.store.view import View
 from tools.sim.standby.hosts import SimFence
 from tools.sim.standby.storage import SimPool
@@ -120,3 +121,20 @@ def never_promises(patch: pytest.MonkeyPatch) -> None:
         return None
 
     patch.setattr(Promises, "_send", send)
+
+
+def reports_no_standby_problem(patch: pytest.MonkeyPatch) -> None:
+    """All is well, although no standby could take over."""
+    patch.setattr(listing, "findings", lambda view, now_ms: ())
+
+
+def reports_no_outage(patch: pytest.MonkeyPatch) -> None:
+    """All is well, although a host is lost with its tasks."""
+    patch.setattr(listing, "_with_causes", lambda view, found, now_ms: [])
+
+
+def keeps_an_error(patch: pytest.MonkeyPatch) -> None:
+    """A service is reported as down although it has recovered."""
+    right = services.replica_of
+    patch.setattr(services, "_is_plainly_well", lambda view, service: False)
+    patch.setattr(services, "replica_of", lambda *given: evolve(right(*given), serves=False))

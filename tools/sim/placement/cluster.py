@@ -44,6 +44,13 @@ class Cluster:
         for node_id in self.hosts:
             self.register(node_id)
 
+    def copy(self) -> "Cluster":
+        """Return the same cluster, whose later changes do not affect this one."""
+        other = Cluster(())
+        other.hosts, other.off_since = self.hosts, dict(self.off_since)
+        other.view, other.now_ms = self.view, self.now_ms
+        return other
+
     def register(self, node_id: NodeId) -> None:
         """Announce a start of the node."""
         known = self.view.nodes.get(node_id)

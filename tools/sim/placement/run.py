@@ -10,21 +10,19 @@ from attrs import evolve, fields
 
 from meshswarm.forecast.trace import Listener
 from meshswarm.forecast.violation import Violation, describe
+from meshswarm.reports.problems.listing import problems_in
+from meshswarm.reports.problems.problem import Problem, problem_row
 from meshswarm.store.lookups.standby import sorted_sets
 from meshswarm.store.lookups.volume_transfers import unfinished
-from tools.sim.placement import judges
+from tools.sim.checkers.problems import malformed, unfolded
+from tools.sim.placement import judges, verdicts
 from tools.sim.placement.agents import Agents
 from tools.sim.placement.cluster import BEGIN_MS, Cluster
 from tools.sim.placement.stays import Stays
 from tools.sim.placement.story import App, Host, Step, Story, Verb, draw
+from tools.sim.placement.trial import QUIET_MS, advance
 from tools.sim.placement.user import User
 from tools.sim.run import Result
-
-TICK_MS = 1_000
-"""How long agents take to answer."""
-
-QUIET_MS = 660_000
-"""The cluster is at rest if nothing has changed for this long. It outlasts the leader's pauses."""
 
 MAX_CHANGES = 100
 """How often the cluster may change between a step and its rest."""
@@ -39,6 +37,12 @@ class Rule(Enum):
     PLACES = "needless wait"
     CAPACITY = "overcommitted"
     RESTS = "no rest"
+    SERVES = "hidden outage"
+    PROTECTS = "hidden risk"
+    ALARMS = "false alarm"
+    REMEDY = "bad remedy"
+    FORM = "malformed problem"
+    FOLDS = "not folded"
 
 
 class Play:
@@ -57,6 +61,11 @@ class Play:
         self._stays = Stays(self.cluster, self._user.apps)
         self._state, self._changed_ms, self._changes = "", BEGIN_MS, 0
         self._is_at_rest = False
+        self._problems: list[Problem] = []
+        self._listed_at = -1
+        """The index of the view whose problems were judged last."""
+        self._only_lost = ""
+        """The host that was lost while all was well, until the next step."""
 
     def until(self, rule: Rule | None = None) -> "Play":
         """Play to the end, or until a judge objects under this rule."""
@@ -75,7 +84,10 @@ class Play:
         cluster, apps = self.cluster, self._user.apps
         is_test = step.verb is Verb.LOSE and self._is_at_rest and step.then_s is None
         promises = list(judges.promises(cluster)) if is_test else []
+        was_well = self._is_at_rest and not any(one.is_trouble for one in self._problems)
+        was_well &= not cluster.off_since
         if said := self._user.take(step):
+            self._only_lost = min(cluster.off_since, default="") if was_well else ""
             self._say(said)
             self.counts["refusals" if "(refused" in said else step.verb.value] += 1
             self._is_at_rest, self._changed_ms, self._changes = False, cluster.now_ms, 0
@@ -91,6 +103,7 @@ class Play:
             self._say(f"    at rest: {self._state}")
             self._object(Rule.STAYS, self._stays.objections())
             self._object(Rule.PLACES, judges.needlessly_waiting(cluster, apps))
+            self._try_the_list()
         self._object(Rule.WHY, judges.misexplained(cluster, is_at_rest=self._is_at_rest))
         for promise in (one for one in promises if one.owner in cluster.off_since):
             self.counts["promised takeovers"] += 1
@@ -100,22 +113,44 @@ class Play:
         """Let the agents and the leader work until that time, or until the cluster is at rest."""
         cluster = self.cluster
         while cluster.now_ms < (end_ms := until_ms or self._changed_ms + QUIET_MS):
-            if reports := self._agents.reports():
-                cluster.now_ms += TICK_MS
-                for report in reports:
-                    cluster.commit(report)
+            if advance(cluster, self._agents, self._changed_ms, end_ms):
                 self._watch()
-            else:
-                # The leader asks for a pass every two seconds. Longer gaps save time.
-                idle_ms = cluster.now_ms - max(cluster.view.clock_ms, self._changed_ms)
-                wake_ms = max(cluster.wake_at_ms or end_ms, cluster.now_ms + 2 * idle_ms)
-                next_ms = min(wake_ms, self._agents.due_ms or end_ms, end_ms)
-                cluster.now_ms = max(cluster.now_ms + TICK_MS, next_ms)
             self._control()
 
     def _control(self) -> None:
         for _ in self.cluster.passes():
             self._watch()
+        if self._listed_at != self.cluster.view.index:
+            self._read_the_list()
+
+    @property
+    def _is_well(self) -> bool:
+        """Whether no error or warning is listed. An earlier loss excuses no present fault."""
+        return not any(one.is_trouble and not one.is_loss for one in self._problems)
+
+    def _read_the_list(self) -> None:
+        cluster = self.cluster
+        self._problems, self._listed_at = (
+            problems_in(cluster.view, cluster.now_ms),
+            cluster.view.index,
+        )
+        rows = [problem_row(one) for one in self._problems]
+        self._object(Rule.FORM, malformed(rows))
+        if self._only_lost:
+            self._object(Rule.FOLDS, unfolded(rows, self._only_lost))
+        if self._is_well and verdicts.is_knowable(cluster):
+            down = verdicts.unserved(cluster, self._user.apps)
+            self._object(Rule.SERVES, (f"all is well, but {name} does not run" for name in down))
+
+    def _try_the_list(self) -> None:
+        """Judge the problems of a cluster at rest, also by trials."""
+        cluster, apps, copy_s = self.cluster, self._user.apps, self._story.copy_s
+        self._read_the_list()
+        self._object(Rule.ALARMS, verdicts.false_alarms(cluster, apps, self._problems))
+        self._object(Rule.REMEDY, verdicts.bad_remedies(cluster, self._problems, copy_s))
+        if self._is_well:
+            self.counts["rests with all well"] += 1
+            self._object(Rule.PROTECTS, verdicts.unprotected(cluster, apps, copy_s))
 
     def _watch(self) -> None:
         self._stays.watch()

@@ -58,9 +58,10 @@ class User:
 
     async def propose(self, command: Command) -> Outcome:
         """Commit a command, as `Client.propose` does."""
-        return self._commit(command)
+        return self.commit(command)
 
-    def _commit(self, command: Command) -> Outcome:
+    def commit(self, command: Command) -> Outcome:
+        """Commit a command, and raise its refusal."""
         if isinstance(command, BeginTransfer):  # the action draws an id that no seed determines
             command = evolve(command, id=f"t{self._cluster.view.index}")
         outcome = self._cluster.commit(command)
@@ -86,15 +87,15 @@ class User:
         values = ((one, getattr(app, one.name)) for one in fields(App)[1:])
         asked = (f"{one.name}={value}" for one, value in values if value != one.default)
         self._said = " ".join(("deploy", app.name, *asked))
-        self._commit(PutService(spec=app.spec()))
+        self.commit(PutService(spec=app.spec()))
         self.apps[app.name] = app
 
     def _on_service(self, verb: Verb, name: str) -> None:
         self._said, service = f"{verb.value} {name}", self._cluster.view.find_service(name)
         if verb is Verb.RESTART:
-            self._commit(RestartService(service_id=service.id))
+            self.commit(RestartService(service_id=service.id))
         elif verb is Verb.REMOVE:
-            self._commit(RemoveService(service_id=service.id))
+            self.commit(RemoveService(service_id=service.id))
             del self.apps[name]
         else:
             for task in self._cluster.running():
@@ -113,7 +114,7 @@ class User:
             _complete(cancel_transfer(client, volume, None, False, ignore))
         else:
             self._said, kind = f"back up {volume}, with its tasks stopped", TransferKind.BACKUP
-            self._commit(
+            self.commit(
                 BeginTransfer(id="", kind=kind, names=(volume,), source=holder, target=holder)
             )
 
@@ -123,19 +124,20 @@ class User:
         drained = [one.id for one in nodes if one.availability is Availability.DRAIN]
         if verb is Verb.DRAIN:
             self._said = f"drain {node_id}"
-            self._commit(UpdateNode(node_id=node_id, availability=Availability.DRAIN))
+            self.commit(UpdateNode(node_id=node_id, availability=Availability.DRAIN))
         elif verb is Verb.ACTIVATE and drained:
             self._said = f"activate {' and '.join(drained)}"
             for one in drained:
-                self._commit(UpdateNode(node_id=one, availability=Availability.ACTIVE))
+                self.commit(UpdateNode(node_id=one, availability=Availability.ACTIVE))
         elif verb is Verb.LOSE and node_id not in off and len(off) < MAX_LOST:
             self._said, off[node_id] = f"cut the power of {node_id}", cluster.now_ms
         elif verb is Verb.RETURN and off:
             self._said = f"switch {' and '.join(off)} on"
             for one in list(off):
-                self._boot(one)
+                self.boot(one)
 
-    def _boot(self, node_id: NodeId) -> None:
+    def boot(self, node_id: NodeId) -> None:
+        """Switch a host on. Its former tasks are gone."""
         del self._cluster.off_since[node_id]
         self._cluster.register(node_id)
         for task in self._cluster.view.tasks_on(node_id):

@@ -17,6 +17,7 @@ from tools.sim.checkers.control import slot_faults
 from tools.sim.run import SAFETY_MS, STEP_MS, Result, result_of
 from tools.sim.standby.faults import SetFaults
 from tools.sim.standby.users import SetUser
+from tools.sim.standby.verdicts import Verdicts
 from tools.sim.standby.world import SetWorld
 
 SIZES = ((1, 2), (1, 2), (1, 3), (1, 3), (3, 0), (3, 0), (3, 1))
@@ -24,6 +25,9 @@ SIZES = ((1, 2), (1, 2), (1, 3), (1, 3), (3, 0), (3, 0), (3, 1))
 
 GENTLE_SHARE = 0.15
 """The share of the seeds whose faults must be harmless."""
+
+LAST_CUT_SHARE = 0.5
+"""The share of the seeds that end with the power cut of a primary, if all is well by then."""
 
 LIVENESS_MS = 150_000
 """How long the cluster may take to become whole."""
@@ -71,21 +75,26 @@ def _all_phases(world: SetWorld, safety_ms: int, cast: Cast) -> int:
     if world.shape.managers == 1 and world.rng.random() < (0.9 if len(others) > 2 else 0.7):
         first.storage.facts = PoolFacts(obstacle="it is not root", stream_obstacle="it is not root")
     world.trace.log("gentle world" if is_gentle else "harsh world", " ".join(world.hosts))
-    user = cast.user(world)
-    _await_whole(world, user)
+    user, verdicts = cast.user(world), Verdicts(world)
+    _await_whole(world, user, verdicts)
     faults, user.is_resting = cast.faults(world, is_gentle=is_gentle), is_gentle
-    world.clock.run_until(world.clock.now_ms + safety_ms)
+    verdicts.watch(safety_ms)
     world.trace.log("calm", "all faults end")
     faults.calm()
     user.is_resting = True
-    return _await_whole(world, user)
+    whole_after_ms = _await_whole(world, user, verdicts)
+    if world.rng.random() < LAST_CUT_SHARE:
+        verdicts.lose_a_primary()
+        _await_whole(world, user, verdicts)
+    return whole_after_ms
 
 
-def _await_whole(world: SetWorld, user: SetUser) -> int:
+def _await_whole(world: SetWorld, user: SetUser, verdicts: Verdicts) -> int:
     began_ms = world.clock.now_ms
     while True:
-        world.clock.run_until(world.clock.now_ms + 2 * STEP_MS)
-        waited_ms, reason = world.clock.now_ms - began_ms, next(_unsettled(world, user), None)
+        verdicts.watch(2 * STEP_MS)
+        waited_ms = world.clock.now_ms - began_ms
+        reason = next(_unsettled(world, user), None) or next(verdicts.errors(), None)
         if reason is None:
             return waited_ms
         if waited_ms >= LIVENESS_MS:

@@ -1,0 +1,114 @@
+"""Judge the list of problems by what clients reach, and by what the hosts have on their disks."""
+
+from collections.abc import Iterator
+
+from meshswarm.control.standby.wanted import volumes_in
+from meshswarm.forecast.violation import Violation
+from meshswarm.model.node import NodeRole
+from meshswarm.model.standby import StandbyPolicy
+from meshswarm.store.lookups.standby import sorted_sets
+from tools.sim.checkers.problems import Row, key_of, malformed, rows_in, troubles, unfolded
+from tools.sim.standby.hosts import SetHost
+from tools.sim.standby.world import SetWorld
+
+LOOK_MS = 1_000
+"""The time between two looks at the list."""
+
+UNKNOWN_MS = 10_000
+"""How long a fault may go unreported under one leader: a lease runs out, and a report travels."""
+
+TAKEOVER_MS = 45_000
+"""How long a service may stay down after the power cut of a primary, if all was well."""
+
+
+class Verdicts:
+    """Reads the list of problems every second, as a user of `status` could."""
+
+    def __init__(self, world: SetWorld) -> None:
+        self._world = world
+        self._hidden_since: dict[tuple[str, str], int] = {}
+        """For each leader and each fault: since when all is said to be well in spite of it."""
+
+    def rows(self) -> list[Row]:
+        """Return the present problems."""
+        view = self._world.ledger.view
+        return rows_in(view, view.clock_ms)
+
+    def errors(self) -> Iterator[str]:
+        """Yield the present errors."""
+        errors = (one for one in self.rows() if one["severity"] == "error")
+        return (f"an error remains: {one['sentence']}" for one in errors)
+
+    def watch(self, duration_ms: int) -> None:
+        """Let this time pass. Raise `Violation` if the list is malformed or hides a fault."""
+        clock = self._world.clock
+        end_ms = clock.now_ms + duration_ms
+        while clock.now_ms < end_ms:
+            clock.run_until(min(end_ms, clock.now_ms + LOOK_MS))
+            self._look(clock.now_ms)
+
+    def _look(self, now_ms: int) -> None:
+        rows, before = self.rows(), self._hidden_since
+        for text in malformed(rows):
+            raise Violation(text)
+        codes = _present(rows)
+        is_calm = codes <= {"standby_weak"}  # a weak setup excuses no outage
+        leaders = [one.id for one in self._world.managers() if one.leads and is_calm]
+        hidden = [(x, fault) for x in leaders for fault in self._faults(is_promised=not codes)]
+        self._hidden_since = {one: before.get(one, now_ms) for one in hidden}
+        self._world.trace.counts["all is well checked"] += bool(leaders)
+        for (_, fault), since_ms in self._hidden_since.items():
+            if now_ms - since_ms > UNKNOWN_MS:
+                raise Violation(f"all is well for {now_ms - since_ms} ms, but {fault}")
+
+    def _faults(self, *, is_promised: bool) -> Iterator[str]:
+        """Yield the volumes that clients do not reach, or that would not survive their host."""
+        world = self._world
+        answering = world.ledger.check_answering()
+        for spec in (one.spec for one in world.ledger.view.sorted_services()):
+            for name in sorted(volumes_in(spec, 1)):
+                if name not in answering:
+                    yield f"{name} does not answer"
+                elif spec.standby is not None and is_promised:
+                    yield from self._unprotected(name, answering[name], spec.standby)
+
+    def _unprotected(self, name: str, primary: SetHost, policy: StandbyPolicy) -> Iterator[str]:
+        world = self._world
+        others = [one for one in world.set_hosts.values() if one is not primary and one.is_up]
+        if 2 * sum(one.role is NodeRole.MANAGER for one in others) <= world.shape.managers:
+            yield f"no majority would be left without {primary.id}, the primary of {name}"
+        confirmed = world.ledger.confirmed.get(name, ())
+        allowed_ms = 0 if policy.streams else 1_000 * policy.max_loss_s
+        sets = (snapshots for one in others for snapshots in one.storage.snapshots.values())
+        copies = (data[name] for snapshots in sets for data in snapshots.values() if name in data)
+        lacks = (
+            confirmed[len(one) :]
+            for one in copies
+            if one[: len(confirmed)] == confirmed[: len(one)]
+        )
+        if not any(not lack or lack[-1] - lack[0] < allowed_ms for lack in lacks):
+            yield f"no other host has {name} within the promised loss"
+
+    def lose_a_primary(self) -> None:
+        """If all is well, cut the power of a primary, expect a takeover, and follow the remedy."""
+        world, rows = self._world, sorted_sets(self._world.ledger.view)
+        earlier = self.rows()
+        if not rows or _present(earlier):
+            return
+        lost, volumes, began_ms = rows[0].owner, rows[0].volumes, world.clock.now_ms
+        world.trace.log("promised takeover", f"{lost} loses power")
+        world.ledger.is_gentle = False
+        world.kill(lost, power=True)
+        while down := volumes - world.ledger.check_answering().keys():
+            if world.clock.now_ms > began_ms + TAKEOVER_MS:
+                raise Violation(f"all was well, but {min(down)} stays down without {lost}")
+            self.watch(LOOK_MS)
+            old = {key_of(one) for one in troubles(earlier)}
+            for text in unfolded([one for one in self.rows() if key_of(one) not in old], lost):
+                raise Violation(text)
+        world.start(lost)
+
+
+def _present(rows: list[Row]) -> set[str]:
+    """Return the codes of the errors and warnings. An earlier loss excuses no present fault."""
+    return {one["code"] for one in troubles(rows)} - {"writes_lost"}
