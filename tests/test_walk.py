@@ -1,5 +1,6 @@
 """Test the walker's pure parts: its seeds, its shrinker, and that its judges object."""
 
+import json
 import re
 import subprocess
 from pathlib import Path
@@ -7,7 +8,7 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from tools.walk import oracle, promises
+from tools.walk import oracle, promises, verdicts
 from tools.walk.sides import Container
 from tools.walk.steps import Step
 from tools.walk.walker import Finding, drawn, shrunk
@@ -80,3 +81,52 @@ def test_only_since_may_add_the_log_of_a_removed_service(line, ours, theirs, fau
 def test_the_manual_has_each_difference_that_the_walker_excuses():
     source = "".join(one.read_text() for one in Path(oracle.__file__).parent.glob("*.py"))
     assert {True} == set(map(oracle.intended, re.findall(r'intended\("(.+?)"\)', source)))
+
+
+def printed(document=None, text=""):
+    return subprocess.CompletedProcess((), 0, json.dumps(document), text)
+
+
+def verdict(text, *problems):
+    return verdicts.Verdict(document=printed({"problems": problems}), text=printed(text=text))
+
+
+DOWN = {
+    "code": "service_down",
+    "subject": "db",
+    "severity": "error",
+    "sentence": "db is down",
+    "cause": None,
+    "remedies": [{"command": "meshswarm why db"}, {"command": "meshswarm rollback db"}],
+}
+
+
+@pytest.mark.parametrize(
+    ("seen", "words"),
+    [
+        (verdict("all is well"), "^$"),
+        (verdict("not all is well: 1 problem", DOWN), "^$"),
+        (verdict("all is well", DOWN), "the text says"),
+        (verdict("not all is well: 1 problem"), "the text says"),
+        (verdict("", DOWN | {"sentence": "db is d…"}), "not whole"),
+        (verdict("", DOWN | {"cause": "node_down/a"}), "not listed"),
+        (verdict("", DOWN | {"cause": "service_down/db"}), "circle"),
+        (verdict("", DOWN, DOWN), "twice"),
+    ],
+)
+def test_the_list_of_problems_must_be_well_formed_and_agree_with_the_text(seen, words):
+    assert re.search(words, "".join(verdicts.inconsistent(seen)))
+
+
+def test_all_is_not_well_without_an_answer_or_without_a_copy():
+    name = f"{PROJECT.name}_{PROJECT.names['db']}"
+    why = printed({"services": [{"service": name, "desired": 1}]})
+    volumes = printed([{"name": "data", "takeover": None, "standbys": []}])
+    assert [] == list(verdicts.unwell(PROJECT, [DB], why, printed([])))
+    assert [f"no container of {name} answers", "no copy of data is in sync"] == list(
+        verdicts.unwell(PROJECT, [], why, volumes)
+    )
+
+
+def test_only_first_remedies_are_tried():
+    assert [("why", "db")] == verdict("", DOWN).remedies

@@ -136,3 +136,13 @@ def test_the_table_has_a_line_for_each_app_and_step():
         "[1] failed: 30 x 502, 1 x TimeoutError",
         "[2] given up",
     ]
+
+
+def test_a_report_has_the_errors_and_warnings_of_its_app():
+    subjects = {"shop_db": "error", "shop_web": "note", "shopping_db": "error", "a": "warning"}
+    problems = [
+        {"subject": x, "severity": y, "sentence": f"{x} fails"} for x, y in subjects.items()
+    ]
+    report = claims.report([], {"problems": problems}, "shop", None)
+    assert (("shop_db fails",), False) == (report.problems, report.may_have_more)
+    assert claims.report([], {"problems": None}, "shop", None).may_have_more

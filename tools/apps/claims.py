@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from tools.apps.measures import Promise, Report
+from tools.sim.checkers.problems import troubles
 
 Row = Mapping[str, Any]
 
@@ -41,15 +42,15 @@ def promise(forecast: Row, stack: str) -> Promise:
     )
 
 
-def report(events: Sequence[Row], status: str, stack: str, exit_code: int | None) -> Report:
-    """Return what these events of volumes, and the summary of `status`, say about the stack."""
-    problems = re.findall(r"^ +- (.*)", status, re.MULTILINE)
-    is_cut_short = any(re.fullmatch(r"and \d+ more", one) for one in problems)
+def report(events: Sequence[Row], status: Row, stack: str, exit_code: int | None) -> Report:
+    """Return what these events of volumes, and the JSON of `status`, say about the stack."""
+    problems = status.get("problems")
+    own = (one for one in troubles(problems or ()) if one["subject"].partition("_")[0] == stack)
     return Report(
         exit_code=exit_code,
         loss_s=loss_s(one["message"] for one in events if f"{stack}_" in one["message"]),
-        problems=tuple(one for one in problems if stack in one),
-        may_have_more=is_cut_short or not (problems or status.startswith("all is well")),
+        problems=tuple(one["sentence"] for one in own),
+        may_have_more=problems is None,
     )
 
 

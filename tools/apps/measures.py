@@ -25,9 +25,9 @@ class Report:
     loss_s: float | None = None
     """The greatest loss of a takeover in `events`; None without a takeover."""
     problems: tuple[str, ...] = ()
-    """The problems in `status` that name the app."""
+    """The errors and warnings in `status` whose subject belongs to the app."""
     may_have_more: bool = False
-    """Whether `status` has left problems out, or could not say."""
+    """Whether `status` could not list the problems."""
 
 
 @frozen(kw_only=True)

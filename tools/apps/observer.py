@@ -183,7 +183,8 @@ class Observer:
     def _reports(self, event: Event, outcomes: Mapping[App, Outcome]) -> dict[App, Report]:
         since = ("--since", event.since.isoformat(), "--filter", "kind=volume")
         events = [*map(json.loads, self._bench.run("events", *since, "-o", "json").splitlines())]
-        status = self._bench.try_("status").stderr
+        status = json.loads(self._bench.try_("status", "-o", "json").stdout or "{}")
+        self._bench.try_("status")  # for the log
         return {
             app: claims.report(events, status, app.name, outcome.exit_code)
             for app, outcome in outcomes.items()

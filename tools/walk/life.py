@@ -8,16 +8,19 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from functools import partial
 
 from attrs import evolve
 
 from tests.support.forked import Forked
 from tools.walk import promises
-from tools.walk.app import READ_ROWS, ask
+from tools.walk.app import READ_ROWS
 from tools.walk.oracle import ABSENT, Outcome, disagreements, intended
-from tools.walk.project import BAD, PORT, Project
-from tools.walk.sides import Container, Done, Ours, Side
+from tools.walk.project import BAD, Project
+from tools.walk.sides import HUNG, Container, Done, Ours, Side
 from tools.walk.steps import RELEASE, Step
+from tools.walk.verdicts import is_reading
+from tools.walk.watch import Watch, lasting
 from tools.walk.world import AILMENTS, World
 
 REPORT_S, HEAL_S = 15.0, 120.0
@@ -39,18 +42,6 @@ NOT_FOUND = 5
 NOTHING: Done = subprocess.CompletedProcess((), 0, "", "")
 
 
-def lasting(faults: Callable[[], Iterable[str]], limit_s: float) -> list[str]:
-    """Return the faults that have not gone away within the time, nor within four looks.
-
-    On a busy machine one look takes all that time, and a crashing task can end in the middle of it.
-    """
-    until_s, looks = time.monotonic() + limit_s, 1
-    while (found := list(faults())) and (time.monotonic() < until_s or looks < 4):
-        time.sleep(0.5)
-        looks += 1
-    return found
-
-
 class Life:
     """One project in one folder, which both sides run."""
 
@@ -68,6 +59,7 @@ class Life:
         """How many steps Compose has judged."""
         self._is_apart = False
         """Whether the sides differ for a known reason. Comparisons pause until a `RELEASE`."""
+        self._watch = Watch(world, self.ours)
         self._faults: list[str] = []
         self._written_s: list[float] = []
         """When each row was offered to the database. A row is its index here."""
@@ -109,7 +101,9 @@ class Life:
         self._compare(step, outcome)
         self._follow_up(step, outcome)
         if outcome.events or outcome.done.returncode == 1:
-            faults += lasting(self._misreported, REPORT_S)
+            faults += lasting(lambda: self._watch.misreported(self.project), REPORT_S)
+        faults += lasting(lambda: self._watch.untrue(self.project), REPORT_S)
+        self._try_remedies()
         self._write_row()
         return faults
 
@@ -315,13 +309,16 @@ class Life:
             self._must("node", "activate", host)
         else:
             self.script.append(f"# {step.kind} on the host {host}")
-            self.world.ail(step.kind, host)
+            self.world.ail(step.kind, host, lambda: self._look_at_outage(host))
         self._faults += lasting(lambda: self._unhealed(before), HEAL_S)
         for one in (one for one in self.ours.running() if one.role == "db"):
             kept = one.facts["rows"]
             if step.kind != "drain" and self._may_lose(kept, since_s):
                 self.ours.rows = kept
         return NOTHING
+
+    def _look_at_outage(self, host: str) -> None:
+        self._faults += lasting(lambda: self._watch.overlooked(host), REPORT_S)
 
     def _may_lose(self, kept: str, since_s: float) -> bool:
         """Return whether it is acceptable that only the rows in `kept` survived a host failure."""
@@ -330,7 +327,7 @@ class Life:
         if kept == self.ours.rows or not self.ours.rows.startswith(kept):
             return False
         first = int(self.ours.rows.removeprefix(kept).partition(",")[0])
-        is_told = "with a loss of" in self.ours.run("why", self.project.names["db"]).stdout
+        is_told = self._watch.admits_loss(self.project)
         is_recent = self._written_s[first] > since_s - LOSS_S
         return is_told and is_recent and not self.project.runs_postgres
 
@@ -425,6 +422,17 @@ class Life:
                 self._faults.append(f"hint: it is refused too: {hint.done.stderr[-400:]}")
             self._is_apart |= bool(hint.events)
 
+    def _try_remedies(self) -> None:
+        """Type the first remedy of each problem. The cluster must accept it."""
+        for words in self._watch.due_remedies():
+            tried = self._watched(self.ours, Step("remedy"), partial(self._remedy, words))
+            if tried.done.returncode in (*promises.REFUSALS, HUNG):
+                self._faults.append(f"remedy: {shlex.join(words)}: {tried.done.stderr[-400:]}")
+            self._is_apart |= not is_reading(words)
+
+    def _remedy(self, words: tuple[str, ...], _: Step) -> Done:
+        return self._type(*words, *(["--yes"] if words[0] == "rollback" else []))
+
     @contextmanager
     def _following(self, step: Step) -> Iterator[None]:
         """Run `logs -f` during a step that starts tasks. It must print the first line of each."""
@@ -447,18 +455,6 @@ class Life:
             follower.kill()
             follower.wait()
 
-    def _misreported(self) -> Iterator[str]:
-        name, run = self.project.name, self.ours.run
-        reports = (run("ps", name, "-o", "json"), run("why", name, "-o", "json"))
-        running = self.ours.running()
-        yield from promises.misreported(
-            self.project, running, *reports, run("status"), run("doctor")
-        )
-        if {"web", "db"} <= {one.role for one in running}:
-            for host in self.world.hosts.names:
-                if not ask(self.world.rig.address(host), PORT, "db"):
-                    yield f"client: web and db run, but a request to {host} does not reach both"
-
     def _unready(self) -> Iterator[str]:
         nodes = json.loads(self.ours.run("node", "ls", "-o", "json").stdout or "[]")
         if [one["state"] for one in nodes] != ["ready"] * len(self.world.hosts.names):
@@ -469,4 +465,4 @@ class Life:
         if had != has:
             yield f"healing: {dict(had)} ran before, and {dict(has)} run now"
         else:
-            yield from list(self._unready()) or self._misreported()
+            yield from list(self._unready()) or self._watch.misreported(self.project)

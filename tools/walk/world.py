@@ -3,7 +3,7 @@
 import signal
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
@@ -50,8 +50,9 @@ class World:
             subprocess.run([*git, *words.split()], check=True)
         return f"git://{self.rig.address(CLIENTS)}/{folder.name}"
 
-    def ail(self, ailment: str, host: str) -> None:
-        """Let the host suffer one of the `AILMENTS`, and recover."""
+    def ail(self, ailment: str, host: str, look: Callable[[], None]) -> None:
+        """Let the host suffer one of the `AILMENTS`, and recover. Call `look` just before that,
+        unless the host only reboots."""
         hosts, engine = self.hosts, self.hosts.engines[host]
         match ailment:
             case "reboot":
@@ -60,14 +61,17 @@ class World:
             case "stop-engine":
                 engine.stop()
                 time.sleep(AILING_S)
+                look()
                 engine.start()
             case "freeze-node":
                 hosts.signal_node(host, signal.SIGSTOP)
                 time.sleep(AILING_S)
+                look()
                 hosts.signal_node(host, signal.SIGCONT)
             case "unplug":
                 self.rig.unplug(host)
                 time.sleep(AILING_S)
+                look()
                 self.rig.plug(host)
 
 

@@ -1,0 +1,73 @@
+"""The third judge: is "all is well" true, and does the cluster accept its own remedies? Pure."""
+
+import json
+import shlex
+from collections.abc import Collection, Iterator
+
+from attrs import frozen
+
+from tools.apps.claims import is_protected
+from tools.sim.checkers.problems import Row, malformed, troubles
+from tools.walk.project import Project
+from tools.walk.sides import Container, Done
+
+READING = ("why", "logs", "help", "events", "top", "ls", "ps", "status", "inspect")
+"""The commands, and the verbs of commands, that change nothing."""
+
+
+@frozen(kw_only=True)
+class Verdict:
+    """The two forms of `status`."""
+
+    document: Done
+    text: Done
+
+    @property
+    def problems(self) -> list[Row] | None:
+        """The problems in the JSON; None if the cluster could not say."""
+        found: list[Row] | None = json.loads(self.document.stdout or "{}").get("problems")
+        return found
+
+    @property
+    def is_well(self) -> bool:
+        """Whether the JSON has neither an error nor a warning."""
+        return self.problems is not None and not troubles(self.problems)
+
+    @property
+    def remedies(self) -> list[tuple[str, ...]]:
+        """The words of each first remedy that is a command of meshswarm."""
+        firsts = (
+            x["command"] for one in troubles(self.problems or ()) for x in one["remedies"][:1]
+        )
+        ours = (one for one in dict.fromkeys(firsts) if one.startswith("meshswarm "))
+        return [tuple(shlex.split(one)[1:]) for one in ours]
+
+
+def inconsistent(verdict: Verdict) -> Iterator[str]:
+    """Yield the faults in the form of the list, and where the text disagrees with it."""
+    if verdict.problems is None:
+        yield f"verdict: `status` has no list of problems: {verdict.document.stderr[-300:]}"
+        return
+    yield from (f"verdict: {text}" for text in malformed(verdict.problems))
+    if ("all is well" in verdict.text.stderr.splitlines()) != verdict.is_well:
+        sentences = [one["sentence"] for one in troubles(verdict.problems)]
+        yield f"verdict: the JSON has {sentences}, and the text says: {verdict.text.stderr[:300]}"
+
+
+def unwell(
+    project: Project, running: Collection[Container], why: Done, volumes: Done
+) -> Iterator[str]:
+    """Yield the reasons for which `status` must not say that all is well."""
+    roles = {f"{project.name}_{name}": role for role, name in project.names.items()}
+    answering = {"migration", *(one.role for one in running)}
+    for one in json.loads(why.stdout or "{}").get("services", ()):
+        if one["desired"] and roles.get(one["service"]) not in answering:
+            yield f"no container of {one['service']} answers"
+    for row in json.loads(volumes.stdout or "[]"):
+        if not is_protected([row]):
+            yield f"no copy of {row['name']} is in sync"
+
+
+def is_reading(words: tuple[str, ...]) -> bool:
+    """Return whether the command changes nothing."""
+    return any(word in READING for word in words[:2])
