@@ -50,11 +50,7 @@ OF_OUR_FORMATS = (
 )
 """Modules that read a format, such as a command line, a key, or the `hint:` of a stored error."""
 
-STILL_REWORDING = (
-    "api/dashboard/models/",
-    "cli/services/why.py",
-    "reports/explain/replicas.py",
-)
+STILL_REWORDING = ("cli/services/why.py",)
 """Modules that shorten a message by its words before they show it. No decision depends on that."""
 
 STORED_NAMES = {"CLOCK_SET", "CLUSTER", "DISK_LOW", "DISK_OK", "SHUT_DOWN", "SHUTTING_DOWN"}

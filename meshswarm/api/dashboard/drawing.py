@@ -9,12 +9,11 @@ from markupsafe import Markup
 
 from meshswarm.api.dashboard.lists.choice import LISTS, list_page
 from meshswarm.api.dashboard.models import words
-from meshswarm.api.dashboard.models.data import about_losses
 from meshswarm.api.dashboard.models.host_map import host_map
 from meshswarm.api.dashboard.models.host_page import host_page
 from meshswarm.api.dashboard.models.job_page import job_page
 from meshswarm.api.dashboard.models.overview import NO_STACK, Filter, flag, overview
-from meshswarm.api.dashboard.models.service_page import service_page
+from meshswarm.api.dashboard.models.service_page import service_page, troubles_of
 from meshswarm.api.dashboard.models.survey import Scene, surveyed
 from meshswarm.api.dashboard.models.usage import percent
 from meshswarm.api.dashboard.rendering import TEMPLATES, render
@@ -29,6 +28,7 @@ TEMPLATES.globals.update(
     stack_link=words.stack_link,
     job_link=words.job_link,
     counted=words.counted,
+    Age=words.Age,
     percent=percent,
     NO_STACK=NO_STACK,
 )
@@ -91,22 +91,22 @@ def sources_of(scene: Scene, subject: Subject) -> tuple[object, ...]:
     if subject.kind is Kind.TOP:
         return (flag(scene),)
     if subject.kind.value in LISTS:
-        return flag(scene), scene.quorum, survey
+        return flag(scene), scene.quorum, survey, scene.problems
     service = survey.view.service_named(subject.name) if subject.kind is Kind.SERVICE else None
     if service is None:
         return flag(scene), scene.quorum, scene.usage, survey
     run = survey.view.runs.get(service.id)
     job = survey.view.jobs.get(run.job_id) if run and run.job_id else None
     state, sets = survey.states[service.id], sets_of(survey.view, subject.name)
-    losses = [*about_losses(survey.view, sets, survey.at_ms)]
-    return flag(scene), scene.quorum, scene.usage, state, job, sets, losses
+    return flag(scene), scene.quorum, scene.usage, state, job, sets, troubles_of(scene, state)
 
 
 def drawn(scene: Scene, subject: Subject, before: Drawing | None = None) -> Drawing:
     """Return the drawing of a page; `before` itself if nothing has changed."""
     if subject.access.hides_others:
         view = own_view(scene.survey.view, subject.access)
-        scene = evolve(scene, survey=surveyed(view, scene.survey.at_ms))
+        usage = evolve(scene.usage, answers=())
+        scene = evolve(scene, survey=surveyed(view, scene.survey.at_ms), usage=usage)
     tone, news = flag(scene)
     top = Markup('<span id="flag" class="{}">{}</span>').format(tone, news)
     if subject.kind is Kind.TOP:

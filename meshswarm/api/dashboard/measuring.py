@@ -9,7 +9,7 @@ from attrs import evolve
 
 from meshswarm.actions.standby.copies import copy_statuses
 from meshswarm.actions.vitals import requests_now
-from meshswarm.answers import NodeStats
+from meshswarm.answers import NodeStats, leader_of
 from meshswarm.api.backend import LOCAL_ADMIN, Backend
 from meshswarm.api.dashboard.drawing import Kind, Subject
 from meshswarm.api.dashboard.lists.choice import LISTS
@@ -109,6 +109,8 @@ class Measurer:
         usage = await asyncio.to_thread(with_round, self.usage, view, answers, services, now_ms())
         copies = await copy_statuses(client, view) if services else {}
         requests, weeks = await requests_now(client, view), await self._weeks(client)
+        managers = await client.statuses()
+        usage = evolve(usage, answers=managers if leader_of(managers) else ())
         self.usage = evolve(usage, copies=copies, requests=requests, weeks=weeks)
 
     async def _weeks(self, client: Client) -> dict[str, Week]:

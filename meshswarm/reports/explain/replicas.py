@@ -5,12 +5,15 @@ import re
 from attrs import evolve, frozen
 
 from meshswarm.control.services.crash_loops import LOOP_FAILURES, History, history_of
+from meshswarm.control.services.dependencies import unmet
 from meshswarm.control.services.slots import Slot
+from meshswarm.formats.plain_text import plain_line
 from meshswarm.formats.wording import size
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.task import Health, Reason, Task, TaskState
 from meshswarm.reports.explain.slots import (
+    fate_while_silent,
     is_known_well,
     needs_nothing,
     reason_of,
@@ -20,8 +23,6 @@ from meshswarm.reports.wording import Tone, is_restarting, node_name
 from meshswarm.store.view import View
 
 CRASH_LOOP = LOOP_FAILURES  # the name up to release 0.5
-
-_NO_TASK = "no task was created for this slot yet"
 
 WAITS = {
     Reason.NONE: "Starts",
@@ -135,23 +136,12 @@ def _on_silent_node(replica: Replica, node: Node) -> Replica:
     )
 
 
-_SILENT_NODE = re.compile(r"^its node is (?:down|suspect): ")
-"""The cause already names the host and its state."""
-
-
-SILENCE = re.compile(r"nothing was heard from it for ([\d.]+ s)")
-"""A node's message names the limit that it passed, which would contradict the age on a page."""
-
-_TALLY = re.compile(r"\d+ of \d+ slots failed(?:, more than the \d+ allowed)?: (?:\S+\.\S+: )?")
-_NO_IMAGE = re.compile(
-    r"image (\S+) (?:is not on this node and )?cannot be pulled: "
-    r"(?:manifest unknown|manifest for \S+ not found|failed to resolve [^;]*: not found)[^;]*"
-)
+SILENCE = re.compile(r"nothing was heard from it for ([\d.]+ s)")  # a name of release 0.5
 
 
 def plainly(message: str) -> str:
-    """Return a failure without the count of slots before it, and a missing image in few words."""
-    return _NO_IMAGE.sub(r"the registry has no image \1", _TALLY.sub("", message))
+    """Return a failure as one line without control characters."""
+    return plain_line(message)
 
 
 def _too_large(view: View, spec: TaskSpec) -> str:
@@ -170,9 +160,12 @@ def explanation(view: View, service: Service, replica: Replica, now_ms: int) -> 
     unplaced = slot.live if replica.reason is Reason.NO_SUITABLE_NODE else None
     if unplaced and (lack := _too_large(view, view.spec_of(unplaced).task)):
         return lack
-    now = reason_of(view, service, slot, now_ms)[1]
-    now = now.removeprefix("no suitable node: ").removeprefix(f"{_NO_TASK}: ")  # as the cause says
-    now = "; ".join(one for one in _SILENT_NODE.sub("", now).split("; ") if not SILENCE.match(one))
-    failed = replica.history.failed
-    before = failed.status.message if failed and failed.status.reason is replica.reason else ""
-    return "; ".join(plainly(text) for text in (before if before not in now else "", now) if text)
+    live, failed = slot.live, replica.history.failed
+    if live is not None and (node := silent_node(view, live)):
+        return fate_while_silent(view, node, live, now_ms)
+    if slot.latest is None and (held := unmet(view, service)):
+        return f"it {held.message}"
+    reason, now = reason_of(view, service, slot, now_ms)
+    is_earlier = failed and failed.status.reason is replica.reason and reason is not replica.reason
+    before = failed.status.message if failed and is_earlier else ""
+    return "; ".join(filter(None, (before, now)))

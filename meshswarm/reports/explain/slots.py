@@ -101,11 +101,18 @@ def reason_of(view: View, service: Service, slot: Slot, now_ms: int) -> tuple[Re
 
 
 def while_silent(view: View, node: Node, task: Task, now_ms: int) -> str:
-    """Return the future of a task on a silent node, in a sentence."""
-    said = f"its node is {node.state.value}: {node.message}"
+    """Return the state of a silent node and the future of its task, in a sentence."""
+    fate = fate_while_silent(view, node, task, now_ms)
+    if node.state is NodeState.SUSPECT and (node.restart_ms or node.is_shutting_down):
+        return fate
+    return "; ".join(filter(None, (f"its node is {node.state.value}: {node.message}", fate)))
+
+
+def fate_while_silent(view: View, node: Node, task: Task, now_ms: int) -> str:
+    """Return the future of a task on a silent node; "" if it is replaced as usual."""
     row = set_of(view, task) or set_among(view, held_by(view, task), (node.id,))
     if row is not None and (node.state is NodeState.DOWN or not node.restart_ms):
-        return f"{said}; {if_silent(view, row)}"
+        return if_silent(view, row)
     if node.is_shutting_down and node.state is NodeState.SUSPECT:
         kept = waits_there(view, task)
         return f"its host has shut down; it starts again with {node.name}" + (
@@ -115,10 +122,10 @@ def while_silent(view: View, node: Node, task: Task, now_ms: int) -> str:
         return f"its node is restarting, {'and the task keeps running' if row else node.message}"
     spec = running_spec(view, task)
     if waits := waits_there(view, task):
-        return f"{said}; it goes on there when the node returns, because {waits}"
+        return f"it goes on there when the node returns, because {waits}"
     is_stranded = node.state is NodeState.DOWN and task.slot > 0
-    stays = f"{said}; it goes on there when the node returns"
-    stops = f"{said}; its agent stops it after {spec.stop_after_s or 0:g} s without a manager"
+    stays = "it goes on there when the node returns"
+    stops = f"its agent stops it after {spec.stop_after_s or 0:g} s without a manager"
     if is_stranded and runs_once(view, task):
         fate = stays if spec.stop_after_s is None else stops
         return f"{fate}; it is not replaced, because its restart condition is none"
@@ -128,10 +135,10 @@ def while_silent(view: View, node: Node, task: Task, now_ms: int) -> str:
         grace = f"{spec.stop_grace_period_s:g} s of grace"
         return f"{stops}, and it is replaced once that time and {grace} are over{but}"
     if spec.lost_after_s is not None:
-        return f"{said}; it is replaced after {spec.lost_after_s:g} s of silence{but}"
+        return f"it is replaced after {spec.lost_after_s:g} s of silence{but}"
     if against:
         return f"{stays}, because no other node takes it: {against}"
-    return stays if node.state is NodeState.DOWN and task.slot == 0 else said
+    return stays if node.state is NodeState.DOWN and task.slot == 0 else ""
 
 
 def runs_once(view: View, task: Task) -> bool:

@@ -64,7 +64,8 @@ def of_job(view: View, job: Job) -> Iterator[Problem]:
     """Yield a problem if the job's last result is a failure."""
     name, row = job.spec.name, last_result(view, job)
     if row is not None and row.phase is RunPhase.FAILED:
-        yield evolve(_failed_run(name, row), services=(name,), app=job.spec.stack or name)
+        names = (name, view.services[row.service_id].spec.name)
+        yield evolve(_failed_run(name, row), services=names, app=job.spec.stack or name)
 
 
 def of_second_writers(view: View) -> Iterator[Problem]:
@@ -231,7 +232,9 @@ def _of_missing(
 
 
 def _reason(view: View, replica: Replica) -> str:
-    """Return in a few words why the replica does not serve."""
+    """Return in a few words why the replica does not serve; "" if it merely starts."""
+    if replica.reason is Reason.NONE and replica.tone is Tone.MOVE:
+        return ""
     if replica.reason is not Reason.NODE_DOWN:
         return replica.clause
     now_on = node_name(view, replica.slot.live.node_id) if replica.slot.live else None

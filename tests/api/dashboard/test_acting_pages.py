@@ -169,7 +169,8 @@ async def press(page, label: str, said: str, *, asks: bool = False, number: str 
 
 
 async def test_the_buttons_of_a_service_run_their_commands(dev, chromium):
-    slow = service("app", "replicas: 2").replace("parallelism: 0", "delay: 1h")
+    # Resume ends a delay that has begun, so only a third replica keeps the rollout under way.
+    slow = service("app", "replicas: 3").replace("parallelism: 0", "delay: 1h")
     dev.deploy(f"services:\n{slow}", name="b")
     async with browsing(chromium, socket_of(dev)) as page:
         await page.goto("/ui/services/b_app")

@@ -5,6 +5,7 @@ import re
 import pytest
 from attrs import evolve
 
+from meshswarm.api.dashboard.drawing import Kind, Subject, drawn
 from meshswarm.api.dashboard.lists.choice import list_page
 from meshswarm.api.dashboard.models.data import about_data
 from meshswarm.api.dashboard.models.overview import Filter, flag, overview
@@ -31,7 +32,7 @@ from tests.support.shop_shown import CRASH, PART, after_bad_release, after_power
 
 ADMIN = Access()
 SAFE, RISK, NOT_YET = (f"Your data is {x}." for x in ("safe", "at risk", "not fully protected yet"))
-LOSS = "shop_db lost at most 12 s of writes AGE ago."
+LOSS = "shop_data lost at most 12 s of writes in a takeover from garage to cellar."
 
 
 def scene(home, later_s=0, **usage):
@@ -40,6 +41,12 @@ def scene(home, later_s=0, **usage):
 
 def says(home, later_s=0):
     return [str(one) for one in overview(scene(home, later_s), Filter()).says]
+
+
+def answer(home):
+    """The answer of the overview, and its details."""
+    first = overview(scene(home), Filter()).says[0]
+    return str(first), " ".join(first.details)
 
 
 def changed(home, key, **fields):
@@ -74,8 +81,8 @@ def test_a_port_that_a_host_cannot_take_is_not_called_well():
     facts = home.nodes["desk"].description
     facts = evolve(facts, wire=evolve(facts.wire, problems=(problem,)))
     home.nodes["desk"] = evolve(home.nodes["desk"], description=facts)
-    first, second = says(home)
-    assert "desk has a network problem. Every service runs." == first
+    first, second = answer(home)
+    assert "The network of desk fails. Every service runs." == first
     assert second.strip().startswith("It cannot listen on port 80/tcp")
 
 
@@ -84,7 +91,7 @@ def test_a_service_that_compose_runs_too_comes_first():
     name = min(home.view().service_ids)
     facts = evolve(home.nodes["desk"].description, second_writers={"old-1": name})
     home.nodes["desk"] = evolve(home.nodes["desk"], description=facts)
-    first, second = says(home)
+    first, second = answer(home)
     assert first.startswith(f"{name} also runs under Docker Compose.")
     assert "docker rm -f old-1" in second
 
@@ -94,46 +101,46 @@ def test_a_service_that_compose_runs_on_other_data_is_reported_too():
     doubles = {"other-1": "not_deployed", "old-1": min(home.view().service_ids)}
     facts = evolve(home.nodes["desk"].description, compose_doubles=doubles)
     home.nodes["desk"] = evolve(home.nodes["desk"], description=facts)
-    said = " ".join(says(home))
+    said = " ".join(answer(home))
     assert (True, False) == ("docker stop old-1" in said, "not_deployed" in said)
 
 
-def test_lost_writes_come_before_the_dead_node_and_that_before_the_entry():
+def test_a_lost_node_is_one_line_with_one_more_for_each_app_that_it_has_hit():
     home = after_power_cut()
     first, second = says(home)
-    assert (f"{LOSS} Every service runs.", "garage went down") == (first, second[:16])
-    assert ("warn", "writes lost") == flag(scene(home))
-    assert says(home, later_s=3_600)[0].startswith("garage went down")
-    assert ("warn", "1 node down") == flag(scene(home, later_s=3_600))
+    assert first.startswith("Node garage is down")
+    assert "lost at most 12 s of writes" in second
+    assert ("warn", "1 problem") == flag(scene(home))
+    assert "lost at most" not in " ".join(says(home, later_s=3_600))
     assert "with a loss of at most 12 s" in scene(home).survey.events[0].words
 
 
-def test_a_takeover_without_loss_is_told_below_the_dead_node():
-    first, *_, last = says(after_power_cut(lost_ms=0))
-    assert first.startswith("garage went down")
-    assert "cellar has taken shop_data over from garage, without loss, AGE ago." == last
+def test_a_takeover_without_loss_is_a_detail_of_the_dead_node():
+    _, details = answer(after_power_cut(lost_ms=0))
+    assert "cellar has taken shop_data over from garage, without loss." in details
 
 
-def test_a_service_that_is_down_now_comes_before_lost_writes():
+def test_an_app_that_is_down_now_comes_before_an_earlier_loss():
     home = after_power_cut()
     home.reject(home.rows["id-shop_web"], Reason.PULL_FAILED, "timed out", 9)
-    assert (says(home)[0].startswith("shop_web has been down"), says(home)[2]) == (True, LOSS)
+    first, second, third = says(home)
+    assert (first.startswith("shop_web is down."), second[:19]) == (True, "Node garage is down")
+    assert "lost at most 12 s of writes" in third
 
 
 def test_a_missing_replica_of_the_entry_is_the_answer_if_nothing_else_is_wrong():
     home = shop()
     home.end(home.live(home.rows[f"id-{ENTRY}"])[0], TaskState.FAILED, 3, Reason.EXITED, "exit 1")
-    assert says(home)[0].startswith(f"{ENTRY} has been 1 replica short")
-    assert ("warn", "1 short") == flag(scene(home))
+    assert says(home)[0].startswith(f"{ENTRY} is 1 replica short")
+    assert ("warn", "1 problem") == flag(scene(home))
 
 
 def test_all_is_not_well_while_an_alert_fires():
     home = changed(shop(), ("backup", 0), failure="the bucket is full")
     page = overview(scene(home), Filter())
     assert re.fullmatch(r"The backup of .* failed\. Every service runs\.", str(page.says[0]))
-    ((kind, message),) = (row.cells for row in page.alerts.rows)
-    assert ("Backup failed", True) == (kind, message.endswith("the bucket is full."))
-    assert (("warn", "1 alert"), RISK) == (flag(scene(home)), str(page.data[0]))
+    assert page.says[0].details[0].endswith("he bucket is full.")
+    assert (("warn", "1 problem"), RISK) == (flag(scene(home)), str(page.data[0]))
 
 
 def test_all_is_not_well_while_many_requests_fail():
@@ -154,11 +161,14 @@ def test_safe_data_names_the_unnamed_volumes_that_no_backup_saves():
     assert "No backup saves the unnamed volumes of shop_web." in rest
 
 
-def test_alerts_do_not_quote_a_repository():
+def test_problems_do_not_quote_a_repository():
     world = GitWorld("1a2b3c4d5e6f")
     world.refuse("9f8e7d6c5b4a", "compose.yml:4: hunter2 is not a valid port")
-    page = overview(Scene(surveyed(world.view, world.now_ms), LED), Filter())
-    assert ["Commit failed shop is out of step with git."] == [str(x) for x in page.alerts.rows]
+    seen = Scene(surveyed(world.view, world.now_ms), LED)
+    for kind in (Kind.OVERVIEW, Kind.STACKS):
+        html = drawn(seen, Subject(kind=kind, access=Access(role=AccessRole.VIEW))).content
+        assert ("The last commit of stack" in html, "hunter2" in html) == (True, False)
+    assert 1 == len(overview(seen, Filter()).alerts.rows)
 
 
 @pytest.mark.parametrize(
@@ -180,7 +190,7 @@ def test_autoscaling_does_not_hide_the_events_of_others():
     home, load = calm(), {"before": 1, "after": 2, "reason": StepReason.LOAD, "message": "cpu"}
     steps = tuple(Step(number=n, at_ms=NOW_MS - 10 + n, **load) for n in range(10))
     home.rows["steps"] = Scaling(service_id="id-edge_metrics", steps=steps)
-    assert 2 == sum(one.event == "autoscaled" for one in scene(home).survey.events)
+    assert [2] == [one.times for one in scene(home).survey.events if one.event == "autoscaled"]
 
 
 def test_safe_data_names_its_last_backup_and_drill():
@@ -204,7 +214,7 @@ def test_safe_data_names_its_last_backup_and_drill():
         ("plan", {"schedule": ""}, NOT_YET, "no schedule"),
         ("plan", {"since_ms": NOW_MS}, NOT_YET, "No backup has been made since"),
         ("set", {"standbys": ()}, RISK, "shop_data has no standby"),
-        ("set", {"standbys": (Standby(node_id="id-attic"),)}, NOT_YET, "cannot take over yet"),
+        ("set", {"standbys": (Standby(node_id="id-attic"),)}, RISK, "cannot take over yet"),
         (
             "set",
             {"standbys": (Standby(node_id="id-attic", state=CopyState.BEHIND),)},
@@ -224,7 +234,7 @@ def test_time_lost_nodes_and_lost_writes_end_the_safety():
         home = shop()
         home.lose(node, 30)
         assert first == verdict(home)[0]
-    assert LOSS == verdict(after_power_cut(), later_s=7_200)[0]
+    assert ["Some writes were lost.", LOSS] == verdict(after_power_cut(), later_s=7_200)[:2]
     assert SAFE == verdict(after_power_cut(lost_ms=0))[0]
     without_leader = evolve(scene(shop()), quorum=LOST)
     assert "safe" not in repr(list_page(without_leader, "volumes", ADMIN).says)
@@ -283,7 +293,7 @@ def test_a_failed_revision_is_marked_and_offers_its_return_only_once_it_is_opene
 def test_a_stack_whose_release_failed_advises_the_last_good_revision():
     home = changed(after_bad_release(), ("revision", 3), outcome=shop().rows["revision", 2].outcome)
     page = list_page(scene(home), "stack", ADMIN, name="shop")
-    assert f"Revision 4 failed: {CRASH}" == str(page.says[1])
+    assert re.fullmatch(f"Revision 4 failed: .*{CRASH}", str(page.says[1]))
     assert ("Roll back to 1", True) == (page.buttons[0].label, page.buttons[0].is_advised)
     del home.rows["id-shop_web", "rollout"]
     said = list_page(scene(home), "stack", ADMIN, name="shop").says[0]

@@ -22,6 +22,10 @@ pytestmark = pytest.mark.browser
 
 MARKUP = '<img src=x id=taken>"`<b>`<!--/part--></div>&amp;'
 
+PIN_THE_LIST = """() => document.styleSheets[0].insertRule(
+    "#head, #apps { position: absolute; visibility: hidden }")"""
+"""Keeps the list of services under the pointer, although trouble changes the parts above it."""
+
 
 async def test_a_page_follows_the_cluster_and_is_used_by_keyboard(tmp_path, chromium):
     async with (
@@ -33,6 +37,7 @@ async def test_a_page_follows_the_cluster_and_is_used_by_keyboard(tmp_path, chro
         await page.goto("/ui/")
         for key in "jjjk":
             await page.keyboard.press(key)
+        await page.evaluate(PIN_THE_LIST)
         await page.hover("#svc-edge_dns")
         home.reject(home.rows["id-media_thumbs"], Reason.PULL_FAILED, "timed out", 9)
         stage.show(home)
@@ -137,7 +142,7 @@ async def test_a_real_cluster_shows_logs_curves_a_lost_host_and_no_majority(tmp_
 
             await page.goto("/ui/hosts")
             os.kill(pids["n3"], signal.SIGKILL)
-            await expect(answer).to_contain_text("n3 went down")
+            await expect(answer).to_contain_text("Node n3 is down")
             await expect(page.locator(".host.down .tile")).to_contain_text("→ n")
             os.kill(pids["n2"], signal.SIGKILL)
             await expect(answer).to_contain_text("There is no majority")

@@ -142,10 +142,10 @@ def test_a_stack_shows_its_commits_and_the_buttons_of_its_source():
 def test_a_stack_whose_first_commit_was_refused_has_a_page_and_is_on_the_overview():
     world = GitWorld()
     world.refuse("a")
-    assert "differs from git: refused" in str(sections(world.view, "stacks")["Stacks"].rows[0])
+    assert "The last commit of stack shop" in str(sections(world.view, "stacks")["Stacks"].rows[0])
     assert "no image" in str(sections(world.view, "stack", name="shop")["Last commits"].rows[0])
     (said,) = answer(Scene(surveyed(world.view, world.now_ms), LED), [])
-    assert str(said) == "shop is out of step with git."
+    assert str(said) == "The last commit of stack shop does not run."
 
 
 def test_a_volume_names_its_copies_its_backup_and_a_lost_node():

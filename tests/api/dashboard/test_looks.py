@@ -11,6 +11,7 @@ import pytest
 from attrs import evolve
 from playwright.async_api import expect
 
+from meshswarm.model.task import Reason, TaskState
 from meshswarm.pacing.wall_clock import now_ms
 from tests.support.browser import DESK, PHONE, browsing
 from tests.support.clusters_shown import LED, LOST, calm, empty, large, troubled, with_jobs
@@ -36,10 +37,10 @@ STATES = (
         troubled,
         LED,
         {
-            "overview": ("/ui/", "minutes. The other 13 services run."),
+            "overview": ("/ui/", "13 of 14 services run."),
             "service": ("/ui/services/shop_web", "is on its way to another version. All 4"),
-            "service-down": ("/ui/services/media_thumbs", "media_thumbs has been down for"),
-            "hosts": ("/ui/hosts", "ago. 4 of 5 nodes are up."),
+            "service-down": ("/ui/services/media_thumbs", "media_thumbs is down."),
+            "hosts": ("/ui/hosts", "4 of 5 nodes are up."),
             "host": ("/ui/hosts/cellar", "cellar is well, and leads. It has 9 tasks."),
             "host-down": ("/ui/hosts/garage", "Its 5 tasks already run elsewhere."),
             "no-backup": ("/ui/volumes", "Your data is at risk."),
@@ -51,7 +52,7 @@ STATES = (
         LED,
         {
             "job-new": ("/ui/jobs/s_report", "s_report has not run yet. Its next run is on"),
-            "job": ("/ui/jobs/s_backup", "Run 2 of s_backup has failed."),
+            "job": ("/ui/jobs/s_backup", "Run 2 of job s_backup failed."),
         },
     ),
     (
@@ -67,9 +68,9 @@ STATES = (
         after_power_cut,
         LED,
         {
-            "cut": ("/ui/", "shop_db lost at most 12 s of writes"),
-            "data": ("/ui/volumes", "shop_db lost at most 12 s of writes"),
-            "cut-service": ("/ui/services/shop_db", "shop_db lost at most 12 s of writes"),
+            "cut": ("/ui/", "Node garage is down"),
+            "data": ("/ui/volumes", "Some writes were lost."),
+            "cut-service": ("/ui/services/shop_db", "shop_data lost at most 12 s of writes"),
             "cut-stacks": ("/ui/stacks", "There is trouble in shop."),
         },
     ),
@@ -77,17 +78,17 @@ STATES = (
         after_bad_release,
         LED,
         {
-            "bad": ("/ui/", "shop_web cannot start its new version."),
-            "bad-stack": ("/ui/stacks/shop", "shop_web cannot start its new version."),
-            "bad-service": ("/ui/services/shop_web", "shop_web cannot start its new version."),
+            "bad": ("/ui/", "The rollout of shop_web failed"),
+            "bad-stack": ("/ui/stacks/shop", "The rollout of shop_web failed"),
+            "bad-service": ("/ui/services/shop_web", "The rollout of shop_web failed"),
         },
     ),
     (
         large,
         RACKS,
         {
-            "large": ("/ui/", "3 services are down for one reason: pull failed."),
-            "large-hosts": ("/ui/hosts", "rack2-07 and rack2-08 went down"),
+            "large": ("/ui/", "of 300 services run."),
+            "large-hosts": ("/ui/hosts", "Node rack2-07 is down"),
         },
     ),
 )
@@ -123,3 +124,37 @@ async def test_each_page_begins_with_its_answer_and_fits_desk_and_phone(tmp_path
                     if folder:
                         file = Path(folder, f"{name}{look}.png")
                         await page.screenshot(path=file, full_page=look != "-manual")
+
+
+CUT = """[...document.querySelectorAll('#head *, .why *, #events *')]
+    .filter(one => getComputedStyle(one).webkitLineClamp != 'none'
+        || one.clientWidth && one.scrollWidth > one.clientWidth + 1).length"""
+
+
+async def test_the_broken_app_is_on_the_first_screen_and_its_reason_is_told_once(
+    tmp_path, chromium
+):
+    reason = "there is no /etc/timezone on node cellar" + ", so bring it there" * 8
+    home = after_power_cut(now_ms())
+    web = home.rows["id-shop_web"]
+    home.task(web, 2, "garage", TaskState.LOST, 60)
+    home.reject(web, Reason.MOUNT_FAILED, reason, 9)
+    for attempt in range(1, 4):
+        fields = {"reason": Reason.MOUNT_FAILED, "message": reason, "attempt": attempt}
+        home.task(web, 1, "cellar", TaskState.REJECTED, 9 - attempt, **fields)
+    async with (
+        staged(tmp_path) as stage,
+        browsing(chromium, stage.backend.settings.http_socket) as page,
+    ):
+        stage.show(home)
+        await page.goto("/ui/")
+        for width, height in ((390, 664), (1280, 680)):
+            await page.set_viewport_size({"width": width, "height": height})
+            line = page.locator("#head .effect").first
+            await expect(line).to_contain_text("shop_web is down")
+            await expect(line).to_be_in_viewport(ratio=1)
+            await expect(page.get_by_role("button", name="Try again")).to_be_in_viewport()
+            assert 1 == (await page.inner_text("main")).count(reason[1:])
+            assert [0, 0] == await page.evaluate(f"[{OVERFLOW}, {CUT}]")
+        rejected = page.locator("#events li", has_text="shop_web.1 rejected on cellar")
+        await expect(rejected).to_contain_text("times")

@@ -12,6 +12,7 @@ from meshswarm.api.dashboard.models.overview import Filter, flag, overview
 from meshswarm.api.dashboard.models.service_page import service_page
 from meshswarm.api.dashboard.models.survey import Scene, surveyed
 from meshswarm.api.dashboard.models.usage import Usage, curve, with_round
+from meshswarm.cli.cluster.summary import summary
 from meshswarm.model.autoscale import Autoscale, Metric, Scaling, Step, StepReason, Target
 from meshswarm.model.job import Job, Run, RunPhase, Schedule
 from meshswarm.model.node import Availability, NodeState
@@ -22,6 +23,7 @@ from tests.support.builders import NOW_MS
 from tests.support.clusters_shown import LED, LOST, calm, empty, large, troubled, with_jobs
 from tests.support.jobs import job_spec
 from tests.support.shop import Shop
+from tests.support.shop_shown import after_power_cut, shop
 
 
 def scene(sketch, quorum=LED):
@@ -49,12 +51,11 @@ def crash(home, web, times, state=TaskState.RUNNING, **fields):
     home.task(web, 1, "attic", state, age_s=1, attempt=times, **fields)
 
 
-def test_the_worst_news_is_the_answer_and_the_next_is_below_it():
-    assert says(troubled()) == [
-        "media_thumbs has been down for AGE. The other 13 services run.",
-        "garage went down AGE ago. Its 5 tasks already run elsewhere. "
-        "The majority now needs attic and cellar.",
-    ]
+def test_a_cause_is_the_answer_and_the_apps_that_it_has_hit_are_below_it():
+    first, second, *others = says(troubled())
+    assert first.startswith("Node garage is down, so the majority needs attic and cellar. 13 of 14")
+    assert second.startswith("media_thumbs is down")
+    assert all(one.endswith(" works again.") for one in others)
     assert says(troubled(), LOST)[0].startswith("There is no majority: 1 of 3 managers answers.")
     assert says(troubled(), evolve(LED, leader=None))[0].startswith("The managers have no leader.")
 
@@ -62,26 +63,33 @@ def test_the_worst_news_is_the_answer_and_the_next_is_below_it():
 def test_a_lost_host_is_the_answer_if_every_service_runs():
     home = calm()
     home.lose("shed", 30, ["desk"])
-    assert says(home) == [
-        "shed went down AGE ago. Every service runs.",
-        "Its 5 tasks already run elsewhere.",
-    ]
-    assert ("warn", "1 node down") == flag(scene(home))
+    assert "Node shed is down. Every service runs." == says(home)[0]
+    assert ("warn", "1 problem") == flag(scene(home))
 
 
-def test_services_with_one_cause_name_it_and_others_are_only_counted():
+def test_the_head_counts_the_problems_that_it_leaves_out_and_their_rows_tell_them():
     home = calm()
-    home.lose("garage", 30)
-    assert says(home)[0].startswith("2 services are down for one reason: garage is down.")
-    home.reject(home.rows["id-shop_db"], Reason.MOUNT_FAILED, "no such path", 9)
-    assert "3 services are down. 8 services are well." == says(home)[0]
+    for name in home.view().service_ids:
+        home.reject(home.rows[f"id-{name}"], Reason.MOUNT_FAILED, "no such path", 9)
+    page = overview(scene(home), Filter())
+    assert "`meshswarm doctor` lists 9 more problems." == str(page.says[-1])
+    assert (14, 5) == (len(page.rows), sum(map(page.tells, page.rows)))
+
+
+@pytest.mark.parametrize("sketch", [empty, calm, troubled, large, with_jobs, shop, after_power_cut])
+@pytest.mark.parametrize("later_s", [0, 7_200, 400_000])
+def test_all_is_well_exactly_when_status_says_so(sketch, later_s):
+    view, at_ms = sketch().view(), NOW_MS + 1_000 * later_s
+    seen = Scene(surveyed(view, at_ms), LED)
+    is_well = str(overview(seen, Filter()).says[0]).startswith(("All is well.", "Nothing runs"))
+    assert is_well == (summary(view, (), at_ms)[0] == "all is well") == (flag(seen) == ("ok", ""))
 
 
 def test_a_wait_is_not_a_failure():
     home, web = with_web("", replicas=1)
     home.task(web, 1, "desk", TaskState.PREPARING, reason=Reason.PULLING_IMAGE, message="3 of 9 MB")
     assert ("changing", "Pulls its image", "3 of 9 MB", None) == row(home)
-    assert (["web is starting."], ("ok", "")) == (says(home), flag(scene(home)))
+    assert (["web is starting."], ("move", "not ready")) == (says(home), flag(scene(home)))
 
 
 def test_a_crashed_replica_has_its_last_words_and_its_next_start():
@@ -93,12 +101,13 @@ def test_a_crashed_replica_has_its_last_words_and_its_next_start():
 
 @pytest.mark.parametrize(
     ("times", "answer"),
-    [(1, "All is well. 1 service runs on 5 nodes."), (2, "web keeps crashing.")],
+    [(4, "All is well."), (5, "Service web keeps crashing.")],
 )
 def test_a_replica_that_runs_between_crashes_is_not_well(times, answer):
-    home, web = with_web()
+    home, web = with_web("", replicas=1)
+    home.task(web, 1, "attic", age_s=5, attempt=times - 1)
     crash(home, web, times)
-    assert [answer] == says(home)
+    assert says(home)[0].startswith(answer)
 
 
 def test_an_unhealthy_replica_does_not_serve():
@@ -119,12 +128,12 @@ def test_a_failed_rollout_offers_the_way_back_and_a_paused_one_goes_on():
     paused = {"phase": RolloutPhase.PAUSED, "message": "1 task failed"}
     home.roll(web, "web:2", 60, reason=RolloutReason.TASKS_FAILED, **paused)
     command = "meshswarm rollback web --to 1"
-    assert ("failing", "Update failed", "1 task failed", command) == row(home)
+    assert ("failing", "Rollout failed", "1 task failed", command) == row(home)
     home.roll(web, "web:2", 60, reason=RolloutReason.BY_HAND, **paused)
     command = "meshswarm service resume web"
-    assert ("changing", "Update", "paused with 0 of 2 done", command) == row(home)
+    assert ("changing", "Rollout paused", "1 task failed", command) == row(home)
     answer = str(service_page(scene(home), "web").says[0])
-    assert "The update of web is paused. All 2 replicas serve." == answer
+    assert "The rollout of web is paused. All 2 replicas serve." == answer
 
 
 def test_jobs_without_a_run_are_listed_with_the_buttons_that_they_allow():
@@ -157,7 +166,7 @@ def test_a_job_has_a_page_before_and_after_its_first_run():
     )
     answer = "s_report has not run yet. Its next run is on 2027-01-16 at 03:00 CET."
     assert (answer, ["Run now", "Pause its schedule"], 0) == shown("s_report")
-    answer = "Run 2 of s_backup has failed. Its schedule is paused."
+    answer = "Run 2 of job s_backup failed. Its schedule is paused."
     assert (answer, ["Run again", "Resume its schedule"], 2) == shown("s_backup")
     assert job_page(scene(home), "s_backup-2") is None
     of_run = [str(one) for one in service_page(scene(home), "s_backup-1").says]
@@ -180,11 +189,9 @@ def test_an_autoscaled_service_shows_its_limits_and_steps_and_is_not_advised_to_
 
 
 def test_a_reason_does_not_say_twice_that_the_host_is_down():
-    home, web = with_web("", mode=Mode.GLOBAL, replicas=1)
-    home.task(web, 0, "attic")
+    home, _ = with_web("attic", lost_after_s=30)
     home.nodes["attic"] = evolve(home.nodes["attic"], state=NodeState.DOWN, message="it is silent")
-    detail = "it is silent; it goes on there when the node returns"
-    assert ("attic is down", detail) == row(home)[1:3]
+    assert ("It ran on attic", "it is replaced after 30 s of silence") == row(home)[1:3]
 
 
 def test_a_job_is_quiet_unless_its_run_has_failed():
@@ -192,8 +199,8 @@ def test_a_job_is_quiet_unless_its_run_has_failed():
     home.rows["run"] = run = Run(service_id=job.id, started_at_ms=NOW_MS)
     assert ("quiet", "", "running", None) == row(home)
     home.rows["run"] = evolve(run, phase=RunPhase.FAILED, message="2 slots failed")
-    assert ("failing", "Run failed", "2 slots failed") == row(home)[:3]
-    assert ["web has failed."] == says(home)
+    assert ("failing", "Job failed", "2 slots failed") == row(home)[:3]
+    assert ["Job web failed."] == says(home)
 
 
 @pytest.mark.parametrize(
@@ -291,9 +298,7 @@ def test_a_lost_host_shows_where_its_tasks_went_and_which_wait():
     columns = {one.host.node.name: one for one in maps.host_map(scene(home)).groups[0][1]}
     assert {"→ desk"} == {tile.note for tile, _ in columns["garage"].tiles}
     assert {"waits"} == {tile.note for tile, _ in columns["cellar"].tiles}
-    assert "cellar has been down for AGE. 6 tasks wait." == str(
-        host_page(scene(home), "cellar").says[0]
-    )
+    assert "Node cellar is down. 6 tasks wait." == str(host_page(scene(home), "cellar").says[0])
 
 
 def test_a_crowded_map_keeps_trouble_and_what_is_searched(monkeypatch):
@@ -310,18 +315,18 @@ def test_a_crowded_map_keeps_trouble_and_what_is_searched(monkeypatch):
 @pytest.mark.parametrize(
     ("change", "answer", "verbs"),
     [
-        ({}, "is well.", ["pause", "drain"]),
-        ({"availability": Availability.PAUSE}, "is paused.", ["activate", "drain"]),
-        ({"availability": Availability.DRAIN}, "is draining.", ["activate"]),
-        ({"state": NodeState.SUSPECT}, "is silent.", ["pause", "drain"]),
-        ({"state": NodeState.SUSPECT, "restart_ms": 9}, "is restarting.", ["pause", "drain"]),
+        ({}, "desk is well.", ["pause", "drain"]),
+        ({"availability": Availability.PAUSE}, "desk is paused.", ["activate", "drain"]),
+        ({"availability": Availability.DRAIN}, "desk is draining.", ["activate"]),
+        ({"state": NodeState.SUSPECT}, "Node desk is silent.", ["pause", "drain"]),
+        ({"state": NodeState.SUSPECT, "restart_ms": 9}, "Node desk restarts.", ["pause", "drain"]),
     ],
 )
 def test_the_page_of_a_host_says_its_state_and_offers_the_other_ones(change, answer, verbs):
     home, _ = with_web()
     home.nodes["desk"] = evolve(home.nodes["desk"], **change)
     page = host_page(scene(home), "desk")
-    assert f"desk {answer} It has 1 task." == str(page.says[0])
+    assert f"{answer} It has 1 task." == str(page.says[0])
     assert [f"node-{verb}" for verb in verbs] == [button.verb for button in page.buttons]
 
 

@@ -34,10 +34,10 @@ def test_jobs_have_one_list_and_a_cancelled_run_is_no_trouble():
     home = with_jobs()
     home.service("web", "web:1", "desk")
     page = overview(scene(home), Filter())
-    assert "The job s_backup has failed. Every service runs." == str(page.says[0])
+    assert "Run 2 of job s_backup failed. Every service runs." == str(page.says[0])
     assert ["web"] == [one.name for one in page.rows]
     assert ["s_backup", "s_report"] == [one.name for one in page.jobs]
-    assert ("warn", "1 job failing") == flag(scene(home))
+    assert ("warn", "1 problem") == flag(scene(home))
     key = "id-s_backup-2", "run"
     home.rows[key] = evolve(home.rows[key], reason=RunReason.CANCELLED)
     page = overview(scene(home), Filter())
@@ -52,13 +52,11 @@ def test_a_failed_pull_is_told_once_and_the_rollback_shows_its_changes():
     paused = {"phase": RolloutPhase.PAUSED, "reason": RolloutReason.TASKS_FAILED}
     web = home.service("web", "web:1", "attic desk")
     web = home.roll(web, "web:2", 60, message=message, **paused)
-    assert "the registry has no image web:2" == scene(home).survey.listed[0].detail
     home.reject(web, failure.reason, failure.message, 9)
     page = service_page(scene(home), "web")
-    assert [str(one) for one in page.says[1:]] == [
-        "Image not found: the registry has no image web:2",
-        "The update is paused.",
-    ]
+    shown = [text for one in page.says for text in (str(one), *one.details * one.is_open)]
+    assert 1 == sum("cannot be pulled" in text for text in shown)
+    assert "The rollout of web failed and is paused." in shown
     assert ["", ""] == [row.detail for row in page.rows]
     assert page.buttons[0].asks.endswith("What changes: image web:2 → web:1.")
     assert page.buttons[1].asks.startswith("Go on with the rollout? The new version has failed")
@@ -70,7 +68,7 @@ def test_several_writers_stay_named_on_the_page():
     home.task(db, 1, reason=Reason.NO_SUITABLE_NODE)
     home.task(db, 2, "desk")
     page = service_page(scene(home), "db")
-    assert str(page.says[2]).startswith("Several replicas can damage")
+    assert str(page.says[1]).startswith("Several replicas can damage")
 
 
 def test_a_restart_of_replicas_that_serve_is_not_advised():
@@ -86,8 +84,7 @@ def test_a_lost_node_has_one_age():
     home.service("web", "web:1", "desk")
     home.lose("desk", 33)
     home.nodes["desk"] = evolve(home.nodes["desk"], message="nothing was heard from it for 4 s")
-    said = host_page(scene(home), "desk").says[1]
-    assert "It was marked as down after 4 s without an answer." == str(said)
+    assert home.ago(33) == host_page(scene(home), "desk").says[0].problem.since_ms
     assert "4 s" not in scene(home).survey.listed[0].detail
 
 
@@ -103,13 +100,13 @@ def test_a_task_that_is_too_large_is_compared_with_the_largest_node():
 
 @pytest.mark.parametrize(
     ("cores", "said"),
-    [((2, 2, 2), "desk is overloaded."), ((2, 2), "Nothing runs"), ((2, 1, 2), "Nothing runs")],
+    [((2, 2, 2), "overloaded"), ((2, 2), ""), ((2, 1, 2), "")],
 )
-def test_only_minutes_of_full_load_are_trouble(cores, said):
+def test_only_minutes_of_full_load_are_an_overload(cores, said):
     stats = NodeStats(at_ns=0, cpus=2, busy_ns=0, memory_bytes=9, memory_used_bytes=1, tasks={})
     series = tuple(Sample(60_000 * minute, used, 1) for minute, used in enumerate(cores))
     usage = Usage(last={"id-desk": stats}, nodes={"id-desk": series})
-    assert str(overview(evolve(scene(empty()), usage=usage), Filter()).says[0]).startswith(said)
+    assert said == host_page(evolve(scene(empty()), usage=usage), "desk").host.word
 
 
 def test_the_curve_of_an_idle_service_is_flat():

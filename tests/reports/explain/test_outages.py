@@ -95,7 +95,9 @@ def test_every_front_end_tells_the_outage_and_none_advises_the_empty_start():
     assert finding.what.startswith(DOWN)
     assert ("error", "meshswarm backup restore shop_db") == (finding.level.value, finding.hint)
     first, page = overview(scene(view), Filter()), service_page(scene(view), "shop_db")
-    assert "shop_db is down until you act." == str(first.says[0]) == str(page.says[0])
+    assert "shop_db is down until you act." == str(page.says[0])
+    assert str(first.says[1]).startswith("shop_db is down until you act")
+    assert "meshswarm backup restore shop_db" in str(first.says[3]) == str(page.says[2])
     assert first.rows[0].button is None
     assert not any(one.is_advised for one in page.buttons)
     restore, empty = page.buttons[:2]
@@ -209,15 +211,16 @@ def test_a_cluster_on_hold_stores_no_alert_and_says_so():
     assert [] == alert_changes(view, FOUR_MS)
     assert "meshswarm backup resume" in status(view, FOUR_MS).rows[0]["message"]
     assert "meshswarm backup resume" in next(check_backups(view, FOUR_MS)).hint
-    assert "meshswarm backup resume" in str(overview(scene(view), Filter()).says[-1])
+    assert "meshswarm backup resume" in overview(scene(view), Filter()).says[-1].details[-1]
 
 
 def test_the_empty_start_is_named_only_among_the_ways_out():
     view = lost(shop())
     lines = in_lines(why(view, view.find_service("shop_db"), FOUR_MS), FOUR_MS, {})
     assert 1 == "".join(lines).count("volume forget")
-    (row,) = service_page(scene(view), "shop_db").rows
-    assert row.detail.endswith("because its volume shop_data is there")
+    page = service_page(scene(view), "shop_db")
+    texts = [text for one in page.says for text in (str(one), *one.details)]
+    assert 1 == "".join([*texts, page.rows[0].detail]).count("volume forget")
 
 
 def test_a_backup_saves_the_volume_of_the_replica_that_is_left():

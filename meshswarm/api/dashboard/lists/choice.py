@@ -49,6 +49,7 @@ def list_page(
             name=name,
             revision=revision,
             requests=scene.usage.requests,
+            problems=scene.problems,
         )
     )
     if page is None:

@@ -9,6 +9,7 @@ from meshswarm.api.dashboard.lists.page import (
     joined,
     workload_link,
 )
+from meshswarm.api.dashboard.models.survey import without_repeats
 from meshswarm.api.dashboard.models.words import (
     Link,
     Part,
@@ -28,7 +29,7 @@ from meshswarm.store.handlers.services import is_of_job
 def events_page(reading: Reading) -> ListPage:
     """Return the page of the events that the state still describes, the latest first."""
     view, rows = reading.view, []
-    for one in reversed(past(view)):
+    for one in without_repeats(reversed(past(view))):
         name: Part = one.name
         if one.service and one.service in view.service_ids:
             name = Link(one.name, service_link(one.service).address)
@@ -36,7 +37,8 @@ def events_page(reading: Reading) -> ListPage:
             name = host_link(one.name) if one.kind == "node" else stack_link(one.name)
         elif one.kind == "git":
             name = stack_link(one.stack) if one.stack else Link(one.name, "/ui/git")
-        rows.append(Row((name, ago(one.at_ms), one.kind, one.words)))
+        times = f" ({one.times} times)" if one.times > 1 else ""
+        rows.append(Row((name, ago(one.at_ms), one.kind, one.words + times)))
     lead = ("The last event was ", *rows[0].parts[1], ".") if rows else ("Nothing has happened.",)
     says = Sentence(Tone.OK, lead, f"The cluster remembers {counted(len(rows), 'event')}.")
     note = "The search narrows this list. `meshswarm cluster log` shows who changed what."

@@ -18,6 +18,7 @@ from meshswarm.api.dashboard.models.words import (
 from meshswarm.ids import ServiceId
 from meshswarm.model.access import Access
 from meshswarm.model.vitals import Requests
+from meshswarm.reports.problems.problem import Problem
 from meshswarm.store.view import View
 
 MAX_ROWS = 200
@@ -37,6 +38,7 @@ class Reading:
     name: str = ""
     revision: int = 0
     """A revision of the named stack; 0 for the latest."""
+    problems: Sequence[Problem] = ()
     requests: Mapping[ServiceId, Requests] = Factory(dict)
 
 

@@ -11,7 +11,7 @@ from meshswarm.actions.stacks.addresses import addresses_of
 from meshswarm.actions.stacks.revision_changes import differences
 from meshswarm.actions.stacks.spec_changes import is_confidential
 from meshswarm.api.dashboard.buttons import Button, about_data
-from meshswarm.api.dashboard.lists.git import commit_row, git_sections
+from meshswarm.api.dashboard.lists.git import git_sections
 from meshswarm.api.dashboard.lists.page import (
     Cell,
     ListPage,
@@ -23,8 +23,8 @@ from meshswarm.api.dashboard.lists.page import (
 )
 from meshswarm.api.dashboard.lists.routes import address_links
 from meshswarm.api.dashboard.lists.volumes import volume_section
-from meshswarm.api.dashboard.models.data import about_losses
 from meshswarm.api.dashboard.models.overview import predicate
+from meshswarm.api.dashboard.models.problems import about_problem
 from meshswarm.api.dashboard.models.services import Condition, ServiceState
 from meshswarm.api.dashboard.models.words import (
     Link,
@@ -34,7 +34,6 @@ from meshswarm.api.dashboard.models.words import (
     counted,
     in_words,
     job_link,
-    listed,
     next_run,
     service_link,
     stack_link,
@@ -45,8 +44,6 @@ from meshswarm.model.git import SHORT_COMMIT
 from meshswarm.model.job import Job
 from meshswarm.model.stack import specs_of
 from meshswarm.model.stack_revision import RevisionOutcome, StackRevision
-from meshswarm.reports.explain.replicas import plainly
-from meshswarm.reports.git import stack_state
 from meshswarm.reports.plain import without_defaults
 from meshswarm.store.guards.variables import HIDDEN
 from meshswarm.store.handlers.jobs import jobs_of
@@ -57,7 +54,6 @@ from meshswarm.store.lookups.stack_revisions import (
     revisions_of,
     secrets_brought_back,
 )
-from meshswarm.store.lookups.standby import sets_of
 from meshswarm.store.view import View
 
 _FAILED = (RevisionOutcome.FAILED, RevisionOutcome.ROLLED_BACK)
@@ -101,7 +97,7 @@ def stack_page(reading: Reading) -> ListPage | None:
     says = [evolve(said, rest=f"{serving:,} of {counted(len(states), 'service')} {serve}.")]
     buttons = []
     if kept and kept[-1].outcome in _FAILED:
-        why = plainly(plain_line(kept[-1].reason))
+        why = plain_line(kept[-1].reason)
         says.append(Sentence(Tone.OK, (Stress(f"Revision {kept[-1].number} failed:"), f" {why}")))
         if good := [one for one in kept if one.outcome is RevisionOutcome.SUCCEEDED]:
             buttons.append(evolve(_rollback(view, good[-1]), is_advised=True))
@@ -147,32 +143,14 @@ def _states(reading: Reading, stack: str) -> list[ServiceState]:
 
 
 def _verdict(reading: Reading, stack: str, states: Sequence[ServiceState]) -> Sentence:
-    """Return the worst that is true of the stack's services, data, jobs, git and last revision."""
-    view, found = reading.view, []
-    if states and (worst := states[0].condition) is not Condition.QUIET:
-        names = [service_link(state.name) for state in states if state.condition is worst]
-        word = "short of replicas" if worst is Condition.SHORT else worst.value
-        verb = predicate(states[0])
-        if len(names) > 1 or worst is Condition.CHANGING:
-            verb = (" is " if len(names) == 1 else " are ", Stress(word), ".")
-        found.append(Sentence(worst.tone, (*listed(names), *verb)))
-    found += (
-        Sentence(Tone.WARN, (service_link(state.name), f" {requests.trouble}."))
-        for state in states
-        if (requests := reading.requests.get(state.service.id)) and requests.trouble
-    )
-    sets = [row for state in states for row in sets_of(view, state.name)]
-    found += about_losses(view, sets, reading.survey.at_ms)
-    for job in jobs_of(view, stack):
-        if (last := reading.survey.last_runs.get(job.id)) and last.cause:
-            found.append(Sentence(Tone.WARN, (job_link(job.spec.name), *predicate(last))))
-    row = view.git_stacks.get(stack)
-    if row is not None and commit_row(reading, row).tone is Tone.WARN:
-        found.append(Sentence(Tone.WARN, (f"{stack} differs from git: {stack_state(row)}.",)))
-    if any(one.outcome in _FAILED for one in revisions_of(view, stack)[-1:]):
-        found.append(Sentence(Tone.WARN, (f"The last release of {stack} ", Stress("failed"), ".")))
-    well = Sentence(Tone.OK, (f"{stack} is well.",))
-    return min(found, key=lambda one: list(Tone).index(one.tone), default=well)
+    """Return the stack's worst problem; without one, a failed release or a change under way."""
+    if worst := next((x for x in reading.problems if x.app == stack and x.is_trouble), None):
+        return about_problem(reading.view, worst, is_answer=True)
+    if any(one.outcome in _FAILED for one in revisions_of(reading.view, stack)[-1:]):
+        return Sentence(Tone.WARN, (f"The last release of {stack} ", Stress("failed"), "."))
+    if states and states[0].condition is Condition.CHANGING:
+        return Sentence(Tone.MOVE, (service_link(states[0].name), *predicate(states[0])))
+    return Sentence(Tone.OK, (f"{stack} is well.",))
 
 
 def _services(reading: Reading, states: Sequence[ServiceState]) -> Iterator[Row]:
@@ -222,7 +200,7 @@ def _row(view: View, revision: StackRevision, *, is_latest: bool, is_chosen: boo
     number, note, has_failed = revision.number, revision.note, revision.outcome in _FAILED
     address = f"{stack_link(revision.spec.name).address}?revision={number}"
     restores = f"rollback to {revision.restores}" if revision.restores else ""
-    why = plain_line("; ".join(filter(None, (restores, note.message, plainly(revision.reason)))))
+    why = plain_line("; ".join(filter(None, (restores, note.message, revision.reason))))
     word = revision.outcome.value.replace("_", " ").capitalize() + (why and ":")
     cells = (
         Link(f"{number} (present)" if is_latest else str(number), address),

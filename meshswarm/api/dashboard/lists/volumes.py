@@ -61,7 +61,8 @@ def volumes_page(reading: Reading) -> ListPage:
         Section("Backups", ("Backup", "When", "Outcome", "Size"), made, _about_plan(view)),
         Section("Snapshots", ("Volume", "When", "Label"), snapshots),
     ]
-    return ListPage(about_data(reading.survey.view, reading.survey.at_ms), sections, _buttons(view))
+    says = about_data(reading.survey.view, reading.survey.at_ms, reading.survey.problems)
+    return ListPage(says, sections, _buttons(view))
 
 
 def _buttons(view: View) -> list[Button]:

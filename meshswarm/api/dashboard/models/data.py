@@ -2,77 +2,73 @@
 
 from collections.abc import Iterator, Sequence
 
-from meshswarm.actions.doctor.finding import Level
-from meshswarm.actions.doctor.former_checks import check_backups
+from attrs import evolve
+
+from meshswarm.api.dashboard.models import problems
+from meshswarm.api.dashboard.models.problems import about_problem
 from meshswarm.api.dashboard.models.words import (
     Age,
-    Link,
     Sentence,
     Stress,
     Tone,
-    as_sentence,
     in_words,
-    listed,
-    service_link,
 )
 from meshswarm.features.backup.decide.orders import never_saved
-from meshswarm.model.standby import TakeoverKind, VolumeSet
+from meshswarm.model.standby import VolumeSet
 from meshswarm.reports.explain.standby_losses import (
     LOSS_ALERT_MS,
-    LOSS_TOLD_MS,
-    lost_ms_of,
-    recent_losses,
-    switched,
-    writes_in_words,
 )
+from meshswarm.reports.problems.codes import ADVICE, Code
+from meshswarm.reports.problems.listing import problems_in
+from meshswarm.reports.problems.problem import Problem
 from meshswarm.reports.problems.standby import findings
 from meshswarm.store.lookups import backups
-from meshswarm.store.lookups.standby import sets_by_volume, sorted_sets
+from meshswarm.store.lookups.standby import sets_by_volume
 from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.view import View
 
-DATA_PAGE = "/ui/volumes"
+DATA_PAGE = problems.DATA_PAGE
+
+MAX_RISKS = 20
 
 
 def about_losses(
     view: View, sets: Sequence[VolumeSet], now_ms: int, within_ms: int = LOSS_ALERT_MS
 ) -> Iterator[Sentence]:
     """Yield a sentence for each set whose takeover has lost writes within this time."""
-    for row in sets:
-        for last in (one for one in recent_losses(row, now_ms)[-1:] if not row.is_ended):
-            if now_ms < last.at_ms + within_ms:
-                users = [service_link(name) for name in row.services if name in view.service_ids]
-                who = listed(users or [Link(row.title, DATA_PAGE)])
-                amount = Stress(f"lost {writes_in_words(lost_ms_of(last), last.copied_ms)}")
-                yield Sentence(Tone.WARN, (*who, " ", amount, " ", Age(last.at_ms), " ago."))
+    volumes = {name for row in sets for name in row.volumes}
+    for one in findings(view, now_ms):
+        if one.is_loss and one.subject in volumes and now_ms < one.since_ms + within_ms:
+            yield about_problem(view, one)
 
 
 def about_takeovers(view: View, now_ms: int) -> Iterator[Sentence]:
-    """Yield a sentence for each takeover from a lost node in the last hour that lost nothing."""
-    for row in sorted_sets(view):
-        last = row.last_switch
-        is_new = last and last.kind is TakeoverKind.LOST and now_ms < last.at_ms + LOSS_ALERT_MS
-        if last and is_new and last.lost_ms == 0:
-            yield Sentence(Tone.OK, (f"{switched(view, row, last)}, ", Age(last.at_ms), " ago."))
+    """Yield a sentence for the latest takeover of the last hour that lost nothing."""
+    found = (one for one in findings(view, now_ms) if one.code is Code.TAKEN_OVER)
+    last = max(found, key=lambda one: one.since_ms, default=None)
+    if last and now_ms < last.since_ms + LOSS_ALERT_MS:
+        yield about_problem(view, last)
 
 
-def about_data(view: View, now_ms: int) -> list[Sentence]:
-    """Return whether the data is safe, and then the reasons.
+def about_data(view: View, now_ms: int, known: Sequence[Problem] | None = None) -> list[Sentence]:
+    """Return whether the data is safe, and then the reasons. `known` is the list of problems.
 
-    Data is safe if neither its copies nor its backups have a finding, the last scheduled backup
+    Data is safe if neither its copies nor its backups have a problem, the last scheduled backup
     has all of it, and the last drill has restored all of it.
     """
     used = [one for one in backups.data_in(view) if one.services]
     wanted = [one for one in used if not one.is_excluded]
-    risks = [*_risks(view, now_ms, [one.name for one in used])]
-    losses = [*about_losses(view, sorted_sets(view), now_ms, LOSS_TOLD_MS)]
+    known = problems_in(view, now_ms) if known is None else known
+    own = (x for x in known if x.code.check in ("standby", "backup"))
+    found = sorted((x for x in own if x.code is not Code.TAKEN_OVER), key=lambda x: not x.is_loss)
+    risks = [_risk(view, one) for one in found[:MAX_RISKS]]
     proofs = [*about_last_backup(view)]
     if lost := [one.name for one in used if one.node_id and is_lost(view, one.node_id)]:
         lead = (f"The data in {in_words(lost)} is ", Stress("out of reach"), ".")
-        return [Sentence(Tone.DOWN, lead), *losses, *risks, *proofs]
-    if losses:
-        return [*losses, *risks, *proofs]
-    if any(one.tone is Tone.WARN for one in risks):
+        return [Sentence(Tone.DOWN, lead), *risks, *proofs]
+    if any(one.is_loss for one in found):
+        return [Sentence(Tone.WARN, ("Some writes were ", Stress("lost"), ".")), *risks, *proofs]
+    if any(one.tone is not Tone.OK for one in risks):
         return [Sentence(Tone.WARN, ("Your data is ", Stress("at risk"), ".")), *risks, *proofs]
     if not wanted:
         lead_text = "No volume needs a backup." if used else "No service uses a named volume."
@@ -85,21 +81,10 @@ def about_data(view: View, now_ms: int) -> list[Sentence]:
     return [Sentence(Tone.OK, (first,)), *doubts, *proofs, *_limits(view, used)]
 
 
-def _risks(view: View, now_ms: int, volumes: Sequence[str]) -> Iterator[Sentence]:
-    """Yield what `doctor` says of copies and backups. Work under way has no colour."""
-    names = {*volumes, *view.service_ids, *view.node_ids}
-
-    def said(tone: Tone, text: str, command: str) -> Sentence:
-        return Sentence(tone, (), as_sentence(text, names) + (command and f" `{command}`"))
-
-    past = {switched(view, row, one) for row in view.volume_sets.values() for one in row.history}
-    for one in (one for one in findings(view, now_ms) if one.text not in past):
-        yield said(
-            Tone.WARN if one.is_trouble and not one.is_loss else Tone.OK, one.statement, one.command
-        )
-    for finding in check_backups(view, now_ms):
-        if finding.level is not Level.OK:
-            yield said(Tone.WARN, finding.what, finding.hint)
+def _risk(view: View, problem: Problem) -> Sentence:
+    """Return a problem of the data. On its own page, advice and old losses have a colour too."""
+    said = about_problem(view, problem)
+    return evolve(said, tone=Tone.WARN) if problem.is_loss or problem.severity is ADVICE else said
 
 
 def _doubts(view: View, wanted: Sequence[backups.Data]) -> Iterator[Sentence]:

@@ -3,12 +3,11 @@
 from collections.abc import Sequence
 from itertools import groupby
 
-from attrs import evolve, frozen
+from attrs import frozen
 
 from meshswarm.api.dashboard.models.hosts import (
     Host,
     about_hosts,
-    about_quorum,
     hosts_of,
     worst_first,
 )
@@ -80,7 +79,7 @@ def host_map(scene: Scene, search: str = "") -> HostMap:
 
     drawn = sorted(drawn, key=lambda host: (group(host), host.node.name))
     return HostMap(
-        says=about_quorum(scene.quorum) or _says(scene, hosts),
+        says=_says(scene, hosts),
         is_dense=is_dense,
         groups=[(name, [column(host) for host in some]) for name, some in groupby(drawn, group)],
         more=len(hosts) - len(drawn),
@@ -89,11 +88,7 @@ def host_map(scene: Scene, search: str = "") -> HostMap:
 
 def _says(scene: Scene, hosts: Sequence[Host]) -> list[Sentence]:
     if found := about_hosts(hosts, scene.quorum):
-        up = sum(not host.is_down for host in hosts)
-        details = [Sentence(Tone.OK, (), found[0].rest)] if found[0].rest else []
-        first = evolve(found[0], rest=f"{up:,} of {counted(len(hosts), 'node')} are up.")
-        first = evolve(first, tone=Tone.DOWN) if up < len(hosts) else first
-        return [first, *details, *found[1:]]
+        return found
     if not hosts:
         return [Sentence(Tone.OFF, ("No node has reported yet.",))]
     tiles = [tile for host in hosts for tile in host.tiles]

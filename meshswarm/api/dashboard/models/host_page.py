@@ -16,16 +16,14 @@ from meshswarm.api.dashboard.models.hosts import (
     host_of,
     hosts_of,
 )
+from meshswarm.api.dashboard.models.problems import about_folds
 from meshswarm.api.dashboard.models.service_page import Fact, curves_of
 from meshswarm.api.dashboard.models.services import Tile, short_image
 from meshswarm.api.dashboard.models.survey import Scene, events_of
 from meshswarm.api.dashboard.models.usage import Curve, spark
 from meshswarm.api.dashboard.models.week import Week
 from meshswarm.api.dashboard.models.words import (
-    Age,
-    Part,
     Sentence,
-    Stress,
     Tone,
     as_sentence,
     counted,
@@ -38,7 +36,6 @@ from meshswarm.control.volumes.host_volumes import held_by
 from meshswarm.formats.wording import size
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.reports.event_history import Event
-from meshswarm.reports.explain.replicas import SILENCE, plainly
 from meshswarm.store.view import View
 
 MAX_TASKS = 100
@@ -95,24 +92,12 @@ def host_page(scene: Scene, name: str) -> HostPage | None:
 
 def _says(scene: Scene, host: Host) -> Iterator[Sentence]:
     node, view = host.node, scene.survey.view
-    lead: tuple[Part, ...] = (" is well, and leads." if host.role == "leader" else " is well.",)
+    state = host.word or ("well, and leads" if host.role == "leader" else "well")
     rest = f"It has {counted(len(host.tiles), 'task')}." if host.tiles else "It has no tasks."
-    if host.is_down:
-        lead = (" has been ", Stress("down"), " for ", Age(node.since_ms), ".")
-        rest = fate_of_tasks([host])
-    elif host.word:
-        rest = OVERLOAD if host.word == OVERLOADED else rest
-        lead = (
-            (" is ", Stress(host.word), ".")
-            if host.tone is not Tone.OFF
-            else (f" is {host.word}.",)
-        )
-    yield Sentence(host.tone, (node.name, *lead), rest)
-    facts = node.description
-    silence = SILENCE.sub(rf"it was marked as {host.word} after \1 without an answer", node.message)
-    notes = (silence, node.sickness, facts.low_disk, facts.low_volume_pool, *facts.wire.problems)
-    stays = why_node_stays(view, node.id) if node.availability is Availability.DRAIN else ()
-    for note in filter(None, (*notes, *stays)):
+    rest = fate_of_tasks([host]) if host.is_down else OVERLOAD if state == OVERLOADED else rest
+    calm = Sentence(host.tone, (f"{node.name} is {state}.",), rest)
+    yield from about_folds(view, host.troubles, rest) or [calm]
+    for note in why_node_stays(view, node.id) if node.availability is Availability.DRAIN else ():
         yield Sentence(Tone.OK, (), as_sentence(note, view.node_ids))
     live = (tile.task for tile in host.tiles if tile.task.is_live)
     if held := list(dict.fromkeys(task.service_name for task in live if held_by(view, task))):
@@ -137,7 +122,7 @@ def _buttons(view: View, node: Node) -> Iterator[Button]:
 def _row(scene: Scene, tile: Tile) -> TaskRow:
     task, view = tile.task, scene.survey.view
     use = scene.usage.tasks.get(task.id)
-    notes = [plainly(task.status.message)] if tile.tone in (Tone.WARN, Tone.MOVE) else []
+    notes = [task.status.message] if tile.tone in (Tone.WARN, Tone.MOVE) else []
     if task.is_live and held_by(view, task):
         notes.append("its volume is only here")
     notes += task.status.published if tile.tone is Tone.OK else ()

@@ -1,26 +1,27 @@
-"""Judge the hosts: a line for each, and the sentences on lost hosts and managers."""
+"""Describe the hosts: a line for each, and the sentences on lost hosts and managers."""
 
 from collections.abc import Sequence
 
-from attrs import frozen
+from attrs import evolve, frozen
 
+from meshswarm.api.dashboard.models.problems import about_folds
 from meshswarm.api.dashboard.models.services import Tile
 from meshswarm.api.dashboard.models.survey import Quorum, Scene
 from meshswarm.api.dashboard.models.words import (
-    Age,
-    Part,
     Sentence,
     Stress,
     Tone,
     as_sentence,
     counted,
     host_link,
-    in_words,
     listed,
 )
 from meshswarm.errors import NO_QUORUM
 from meshswarm.model.node import UNHEALTHY, Availability, Node, NodeRole, NodeState
+from meshswarm.reports.problems.folding import Fold
+from meshswarm.reports.problems.listing import rank_of
 from meshswarm.reports.wording import state_in_words
+from meshswarm.store.view import View, build_view
 
 MAX_IN_RAIL = 8
 
@@ -50,6 +51,7 @@ class Host:
     tiles: Sequence[Tile]
     cpu: float | None
     memory: float | None
+    troubles: Sequence[Fold] = ()
 
     @property
     def is_down(self) -> bool:
@@ -71,11 +73,12 @@ def host_of(scene: Scene, node: Node) -> Host:
     tiles = scene.survey.tiles.get(node.id, ())
     tone, word = _state(scene.quorum, node, has_tasks=bool(tiles))
     if not word and scene.usage.is_overloaded(node.id):
-        tone, word = Tone.WARN, OVERLOADED
+        tone, word = Tone.MOVE, OVERLOADED
     is_leader = node.role is NodeRole.MANAGER and node.name == scene.quorum.leader
     cpu, memory = scene.usage.shares(node.id)
     role = "leader" if is_leader else node.role.value
-    return Host(node=node, tone=tone, word=word, role=role, tiles=tiles, cpu=cpu, memory=memory)
+    host = Host(node=node, tone=tone, word=word, role=role, tiles=tiles, cpu=cpu, memory=memory)
+    return evolve(host, troubles=scene.of_nodes.get(node.name, ()))
 
 
 def _state(quorum: Quorum, node: Node, *, has_tasks: bool) -> tuple[Tone, str]:
@@ -137,24 +140,11 @@ def about_quorum(quorum: Quorum) -> list[Sentence]:
 
 
 def about_hosts(hosts: Sequence[Host], quorum: Quorum) -> list[Sentence]:
-    """Return a sentence on the hosts that are down, and one on each other kind of trouble."""
-    found = []
-    if down := [host for host in hosts if host.is_down]:
-        since = Age(max(host.node.since_ms for host in down))
-        lead = (*_links(down), " went ", Stress("down"), " ", since, " ago.")
-        rest = " ".join(filter(None, (fate_of_tasks(down), _margin(quorum, down))))
-        found.append(Sentence(Tone.WARN, lead, rest))
-    for word in (UNHEALTHY, "silent", "unstable", "low on disk", OVERLOADED):
-        if some := [host for host in hosts if host.word == word]:
-            verb = " is " if len(some) == 1 else " are "
-            why = as_sentence(some[0].node.sickness)
-            rest = {OVERLOADED: OVERLOAD, UNHEALTHY: why}.get(word, "")
-            found.append(Sentence(Tone.WARN, (*_links(some), verb, Stress(word), "."), rest))
-    return found
-
-
-def _links(hosts: Sequence[Host]) -> tuple[Part, ...]:
-    return listed([host_link(host.node.name) for host in hosts])
+    """Return the problems of these hosts without their effects, unless there is no leader."""
+    causes = sorted((one.cause for host in hosts for one in host.troubles), key=rank_of)
+    view = build_view(View(), nodes=[host.node for host in hosts if host.troubles])
+    rest = f"{sum(not host.is_down for host in hosts):,} of {counted(len(hosts), 'node')} are up."
+    return about_quorum(quorum) or about_folds(view, [Fold(one) for one in causes], rest)
 
 
 def fate_of_tasks(down: Sequence[Host]) -> str:
@@ -167,12 +157,3 @@ def fate_of_tasks(down: Sequence[Host]) -> str:
         return f"{its} {counted(moved, 'task already runs', 'tasks already run')} elsewhere."
     waiting = counted(len(tiles) - moved, "task waits", "tasks wait")
     return f"{waiting}; {counted(moved, 'runs', 'run')} elsewhere." if moved else f"{waiting}."
-
-
-def _margin(quorum: Quorum, down: Sequence[Host]) -> str:
-    """Return a warning if the loss of one more manager would end the majority."""
-    lost = {host.node.name for host in down}
-    left = [name for name in quorum.voters if name not in lost]
-    if len(left) == len(quorum.voters) or len(left) != len(quorum.voters) // 2 + 1:
-        return ""
-    return f"The majority now needs {in_words(left)}."

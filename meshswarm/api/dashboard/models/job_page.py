@@ -6,13 +6,14 @@ from attrs import frozen
 
 from meshswarm.api.dashboard.buttons import Button
 from meshswarm.api.dashboard.models.hosts import about_quorum
-from meshswarm.api.dashboard.models.overview import predicate
+from meshswarm.api.dashboard.models.problems import about_folds
 from meshswarm.api.dashboard.models.service_page import Fact
-from meshswarm.api.dashboard.models.services import Condition, ServiceState, image_of
+from meshswarm.api.dashboard.models.services import ServiceState, image_of
 from meshswarm.api.dashboard.models.survey import Scene
-from meshswarm.api.dashboard.models.words import Sentence, Stress, Tone, next_run
+from meshswarm.api.dashboard.models.words import Sentence, Tone, next_run
 from meshswarm.api.dashboard.state_buttons import idle_job_buttons, job_buttons
 from meshswarm.model.job import Job, Run
+from meshswarm.reports.problems.folding import folded
 
 MAX_RUNS = 50
 """The runs that are listed, the latest first."""
@@ -37,24 +38,22 @@ def job_page(scene: Scene, name: str) -> JobPage | None:
     runs = [(run, states[run.service_id]) for run in view.runs_of(job.id)[::-1][:MAX_RUNS]]
     last = runs[0][1] if runs and runs[0][0].number == job.runs else None
     return JobPage(
-        says=about_quorum(scene.quorum) or [*_says(job, last)],
+        says=about_quorum(scene.quorum) or [*_says(scene, job, last)],
         buttons=job_buttons(view, last.service) if last else idle_job_buttons(job),
         runs=runs,
         facts=[fact for fact in _facts(job) if fact.values],
     )
 
 
-def _says(job: Job, last: ServiceState | None) -> Iterator[Sentence]:
+def _says(scene: Scene, job: Job, last: ServiceState | None) -> Iterator[Sentence]:
     name = job.spec.name
-    if last is None:
+    if own := [x for x in scene.problems if x.subject == name and x.code.check == "jobs"]:
+        yield from about_folds(scene.survey.view, folded(own), next_run(job))
+    elif last is None:
         lead = f"The last run of {name} is not kept." if job.runs else f"{name} has not run yet."
         yield Sentence(Tone.OK, (lead,), next_run(job))
-    elif last.condition is Condition.QUIET:
-        yield Sentence(Tone.OK, (f"Run {job.runs} of {name} is {last.detail}.",), next_run(job))
     else:
-        words = (f"Run {job.runs} of {name}", *predicate(last))
-        yield Sentence(last.condition.tone, words, next_run(job))
-        yield Sentence(Tone.OK, (Stress(last.cause + (":" if last.detail else ".")),), last.detail)
+        yield Sentence(Tone.OK, (f"Run {job.runs} of {name} is {last.detail}.",), next_run(job))
     if job.skipped:
         yield Sentence(
             Tone.OK, (), f"Skipped runs: {job.skipped:,}, the last one because {job.skip_message}."

@@ -1,8 +1,7 @@
 """The overview: the answer in a sentence, then the services with their trouble on top."""
 
-import re
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from urllib.parse import urlencode
 
 from attrs import evolve, frozen
@@ -12,54 +11,39 @@ from meshswarm.api.dashboard.buttons import Button
 from meshswarm.api.dashboard.lists.page import Row, Section
 from meshswarm.api.dashboard.lists.routes import address_links
 from meshswarm.api.dashboard.models.data import (
-    DATA_PAGE,
     about_data,
     about_last_backup,
-    about_losses,
     about_takeovers,
 )
 from meshswarm.api.dashboard.models.hosts import (
     MAX_IN_RAIL,
     Host,
     HostList,
-    about_hosts,
     about_quorum,
     host_list,
     hosts_of,
 )
-from meshswarm.api.dashboard.models.outage import about_ways
+from meshswarm.api.dashboard.models.problems import MAX_ON_TOP, about_folds, tone_of
 from meshswarm.api.dashboard.models.services import Condition, ServiceState
 from meshswarm.api.dashboard.models.survey import Scene, Survey
 from meshswarm.api.dashboard.models.usage import Curve, Usage, curve, percent
 from meshswarm.api.dashboard.models.words import (
-    Age,
-    Link,
     Part,
     Sentence,
     Stress,
     Tone,
-    as_sentence,
     counted,
-    host_link,
-    job_link,
     listed,
     service_link,
 )
 from meshswarm.api.dashboard.state_buttons import idle_job_buttons, job_buttons
-from meshswarm.control.nodes.mass_outage import tell_mass_outage
-from meshswarm.model.alert import ON_HOLD, Alert, AlertKind
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.job import Job
-from meshswarm.model.node import NodeState
 from meshswarm.model.task import Reason
-from meshswarm.network.endpoints import network_problems
-from meshswarm.reports import git
 from meshswarm.reports.event_history import Event
-from meshswarm.reports.explain.ways_out import ways_out
-from meshswarm.reports.problems.standby import findings
-from meshswarm.store.lookups import backups
-from meshswarm.store.lookups.standby import sorted_sets
-from meshswarm.store.lookups.volumes import second_writers
+from meshswarm.reports.problems.codes import Code
+from meshswarm.reports.problems.folding import folded
+from meshswarm.reports.problems.git import of_git
 from meshswarm.store.view import View
 
 MANY = 40
@@ -70,25 +54,14 @@ MAX_ROWS = 100
 
 MAX_BARS = 60
 
-MAX_ON_TOP = 5
-"""The alerts, and the apps, that stand above the list of services."""
-
 MANY_ERRORS = 0.05
-"""The share of failed requests that gets a colour."""
-
-_OF_GIT = (
-    AlertKind.GIT_UNREADABLE,
-    AlertKind.COMMIT_FAILED,
-    AlertKind.COMMIT_WAITS,
-    AlertKind.DRIFT,
-)
-"""The messages of these alerts can quote values that some roles may not read."""
+"""The share of failed requests that is stressed."""
 
 NO_STACK = "-"
 """Stands for the services outside all stacks. No stack can have this name."""
 
 SHARED = (Reason.NODE_DOWN, Reason.PULL_FAILED, Reason.DISK_FULL, Reason.RUNTIME_UNAVAILABLE)
-"""Services with one of these reasons have the same cause, even if their messages differ."""
+"""The reasons that many services often share."""
 
 
 @frozen(kw_only=True)
@@ -183,10 +156,20 @@ class Overview:
     memory: Sequence[float]
     """In a large cluster, the share of memory in use of evenly chosen hosts, the fullest first."""
     events: Sequence[Event]
-    alerts: Section = Section("Alerts")
     apps: Section = Section("Apps")
     data: Sequence[Sentence] = ()
-    """Whether the data is safe, its first risk, and the last backup."""
+    """Whether the data is safe, a risk that `says` lacks, and the last backup."""
+
+    def tells(self, state: ServiceState) -> bool:
+        """Return whether the head of the page has the problem of this row."""
+        told = (one.problem.key for one in self.says if one.problem)
+        return state.problem is not None and state.problem.key in told
+
+    @property
+    def alerts(self) -> Section:
+        """The problems in `says` that raise an alert, as a table."""
+        firing = (one for one in self.says if one.problem and one.problem.alert)
+        return Section("Alerts", ("Message",), [Row((one.lead,), one.tone) for one in firing])
 
 
 def overview(scene: Scene, chosen: Filter) -> Overview:
@@ -223,39 +206,24 @@ def overview(scene: Scene, chosen: Filter) -> Overview:
         use=_use(scene.usage),
         memory=memory[:: 1 + (len(memory) - 1) // MAX_BARS] if len(memory) > MAX_IN_RAIL else (),
         events=survey.events,
-        alerts=_alerts(survey),
         apps=_apps(scene, [state for state in admitted if chosen.show in ("", state.condition)]),
-        data=_about_data(survey) if scene.quorum.leader else (),
+        data=_about_data(scene) if scene.quorum.leader else (),
     )
 
 
-def _about_data(survey: Survey) -> list[Sentence]:
-    verdict, *reasons = about_data(survey.view, survey.at_ms)
-    risks = [one for one in reasons if one.tone is Tone.WARN]
-    return [verdict, *risks[:1], *about_last_backup(survey.view)]
-
-
-def _message(survey: Survey, alert: Alert) -> str:
-    if alert.kind in _OF_GIT:
-        return f"{alert.subject} is out of step with git."
-    names = {alert.subject, *survey.view.service_ids, *survey.view.node_ids}
-    return re.sub(r": (meshswarm [^;`]*)\.$", r": `\1`", as_sentence(alert.message, names))
-
-
-def _alerts(survey: Survey) -> Section:
-    """Return the table of the alerts that fire."""
-    rows = [
-        Row((one.kind.value.replace("_", " ").capitalize(), _message(survey, one)), Tone.WARN)
-        for one in survey.alerts[:MAX_ON_TOP]
-    ]
-    return Section("Alerts", ("Alert", "Message"), rows, total=len(survey.alerts))
+def _about_data(scene: Scene) -> list[Sentence]:
+    view = scene.survey.view
+    verdict, *reasons = about_data(view, scene.survey.at_ms, scene.problems)
+    advice = [one for one in reasons if one.problem and not one.problem.is_trouble]
+    risks = [one for one in advice if one.tone is Tone.WARN]
+    return [verdict, *risks[:1], *about_last_backup(view)]
 
 
 def _apps(scene: Scene, states: Sequence[ServiceState]) -> Section:
     """Return the table of the services that have an address: the failing first, then the busy."""
     own = {state.name: state for state in states if state.name != ENTRY}
     addresses = service_addresses(scene.survey.view, (one.service for one in own.values()))
-    ranked = []
+    ranked, failing = [], {x.subject for x in scene.problems if x.code is Code.REQUESTS_FAILING}
     for name, places in addresses.items():
         requests = scene.usage.requests.get(own[name].service.id)
         per_s, share = (requests.per_s, requests.error_share) if requests else (0.0, 0.0)
@@ -265,7 +233,7 @@ def _apps(scene: Scene, states: Sequence[ServiceState]) -> Section:
             rate = f"{per_s:,.{0 if per_s >= 10 else 2}f}/s"
             latency = f"{requests.p95_ms:,.0f} ms" if requests.p95_ms else ""
             figures = (rate, Stress(errors) if fails else errors, latency)
-        tone = Tone.WARN if fails else Tone.OK
+        tone = Tone.WARN if name in failing else Tone.OK
         tone = Tone.DOWN if own[name].condition is Condition.DOWN else tone
         row = Row((service_link(name), address_links(places), *figures), tone)
         ranked.append(((list(Tone).index(tone), -per_s, name), row))
@@ -278,88 +246,24 @@ def flag(scene: Scene) -> tuple[Tone, str]:
     """Return the worst news in two words, for the top line and the tab of every page."""
     if scene.quorum.leader is None:
         return (Tone.DOWN, "no majority") if scene.quorum.is_lost else (Tone.WARN, "no leader")
-    survey = scene.survey
-    counts = Counter(state.condition for state in survey.listed if not _is_minor(state))
-    down = sum(node.state is NodeState.DOWN for node in survey.view.nodes.values())
-    if counts[Condition.DOWN]:
-        return Tone.DOWN, f"{counts[Condition.DOWN]:,} down"
-    news = (
-        any(about_losses(survey.view, sorted_sets(survey.view), survey.at_ms)) and "writes lost",
-        *(counts[one] and f"{counts[one]:,} {one}" for one in (Condition.SHORT, Condition.FAILING)),
-        backups.is_held(survey.view) and "on hold",
-        down and f"{counted(down, 'node')} down",
-        survey.failing_jobs and f"{counted(len(survey.failing_jobs), 'job')} failing",
-        survey.counts[Condition.SHORT] and "1 short",
-    )
-    worst = next(filter(None, news), None) or (
-        survey.alerts and counted(len(survey.alerts), "alert")
-    )
-    return (Tone.WARN, str(worst)) if worst else (Tone.OK, "")
-
-
-def _is_minor(state: ServiceState) -> bool:
-    """Return whether this is the entry, which lacks a replica while its others serve the apps."""
-    return state.name == ENTRY and state.condition is Condition.SHORT
+    if down := scene.survey.counts[Condition.DOWN]:
+        return Tone.DOWN, f"{down:,} down"
+    if any(tone_of(one.cause) is not Tone.MOVE for one in scene.troubles):
+        return Tone.WARN, counted(len(scene.troubles), "problem")
+    return (Tone.MOVE, "not ready") if scene.troubles else (Tone.OK, "")
 
 
 def answer(scene: Scene, hosts: Sequence[Host]) -> list[Sentence]:
-    """Return what matters most to the owner of the apps, and then the lines below it."""
-    survey, view = scene.survey, scene.survey.view
-    down, short, failing = (
-        _about_services(
-            [one for one in survey.listed if one.condition is kind and not _is_minor(one)]
-        )
-        for kind in (Condition.DOWN, Condition.SHORT, Condition.FAILING)
-    )
-    twice = (
-        Sentence(
-            Tone.DOWN, (service_link(name), " also runs under Docker Compose."), as_sentence(text)
-        )
-        for name, text in second_writers(view)
-    )
-    of_apps = [
-        *down,
-        *twice,
-        *about_losses(view, sorted_sets(view), survey.at_ms),
-        *short,
-        *failing,
-    ]
-    of_hosts = about_hosts(hosts, scene.quorum) + _about_jobs(survey) + about_git(view)
-    if outage := tell_mass_outage(view):
-        of_hosts.insert(0, Sentence(Tone.WARN, (as_sentence(outage),)))
-    minor = _about_services([state for state in survey.listed if _is_minor(state)])
-    notes = [*about_takeovers(view, survey.at_ms)][:1]
-    if is_held := backups.is_held(view):
-        notes.append(Sentence(Tone.WARN, (as_sentence(ON_HOLD),), as_sentence(backups.RESUME)))
-    if stuck := [state.outage for state in survey.listed if state.outage and state.outage.is_total]:
-        alike = [service_link(one.service) for one in stuck if one.state == stuck[0].state]
-        lead = (*listed(alike), " is " if len(alike) == 1 else " are ", Stress(stuck[0].state), ".")
-        ways = ways_out(view, stuck[0]) if len(stuck) == 1 else ()
-        others = of_apps[1:] if len(alike) == survey.counts[Condition.DOWN] else of_apps
-        return [Sentence(Tone.DOWN, lead), *about_ways(ways), *(of_hosts + others)[:2], *notes]
-    found = [*of_apps[:1], *of_hosts[:1], *of_apps[1:], *of_hosts[1:]] or minor
-    if not found and is_held:
-        found = [Sentence(Tone.WARN, ("This restored cluster is ", Stress("on hold"), "."))]
-    if not found and survey.alerts:
-        clause = re.split("[:;] ", _message(survey, survey.alerts[0]))[0]
-        found = [Sentence(Tone.WARN, (f"{clause.removesuffix('.')}.",))]
-    if not (found := found or [*_without_alert(scene)]):
-        return [*_without_trouble(survey, hosts), *notes]
-    details = [Sentence(Tone.OK, (), found[0].rest)] if found[0].rest else []
-    rest = _the_others(survey, is_named=found[0] in (*down, *short, *failing, *minor))
-    return [evolve(found[0], rest=rest), *details, *found[1:3], *notes]
-
-
-def _without_alert(scene: Scene) -> Iterator[Sentence]:
-    """Yield the troubles that `status` counts although they raise no alert."""
+    """Return the problems that `status` names, or that all is well."""
     survey = scene.survey
-    for state in survey.listed:
-        if (requests := scene.usage.requests.get(state.service.id)) and requests.trouble:
-            yield Sentence(Tone.WARN, (service_link(state.name), f" {requests.trouble}."))
-    if any(one.is_trouble and not one.alert for one in findings(survey.view, survey.at_ms)):
-        yield Sentence(Tone.WARN, ("A ", Link("standby", DATA_PAGE), " needs your attention."))
-    for name, text in network_problems(survey.view):
-        yield Sentence(Tone.WARN, (host_link(name), " has a network problem."), as_sentence(text))
+    if not scene.troubles:
+        return [*_without_trouble(survey, hosts), *about_takeovers(survey.view, survey.at_ms)]
+    services = [one for one in survey.listed if not one.service.spec.mode.is_job]
+    running = sum(one.serving > 0 or one.condition is Condition.QUIET for one in services)
+    rest = f"{running:,} of {len(services):,} services {'runs' if running == 1 else 'run'}."
+    if running == len(services):
+        rest = "Every service runs."
+    return about_folds(survey.view, scene.troubles, rest if running else "")
 
 
 def _without_trouble(survey: Survey, hosts: Sequence[Host]) -> list[Sentence]:
@@ -373,10 +277,6 @@ def _without_trouble(survey: Survey, hosts: Sequence[Host]) -> list[Sentence]:
         waits = counted(len(survey.view.jobs), "job waits", "jobs wait")
         return [Sentence(Tone.OK, ("All is well.",), f"{waits} for a run.")]
     changing = [state for state in survey.listed if state.condition is Condition.CHANGING]
-    if waiting := [state for state in changing if not state.serving and state.desired]:
-        names = listed([service_link(state.name) for state in waiting])
-        verb = " is starting." if len(waiting) == 1 else " are starting."
-        return [Sentence(Tone.MOVE, (*names, verb), _the_others(survey))]
     runs = counted(len(survey.listed), "service runs", "services run")
     found = [Sentence(Tone.OK, ("All is well.",), f"{runs} on {counted(len(hosts), 'node')}.")]
     if changing:
@@ -386,65 +286,14 @@ def _without_trouble(survey: Survey, hosts: Sequence[Host]) -> list[Sentence]:
     return found
 
 
-def _about_jobs(survey: Survey) -> list[Sentence]:
-    """Return a sentence if the last run of any job is in trouble."""
-    jobs = survey.failing_jobs
-    names = listed([job_link(name) for name in jobs])
-    if len(jobs) > 1:
-        return [Sentence(Tone.WARN, ("The jobs ", *names, " are ", Stress("failing"), "."))]
-    return [Sentence(Tone.WARN, ("The job ", *names, *predicate(one))) for one in jobs.values()]
-
-
 def about_git(view: View) -> list[Sentence]:
-    """Return a sentence if a git source, or a stack that follows one, is in trouble."""
-    names = dict.fromkeys(name for name, _ in git.troubles(view, view.clock_ms))
-    links = listed([Link(name, "/ui/git") for name in names])
-    lead = (*links, " is " if len(names) == 1 else " are ", Stress("out of step"), " with git.")
-    return [Sentence(Tone.WARN, lead)] if names else []
-
-
-def _about_services(states: Sequence[ServiceState]) -> list[Sentence]:
-    """Return a sentence on these services, which have one condition; nothing without any."""
-    if len(states) < 2:
-        return [Sentence(x.condition.tone, (service_link(x.name), *predicate(x))) for x in states]
-    first, condition = states[0], states[0].condition
-    lead: tuple[Part, ...] = (f"{len(states):,} services are ", Stress(condition.value))
-    if condition is Condition.SHORT:
-        lead += (" of replicas",)
-    causes = {(one.cause, "" if one.reason in SHARED else one.detail) for one in states}
-    cause = first.cause if first.reason is Reason.NODE_DOWN else first.cause.lower()
-    end = "." if len(causes) > 1 else f" for one reason: {cause.replace('Lost ', 'lost ')}."
-    return [Sentence(condition.tone, (*lead, end))]
+    """Return the problems of the git sources, and of the stacks that follow them."""
+    return about_folds(view, folded([*of_git(view, view.clock_ms)]))
 
 
 def predicate(state: ServiceState) -> tuple[Part, ...]:
-    """Return the words that follow the name of a service in trouble."""
-    if state.outage is not None:
-        return " is ", Stress(state.outage.state), "."
-    if state.condition is Condition.DOWN:
-        return " has been ", Stress("down"), " for ", Age(state.since_ms), "."
-    if state.condition is Condition.SHORT:
-        missing = counted(state.desired - state.serving, "replica")
-        return " has been ", Stress(f"{missing} short"), " for ", Age(state.since_ms), "."
-    return " ", Stress(state.verdict), "."
-
-
-def _the_others(survey: Survey, *, is_named: bool = True) -> str:
-    """Return a sentence on the services that are fine; `is_named` if it follows one on the rest."""
-    fine = sum(
-        state.condition is Condition.QUIET
-        or _is_minor(state)
-        or (state.condition is Condition.CHANGING and state.serving > 0)
-        for state in survey.listed
-    )
-    if not fine:
-        return ""
-    if fine == len(survey.listed):
-        return "Every service runs."
-    ill = {one.condition for one in survey.listed if not _is_minor(one)}
-    if not is_named or sum(one.tone in (Tone.DOWN, Tone.WARN) for one in ill) > 1:
-        return f"{counted(fine, 'service is', 'services are')} well."
-    return "The other service runs." if fine == 1 else f"The other {fine:,} services run."
+    """Return the words that follow the name of a service that is not quiet."""
+    return (f" {state.verdict}.",)
 
 
 def _use(usage: Usage) -> list[Curve]:

@@ -7,10 +7,10 @@ from attrs import evolve, frozen
 from meshswarm.actions.checks.effect import written_together
 from meshswarm.actions.checks.git import notes_by_hand
 from meshswarm.api.dashboard.buttons import Button, scale_button, service_button
-from meshswarm.api.dashboard.models.data import about_losses
 from meshswarm.api.dashboard.models.hosts import about_quorum
-from meshswarm.api.dashboard.models.outage import about_ways, way_buttons
+from meshswarm.api.dashboard.models.outage import way_buttons
 from meshswarm.api.dashboard.models.overview import predicate
+from meshswarm.api.dashboard.models.problems import about_folds, about_problem
 from meshswarm.api.dashboard.models.services import (
     COMPLETED,
     Condition,
@@ -34,7 +34,6 @@ from meshswarm.api.dashboard.models.week import Week
 from meshswarm.api.dashboard.models.words import (
     Part,
     Sentence,
-    Stress,
     Tone,
     as_sentence,
     in_words,
@@ -46,17 +45,19 @@ from meshswarm.control.rollouts.turns import key_of, policy_of, with_order
 from meshswarm.entry.services import goes_to_zero
 from meshswarm.formats.wording import size
 from meshswarm.model.autoscale import Autoscale
-from meshswarm.model.job import RunPhase
-from meshswarm.model.rollout import Rollout, UpdateOrder, UpdatePolicy
+from meshswarm.model.rollout import UpdateOrder, UpdatePolicy
 from meshswarm.model.service import Mode, Service, ServiceSpec
 from meshswarm.model.standby_messages import Statuses
-from meshswarm.model.task import Health, Task, TaskState
+from meshswarm.model.task import Health, Reason, Task, TaskState
 from meshswarm.network.traffic_report import virtual_addresses
 from meshswarm.reports.event_history import Event
-from meshswarm.reports.explain.replicas import Replica, explanation, plainly
+from meshswarm.reports.explain.replicas import Replica, explanation
+from meshswarm.reports.explain.rollout import after_rejection
 from meshswarm.reports.explain.standby import copies_in_lines
-from meshswarm.reports.explain.ways_out import ways_out, without_ways
-from meshswarm.reports.why import summary_of
+from meshswarm.reports.explain.warnings import warnings_of
+from meshswarm.reports.problems.folding import Fold
+from meshswarm.reports.problems.problem import Problem
+from meshswarm.reports.why import concerning, summary_of
 from meshswarm.reports.wording import node_name
 from meshswarm.store.commands import RemoveService
 from meshswarm.store.lookups.stack_revisions import revision_in_words
@@ -134,25 +135,17 @@ def service_page(scene: Scene, name: str) -> ServicePage | None:
     limits, count = service.spec.task.limits, state.desired
     series = scene.usage.services.get(service.id, ())
     curves = curves_of(series, count * limits.nano_cpus / 1e9, count * limits.memory_bytes)
-    says, buttons = [*_says(view, state, replicas, now_ms)], _buttons(view, state)
-    ways = ways_out(view, state.outage) if state.outage else []
-    if state.outage is not None:
-        says[2:2] = about_ways(ways)  # after the answer and its cause
-        buttons[:0] = way_buttons(view, state.outage, ways)
-    for loss in about_losses(view, sets_of(view, name), now_ms):
-        if state.condition is Condition.QUIET:
-            says[0] = evolve(loss, rest=says[0].rest)
-        else:
-            says.append(loss)
+    says, buttons = [*_says(scene, state, replicas)], _buttons(view, state)
+    if state.outage and state.problem:
+        buttons[:0] = way_buttons(view, state.outage, state.problem.remedies)
     if requests := scene.usage.requests.get(service.id):
-        if requests.trouble and says[0].tone is Tone.OK:
-            says[0] = evolve(says[0], tone=Tone.WARN, lead=(f"{name} {requests.trouble}.",))
         says.append(Sentence(Tone.OK, (), f"In the last minute: {requests}."))
     rows, week = [], scene.usage.weeks.get(f"service/{name}")
     for number, replica in enumerate(shown[:MAX_REPLICAS]):
-        row = _row(scene, service, replica, is_explained=number < MAX_EXPLAINED)
-        detail = without_ways(row.detail, [way.command for way in ways])
-        rows.append(evolve(row, detail=detail))
+        # The head of the page explains an outage, and the first replica and those that fail alike.
+        is_told = state.outage or (state.problem and _failure(replica) == _failure(shown[0]))
+        is_explained = number < MAX_EXPLAINED and not (is_told and scene.quorum.leader)
+        rows.append(_row(scene, service, replica, is_explained=is_explained))
     return ServicePage(
         state=state,
         says=about_quorum(scene.quorum) or says,
@@ -164,6 +157,11 @@ def service_page(scene: Scene, name: str) -> ServicePage | None:
         events=events_of(view, [state], ()),
         week=week,
     )
+
+
+def _failure(replica: Replica) -> tuple[Reason, str]:
+    task = replica.history.failed or replica.task
+    return replica.reason, task.status.message if task else ""
 
 
 def curves_of(series: Series, cores: float, memory_bytes: int) -> list[Curve]:
@@ -179,62 +177,46 @@ def curves_of(series: Series, cores: float, memory_bytes: int) -> list[Curve]:
     ]
 
 
-def _says(
-    view: View, state: ServiceState, replicas: Sequence[Replica], now_ms: int
-) -> Iterator[Sentence]:
-    """Yield the answer, the cause of any trouble, and what else `why` has to say."""
-    service, tone = state.service, state.condition.tone
-    yield Sentence(tone, _answer(view, state, replicas), _serving(state, replicas))
+def troubles_of(scene: Scene, state: ServiceState) -> list[Problem]:
+    """Return the service's troubles, the one that describes it first, and then their causes."""
+    found = (
+        x for x in concerning(scene.survey.view, state.service, scene.problems) if x.is_trouble
+    )
+    lead = state.problem and state.problem.key
+    return sorted(found, key=lambda one: (one.key != lead, state.name not in one.services))
+
+
+def _says(scene: Scene, state: ServiceState, replicas: Sequence[Replica]) -> Iterator[Sentence]:
+    """Yield the answer, the causes of any trouble, and what else `why` has to say."""
+    service, view, rest = state.service, scene.survey.view, _serving(state, replicas)
     run, rollout = view.runs.get(service.id), view.rollouts.get(service.id)
-    is_rolling = rollout is not None and rollout.is_under_way
-    if tone in (Tone.DOWN, Tone.WARN) or (tone is Tone.MOVE and not is_rolling):
-        yield Sentence(
-            Tone.OK, (Stress(state.cause + (":" if state.detail else ".")),), state.detail
-        )
+    troubles = troubles_of(scene, state)
+    if troubles and state.name in troubles[0].services:
+        yield from about_folds(view, [Fold(one) for one in troubles], rest)
+    else:
+        yield Sentence(state.condition.tone, (state.name, *_predicate(view, state, replicas)), rest)
+        yield from (about_problem(view, one) for one in troubles)
     if writers := _about_writers(service.spec):
         yield Sentence(Tone.WARN, (), writers)
-    slots = [replica.slot for replica in replicas]
-    broken = [replica.slot for replica in replicas if replica.tone is not Tone.OK]
-    lines = summary_of(view, service, slots, broken, 0, now_ms)[1:]  # the answer has the first
-    lines = [plainly(line) for line in lines]
-    if rollout is not None and is_rolling and replicas and run is None:
-        # The bar shows the rollout's progress, and the buttons stand for its commands.
-        lines[: 2 if rollout.phase.is_paused else 1] = _about_rollout(state, rollout, replicas)
-    if run is not None and run.phase is RunPhase.FAILED:
-        del lines[:2]  # the answer says how the run ended, and a button runs it again
     if run is not None and run.job_id is not None and (job := view.jobs.get(run.job_id)):
         lead = (f"This is run {run.number} of the job ", job_link(job.spec.name), ".")
         yield Sentence(Tone.OK, lead, next_run(job))
-    if lines := [
-        line for line in lines if not (state.cause and line.endswith(f": {state.detail}"))
-    ]:
+    if state.problem is None:
+        slots = [replica.slot for replica in replicas]
+        broken = [replica.slot for replica in replicas if replica.tone is not Tone.OK]
+        shown = (
+            2 if rollout and rollout.is_under_way and not run else 1
+        )  # by the answer and the bar
+        lines = summary_of(view, service, slots, broken, 0, scene.survey.at_ms)[shown:]
+    else:
+        lines = [after_rejection(view, service)] if rollout and rollout.rejection else []
+        lines += warnings_of(view, service)
+    if lines:
         names = {*view.service_ids, *view.node_ids, *sets_by_volume(view)}
         yield Sentence(Tone.OK, (), " ".join(as_sentence(line, names) for line in lines))
 
 
-def _about_rollout(state: ServiceState, rollout: Rollout, replicas: Sequence[Replica]) -> list[str]:
-    """Return what the answer and its cause leave unsaid of a rollout that is under way."""
-    troubled = (one.task for one in replicas if one.tone is Tone.WARN)
-    why = plainly(rollout.cause)
-    if why == state.detail or any(one and one.revision == rollout.revision for one in troubled):
-        why = ""
-    change = "rollback" if rollout.phase.goes_back else "update"
-    if rollout.phase.is_paused and state.condition is not Condition.CHANGING:
-        return [f"the {change} is paused{why and ': '}{why}"]
-    return [why] if why and (rollout.failed or rollout.phase.is_paused) else []
-
-
-def _answer(view: View, state: ServiceState, replicas: Sequence[Replica]) -> tuple[Part, ...]:
-    rollout = view.rollouts.get(state.service.id)
-    if state.condition is Condition.CHANGING and rollout and rollout.phase.is_paused:
-        change = "rollback" if rollout.phase.goes_back else "update"
-        return (f"The {change} of {state.name} is paused.",)
-    return (state.name, *_predicate(view, state, replicas))
-
-
 def _predicate(view: View, state: ServiceState, replicas: Sequence[Replica]) -> tuple[Part, ...]:
-    if state.condition.tone in (Tone.DOWN, Tone.WARN):
-        return predicate(state)
     rollout = view.rollouts.get(state.service.id)
     if state.service.spec.mode.is_job:
         return (f" is {state.detail}.",)
@@ -249,7 +231,7 @@ def _predicate(view: View, state: ServiceState, replicas: Sequence[Replica]) -> 
         )
         return (" is restarting." if is_same else f" is on its way {way} another version.",)
     if state.condition is Condition.CHANGING:
-        return (" is changing." if state.serving else " is starting.",)
+        return predicate(state)
     if not replicas:
         is_idle = goes_to_zero(state.service.spec)
         return (" is idle, and starts when it is needed." if is_idle else " has no replicas.",)
@@ -360,8 +342,6 @@ def _row(scene: Scene, service: Service, replica: Replica, *, is_explained: bool
     if replica.tone is not Tone.OK:
         detail = explanation(view, service, replica, scene.survey.at_ms) if is_explained else ""
         old = "the old task serves until then" if replica.serves and slot.surplus else ""
-        if scene.quorum.leader and detail == scene.survey.states[service.id].detail:
-            detail = ""  # the head of the page says it
         detail = "; ".join(filter(None, (detail, old)))
     else:
         assert task is not None, "a replica without a task is not well"

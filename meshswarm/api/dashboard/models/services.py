@@ -1,4 +1,4 @@
-"""Judge one service: its condition, the reason, the button that helps, and where its tasks are."""
+"""Describe one service: its problem, the button that helps, and where its tasks are."""
 
 import heapq
 import shlex
@@ -15,7 +15,8 @@ from meshswarm.api.dashboard.buttons import (
     scale_button,
     service_button,
 )
-from meshswarm.api.dashboard.models.words import Tone, counted
+from meshswarm.api.dashboard.models.problems import WAITING, tone_of
+from meshswarm.api.dashboard.models.words import Tone
 from meshswarm.api.dashboard.state_buttons import forget_button, job_buttons
 from meshswarm.control.rollouts.turns import with_order
 from meshswarm.control.services.slot_steps import slots_wanted
@@ -23,15 +24,18 @@ from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.ids import NodeId
 from meshswarm.model.job import RunPhase
 from meshswarm.model.node import NodeState
-from meshswarm.model.rollout import Rollout, RolloutReason, UpdateOrder
+from meshswarm.model.rollout import Rollout, UpdateOrder
 from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.task import Reason, Task, TaskState
 from meshswarm.reports.explain.outages import Outage, outage_of
-from meshswarm.reports.explain.replicas import Replica, explanation, plainly, replica_of
+from meshswarm.reports.explain.replicas import Replica, replica_of
+from meshswarm.reports.problems.codes import Code
+from meshswarm.reports.problems.listing import problems_of
+from meshswarm.reports.problems.problem import Problem
+from meshswarm.reports.problems.services import is_failed
 from meshswarm.reports.wording import node_name
 from meshswarm.store.lookups.jobs import has_failed
 from meshswarm.store.lookups.stack_revisions import task_before
-from meshswarm.store.lookups.vitals import observation_of
 from meshswarm.store.view import View
 
 MAX_EVENTS = 10
@@ -39,7 +43,17 @@ MAX_EVENTS = 10
 
 MAX_COMMAND_CHARS = 40
 
-_FAILED = (RolloutReason.TASKS_FAILED, RolloutReason.NO_PROGRESS)
+OF_REPLICAS = (
+    *WAITING,
+    *(Code.CRASH_LOOP, Code.MOUNT_BLOCKED, Code.SERVICE_DOWN, Code.SERVICE_SHORT),
+)
+"""The problems of replicas that do not serve."""
+
+_WITH_CAUSE = (
+    *(Code.MOUNT_BLOCKED, Code.SERVICE_DOWN, Code.SERVICE_SHORT, Code.SERVICE_STARTING),
+    *(Code.SERVICE_CHANGING, Code.JOB_STUCK),
+)
+"""The problems whose reason is the cause of a replica, in a few words."""
 
 COMPLETED = "completed"
 """The detail of a quiet service whose tasks have all ended for good."""
@@ -90,8 +104,8 @@ class ServiceState:
     serving: int
     desired: int
     since_ms: int
-    verdict: str = ""
-    """For a failing service, the words after its name: `keeps crashing`."""
+    problem: Problem | None = None
+    """The problem that describes the service best."""
     cause: str = ""
     reason: Reason = Reason.NONE
     detail: str = ""
@@ -107,6 +121,11 @@ class ServiceState:
     def name(self) -> str:
         """The full name."""
         return self.service.spec.name
+
+    @property
+    def verdict(self) -> str:
+        """The condition, as the words after the service's name."""
+        return f"is {self.condition}"
 
     @property
     def image(self) -> str:
@@ -137,8 +156,22 @@ def replicas_of(view: View, service: Service, now_ms: int) -> list[Replica]:
     return [replica_of(view, service, slot, now_ms) for slot in slots_wanted(view, service)]
 
 
-def state_of(view: View, service: Service, now_ms: int) -> ServiceState:
-    """Return the state of a service."""
+def by_service(problems: Sequence[Problem]) -> dict[str, list[Problem]]:
+    """Return the problems that decide the condition of each service or run, the worst first."""
+    found: dict[str, list[Problem]] = {}
+    for one in problems:
+        is_own = one.code.check in ("services", "jobs") or one.code in OF_REPLICAS
+        if is_own and one.services and tone_of(one) is not Tone.OK:
+            found.setdefault(one.services[-1], []).append(one)
+    return found
+
+
+def state_of(
+    view: View, service: Service, now_ms: int, problems: Sequence[Problem] | None = None
+) -> ServiceState:
+    """Return the state of a service. `problems` is its part of `by_service`, if that is known."""
+    if problems is None:
+        problems = by_service(problems_of(view, service, now_ms)).get(service.spec.name, ())
     replicas = replicas_of(view, service, now_ms)
     tiles: dict[NodeId, list[Tile]] = {}
     for replica in replicas:
@@ -151,137 +184,90 @@ def state_of(view: View, service: Service, now_ms: int) -> ServiceState:
         serving=sum(replica.serves for replica in replicas),
         desired=len(replicas),
         since_ms=max((replica.since_ms for replica in replicas), default=service.updated_at_ms),
+        reason=next((one.reason for one in replicas if one.tone is Tone.WARN), Reason.NONE),
         tiles=tiles,
         hosts=dict(sorted((view.nodes[node_id].name, len(tiles[node_id])) for node_id in up)),
         recent=heapq.nlargest(MAX_EVENTS, tasks, key=_changed_ms),
     )
-    judge = _of_a_run if service.spec.mode.is_job else _of_a_service
-    return judge(view, state, replicas, now_ms)
+    state = _at_work(view, state, replicas)
+    lead = min(problems, key=lambda x: (x.code not in OF_REPLICAS, not x.is_trouble), default=None)
+    if lead is None or (not lead.is_trouble and state.cause):
+        return state
+    state = _with_problem(view, state, lead)
+    return evolve(state, button=_remedy(view, state, replicas, lead))
 
 
 def _changed_ms(task: Task) -> int:
     return task.status.since_ms or task.created_at_ms
 
 
-def _of_a_service(
-    view: View, state: ServiceState, replicas: Sequence[Replica], now_ms: int
-) -> ServiceState:
-    service = state.service
-    rollout = view.rollouts.get(service.id)
-    rollout = rollout if rollout and rollout.is_under_way else None
-    troubled = [replica for replica in replicas if replica.tone is Tone.WARN]
-    if state.serving < state.desired and (outage := outage_of(view, service)):
-        return evolve(
-            state,
-            condition=Condition.SHORT if state.serving else Condition.DOWN,
-            since_ms=outage.since_ms,
-            cause="Restore under way" if outage.is_restoring else "Waits for you",
-            detail=outage.cause,
-            outage=outage,
-        )
-    if missing := [replica for replica in troubled if not replica.serves]:
-        times = [replica.since_ms for replica in missing]
-        condition = Condition.SHORT if state.serving else Condition.DOWN
-        state = evolve(state, condition=condition, since_ms=(min if state.serving else max)(times))
-        return _with_cause(view, state, missing[0], rollout, now_ms)
-    if troubled:
-        verdict = "cannot start its new version" if rollout else "keeps crashing"
-        since_ms = min(replica.since_ms for replica in troubled)
-        state = evolve(state, condition=Condition.FAILING, verdict=verdict, since_ms=since_ms)
-        return _with_cause(view, state, troubled[0], rollout, now_ms)
-    if (since_ms := observation_of(view, service).failing_since_ms) and not (
-        rollout and rollout.has_failed
-    ):
-        state = evolve(state, cause="Errors", detail="many requests get a 5xx status or no answer")
-        return evolve(
-            state, condition=Condition.FAILING, verdict="fails many requests", since_ms=since_ms
-        )
-    waiting = [replica for replica in replicas if replica.tone is Tone.MOVE]
-    if rollout is not None:
-        return _of_a_rollout(view, state, rollout, waiting)
-    if not waiting:
+def _at_work(view: View, state: ServiceState, replicas: Sequence[Replica]) -> ServiceState:
+    """Return the state with the progress of its run or rollout."""
+    run, rollout = view.runs.get(state.service.id), view.rollouts.get(state.service.id)
+    if run is not None:
+        is_cancelled = run.phase is RunPhase.FAILED and not has_failed(run)
+        detail = run.reason.value if is_cancelled else run.phase.value
+        return evolve(state, since_ms=run.ended_at_ms or run.started_at_ms, detail=detail)
+    if rollout is None or not rollout.is_under_way:
         is_over = replicas and not any(replica.slot.live for replica in replicas)
         return evolve(state, detail=COMPLETED) if is_over else state
-    detail = explanation(view, service, waiting[0], now_ms)
-    since_ms = min(replica.since_ms for replica in waiting)
+    waiting = [one for one in replicas if one.tone is not Tone.OK]
+    step = "".join(f", {state.name}.{one.name} {one.clause}" for one in waiting[:1])
+    pause = service_button("pause", "Pause", state.name, state.service.spec.stack)
     return evolve(
         state,
         condition=Condition.CHANGING,
-        cause=waiting[0].cause,
-        detail=detail or f"{counted(len(waiting), 'replica is', 'replicas are')} not ready yet",
-        since_ms=since_ms,
+        since_ms=rollout.since_ms,
+        cause="Rollback" if rollout.phase.goes_back else "Update",
+        detail=f"{rollout.well:,} of {state.desired:,} done{step}",
+        button=resume_button(state, rollout) if rollout.phase.is_paused else pause,
     )
 
 
-def _with_cause(
-    view: View, state: ServiceState, replica: Replica, rollout: Rollout | None, now_ms: int
-) -> ServiceState:
-    """Return the state with the trouble of this replica, and with the button that helps."""
-    service, button = state.service, None
-    name, stack = service.spec.name, service.spec.stack
-    is_new = rollout is not None and replica.task and replica.task.revision == rollout.revision
-    is_stuck = replica.reason in (Reason.NODE_DOWN, Reason.NO_SUITABLE_NODE)
-    if is_stuck and forget_button(view, service, replica.slot.number):
-        button = None  # the data returns with its host, or with a standby
-    elif replica.reason in (Reason.NODE_DOWN, Reason.RUNTIME_UNAVAILABLE):
-        button = None  # only the host can help
-    elif is_new and (back := way_back(view, service)):
-        button = back
-    elif replica.reason is not Reason.NO_SUITABLE_NODE:
+def _with_problem(view: View, state: ServiceState, problem: Problem) -> ServiceState:
+    condition = Condition.CHANGING if tone_of(problem) is Tone.MOVE else Condition.FAILING
+    if problem.code in OF_REPLICAS and state.serving < state.desired:
+        condition = Condition.SHORT if state.serving else Condition.DOWN
+    cause, detail, outage = problem.code.label.replace("_", " "), problem.reason, None
+    if problem.code in _WITH_CAUSE:
+        cause, detail = problem.reason or "starts", "; ".join(problem.more)
+    elif problem.code in WAITING:
+        outage = outage_of(view, state.service)
+        cause = "restore under way" if outage and outage.is_restoring else "waits for you"
+    state = evolve(state, problem=problem, condition=condition, detail=detail, outage=outage)
+    since_ms = problem.since_ms or state.since_ms
+    return evolve(state, cause=cause[:1].upper() + cause[1:], since_ms=since_ms)
+
+
+def _remedy(
+    view: View, state: ServiceState, replicas: Sequence[Replica], problem: Problem
+) -> Button | None:
+    """Return the button that helps with the problem, if there is one."""
+    service, name, stack = state.service, state.name, state.service.spec.stack
+    rollout = view.rollouts.get(service.id)
+    rollout = rollout if rollout and rollout.is_under_way else None
+    if run := view.runs.get(service.id):
+        if run.job_id is None and problem.code is Code.JOB_FAILED:
+            return service_button("restart", "Run again", name, stack)
+        return next((one for one in job_buttons(view, service) if one.verb == "job-run"), None)
+    replica = next((one for one in replicas if one.tone is Tone.WARN), None)
+    if replica is None or problem.code not in OF_REPLICAS:
+        back = way_back(view, service) if rollout and rollout.has_failed else None
+        return back or state.button
+    is_unplaced = replica.reason is Reason.NO_SUITABLE_NODE
+    if state.outage or replica.reason in (Reason.NODE_DOWN, Reason.RUNTIME_UNAVAILABLE):
+        return None  # only the host can help
+    if is_unplaced and forget_button(view, service, replica.slot.number):
+        return None  # the data returns with its host, or with a standby
+    is_new = rollout and replica.task and replica.task.revision == rollout.revision
+    if is_new and (back := way_back(view, service)):
+        return back
+    if not is_unplaced:
         question = restart_question(view, state) if state.serving else ""
-        button = service_button("restart", "Try again", name, stack, question)
-    elif state.serving and not service.spec.mode.is_global and not service.spec.autoscale:
-        button = scale_button(f"Scale to {state.serving}", name, stack, state.serving)
-    detail = explanation(view, service, replica, now_ms)
-    return evolve(state, cause=replica.cause, reason=replica.reason, detail=detail, button=button)
-
-
-def _of_a_rollout(
-    view: View, state: ServiceState, rollout: Rollout, waiting: Sequence[Replica]
-) -> ServiceState:
-    name, stack = state.name, state.service.spec.stack
-    state = evolve(state, since_ms=rollout.since_ms)
-    resume = resume_button(state, rollout)
-    if rollout.phase.is_paused and rollout.reason in _FAILED:
-        return evolve(
-            state,
-            condition=Condition.FAILING,
-            verdict="has a bad release" if rollout.rejection else "cannot start its new version",
-            cause="Update failed",
-            detail=plainly(rollout.cause),
-            button=way_back(view, state.service) or resume,
-        )
-    cause = "Rollback" if rollout.phase.goes_back else "Update"
-    done = f"{rollout.well:,} of {state.desired:,}"
-    state = evolve(state, condition=Condition.CHANGING, cause=cause)
-    if rollout.phase.is_paused:
-        return evolve(state, detail=f"paused with {done} done", button=resume)
-    step = "".join(f", {name}.{one.name} {one.cause.lower()}" for one in waiting[:1])
-    pause = service_button("pause", "Pause", name, stack)
-    return evolve(state, detail=f"{done} done{step}", button=pause)
-
-
-def _of_a_run(
-    view: View, state: ServiceState, replicas: Sequence[Replica], now_ms: int
-) -> ServiceState:
-    """Return the state of a job's run. A run that is under way, complete or cancelled is quiet."""
-    run, spec = view.runs[state.service.id], state.service.spec
-    state = evolve(state, since_ms=run.ended_at_ms or run.started_at_ms)
-    if run.phase is RunPhase.FAILED and not has_failed(run):
-        return evolve(state, detail=run.reason.value)
-    if run.phase is RunPhase.FAILED:
-        again = next(
-            (one for one in job_buttons(view, state.service) if one.verb == "job-run"), None
-        )
-        if run.job_id is None:
-            again = service_button("restart", "Run again", spec.name, spec.stack)
-        state = evolve(state, cause="Run failed", detail=plainly(run.message), button=again)
-        return evolve(state, condition=Condition.FAILING, verdict="has failed")
-    troubled = [replica for replica in replicas if replica.tone is Tone.WARN]
-    if run.phase.is_over or not troubled:
-        return evolve(state, detail=run.phase.value)
-    state = _with_cause(view, state, troubled[0], None, now_ms)
-    return evolve(state, condition=Condition.FAILING, verdict="makes no progress", button=None)
+        return service_button("restart", "Try again", name, stack, question)
+    can_scale = state.serving and not service.spec.mode.is_global and not service.spec.autoscale
+    label = f"Scale to {state.serving}"
+    return scale_button(label, name, stack, state.serving) if can_scale else None
 
 
 def way_back(view: View, service: Service) -> Button | None:
@@ -321,7 +307,7 @@ def _changes(old: TaskSpec, new: TaskSpec) -> Iterator[str]:
 def resume_button(state: ServiceState, rollout: Rollout) -> Button:
     """Return the button that continues a paused rollout. It asks if a failure caused the pause."""
     harm = "The new version has failed, and it may replace more replicas that serve."
-    asks = f"Go on with the rollout? {harm}" if rollout.reason in _FAILED else ""
+    asks = f"Go on with the rollout? {harm}" if is_failed(rollout) else ""
     return service_button("resume", "Resume", state.name, state.service.spec.stack, asks)
 
 

@@ -1,4 +1,4 @@
-"""Look at the whole cluster for all pages. After a change, judge only the services concerned."""
+"""Look at the whole cluster for all pages. After a change, read only the services concerned."""
 
 import heapq
 from collections import Counter
@@ -6,25 +6,30 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import TypeVar
 
-from attrs import Factory, evolve, frozen
+from attrs import Factory, asdict, evolve, frozen
 
 from meshswarm.api.dashboard.models.services import (
     MAX_EVENTS,
+    OF_REPLICAS,
     Condition,
     ServiceState,
     Tile,
+    by_service,
     state_of,
 )
 from meshswarm.api.dashboard.models.usage import Usage
-from meshswarm.api.dashboard.models.words import Tone
 from meshswarm.features.alerts.decide.firing import firing
 from meshswarm.ids import JobId, NodeId, ServiceId
 from meshswarm.model.alert import Alert
 from meshswarm.model.node import Node
-from meshswarm.model.service import Service
 from meshswarm.model.task import TaskState
 from meshswarm.reports.event_history import Event, node_past, service_past, task_past
 from meshswarm.reports.explain.standby_losses import switched
+from meshswarm.reports.problems.codes import Code
+from meshswarm.reports.problems.folding import Fold, folded
+from meshswarm.reports.problems.listing import problems_in
+from meshswarm.reports.problems.measures import Measures
+from meshswarm.reports.problems.problem import Problem
 from meshswarm.store.lookups.backups import is_trial
 from meshswarm.store.view import View
 
@@ -36,6 +41,9 @@ MAX_GAP_MS = 30_000
 
 MAX_OF_ONE = 2
 """The events of one service among those of the cluster, so that autoscaling hides no others."""
+
+MAX_MESSAGE_CHARS = 60
+"""In the rail, an event's reason stands for a longer message. The page of events has it all."""
 
 _RANKS = {condition: rank for rank, condition in enumerate(Condition)}
 
@@ -55,6 +63,8 @@ class Survey:
     """The tasks of each host, by the names of their services."""
     events: Sequence[Event] = ()
     """The last events of the cluster, the latest first."""
+    problems: Sequence[Problem] = ()
+    """The problems that the view alone shows."""
 
     @property
     def is_calm(self) -> bool:
@@ -101,18 +111,50 @@ class Scene:
     quorum: Quorum
     usage: Usage = Factory(Usage)
 
+    @cached_property
+    def problems(self) -> Sequence[Problem]:
+        """The list of problems, with those that only the measurements show."""
+        survey, usage = self.survey, self.usage
+        if not (usage.answers or usage.requests):
+            return survey.problems
+        measures = Measures(answers=usage.answers, requests=usage.requests)
+        return _continued(problems_in(survey.view, survey.at_ms, measures), survey.problems)
+
+    @cached_property
+    def troubles(self) -> list[Fold]:
+        """The causes that `status` counts, with their effects. All is well if there are none."""
+        return [one for one in folded(self.problems) if one.cause.is_trouble]
+
+    @cached_property
+    def of_nodes(self) -> dict[str, list[Fold]]:
+        """The troubles of each node, by its name."""
+        found: dict[str, list[Fold]] = {}
+        for one in folded([x for x in self.problems if x.code is not Code.MASS_OUTAGE]):
+            if not one.cause.app and (one.cause.is_trouble or one.cause.code.check == "nodes"):
+                found.setdefault(one.cause.subject, []).append(one)
+        return found
+
+
+@frozen(kw_only=True)
+class Repeated(Event):
+    """The latest of some events that differ only in their times."""
+
+    times: int = 1
+
 
 def surveyed(view: View, now_ms: int, before: Survey | None = None) -> Survey:
     """Return the survey of a view. Quiet services that have not changed keep their states."""
     before = before or Survey()
     concerned = set(_concerned(before, view))
     is_continued = now_ms - before.at_ms <= MAX_GAP_MS
-    states = {}
+    problems = _continued(problems_in(view, now_ms), before.problems if is_continued else ())
+    states, own = {}, by_service(problems)
     for service in view.sorted_services():
         known = before.states.get(service.id)
         is_kept = known and known.service is service and service.id not in concerned
-        if known is None or not is_kept:
-            known = _judged(view, service, now_ms, known if is_continued else None)
+        found = own.get(service.spec.name, ())
+        if known is None or not is_kept or found:
+            known = state_of(view, service, now_ms, found)
         states[service.id] = known
     tiles: dict[NodeId, list[Tile]] = {}
     for state in states.values():
@@ -138,17 +180,18 @@ def surveyed(view: View, now_ms: int, before: Survey | None = None) -> Survey:
         last_runs=last_runs,
         counts=Counter(state.condition for state in listed),
         tiles=tiles,
+        problems=problems,
         events=events_of(view, newest, heapq.nlargest(MAX_EVENTS, view.nodes.values(), _last_ms)),
     )
 
 
-def _judged(view: View, service: Service, now_ms: int, known: ServiceState | None) -> ServiceState:
-    """Return the service's state. Trouble keeps its beginning when the first failed tasks go."""
-    state = state_of(view, service, now_ms)
-    is_trouble = state.condition.tone in (Tone.DOWN, Tone.WARN)
-    if known is None or known.condition is not state.condition or not is_trouble:
-        return state
-    return evolve(state, since_ms=min(known.since_ms, state.since_ms))
+def _continued(problems: Sequence[Problem], earlier: Sequence[Problem]) -> list[Problem]:
+    """Return the problems. Those of replicas keep their beginnings when the first tasks go."""
+    began = {x.key: x.since_ms for x in earlier if x.code in OF_REPLICAS and x.since_ms}
+    return [
+        evolve(one, since_ms=min(one.since_ms, began[one.key])) if one.key in began else one
+        for one in problems
+    ]
 
 
 def events_of(view: View, states: Iterable[ServiceState], nodes: Sequence[Node]) -> list[Event]:
@@ -168,7 +211,19 @@ def events_of(view: View, states: Iterable[ServiceState], nodes: Sequence[Node])
         tasks = (one for one in state.recent if not nodes or one.status.state is not TaskState.LOST)
         found += [list(task_past(view, task))[-1] for task in tasks]
     found.sort(key=lambda event: event.name)
-    return heapq.nlargest(MAX_EVENTS, found, key=lambda event: event.at_ms)
+    return [_briefly(one) for one in without_repeats(found)[:MAX_EVENTS]]
+
+
+def without_repeats(events: Iterable[Event]) -> list[Repeated]:
+    """Return the latest of each kind of event, with the number of its kind, the latest first."""
+    alike: dict[Event, list[Event]] = {}
+    for one in sorted(events, key=lambda event: -event.at_ms):
+        alike.setdefault(evolve(one, at_ms=0, id=""), []).append(one)
+    return [Repeated(**asdict(x[0], recurse=False), times=len(x)) for x in alike.values()]
+
+
+def _briefly(event: Event) -> Event:
+    return evolve(event, message="") if len(event.message) > MAX_MESSAGE_CHARS else event
 
 
 def _last_ms(node: Node) -> int:

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from attrs import Factory, frozen
 
-from meshswarm.answers import NodeStats
+from meshswarm.answers import Answer, NodeStats
 from meshswarm.api.dashboard.models.week import Week
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.standby_messages import Statuses
@@ -58,6 +58,8 @@ class Usage:
     services: Mapping[ServiceId, Series] = Factory(dict)
     tasks: Mapping[str, TaskUse] = Factory(dict)
     copies: Statuses = Factory(dict)
+    answers: Sequence[Answer] = ()
+    """The status of each manager; empty if none of them leads."""
     requests: Mapping[ServiceId, Requests] = Factory(dict)
     weeks: Mapping[str, Week] = Factory(dict)
     """By `service/NAME` or `node/NAME`, for the pages that are open."""

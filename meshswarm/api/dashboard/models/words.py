@@ -8,6 +8,7 @@ from attrs import frozen
 
 from meshswarm.formats.cron import zone_named
 from meshswarm.model.job import Job
+from meshswarm.reports.problems.problem import Problem
 from meshswarm.reports.wording import Tone as Tone
 
 MAX_NAMED = 3
@@ -65,6 +66,12 @@ class Sentence:
     tone: Tone
     lead: tuple[Part, ...]
     rest: str = ""
+    details: tuple[str, ...] = ()
+    """Further sentences. They are folded away unless `is_open`."""
+    is_open: bool = False
+    is_effect: bool = False
+    """Whether the sentence stands below its cause."""
+    problem: Problem | None = None
 
     def __str__(self) -> str:
         return f"{''.join(map(str, self.lead))} {self.rest}".strip()
