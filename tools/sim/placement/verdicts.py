@@ -72,7 +72,7 @@ def bad_remedies(cluster: Cluster, problems: Sequence[Problem], copy_s: int) -> 
             continue
         if is_followed and not trial.reaches(partial(_is_over, trial, problem)):
             yield f"{said} does not end it"
-        elif is_followed and _losses(trial.cluster) - _losses(cluster):
+        elif is_followed and _has_lost_writes(trial.cluster, cluster.now_ms):
             yield f"{said} loses writes"
 
 
@@ -98,6 +98,9 @@ def _is_over(trial: Trial, problem: Problem) -> bool:
     return all((x.key, x.node, x.occurrence) != same for x in trial.problems() if x.is_trouble)
 
 
-def _losses(cluster: Cluster) -> set[tuple[str, int]]:
-    rows = cluster.view.volume_sets.values()
-    return {(row.id, one.at_ms) for row in rows for one in row.history if one.lost_ms != 0}
+def _has_lost_writes(cluster: Cluster, since_ms: int) -> bool:
+    """Return whether a takeover has lost writes since then. One from a host that is still off does
+    not count: a remedy may unblock it, but the loss of the host has caused it."""
+    switches = (one for row in cluster.view.volume_sets.values() for one in row.history)
+    new = (one for one in switches if one.at_ms >= since_ms and one.lost_ms != 0)
+    return any(one.source not in cluster.off_since for one in new)
