@@ -76,6 +76,8 @@ class Loaded:
     """The full names of the services and jobs with `standby: false`."""
     is_settled: bool = False
     """Whether `spec` has the standbys that `standby` or the cluster's default have chosen."""
+    unset: tuple[str, ...] = ()
+    """A line with the places of each variable that is not set."""
 
 
 def load(
@@ -120,7 +122,7 @@ def load_project(
         made = _made(cursor, session.name, read, look)
     report.raise_faults()
     assert made is not None, "a file without a stack has an error"
-    return evolve(made, warnings=report.warnings)
+    return evolve(made, warnings=report.warnings, unset=report.unset)
 
 
 def resolved(

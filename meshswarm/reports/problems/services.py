@@ -64,7 +64,8 @@ def of_job(view: View, job: Job) -> Iterator[Problem]:
     """Yield a problem if the job's last result is a failure."""
     name, row = job.spec.name, last_result(view, job)
     if row is not None and row.phase is RunPhase.FAILED:
-        yield evolve(_failed_run(name, row), services=(name,), app=job.spec.stack or name)
+        names = (name, view.services[row.service_id].spec.name)
+        yield evolve(_failed_run(name, row), services=names, app=job.spec.stack or name)
 
 
 def of_second_writers(view: View) -> Iterator[Problem]:
@@ -166,7 +167,11 @@ def _of_replicas(view: View, service: Service, now_ms: int) -> Iterator[Problem]
         return
     name, replicas = service.spec.name, _replicas(view, service, now_ms)
     missing = [one for one in replicas if not one.serves and not is_unwatched(view, one.slot)]
-    if not all(one.serves for one in replicas) and (outage := outage_of(view, service)):
+    if service.spec.mode.is_global and not replicas:
+        why = "each node is drained, or does not meet its constraints"
+        said = f"{name} runs nowhere"
+        yield Problem(Code.SERVICE_DOWN, name, said, why, severity=WARNING, is_due=False)
+    elif not all(one.serves for one in replicas) and (outage := outage_of(view, service)):
         yield of_outage(view, outage)
     elif crashing := [one for one in replicas if one.history.is_crashing]:
         yield _of_crashes(view, name, crashing, is_down=len(missing) == len(replicas))
@@ -227,7 +232,9 @@ def _of_missing(
 
 
 def _reason(view: View, replica: Replica) -> str:
-    """Return in a few words why the replica does not serve."""
+    """Return in a few words why the replica does not serve; "" if it merely starts."""
+    if replica.reason is Reason.NONE and replica.tone is Tone.MOVE:
+        return ""
     if replica.reason is not Reason.NODE_DOWN:
         return replica.clause
     now_on = node_name(view, replica.slot.live.node_id) if replica.slot.live else None

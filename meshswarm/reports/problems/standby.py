@@ -13,14 +13,13 @@ from meshswarm.control.standby.standbys import PATIENCE_MS
 from meshswarm.control.standby.takeovers import Wait, best_offer, patience_ms, wait_of
 from meshswarm.control.standby.wanted import Wanted, wishes_in
 from meshswarm.control.volumes.host_volumes import is_lost
+from meshswarm.formats.text_codes import DATA_GONE, WAY_BACK, in_words
 from meshswarm.formats.wording import count, listed, seconds, span
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import Availability, NodeRole
 from meshswarm.model.service import Service
 from meshswarm.model.standby import (
-    DATA_GONE,
     LEASE_S,
-    WAY_BACK,
     CopyState,
     Standby,
     Switch,
@@ -123,11 +122,14 @@ def _of_set(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
         yield SetFinding(Code.VOLUME_BLOCKED, volume, said, row.obstacle, node=owner)
     if row.failure and now_ms < row.failed_ms + losses.LOSS_TOLD_MS:
         said = f"{volume} stays on {owner}, since its move failed"
-        yield SetFinding(Code.VOLUME_STRANDED, volume, said, row.failure, since_ms=row.failed_ms)
+        failure = in_words(row.failure)
+        yield SetFinding(Code.VOLUME_STRANDED, volume, said, failure, since_ms=row.failed_ms)
     if not is_lost(view, row.owner):
         yield from (_of_stream if row.policy.streams else _of_copies)(view, row, now_ms)
         said = f"{short_title(row)} is not protected"
-        yield from (SetFinding(Code.STANDBY_WEAK, volume, said, x) for x in weaknesses(view, row))
+        weak = partial(SetFinding, Code.STANDBY_WEAK, volume, said)
+        yield from (weak(x, node=_lost(view)) for x in _crowding(view, row))
+        yield from (weak(x) for x in _weak_setup(view, row))
         if why := tuple(failed_checks(view, row)):
             said = f"{short_title(row)} lacks a standby that can take over"
             code, is_due = Code.STANDBY_MISSING, not _gets_new_copy(view, row)
@@ -144,7 +146,7 @@ def _of_history(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]
         yield evolve(found, lost_ms=None, is_due=False)  # there may have been no writes
     if lost := losses.recent_losses(row, now_ms):
         said = losses.loss_sentence(view, row, now_ms)
-        found = _of_loss(view, row, lost[-1], said, lost[-1].cause, now_ms)
+        found = _of_loss(view, row, lost[-1], said, in_words(lost[-1].cause), now_ms)
         more = f"{count(len(lost) - 1, 'earlier takeover')} of the last day lost writes too"
         yield evolve(found, more=(more, *found.more)) if len(lost) > 1 else found
     if last and last in recent and last.kind is TakeoverKind.LOST and last.lost_ms == 0:
@@ -228,13 +230,21 @@ def _of_full_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:
 
 def weaknesses(view: View, row: VolumeSet) -> Iterator[str]:
     """Yield the ways in which the loss of one host would stop the set's tasks for long."""
+    yield from _crowding(view, row)
+    yield from _weak_setup(view, row)
+
+
+def _crowding(view: View, row: VolumeSet) -> Iterator[str]:
+    if lack := lack_everywhere(any_lack(view, row, x.node_id) for x in takers_of(view, row)):
+        yield f"the tasks with {row.title} fit on no standby, since {lack}"
+
+
+def _weak_setup(view: View, row: VolumeSet) -> Iterator[str]:
     if row.policy.max_loss_s < LEAST_LOSS_S:
         yield (
             f"after a power cut, the takeover of {row.title} may wait for you: a silent host can "
             f"have served for {seconds(LEASE_S)}; set `max_loss` to {seconds(LEAST_LOSS_S)} or more"
         )
-    if lack := lack_everywhere(any_lack(view, row, x.node_id) for x in takers_of(view, row)):
-        yield f"the tasks with {row.title} fit on no standby, since {lack}"
     managers = [one for one in view.sorted_nodes() if one.role is NodeRole.MANAGER]
     is_on_manager = any(one.id == row.owner for one in managers)
     if len(managers) < 3 and is_on_manager and row.standbys:
@@ -264,7 +274,9 @@ def under_way(view: View, row: VolumeSet, takeover: Takeover) -> SetFinding:
     if row.is_seized:
         said, lease = f"{owner} cuts off the tasks with {name}", seconds(row.policy.lease_s)
         more = (f"{takers} takes over in {lease}",)
-        return found(Code.TAKEOVER_RUNNING, headline=said, reason=takeover.cause, more=more)
+        return found(
+            Code.TAKEOVER_RUNNING, headline=said, reason=in_words(takeover.cause), more=more
+        )
     if is_deputised(view, row):
         start = Remedy("wait", f"start the node on {owner}", command=START, node=owner)
         return found(
@@ -337,6 +349,7 @@ def _of_copy(view: View, row: VolumeSet, one: Standby, now_ms: int) -> Iterator[
             headline=f"{copy} {state}",
             reason=one.obstacle,
             since_ms=one.since_ms,
+            node=(not one.obstacle and _lost_primary(view, row, one)) or node.name,
             is_due=now_ms >= one.since_ms + CATCH_UP_MS,
         )
     elif one.state is CopyState.COPYING:
@@ -352,6 +365,13 @@ def _of_copy(view: View, row: VolumeSet, one: Standby, now_ms: int) -> Iterator[
         remedies = run(f"meshswarm node activate {node.name}")
         said = f"{copy} {state}, but {node.name} takes no tasks"
         yield found(away, headline=said, remedies=remedies)
+
+
+def _lost_primary(view: View, row: VolumeSet, one: Standby) -> str:
+    """Return the name of the former primary, if the copy is behind since its loss; else ""."""
+    last = row.last_switch
+    is_since = last is not None and one.since_ms <= last.at_ms + CATCH_UP_MS
+    return name_of(view, last.source) if last and is_since and _is_away_since(view, last) else ""
 
 
 def _gets_new_copy(view: View, row: VolumeSet) -> bool:
