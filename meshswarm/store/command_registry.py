@@ -20,6 +20,7 @@ from meshswarm.store.handlers import (
     autoscale,
     backups,
     clock,
+    cluster_defaults,
     configs,
     credentials,
     docker_objects,
@@ -70,6 +71,7 @@ from meshswarm.store.topics import standby as set_commands
 from meshswarm.store.topics import volume_transfers as transfer_commands
 from meshswarm.store.topics import volumes as volume_commands
 from meshswarm.store.topics.clock import SetClockBack
+from meshswarm.store.topics.cluster_defaults import SetDefaults
 from meshswarm.store.topics.vitals import JudgeRollout, Observe
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import View
@@ -421,6 +423,10 @@ REGISTRY: Mapping[type, Row] = {
         ),
     ),
     node_commands.RecordNodeEvent: Row(nodes.record_event, say.record_node_event),
+    SetDefaults: Row(
+        cluster_defaults.set_defaults,
+        lambda c, _: f"new stacks get {'a' if c.standby else 'no'} standby by default",
+    ),
     SetClockBack: Row(
         clock.set_clock_back, lambda c, _: f"set the time back by {span(c.from_ms - c.to_ms)}"
     ),

@@ -15,6 +15,7 @@ from meshswarm.ids import Index, JobId, NodeId, ServiceId, TaskId, Term
 from meshswarm.model.alert import Alert, Notification, Receiver
 from meshswarm.model.autoscale import Scaling
 from meshswarm.model.backup import Backup, BackupPlan, Restore
+from meshswarm.model.cluster_defaults import ClusterDefaults
 from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.config import Config
 from meshswarm.model.credential import Credential
@@ -94,6 +95,7 @@ class Delta:
     backup_plans: tuple[BackupPlan, ...] = ()
     backups: tuple[Backup, ...] = ()
     restores: tuple[Restore, ...] = ()
+    cluster_defaults: tuple[ClusterDefaults, ...] = ()
     deleted: tuple[tuple[str, str], ...] = ()
     """(table, key) of each deleted row. Revisions are deleted with their service's last task."""
 

@@ -10,6 +10,7 @@ from attrs import frozen
 from meshswarm.model.alert import Alert, Notification, Receiver
 from meshswarm.model.autoscale import Scaling
 from meshswarm.model.backup import PLAN, Backup, BackupPlan, Restore
+from meshswarm.model.cluster_defaults import DEFAULTS, ClusterDefaults
 from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.config import Config
 from meshswarm.model.credential import Credential
@@ -82,6 +83,7 @@ class Table(Enum):
     GIT_SOURCES = "git_sources"
     GIT_STACKS = "git_stacks"
     OBSERVATIONS = "observations"
+    CLUSTER_DEFAULTS = "cluster_defaults"
 
     __hash__ = object.__hash__
     """Hash by identity. `Enum` hashes the name in Python, which is slow for every changed key."""
@@ -117,6 +119,7 @@ PlainRow = (
     | GitSource
     | GitStack
     | Observation
+    | ClusterDefaults
 )
 """The rows of tables without indexes. Add new ones at the end: snapshots contain the position."""
 
@@ -177,5 +180,6 @@ PLAIN_TABLES: Mapping[Table, PlainTable] = {
     Table.GIT_SOURCES: PlainTable(GitSource, attrgetter("name")),
     Table.GIT_STACKS: PlainTable(GitStack, attrgetter("name")),
     Table.OBSERVATIONS: PlainTable(Observation, attrgetter("service_id")),
+    Table.CLUSTER_DEFAULTS: PlainTable(ClusterDefaults, lambda _: DEFAULTS),
 }
 """A new table needs a line here, in `Table`, `View` and `PlainRow`, and in `feed.Delta`."""

@@ -16,6 +16,7 @@ from meshswarm.ids import ClientId, Index, JobId, NodeId, ServiceId, TaskId, Ter
 from meshswarm.model.alert import Alert, Notification, Receiver
 from meshswarm.model.autoscale import Scaling
 from meshswarm.model.backup import Backup, BackupPlan, Restore
+from meshswarm.model.cluster_defaults import ClusterDefaults
 from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.config import Config
 from meshswarm.model.credential import Credential
@@ -135,6 +136,8 @@ class View:
     """The volumes that have a standby, by the id of their set."""
     stack_revisions: Map[str, StackRevision] = Map()
     """By `STACK/NUMBER`."""
+    cluster_defaults: Map[str, ClusterDefaults] = Map()
+    """Empty, or one row with the key `defaults`."""
 
     # Derived from the tables above; never encoded.
     node_ids: Map[str, NodeId] = Map()

@@ -117,7 +117,7 @@ def test_the_members_that_run_an_earlier_release_are_behind():
 def test_a_client_asks_for_the_tables_of_one_earlier_release_after_the_other():
     tables, refusal = KnownTables(), Invalid("no such table")
     assert len(tables.asked(())["tables"]) == len(Table)
-    for last in ("git_stacks", "node_pools", "certificates", "jobs"):
+    for last in ("observations", "git_stacks", "node_pools", "certificates", "jobs"):
         tables.forgo_new(refusal)
         assert tables.asked(())["tables"][-1] == last
     with pytest.raises(Invalid):

@@ -6,6 +6,7 @@ RESULT = {
     "command": "`cluster token create`, `client add`: the command for the other machine, a secret",
     "context": "`client add`: the secret line for `context add`, or with `--key` the `client.toml`",
     "public_key": "`client key`: the public half of the new key",
+    "standby_by_default": "`cluster defaults`: whether new stacks get `standby: auto`",
     "unlock_key": "`cluster lock`: the key for which restarted managers wait",
     "id": "`client token`, `client certificate`: the id that `client logout` takes",
     "name": "`image push`, `image rm`, which print a list: the name of the image",

@@ -39,6 +39,7 @@ TABLES = (
     Table.CERTIFICATES,
     Table.OWNERS,
     Table.STACKS,
+    Table.CLUSTER_DEFAULTS,
     *git.TABLES,
 )
 """The tables that the checks always need."""

@@ -13,6 +13,7 @@ from meshswarm.actions.hosts.health import Health, health_of, until_working
 from meshswarm.actions.hosts.host import Ask, Host, Job, Plan, prepare_all, refuse, words_of
 from meshswarm.actions.hosts.layout import CREATING, PORT, PROGRAM, SETTINGS
 from meshswarm.actions.hosts.steps import NewMember
+from meshswarm.actions.standby.protection import set_default
 from meshswarm.client import Client
 from meshswarm.cluster.members.join_token import JoinToken
 from meshswarm.errors import Invalid
@@ -28,6 +29,11 @@ from meshswarm.store.view import Table
 TOKEN_S = 900.0
 """How long the token for one host is valid."""
 
+STANDBY_STEP = """protect the data of each new stack with a standby (`--no-standby` omits this).
+    It costs disk space on a second server, and databases commit about half as fast on btrfs.
+    A protected task stops if its server reaches neither its standby nor a majority of the managers,
+    as when two of three servers are lost."""
+
 
 @frozen
 class Entry:
@@ -35,6 +41,8 @@ class Entry:
 
     members: Mapping[Host, NewMember]
     plan: Plan
+    sets_standby: bool = False
+    """Whether the cluster is new, and is to protect its stacks by default."""
 
 
 def default_managers(hosts: int) -> int:
@@ -53,12 +61,14 @@ def plan_cluster(
     begun: Collection[str],
     state: bytes = b"",
     pool: str = "",
+    standby: bool = False,
 ) -> Entry:
     """Check the hosts of a new cluster, of which the first `managers` become managers.
 
     `addresses` has one for each host, or none. `begun` has the ids of the clusters that this user
     has created: a first host with one of these is continued. `NewMember` explains `state`.
     Without a `pool`, the cluster has that of its first node, or the default.
+    `standby` makes a cluster protect new stacks, unless that cluster has begun before.
 
     :raises Conflict: with all obstacles.
     """
@@ -97,7 +107,11 @@ def plan_cluster(
         )
     sources = [_ip_of(member.address) for member in members.values()]
     refuse((host, _not_reached(host, possible[host], sources)) for host in unreached)
-    return _entry(members, job, sources)
+    entry = _entry(members, job, sources)
+    if not standby or (first.node is not None and not first.is_creating):
+        return entry
+    planned = {**entry.plan.steps, "the cluster": [STANDBY_STEP]}
+    return evolve(entry, plan=evolve(entry.plan, steps=planned), sets_standby=True)
 
 
 def plan_node(
@@ -274,8 +288,10 @@ def context_line(entry: Entry) -> str:
     )
 
 
-def end_beginning(entry: Entry) -> None:
-    """Let nobody else take the cluster for one whose creation was interrupted."""
+def end_beginning(entry: Entry, ask: Ask) -> None:
+    """Set the defaults. Then let nobody take the cluster for one whose creation was interrupted."""
+    if entry.sets_standby:
+        ask(partial(set_default, is_on=True))
     next(iter(entry.members)).shell.run(f"rm -f {CREATING}", f"remove {CREATING}")
 
 

@@ -30,12 +30,18 @@ from meshswarm.model.stack import specs_of
 from meshswarm.model.standby import PROTECTION, Protection, StandbyPolicy
 from meshswarm.store.lookups.protection import protection_of, protects_by_default
 from meshswarm.store.lookups.standby import sets_by_volume
+from meshswarm.store.topics.cluster_defaults import SetDefaults
 from meshswarm.store.versions import WITH_PROTECTION, managers_know
 from meshswarm.store.view import View
 
 SNAPSHOTS, STREAM = StandbyPolicy(), StandbyPolicy(streams=True)
 
 Specs = dict[str, ServiceSpec]
+
+
+async def set_default(client: Client, *, is_on: bool) -> None:
+    """Choose whether stacks that do not exist yet are protected as with `standby: auto`."""
+    await client.propose(SetDefaults(standby=is_on))
 
 
 async def settled(client: Client, loaded: Loaded, tell: Tell) -> Loaded:

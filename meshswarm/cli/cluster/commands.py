@@ -41,6 +41,7 @@ from meshswarm.reports.git import troubles
 from meshswarm.reports.managers import differences, fenced_sentences, without_leader
 from meshswarm.reports.wording import instant
 from meshswarm.store.lookups import git
+from meshswarm.store.lookups.protection import protects_by_default
 from meshswarm.store.view import Table
 
 app = typer.Typer(
@@ -54,6 +55,36 @@ defer(app, "init", "meshswarm.cli.nodes.joining:init")
 defer(app, "backup", "meshswarm.cli.backup.cluster_backup:backup")
 defer(app, "restore", "meshswarm.cli.backup.cluster_restore:restore")
 defer(app, "recover", "meshswarm.cli.cluster.recover:recover")
+
+
+@app.command("defaults")
+def defaults(
+    ctx: typer.Context,
+    standby: Annotated[
+        bool | None,
+        typer.Option(
+            "--standby/--no-standby", help="Whether the data of new stacks gets a standby copy."
+        ),
+    ] = None,
+    output: Output = None,
+) -> None:
+    """Show or change whether new stacks get a standby.
+
+    With `standby: auto`, a new stack is protected as if its file had that line. Stacks that exist
+    stay as they are. `meshswarm help standby` has the costs.
+
+    Example: `meshswarm cluster defaults --standby`
+    """
+    from meshswarm.actions.standby.protection import set_default
+
+    async def work(client: Client) -> bool:
+        if standby is not None:
+            await set_default(client, is_on=standby)
+        return protects_by_default(await client.read(Table.CLUSTER_DEFAULTS))
+
+    options = options_of(ctx, output)
+    is_on = ask(options, work)
+    show_result(options, {"standby_by_default": is_on}, f"standby: {'auto' if is_on else 'false'}")
 
 
 @app.command("lock")

@@ -42,6 +42,10 @@ def create(
     yes: Yes = False,
     dry_run: DryRun = False,
     network_pool: NetworkPool = None,
+    no_standby: Annotated[
+        bool,
+        typer.Option("--no-standby", help="Give new stacks a standby only if their files ask."),
+    ] = False,
 ) -> None:
     """Install meshswarm on hosts over SSH, and make a cluster of them.
 
@@ -62,6 +66,7 @@ def create(
         runtimes=checked_runtimes(runtime),
         addresses=address or (),
         pool=network_pool or "",
+        standby=not no_standby,
     )
     create_cluster(options_of(ctx, None), hosts, cluster, managers, chosen)
 

@@ -41,6 +41,8 @@ class Choices:
     """The range of addresses for the networks of a new cluster; empty for the default."""
     state: bytes = field(default=b"", repr=False)
     """The backup with which a new cluster begins, as `NewMember.state`."""
+    standby: bool = False
+    """Whether a new cluster protects its stacks by default."""
 
 
 def create_cluster(
@@ -86,6 +88,7 @@ def form_cluster(
         begun=begun,
         state=chosen.state,
         pool=chosen.pool,
+        standby=chosen.standby,
     )
     if not agree(entry.plan, yes=chosen.yes, dry_run=chosen.dry_run):
         return None
@@ -93,12 +96,13 @@ def form_cluster(
     # Only the host that began the cluster has its context, and it may not be named first now.
     context = saved or context_of(decode(CONTEXT, joining.context_line(entry)))
     named.add(name, context)
-    joining.end_beginning(entry)
     asking = partial(ask, evolve(options, context=named_folder() / f"{name}.toml"))
     for host, member in entry.members.items():
         joining.enter(host, member, job, asking)
         _remember(context.cluster.id, [host], chosen, is_manager=member.is_manager)
         joining.await_node(host, job, asking, chosen.timeout_s)
+        if member.begins:
+            joining.end_beginning(entry, asking)
     rows = tuple(
         ManagerRow(name=one.name, address=one.address, public_key=one.public_key)
         for one in asking(lambda client: client.managers())

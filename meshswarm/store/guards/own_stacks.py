@@ -36,7 +36,7 @@ from meshswarm.store.view import Table, View, build_view
 SHARED = frozenset(
     {Table.NODES, Table.MEMBERS, Table.CLUSTER_LOCKS, Table.SECRETS_KEYS, Table.REGISTRY_LOGINS}
     | {Table.NETWORKS, Table.DECLARED_NETWORKS, Table.OWNERS, Table.HTTP_ENTRIES}
-    | {Table.BACKUP_PLANS}
+    | {Table.BACKUP_PLANS, Table.CLUSTER_DEFAULTS}
 )
 """The tables that describe the cluster itself. A row of any other table must be the client's."""
 

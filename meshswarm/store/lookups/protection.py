@@ -9,7 +9,7 @@ from meshswarm.store.view import View
 
 def protects_by_default(view: View) -> bool:
     """Return whether a new stack gets `standby: auto` without asking for it."""
-    return False
+    return any(row.standby for row in view.cluster_defaults.values())
 
 
 def protection_of(specs: Iterable[ServiceSpec]) -> Protection | None:

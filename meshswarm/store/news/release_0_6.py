@@ -2,11 +2,14 @@
 
 from meshswarm.model.alert import LISTED_KINDS, Alert, AlertKind
 from meshswarm.model.backup import Part
+from meshswarm.model.cluster_defaults import ClusterDefaults
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.standby import StandbyPolicy, VolumeSet
 from meshswarm.model.task import TaskStatus
 from meshswarm.store.news.news import News
+from meshswarm.store.tables import Table
 from meshswarm.store.topics.clock import SetClockBack
+from meshswarm.store.topics.cluster_defaults import SetDefaults
 from meshswarm.store.topics.standby import ReportStartCheck, ShapeSet
 
 NEWS = News()
@@ -36,3 +39,8 @@ NEWS |= News(
 
 # One set for all data of a stack.
 NEWS |= News(attributes={StandbyPolicy: frozenset({"is_joint"})})
+
+# The defaults for new stacks.
+NEWS |= News(
+    classes=frozenset({ClusterDefaults, SetDefaults}), tables=frozenset({Table.CLUSTER_DEFAULTS})
+)

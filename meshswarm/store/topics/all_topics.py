@@ -4,6 +4,7 @@ from meshswarm.store.topics.alerts import AlertCommand
 from meshswarm.store.topics.autoscale import StepReplicas
 from meshswarm.store.topics.backups import BackupCommand
 from meshswarm.store.topics.clock import SetClockBack
+from meshswarm.store.topics.cluster_defaults import SetDefaults
 from meshswarm.store.topics.credentials import CredentialCommand
 from meshswarm.store.topics.docker_objects import DockerCommand
 from meshswarm.store.topics.docker_swarm import DockerSwarmCommand
@@ -49,4 +50,5 @@ TopicCommand = (
     | Observe
     | JudgeRollout
     | SetClockBack
+    | SetDefaults
 )

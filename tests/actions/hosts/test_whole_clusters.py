@@ -279,6 +279,17 @@ def test_create_continues_only_a_cluster_that_this_user_has_begun():
     assert {"root@a": []} == plan([creating], managers=1).plan.steps
 
 
+def test_only_a_new_cluster_gets_the_default_standby():
+    new = plan(servers(), standby=True)
+    assert (True, True) == (new.sets_standby, "disk space" in new.plan.steps["the cluster"][0])
+    assert not plan(servers(), standby=False).sets_standby
+    first = evolve(member_facts("a"), addresses=("10.0.0.1",))
+    again = plan([FakeHost(first)], managers=1, begun=["c1"], standby=True)
+    assert (False, {"root@a": []}) == (again.sets_standby, again.plan.steps)
+    interrupted = FakeHost(evolve(first, is_creating=True))
+    assert plan([interrupted], managers=1, standby=True).sets_standby
+
+
 @pytest.mark.parametrize(
     ("firewall", "first"), [("ufw", "ufw allow"), ("firewalld", "firewall-cmd")]
 )

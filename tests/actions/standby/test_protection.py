@@ -3,11 +3,11 @@
 import pytest
 
 from meshswarm.actions.stacks.prepare import USUAL, checked_stack
-from meshswarm.actions.standby import protection
 from meshswarm.compose.load import load
 from meshswarm.errors import Conflict, Invalid
 from meshswarm.model.standby import PoolFacts
 from meshswarm.store.commands import PutStack, RemoveStack
+from meshswarm.store.topics.cluster_defaults import SetDefaults
 from tests.control.standby.test_findings import describe
 from tests.control.standby.test_joins import World
 from tests.support.set_world import A, B, C
@@ -46,9 +46,10 @@ class Shop(World):
         return any(words in one.text for one in self.told)
 
 
-@pytest.fixture
-def by_default(monkeypatch):
-    monkeypatch.setattr(protection, "protects_by_default", lambda _: True)
+def new_cluster():
+    shop = Shop()
+    shop.do(SetDefaults(standby=True))
+    return shop
 
 
 def test_one_line_makes_one_set_that_takes_over_together():
@@ -143,39 +144,35 @@ def test_a_change_that_would_end_what_the_file_asks_for_is_refused():
         shop.up(db=DB, web=f"{WEB}, network_mode: host")
 
 
-@pytest.mark.usefixtures("by_default")
 def test_the_default_protects_a_new_stack_unless_its_file_refuses():
-    assert {("shop_files", "shop_rows")} == Shop().up("", db=DB, web=WEB).sets()
-    assert set() == Shop().up("x-meshswarm: {standby: false}", db=DB, web=WEB).sets()
+    assert {("shop_files", "shop_rows")} == new_cluster().up("", db=DB, web=WEB).sets()
+    assert set() == new_cluster().up("x-meshswarm: {standby: false}", db=DB, web=WEB).sets()
 
 
-def test_the_default_changes_no_stack_that_exists(monkeypatch):
+def test_the_default_changes_no_stack_that_exists():
     shop = Shop().up("", db=DB, web=WEB)
-    monkeypatch.setattr(protection, "protects_by_default", lambda _: True)
+    shop.do(SetDefaults(standby=True))
     assert set() == shop.up("", db=DB, web=WEB).sets()
 
 
-@pytest.mark.usefixtures("by_default")
-def test_a_stack_keeps_the_default_that_it_began_with(monkeypatch):
-    shop = Shop().up("", app="image: app")
-    monkeypatch.setattr(protection, "protects_by_default", lambda _: False)
+def test_a_stack_keeps_the_default_that_it_began_with():
+    shop = new_cluster().up("", app="image: app")
+    shop.do(SetDefaults(standby=False))
     assert {"app": None, "web": "true"} == shop.up("", app="image: app", web=WEB).kinds()
 
 
-@pytest.mark.usefixtures("by_default")
 def test_the_default_refuses_no_deploy():
-    shop = Shop().up("", db=DB, web=WEB).up("", db=DB, web=f"{WEB}, network_mode: host")
+    shop = new_cluster().up("", db=DB, web=WEB).up("", db=DB, web=f"{WEB}, network_mode: host")
     assert ({("shop_rows",)}, 2) == (shop.sets(), len(shop.running()))
-    bare = Shop()
+    bare = new_cluster()
     for node in (A, B, C):
         describe(bare, node, volume_pool=PoolFacts(obstacle="no btrfs"))
     bare.up("", web=WEB, cache=CACHE)
     assert (set(), 2, True) == (bare.sets(), len(bare.running()), bare.has_told("no btrfs"))
 
 
-@pytest.mark.usefixtures("by_default")
 def test_volumes_keep_their_kind_of_standby_after_down():
-    shop = Shop().up("", db=DB, web=WEB)
+    shop = new_cluster().up("", db=DB, web=WEB)
     shop.do(RemoveStack(name="shop"))
     shop.wait(60_000)
     assert {"db": "true"} == shop.up("", db=DB).kinds()
