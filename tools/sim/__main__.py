@@ -13,6 +13,7 @@ from tools.sim.faults.drawing import Fault
 from tools.sim.placement import run as placement_run
 from tools.sim.postgres.world import CAST
 from tools.sim.standby import run as standby_run
+from tools.sim.standby.growth import GROWTH
 from tools.sim.standby.joins import JOINS
 
 PROGRESS_EVERY_S = 60
@@ -117,9 +118,10 @@ def parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--world",
-        choices=("bare", "whole", "ideal", "standby", "joins", "postgres", "placement"),
+        choices=("bare", "whole", "ideal", "standby", "joins", "growth", "postgres", "placement"),
         help="bare: only managers; whole: also agents and tasks; ideal: no consensus; "
         "standby: volumes with standby copies; joins: their sets become one; "
+        "growth: they begin without a copy; "
         "postgres: a database that streams; placement: full nodes, moves and priorities "
         "(default: bare or whole, by chance)",
     )
@@ -137,7 +139,7 @@ def runner_for(arguments: argparse.Namespace) -> Callable[[int], run.Result]:
         return partial(ideal_run.run, safety_ms=arguments.ms, listener=listener)
     if arguments.world == "placement":
         return partial(placement_run.run, shrinks=not arguments.keep_going, listener=listener)
-    for cast in (standby_run.SNAPSHOTS, JOINS, CAST):
+    for cast in (standby_run.SNAPSHOTS, JOINS, GROWTH, CAST):
         if arguments.world == cast.name:
             return partial(standby_run.run, safety_ms=arguments.ms, listener=listener, cast=cast)
     return partial(

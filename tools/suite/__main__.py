@@ -41,6 +41,7 @@ WORLDS = {
     "mixed": (),  # each seed draws a bare or a whole world
     "standby": ("--world", "standby", "--ms", "40000"),
     "joins": ("--world", "joins", "--ms", "40000"),
+    "growth": ("--world", "growth", "--ms", "60000"),
     "postgres": ("--world", "postgres", "--ms", "40000"),
     "placement": ("--world", "placement"),
 }
@@ -128,7 +129,7 @@ def long_stages() -> list[Stage]:
     examples = ("--hypothesis-profile", "long", "-m", f"(long or hypothesis) and not ({ALONE})")
     computing, others = local_tests(*examples)
     seeds = {"ideal": 100, "mixed": 120, "standby": 1_000, "joins": 300, "postgres": 1_000}
-    seeds["placement"] = 1_000
+    seeds |= {"growth": 200, "placement": 1_000}
     tests = {"computing": computing, "local": others, "hosts": host_tests("long")}
     tests |= {f"sim-{world}": simulator(world, count) for world, count in seeds.items()}
     chaos = Part("long-chaos", ("-m", "tools.chaos", "--minutes", "10"))

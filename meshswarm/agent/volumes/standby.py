@@ -22,13 +22,16 @@ class VolumeSets(Protocol):
         """Return why no task may start with the set's volumes now; "" if tasks may start."""
 
     def alone_ms(self, set_id: str) -> int | None:
-        """Return how long ago the set's standbys last promised; None if they never did."""
+        """Return how long ago the set's standbys last promised; None if they never did.
+
+        The age is negative while the lease is renewed ahead, because the set has no standby.
+        """
 
     def is_given_up(self, set_id: str) -> bool:
         """Return whether the set is being taken from this node, so that no lease is renewed."""
 
     def has_any(self) -> bool:
-        """Return whether this node owns a set, or is a standby."""
+        """Return whether this node owns a set that has a standby, or is a standby."""
 
 
 def why_held_back(sets: VolumeSets | None, record: TaskRecord) -> str:

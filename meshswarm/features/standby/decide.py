@@ -1,6 +1,6 @@
 """Decide which snapshots a node fetches and keeps, and what a standby reports. Pure functions."""
 
-from collections.abc import Collection, Set
+from collections.abc import Collection, Mapping, Set
 
 from meshswarm.ids import NodeId
 from meshswarm.model.standby import KEPT_PREFIX, CopyState, TakeoverKind, VolumeSet, order_of
@@ -82,3 +82,16 @@ def needs_takeover(row: VolumeSet, me: NodeId) -> bool:
     """Return whether this node has lost data that a service needs, and that a standby has."""
     is_copied = any(one.state is not CopyState.COPYING for one in row.standbys)
     return row.owner == me and row.is_gone and bool(row.services) and is_copied
+
+
+def without_standby(rows: Mapping[str, VolumeSet], me: NodeId) -> set[str]:
+    """Return the ids of this node's sets that no other node could take over."""
+    return {key for key, row in rows.items() if row.owner == me and not row.standbys}
+
+
+def with_first_standby(
+    saved: Mapping[str, VolumeSet], rows: Mapping[str, VolumeSet], me: NodeId
+) -> set[str]:
+    """Return the ids of this node's sets that have standbys, unless their saved rows have some."""
+    known = {key for key, row in saved.items() if row.standbys}
+    return {key for key, row in rows.items() if row.owner == me and row.standbys} - known

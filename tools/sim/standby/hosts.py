@@ -32,6 +32,7 @@ class SetHost(Host):
     """The speed of the clock by which it counts leases; 1.0 is right."""
     leases: dict[TaskId, Leased] = Factory(dict)
     """The deadlines that its fence has."""
+    fence_fails_until_ms: int = 0
     ailments: set[AilmentKind] = Factory(set)
     """What its node finds wrong with it."""
     sees_tasks: bool = True
@@ -131,6 +132,8 @@ class SimFence:
         """Put the deadlines in force, as `Fence.hold` describes it."""
         host = self._host
         await self._loop.sleep(HOLD_MS)
+        if host.clock.now_ms < host.fence_fails_until_ms:
+            raise OSError("the watchdog does not work")
         for task_id, one in host.leases.items():
             if one.until_ms > host.boot_ms() + one.lease_ms:
                 host.leases[task_id] = evolve(one, until_ms=host.boot_ms() + one.lease_ms)

@@ -40,6 +40,7 @@ class Cast(NamedTuple):
     world: type[SetWorld]
     user: type[SetUser]
     faults: type[SetFaults]
+    sizes: tuple[tuple[int, int], ...] = SIZES
 
 
 SNAPSHOTS = Cast("standby", SetWorld, SetUser, SetFaults)
@@ -54,7 +55,7 @@ def run(
 ) -> Result:
     """Run a seed with `safety_ms` of faults, and return the result."""
     rng = random.Random(f"{cast.name} {seed}")
-    managers, workers = rng.choice(SIZES)
+    managers, workers = rng.choice(cast.sizes)
     skew_ms = rng.choice((0, 1_000, 3_600_000))
     shape = Shape(managers=managers, workers=workers, clients=0, skew_ms=skew_ms)
     violation, whole_after_ms = None, 0
@@ -72,7 +73,8 @@ def run(
 def _all_phases(world: SetWorld, safety_ms: int, cast: Cast) -> int:
     """Return how long the cluster took to become whole after the faults."""
     is_gentle, (first, *others) = world.rng.random() < GENTLE_SHARE, world.set_hosts.values()
-    if world.shape.managers == 1 and world.rng.random() < (0.9 if len(others) > 2 else 0.7):
+    has_spare = world.shape.managers == 1 and len(others) > 1
+    if has_spare and world.rng.random() < (0.9 if len(others) > 2 else 0.7):
         first.storage.facts = PoolFacts(obstacle="it is not root", stream_obstacle="it is not root")
     world.trace.log("gentle world" if is_gentle else "harsh world", " ".join(world.hosts))
     user, verdicts = cast.user(world), Verdicts(world)

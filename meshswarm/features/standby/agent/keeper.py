@@ -1,7 +1,7 @@
 """Look after the volume sets of a node: one coroutine for each set, and one for each owner to poll.
 
 *Invariant:* the node acts on a row only after it has saved it. But a row that forbids the start of
-tasks does so at once.
+tasks does so at once. An owner saves a set's first standby only after the fence has the lease.
 """
 
 import asyncio
@@ -67,6 +67,10 @@ UNVOUCHED_MS = 3_000
 """The age of the node's own lease from which promises are noted for the agent's next process. In a
 healthy cluster, that lease gets two seconds old."""
 
+UNLIMITED_MS = 10 * 365 * 86_400_000
+"""How far ahead the lease of a set without a standby is renewed. No node can take such a set over,
+so its tasks run on while their node is stopped, frozen or dead."""
+
 IMAGES_AGAIN_S = 60.0
 """The time between two looks at whether a standby has the images of its sets."""
 
@@ -106,6 +110,8 @@ class SetKeeper:
         self._latest: dict[str, VolumeSet] = {}
         """The rows that a manager has last sent to this process."""
         self._saved = self._load()
+        self._unlimited = decide.without_standby(self._saved, me)
+        """The sets whose lease does not run out."""
         self.on_sets: Callable[[Sequence[SetAssignment]], None] = lambda sets: None
         """Is called with the sets that a manager sends."""
         self._images: tuple[NeededImage, ...] = ()
@@ -170,7 +176,12 @@ class SetKeeper:
         return f"it waits until {row.title} is set up{row.obstacle and f': {row.obstacle}'}"
 
     def alone_ms(self, set_id: str) -> int | None:
-        """Return how long ago the set's standbys last promised; None if they never did."""
+        """Return how long ago the set's standbys last promised; None if they never did.
+
+        The age is negative while the lease is renewed ahead, because the set has no standby.
+        """
+        if (row := self._saved.get(set_id)) and row.owner == self._me and not row.standbys:
+            return -UNLIMITED_MS if set_id in self._unlimited else 0
         renewed_ms = self._promises.renewed_ms.get(set_id)
         return None if renewed_ms is None else max(0, self._boot_ms() - renewed_ms)
 
@@ -180,8 +191,8 @@ class SetKeeper:
         return row is not None and row.is_seized
 
     def has_any(self) -> bool:
-        """Return whether this node owns a set, or is a standby."""
-        return bool(self._latest)
+        """Return whether this node owns a set that has a standby, or is a standby."""
+        return any(row.standbys for row in self._latest.values())
 
     def owns_any(self) -> bool:
         """Return whether this node owns a set that has a standby."""
@@ -409,7 +420,7 @@ class SetKeeper:
         return {row.id: row for row in rows}
 
     async def _save_latest(self) -> None:
-        while (rows := self._latest) != self._saved:
+        while (rows := await self._with_leases(self._latest)) != self._saved:
             try:
                 await self._disk.finish(self._save, rows)
             except OSError as error:
@@ -417,6 +428,23 @@ class SetKeeper:
                 await asyncio.sleep(POLL_S)
             else:
                 self._saved = rows
+        alone = (decide.without_standby(one, self._me) for one in (self._saved, self._latest))
+        self._unlimited = set.intersection(*alone)
+        if self._latest != self._saved:
+            asyncio.get_running_loop().call_later(POLL_S, self._news.set)
+
+    async def _with_leases(self, rows: dict[str, VolumeSet]) -> dict[str, VolumeSet]:
+        """Limit the leases of the sets that get their first standby, and return the rows to save.
+
+        If the fence does not answer, those sets keep their saved rows, so no node gets a copy.
+        """
+        first = decide.with_first_standby(self._saved, rows, self._me)
+        self._unlimited -= first
+        renewals = self._agent.supervisor.renewals
+        if not first or renewals is None or await renewals.renew():
+            return rows
+        others = {key: row for key, row in rows.items() if key not in first}
+        return others | {key: row for key, row in self._saved.items() if key in first}
 
     def _save(self, rows: Mapping[str, VolumeSet]) -> None:
         self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)

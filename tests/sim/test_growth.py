@@ -1,0 +1,34 @@
+"""A set without a standby is never fenced, and has its lease before the first copy exists."""
+
+import pytest
+
+from meshswarm.features.standby.agent import keeper
+from meshswarm.features.standby.agent.keeper import SetKeeper
+from tools.sim.standby.growth import GROWTH
+from tools.sim.standby.run import run
+
+pytestmark = pytest.mark.slow
+
+
+def violations(*seeds):
+    return filter(None, (run(seed, safety_ms=60_000, cast=GROWTH).violation for seed in seeds))
+
+
+def test_a_set_without_a_copy_outlasts_its_node_and_then_gets_one():
+    assert [] == list(violations(3, 8, 26))
+
+
+def test_a_lease_that_runs_out_without_a_standby_is_found(monkeypatch):
+    monkeypatch.setattr(keeper, "UNLIMITED_MS", 0)
+    assert "although the faults are harmless" in next(violations(26, *range(1, 100)))
+
+
+def test_a_copy_before_the_lease_is_found(monkeypatch):
+    right = SetKeeper._with_leases
+
+    async def whatever_the_fence_says(me, rows):
+        await right(me, rows)
+        return rows
+
+    monkeypatch.setattr(SetKeeper, "_with_leases", whatever_the_fence_says)
+    assert "two copies" in next(violations(8, *range(1, 100)))

@@ -1,0 +1,71 @@
+"""Begin with sets that have no standby, and let other nodes become able to keep them."""
+
+import random
+
+from meshswarm.forecast.shape import Shape
+from meshswarm.forecast.trace import Listener
+from meshswarm.model.standby import PoolFacts
+from meshswarm.store.lookups.standby import sorted_sets
+from tools.sim.standby.faults import HEALING_MS, Fault, SetFaults
+from tools.sim.standby.hosts import SetHost
+from tools.sim.standby.run import Cast
+from tools.sim.standby.users import SetUser
+from tools.sim.standby.world import SetWorld
+
+NO_POOL = PoolFacts(obstacle="it lacks btrfs", stream_obstacle="it lacks btrfs")
+
+
+class GrowingWorld(SetWorld):
+    """A world in which only the last host has a volume pool at first."""
+
+    def __init__(self, rng: random.Random, shape: Shape, listener: Listener | None = None) -> None:
+        super().__init__(rng, shape, listener)
+        for host in list(self.set_hosts.values())[:-1]:
+            host.storage.facts = NO_POOL
+
+
+class GrowthFaults(SetFaults):
+    """Strikes the owner before it has a standby, and again as soon as the first copy exists."""
+
+    async def _gently(self) -> None:
+        """Without a standby, no fault of a node or a link may stop a task, however long it is."""
+        kinds: list[Fault] = [self.kill, self.freeze, self.stop]
+        kinds += [self.isolate, self.lose_majority] if len(self._world.hosts) > 1 else []
+        while True:
+            await self._make(self._rng.choice(kinds), self._victim(), self._rng.randrange(40_000))
+            await self._loop.sleep(self._rng.randrange(HEALING_MS))
+
+    async def _harshly(self) -> None:
+        world, rng = self._world, self._rng
+        kinds: list[Fault] = [self.kill, self.freeze, self.stop, self.power, self.shutdown]
+        await self._make(rng.choice(kinds), self._victim(), rng.randrange(15_000))
+        while len(world.hosts) == 1:
+            await self._loop.sleep(rng.randrange(HEALING_MS))
+            await self._make(rng.choice(kinds), self._victim(), rng.randrange(30_000))
+        self._victim().fence_fails_until_ms = world.clock.now_ms + rng.choice((0, 8_000))
+        self._give_pools()
+        while (owner := self._copied_owner()) is None:
+            await self._loop.sleep(10)
+        await self._make(rng.choice((self.kill, self.freeze)), owner, 30_000)
+        await super()._harshly()
+
+    def _copied_owner(self) -> SetHost | None:
+        hosts = self._world.set_hosts
+        for row in sorted_sets(self._world.ledger.view):
+            if any(hosts[one.node_id].storage.snapshots.get(row.id) for one in row.standbys):
+                return hosts[row.owner]
+        return None
+
+    def _give_pools(self) -> None:
+        for host in self._world.set_hosts.values():
+            if host.storage.facts == NO_POOL:
+                host.storage.facts = PoolFacts()
+                self._describe(host, "")
+
+    def calm(self) -> None:
+        """End all faults, and give each host its pool."""
+        self._give_pools()
+        super().calm()
+
+
+GROWTH = Cast("growth", GrowingWorld, SetUser, GrowthFaults, ((1, 0), (1, 1), (3, 0), (3, 0)))
