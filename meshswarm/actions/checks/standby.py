@@ -281,6 +281,7 @@ def check_standby(
     _tell_of_joining(old, new, tell)
     _tell_of_units(new, names, tell)
     for wanted in (one for one in new.wishes.sets if one not in old.wishes.sets):
+        _warn_of_few_nodes(view, wanted, tell)
         for row in (one for one in new.rows_of(wanted) if not _is_alike(one, wanted)):
             lost = copies_in_words(view, row)
             said = f"{row.title} gets another kind of standby: its tasks will be restarted once"
@@ -335,6 +336,20 @@ def _tell_of_units(new: _Layout, names: set[str], tell: Tell) -> None:
             tell(warning(f"{said}; `meshswarm volume move` brings them together again"))
 
 
+def _possible_copies(view: View, wanted: Wanted) -> int:
+    return max(0, sum(map(can_run(list(wanted.members)), view.nodes.values())) - 1)
+
+
+def _warn_of_few_nodes(view: View, wanted: Wanted, tell: Tell) -> None:
+    """Warn if a cluster of several nodes cannot keep all copies of a set."""
+    possible, asked = _possible_copies(view, wanted), wanted.policy.copies
+    if len(view.nodes) > 1 and possible < asked:
+        gets = f"only {possible} of {asked} standbys" if possible else "no standby"
+        causes = [why for node in view.sorted_nodes() if (why := why_unfit(node, wanted.members))]
+        why = "; ".join(causes[:MOST_NAMED]) or "add a node"
+        tell(warning(f"{min(wanted.names)} gets {gets}: {why}"))
+
+
 def _tell_of_joining(old: _Layout, new: _Layout, tell: Tell) -> None:
     had = {name for one in old.wishes.sets for name in one.names}
     joining = [one for one in new.wishes.sets if one.names - had]
@@ -342,7 +357,11 @@ def _tell_of_joining(old: _Layout, new: _Layout, tell: Tell) -> None:
     members = {spec.name: spec for one in joining for spec in one.members}
     if not names:
         return
-    tell(note(f"other nodes will keep a standby copy of {listed(sorted(names), most=MOST_NAMED)}"))
+    volumes = listed(sorted(names), most=MOST_NAMED)
+    if len(new.view.nodes) == 1:
+        tell(note(f"the next node that joins will keep a standby copy of {volumes}"))
+    elif any(_possible_copies(new.view, one) for one in joining):
+        tell(note(f"other nodes will keep a standby copy of {volumes}"))
     used = names & new.holders.keys()
     users = [one.name for one in old.specs if most_replicas(one) and used & {*volumes_in(one, 1)}]
     if users:

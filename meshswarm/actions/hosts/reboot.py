@@ -13,6 +13,7 @@ from meshswarm.actions.hosts.host import Ask, Host, Plan, refuse
 from meshswarm.client import Client
 from meshswarm.control.rollouts.turns import policy_of
 from meshswarm.control.scheduling.filters import suits
+from meshswarm.control.standby.candidates import possible_copies
 from meshswarm.errors import Unavailable, WaitTimedOut
 from meshswarm.formats.plain_text import plain_line
 from meshswarm.formats.wording import listed
@@ -20,7 +21,7 @@ from meshswarm.ids import NodeId
 from meshswarm.model.member import Member
 from meshswarm.model.node import Availability
 from meshswarm.model.rollout import UpdateOrder
-from meshswarm.model.standby import CopyState
+from meshswarm.model.standby import CopyState, VolumeSet
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.explain.slots import is_down
 from meshswarm.reports.why import why
@@ -98,7 +99,8 @@ def _obstacles(host: Host, view: View) -> Iterator[str]:
 
 def _outages(view: View, member: Member) -> Iterator[str]:
     """Yield a warning if services cannot leave the node."""
-    tasks = [one for one in view.tasks_on(member.id) if one.is_live and not set_of(view, one)]
+    live = ((one, set_of(view, one)) for one in view.tasks_on(member.id) if one.is_live)
+    tasks = [one for one, row in live if row is None or not row.standbys]
     others = [
         x
         for x in view.nodes.values()
@@ -119,6 +121,11 @@ def _outages(view: View, member: Member) -> Iterator[str]:
             yield f"the only task of {service.spec.name} may stop before its successor starts"
 
 
+def _due_copies(view: View, row: VolumeSet) -> int:
+    """Return how many copies must be in sync. A standby counts even while its pool is broken."""
+    return max(possible_copies(view, row), min(row.policy.copies, len(row.standbys)))
+
+
 def unrest(health: Health, before: View, rebooted: NodeId | None = None) -> Iterator[str]:
     """Yield why no host should go now. `rebooted` must have restarted since `before`."""
     view = health.view
@@ -129,7 +136,7 @@ def unrest(health: Health, before: View, rebooted: NodeId | None = None) -> Iter
             yield f"{member.name} does not work: {trouble or 'it is unhealthy, or shuts down'}"
     for row in (one for one in sorted_sets(view) if one.names):
         whole = sum(one.state is CopyState.WHOLE and not one.obstacle for one in row.standbys)
-        if row.takeover or whole < min(row.policy.copies, len(view.nodes) - 1):
+        if row.takeover or whole < _due_copies(view, row):
             yield f"{row.title} lacks a copy that is in sync"
         elif warnings := start_warnings(view, row):
             yield warnings[0]

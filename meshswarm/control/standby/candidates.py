@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from meshswarm.control.scheduling.filters import offers_runtime, suits
 from meshswarm.control.scheduling.loads import Load
 from meshswarm.ids import NodeId
-from meshswarm.model.node import Availability, Node, NodeState
+from meshswarm.model.node import Availability, Node, NodeRole, NodeState
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.standby import CopyState, Standby, VolumeSet
 from meshswarm.store.lookups.standby import can_start_sets, members_of, why_cannot_start
@@ -43,10 +43,21 @@ def can_own(view: View, row: VolumeSet) -> Callable[[Node], bool]:
     )
 
 
+def possible_copies(view: View, row: VolumeSet) -> int:
+    """Return how many of the copies that the set asks for the cluster's nodes could keep."""
+    others = (node for node in view.nodes.values() if node.id != row.owner)
+    return min(row.policy.copies, sum(map(can_own(view, row), others)))
+
+
 def is_open(node: Node) -> bool:
     """Return whether the node takes new work."""
     is_active = node.availability is Availability.ACTIVE and not node.is_shutting_down
     return node.state is NodeState.READY and is_active and not node.is_sick_for_sets
+
+
+def is_only_manager(view: View, node: Node) -> bool:
+    """Return whether the cluster has no leader while this node is off."""
+    return [node.id] == [one.id for one in view.nodes.values() if one.role is NodeRole.MANAGER]
 
 
 def takers_of(view: View, row: VolumeSet) -> list[Standby]:

@@ -9,7 +9,7 @@ from meshswarm.control.services.dependencies import runs_to_its_end
 from meshswarm.control.services.restart import is_failure, stays_down
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.services.slots import Slot
-from meshswarm.control.standby.candidates import can_own
+from meshswarm.control.standby.candidates import can_own, is_only_manager
 from meshswarm.control.standby.room import lack_on_owner
 from meshswarm.control.standby.standbys import is_being_replaced, may_have_to_take_over
 from meshswarm.control.standby.wanted import volumes_in
@@ -60,6 +60,16 @@ def is_unsuited(view: View, row: VolumeSet) -> bool:
     has_pool = not why_no_sets(owner, streams=row.policy.streams)
     is_judged = has_pool and RuntimeKind.DOCKER in owner.description.runtimes
     return is_judged and not can_own(view, row)(owner)
+
+
+def stays_in_shutdown(view: View, row: VolumeSet) -> bool:
+    """Return whether the owner is the only manager, and shuts down without a drain or a move.
+
+    On any other node, the tasks would lose their lease as soon as that host is off.
+    """
+    owner = view.nodes[row.owner]
+    is_asked = row.moves_to is not None or owner.availability is Availability.DRAIN
+    return owner.is_shutting_down and not is_asked and is_only_manager(view, owner)
 
 
 def _fails_here(view: View, row: VolumeSet, service: Service, slot: Slot) -> bool:

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from attrs import evolve
 
 from meshswarm.control.pass_state import PassState
+from meshswarm.control.standby.candidates import can_run
 from meshswarm.control.standby.wanted import (
     Wanted,
     Wishes,
@@ -169,12 +170,17 @@ def _reshape(state: PassState, row: VolumeSet, wishes: Wishes) -> None:
 
 
 def _can_join(view: View, row: VolumeSet, first: VolumeSet, wanted: Wanted) -> bool:
-    """Return whether the leading set could adopt this set's volumes now, and get them copied."""
+    """Return whether the leading set could adopt this set's volumes now.
+
+    A set that has copies waits until the leading set can get new ones, unless it never could.
+    """
     owner = view.nodes[row.owner]
     is_low = owner.description.low_disk or owner.description.low_volume_pool
     is_well = owner.availability is not Availability.DRAIN and not (owner.ailments or is_low)
     is_busy = first.moves_to or is_switching(first) or is_being_restored(view, first)
-    is_copied = any(_is_ready(view, one.node_id) for one in first.standbys)
+    others = (node for node in view.nodes.values() if node.id != row.owner)
+    loses_copy = row.standbys and any(map(can_run(list(wanted.members)), others))
+    is_copied = not loses_copy or any(_is_ready(view, one.node_id) for one in first.standbys)
     fits = len(first.volumes | wanted.names) <= (1 if first.policy.streams else MAX_VOLUMES)
     is_near = first.owner == row.owner and not (owner.is_shutting_down or first.obstacle)
     return is_near and is_well and is_copied and fits and not is_busy and not has_own_snapshots(row)

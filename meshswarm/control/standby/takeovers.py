@@ -17,7 +17,13 @@ from meshswarm.control.nodes.lost_tasks import CLOCKS_APART
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.priorities import turn_of
 from meshswarm.control.standby.candidates import STALL_MS, can_own, is_open, takers_of
-from meshswarm.control.standby.leaving import cause_to_leave, close_way_back, is_unsuited, users_of
+from meshswarm.control.standby.leaving import (
+    cause_to_leave,
+    close_way_back,
+    is_unsuited,
+    stays_in_shutdown,
+    users_of,
+)
 from meshswarm.control.standby.prospects import without_room
 from meshswarm.control.standby.room import (
     lack_of_room,
@@ -402,6 +408,8 @@ def target_of(view: View, row: VolumeSet) -> NodeId | None:
     if not row.is_ready or has_job or is_being_restored(view, row):
         return None
     is_able, owner = can_own(view, row), view.nodes[row.owner]
+    if stays_in_shutdown(view, row):
+        return None
     # A copy that is behind may still catch up once the tasks have stopped.
     is_last_chance = owner.is_shutting_down or (owner.suffers(AilmentKind.LINK) and not row.failure)
     is_last_chance &= not row.policy.streams

@@ -19,6 +19,7 @@ from meshswarm.control.scheduling.followers import followers_of
 from meshswarm.control.scheduling.loads import Load, shunned_by
 from meshswarm.control.scheduling.low_disks import waits_for_space
 from meshswarm.control.scheduling.units import single
+from meshswarm.control.standby.candidates import can_run, is_only_manager, is_open
 from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.control.standby.wanted import is_being_joined
 from meshswarm.control.ties.choice import first_node, node_in_use
@@ -34,7 +35,6 @@ from meshswarm.model.task import DesiredState, Task
 from meshswarm.model.volume import OF_COMPOSE
 from meshswarm.store.lookups.restored import awaits_restore
 from meshswarm.store.lookups.standby import drain_by_ms, set_among, sets_by_volume
-from meshswarm.store.lookups.streams import can_keep
 from meshswarm.store.lookups.volume_transfers import name_of, title_of, transfer_using
 from meshswarm.store.lookups.volumes import owner_of, places_of, slot_of
 from meshswarm.store.view import View
@@ -94,6 +94,7 @@ def _group_home(
         home = Home(places=places, nodes=nodes, is_firm=True, is_own=True, company=company)
         return _with_transfer(view, home) if view.volume_sets else home
     in_use = node_in_use(state, group, name)
+    liked = liked if liked and liked.places else _with_pool(view, group.members) or liked
     chosen = in_use or first_node(state, group, liked.nodes if liked else frozenset())
     nodes = frozenset((chosen,)) if chosen else common_nodes(view, group)
     return Home(places=(), nodes=nodes, is_firm=True, is_own=in_use is not None, company=company)
@@ -159,7 +160,7 @@ def _own_home(state: PassState, service: Service, slot: int, spec: TaskSpec) -> 
             is_used = False
             found = {name: on for name in volumes if (on := others.starting(name))}
     if not found:
-        return _with_pool(view, service.spec) if service.spec.standby else None
+        return _with_pool(view, [service.spec])
     nodes = frozenset.intersection(*found.values())
     is_firm = is_used and any(volumes[name] for name in found)
     is_firm |= is_used and any(awaits_restore(view, one) for one in nodes)
@@ -170,10 +171,17 @@ def _own_home(state: PassState, service: Service, slot: int, spec: TaskSpec) -> 
     return _with_transfer(view, home) if view.volume_transfers or sets else home
 
 
-def _with_pool(view: View, spec: ServiceSpec) -> Home | None:
-    """Return the nodes on which new volumes can get a standby."""
-    able = [node for node in view.nodes.values() if can_keep(node, [spec])]
-    nodes = frozenset(node.id for node in [one for one in able if not one.ailments] or able)
+def _with_pool(view: View, specs: Sequence[ServiceSpec]) -> Home | None:
+    """Return the nodes on which new volumes can get a standby; None if no service asks for one.
+
+    Of two such nodes, prefer the only manager. A worker's task would stop whenever that manager is
+    down, since it would be the standby too.
+    """
+    if not any(spec.standby for spec in specs):
+        return None
+    able = list(filter(can_run(list(specs)), view.nodes.values()))
+    vital = [one for one in able if len(able) == 2 and is_only_manager(view, one) and is_open(one)]
+    nodes = frozenset(node.id for node in [x for x in vital or able if not x.ailments] or able)
     return Home(places=(), nodes=nodes, is_firm=False, is_own=False) if nodes else None
 
 

@@ -257,7 +257,8 @@ class Code(Enum):
     STANDBY_MISSING = "standby_missing", WARNING, "standby", _STANDBY, AlertKind.STANDBY_MISSING
     """A volume has fewer standbys that could take over than it asks for. A first copy counts, and
     so does a standby that is down for less than five minutes. With `standby: postgres`, only a
-    synchronous copy counts, and the alert comes after 15 s.
+    synchronous copy counts, and the alert comes after 15 s. In a cluster of one node, this is
+    advice and raises no alert.
 
     Add or repair a node that can run its services, and has space in its volume pool."""
     STANDBY_BEHIND = (

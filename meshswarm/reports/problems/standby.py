@@ -31,7 +31,7 @@ from meshswarm.reports.explain import standby_losses as losses
 from meshswarm.reports.explain.standby import copy_state, has_sync, is_deputised, takers_in_words
 from meshswarm.reports.explain.standby_joins import divisions
 from meshswarm.reports.explain.standby_losses import short_title
-from meshswarm.reports.problems.codes import NOTE, WARNING, Code
+from meshswarm.reports.problems.codes import ADVICE, NOTE, WARNING, Code
 from meshswarm.reports.problems.measures import START
 from meshswarm.reports.problems.problem import Problem, Remedy, run
 from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
@@ -124,7 +124,9 @@ def _of_set(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
         said = f"{volume} stays on {owner}, since its move failed"
         failure = in_words(row.failure)
         yield SetFinding(Code.VOLUME_STRANDED, volume, said, failure, since_ms=row.failed_ms)
-    if not is_lost(view, row.owner):
+    if view.nodes.keys() == {row.owner}:
+        yield from _of_only_node(row)
+    elif not is_lost(view, row.owner):
         yield from (_of_stream if row.policy.streams else _of_copies)(view, row, now_ms)
         said = f"{short_title(row)} is not protected"
         weak = partial(SetFinding, Code.STANDBY_WEAK, volume, said)
@@ -134,6 +136,25 @@ def _of_set(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
             said = f"{short_title(row)} lacks a standby that can take over"
             code, is_due = Code.STANDBY_MISSING, not _gets_new_copy(view, row)
             yield SetFinding(code, volume, said, why[0], more=why[1:], is_due=is_due)
+
+
+def _of_only_node(row: VolumeSet) -> Iterator[SetFinding]:
+    """Yield the problems of a set in a cluster of one node."""
+    yield from _remarks(row)
+    yield SetFinding(
+        Code.STANDBY_MISSING,
+        min(row.volumes),
+        f"{short_title(row)} has no copy yet",
+        "the cluster has only one node",
+        more=("it gets a copy when a second node joins",),
+        severity=ADVICE,
+        is_due=False,
+    )
+
+
+def _remarks(row: VolumeSet) -> Iterator[SetFinding]:
+    said = f"PostgreSQL in {min(row.volumes)} needs your attention"
+    return (SetFinding(Code.DATABASE_REMARK, min(row.volumes), said, x) for x in row.stream.remarks)
 
 
 def _of_history(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
@@ -383,9 +404,7 @@ def _gets_new_copy(view: View, row: VolumeSet) -> bool:
 def _of_stream(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
     """Yield the problems of the copies of a streamed set."""
     volume, stream = min(row.volumes), row.stream
-    for remark in stream.remarks:
-        said = f"PostgreSQL in {volume} needs your attention"
-        yield SetFinding(Code.DATABASE_REMARK, volume, said, remark)
+    yield from _remarks(row)
     sync, found = row.standby(stream.sync), list(_of_copies(view, row, now_ms))
     if sync is not None and sync.state is not CopyState.COPYING:
         yield from found

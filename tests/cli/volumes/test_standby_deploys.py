@@ -178,6 +178,10 @@ def test_a_set_needs_only_one_node_that_can_keep_it(cluster):
     pinned = f"{DB}, deploy: {{placement: {{constraints: [node.hostname==n1]}}}}"
     assert 0 == cluster.deploy(db=pinned), cluster.err
     assert [()] == [one.standbys for one in cluster.view.volume_sets.values()]
+    assert "warning: t_data gets no standby: n2 lacks node.hostname==n1" in cluster.err
+    assert "will keep a standby copy" not in cluster.err
+    assert 0 == cluster.deploy(db=with_keys("standby: 3")), cluster.err
+    assert "warning: t_data gets only 2 of 3 standbys: add a node" in cluster.err
 
 
 def test_a_plan_announces_the_restarts_and_a_deploy_waits_for_them(cluster):
