@@ -55,6 +55,7 @@ class Fleet:
         live_restore: Collection[str],
         environment: Mapping[str, str],
         has_pools: bool = False,
+        later: Collection[str] = (),
     ) -> None:
         self._has_pools = has_pools
         self.rig = rig
@@ -66,7 +67,7 @@ class Fleet:
         }
         self._environment = {**os.environ, **environment}
         self._nodes: dict[str, Forked] = {}
-        nodes = [self._node(name) for name in self.names]
+        nodes = [self._node(name) for name in self.names if name not in later]
         key = rig.scratch / "client.key"
         write_cluster(nodes, name="fleet", client=self.context, client_key=key)
 
@@ -89,6 +90,18 @@ class Fleet:
         for host in hosts:
             self._prepare(host)
             self.start_node(host)
+
+    def join(self, host: str, token: str) -> None:
+        """Add one of the `later` hosts to the cluster, and start its node."""
+        self._prepare(host)
+        files, address = self.folder / host, f"--address={self.rig.address(host)}:{PORT}"
+        places = (f"--name={host}", address, f"--config={files}.toml", f"--data-dir={files}.data")
+        command = ("node", "join", token, *places, "--no-start")
+        with self.spawn(host, command, subprocess.PIPE, {}) as joining:
+            said = joining.communicate()
+        if joining.returncode:
+            raise RuntimeError(f"{host} cannot join: {said}")
+        self.start_node(host)
 
     def _prepare(self, host: str) -> None:
         engine = self.engines[host]
@@ -208,15 +221,21 @@ def fleet(
     environment: Mapping[str, str] | None = None,
     daemon: Mapping[str, object] | None = None,
     has_pools: bool = False,
+    later: Collection[str] = (),
 ) -> Iterator[Fleet]:
     """These hosts, booted, and this thread on a further one; all of it is gone afterwards.
 
     Volumes with a standby need `has_pools`. The nodes then see no mount that a test makes later.
+    The hosts in `later` have only an engine, until they `join`.
     """
     start_server()
     with raised(*names, CLIENTS) as rig, rig.entered(CLIENTS):
-        made = Fleet(rig, live_restore, environment or {}, has_pools)
+        made = Fleet(rig, live_restore, environment or {}, has_pools, later)
         for engine in made.engines.values():
             engine.settings |= daemon or {}
-        made.boot(*names)
+        for host in later:
+            made.engines[host].power_on()
+        made.boot(*(one for one in names if one not in later))
+        for host in later:
+            made.engines[host].await_answer()
         yield made
