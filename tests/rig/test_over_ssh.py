@@ -73,7 +73,10 @@ def test_create_continues_after_a_failure_and_leaves_a_context(site: Site) -> No
     said = done.stdout + done.stderr + site["b"].run("journalctl --output cat")
     assert not any(secret in said for secret in (PASSWORD, "msj1", "msc1"))
     assert dict.fromkeys("ab", MANAGER) == roles(site)
+    assert {"standby_by_default": True} == site.rows("cluster", "defaults")
+    site.meshswarm("cluster", "defaults", "--no-standby")
     assert 2 == site.meshswarm(*create, *reversed(hosts), typed=TYPED).count("nothing to do")
+    assert {"standby_by_default": False} == site.rows("cluster", "defaults")
 
 
 def test_a_member_is_refused_for_another_cluster_and_for_uninstall(site: Site) -> None:

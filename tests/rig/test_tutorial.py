@@ -183,6 +183,8 @@ def test_three_empty_servers_become_a_cluster(reader: Owner) -> None:
     assert ["ready"] * 3 == [one["state"] for one in reader.site.rows("node", "ls")]
     assert 3 == created.count("install the package docker.io\n  ")
     assert "The overlay works between" in created
+    assert "protect the data of each new stack" in created
+    assert {"standby_by_default": True} == reader.site.rows("cluster", "defaults")
 
 
 @pytest.mark.smoke
@@ -227,6 +229,8 @@ def test_a_running_compose_project_moves_in_with_its_data(reader: Owner) -> None
     assert "" == server.run("docker ps -aq --filter name=blog-db-1 --filter name=blog-web-1")
     eventually(lambda: "a logo" in reader.visit(BLOG, "logo.png"))
     assert "7\n" == reader.sql("table posts", "blog_db")
+    sets = {frozenset(one.volumes) for one in state_of(reader.site).volume_sets.values()}
+    assert {"blog_data", "blog_uploads"} in sets
 
 
 def test_staging_gets_the_data_and_a_password_of_its_own(reader: Owner) -> None:

@@ -71,7 +71,7 @@ def create() -> None:
     folder = "/etc/systemd/system/meshswarm.service.d"
     for machine in MACHINES:
         machine.run(f"mkdir -p {folder}; echo {lines} > {folder}/patient.conf")
-    command(f"cluster create root@a root@b {_over_ssh()}")
+    command(f"cluster create root@a root@b --no-standby {_over_ssh()}")
     for machine in MACHINES:
         state = machine.run("systemctl is-active meshswarm; systemctl is-enabled meshswarm")
         expect(state.split(), ["active", "enabled"])
