@@ -13,7 +13,7 @@ from meshswarm.model.file import FileForm, FileKind, FileUse
 from meshswarm.model.image import short
 from meshswarm.model.job import JobSpec
 from meshswarm.model.service import ServiceSpec
-from meshswarm.model.standby import PROTECTION
+from meshswarm.model.standby import PROTECTION, StandbyPolicy
 from meshswarm.model.volume import MountKind
 from meshswarm.reports.plain import plain
 
@@ -24,6 +24,8 @@ CONFIDENTIAL = re.compile("environment|passw|secret|token|credential|auth", re.I
 """Values are never shown if one of the keys that lead to them matches."""
 
 FILES = "files"
+
+JOINT = ("standby", "is_joint")
 
 Path = tuple[str, ...]
 """The keys that lead to a value."""
@@ -97,8 +99,9 @@ def _values(part: Any, path: Path, paths: Mapping[str, str]) -> dict[Path, objec
         return {}
     if path == ("task", "image_digest"):
         return {path: short(part) or None}
-    if path == ("standby",) and part is not None and part.streams:
-        return {path: "postgres", (*path, "copies"): part.copies}
+    if path == ("standby",) and part is not None:
+        unusual = {key: now for key, _, now in _differing(StandbyPolicy(), part, path)}
+        return {**({path: "postgres"} if part.streams else unusual), (*path, "copies"): part.copies}
     if path == ("labels", PROTECTION):
         return {("x-meshswarm", "standby"): part}
     if path == ("task", "files"):
@@ -157,6 +160,8 @@ def _change(path: Path, old: object, new: object) -> Change:
             return Change(field=f"environment {name}", verb=verb)
         case (first, name) if first == FILES:
             return Change(field=name, verb=verb)
+        case _ if path == JOINT:
+            return Change(field="the stack's volume group", verb="added" if new else "removed")
         case ("task", *keys) | keys:
             field, was, now = ".".join(keys), _text(old), _text(new)
             if CONFIDENTIAL.search(field):

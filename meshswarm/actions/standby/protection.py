@@ -105,9 +105,10 @@ def origin_of(view: View, loaded: Loaded) -> Protection | None:
         return None
     if loaded.standby is not None:
         return Protection.AUTO if loaded.standby else None
-    name = loaded.spec.name
-    was = protection_of(one for one in specs_in(view) if one.stack == name)
-    is_due = protects_by_default(view) and (was is not None or name not in view.stacks)
+    # A `run` before the first deploy leaves a stack without services, which is still new.
+    own = [x for x in specs_in(view) if x.stack == loaded.spec.name and not x.task.is_one_off]
+    was = protection_of(own)
+    is_due = protects_by_default(view) and (was is not None or not own)
     return Protection.DEFAULT if is_due or was is Protection.DEFAULT else None
 
 

@@ -2,11 +2,17 @@
 
 import pytest
 
+from meshswarm.actions.events import ignore
+from meshswarm.actions.services.one_off import one_off_spec
 from meshswarm.actions.stacks.prepare import USUAL, checked_stack
+from meshswarm.actions.stacks.selection import narrowed
+from meshswarm.actions.stacks.spec_changes import changes_of
+from meshswarm.actions.standby.protection import protected
 from meshswarm.compose.load import load
 from meshswarm.errors import Conflict, Invalid
+from meshswarm.model.pipe import PipeKind, PipeRequest
 from meshswarm.model.standby import PoolFacts
-from meshswarm.store.commands import PutStack, RemoveStack
+from meshswarm.store.commands import PutService, PutStack, RemoveStack
 from meshswarm.store.topics.cluster_defaults import SetDefaults
 from tests.control.standby.test_findings import describe
 from tests.control.standby.test_joins import World
@@ -153,6 +159,33 @@ def test_the_default_changes_no_stack_that_exists():
     shop = Shop().up("", db=DB, web=WEB)
     shop.do(SetDefaults(standby=True))
     assert set() == shop.up("", db=DB, web=WEB).sets()
+
+
+def test_a_run_before_the_first_deploy_leaves_the_stack_new():
+    shop, (web,) = new_cluster(), project("", web=WEB).spec.services
+    request = PipeRequest(kind=PipeKind.RUN, argv=("migrate",))
+    shop.do(PutService(spec=one_off_spec(shop.view, web, request)))
+    assert "true" == shop.up("", db=DB, web=WEB).kinds()["db"]
+    assert {("shop_files", "shop_rows")} == shop.sets()
+
+
+def test_services_that_are_deployed_one_by_one_get_one_set():
+    shop = new_cluster()
+    for name in ("shop_db", "shop_web", "shop_cache"):
+        whole = protected(shop.view, project("", db=DB, web=WEB, cache=CACHE), ignore)
+        part = narrowed(shop.view, whole, {name})
+        shop.do(PutStack(spec=checked_stack(shop.view, part, USUAL, ignore)))
+        shop.wait(300_000)
+    assert (ALL_THREE, True) == (shop.sets(), shop.survives_together())
+
+
+def test_a_plan_shows_the_line_in_a_few_words():
+    old, new = (Shop().up(top, db=DB, web=WEB).view.service_named("shop_db") for top in ("", AUTO))
+    assert {
+        "x-meshswarm.standby none -> auto",
+        "standby.copies none -> 1",
+        "the stack's volume group added",
+    } == set(map(str, changes_of(old.spec, new.spec, {})))
 
 
 def test_a_stack_keeps_the_default_that_it_began_with():
