@@ -60,6 +60,13 @@ class Site(Database):
         eventually(is_answered)
         return answers[-1].split()
 
+    def await_well(self):
+        def is_well():
+            sys.stderr.write(said := self.cli.try_("status").stderr)
+            return "all is well" in said
+
+        eventually(is_well)
+
     def sets(self):
         return {row.names[0][0]: row for row in view(self.hosts).volume_sets.values()}
 
@@ -89,7 +96,7 @@ def site():
 
 
 def test_one_server_has_backups_and_returns_to_earlier_data(site):
-    assert "all is well" in site.cli.run("status")
+    site.await_well()
     (passphrase := site.hosts.folder / "passphrase").write_text("correct horse\n")
     create_cheap_repository(repository := site.hosts.folder / "repository", "correct horse")
     options = (f"--passphrase-file={passphrase}", "--schedule=off", "--drill=off")
@@ -121,7 +128,7 @@ def test_the_tasks_outlast_their_node(site, number):
             more_writes(writer)
         site.hosts.kill_node("a")
         site.hosts.start_node("a")
-        eventually(lambda: "all is well" in site.cli.try_("status").stdout)
+        site.await_well()
     assert before == site.containers()
 
 

@@ -63,7 +63,8 @@ class GrowthFaults(SetFaults):
                 self._describe(host, "")
 
     def calm(self) -> None:
-        """End all faults, and give each host its pool."""
+        """End all faults, and give each host its pool. A set may then leave an unstable owner."""
+        self._world.ledger.is_gentle = False
         self._give_pools()
         super().calm()
 

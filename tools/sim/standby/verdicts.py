@@ -69,7 +69,7 @@ class Verdicts:
             for name in sorted(volumes_in(spec, 1)):
                 if name not in answering:
                     yield f"{name} does not answer"
-                elif spec.standby is not None and is_promised:
+                elif spec.standby is not None and is_promised and len(world.hosts) > 1:
                     yield from self._unprotected(name, answering[name], spec.standby)
 
     def _unprotected(self, name: str, primary: SetHost, policy: StandbyPolicy) -> Iterator[str]:
@@ -93,7 +93,7 @@ class Verdicts:
         """If all is well, cut the power of a primary, expect a takeover, and follow the remedy."""
         world, rows = self._world, sorted_sets(self._world.ledger.view)
         earlier = self.rows()
-        if not rows or _present(earlier):
+        if not rows or _present(earlier) or len(world.hosts) == 1:
             return
         lost, volumes, began_ms = rows[0].owner, rows[0].volumes, world.clock.now_ms
         world.trace.log("promised takeover", f"{lost} loses power")
