@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 
 from meshswarm.actions import jobs
-from meshswarm.actions.backups import restoring, running
+from meshswarm.actions.backups import failback, restoring, running
 from meshswarm.actions.events import Tell
 from meshswarm.actions.git import sources
 from meshswarm.actions.nodes.availability import set_availability
@@ -37,6 +37,14 @@ async def take_over(client: Client, name: str) -> None:
     """Let a standby take the volume over although its copy is old."""
     plan = await takeovers.plan_takeover(client, volume=name)
     await takeovers.take_over(client, plan=plan, wait_s=None)
+
+
+async def fail_back(client: Client, name: str) -> None:
+    """Begin the return to retained data, unless the primary is back since the page was drawn."""
+    plan = await failback.plan_failback(client, volume=name)
+    if not isinstance(plan, failback.PlannedRescue):
+        raise Conflict(f"{name} does not wait for you any more", hint="meshswarm volume ls")
+    await failback.fail_back(client, plan, wait_s=None)
 
 
 async def roll_back(client: Client, stack: str, to: int, tell: Tell, *, with_secrets: bool) -> None:
@@ -84,5 +92,6 @@ def actions_for(
         "backup-drill": lambda: drill(client),
         "backup-restore": lambda: restore(client, service),
         "volume-takeover": lambda: take_over(client, fields["volume"]),
+        "volume-failback": lambda: fail_back(client, fields["volume"]),
         "volume-forget": lambda: forget(client, fields["volumes"].split(), [node], tell=tell),
     }

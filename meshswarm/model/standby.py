@@ -190,7 +190,10 @@ class Switch:
     copied_ms: int = 0
     """When the source took the snapshot that has taken over, by its wall clock; 0 if unknown."""
     is_measured: bool = False
-    """Whether the source has returned, and has looked up its last write."""
+    """Whether the source has returned, and has retained its data."""
+    is_final: bool = False
+    """Whether `lost_ms` stays as it is when the source returns. Release 0.5 lowered it to the last
+    write on the source's disk, which ignores the page cache."""
     drain_by_ms: int = 0
     """The target's drain deadline at the takeover; 0 if it had none."""
 

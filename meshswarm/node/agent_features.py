@@ -228,6 +228,7 @@ def _add_standby(
         servers=servers,
         check_start=_start_check(agent),
     )
+    servers.spare = lambda: keeper.spare
     add_servers(agent, servers, keeper.rows)
     keeper.on_sets = datagrams.take
     agent.parts["datagrams"] = datagrams.run

@@ -2,19 +2,26 @@
 
 from collections.abc import Mapping
 
-from attrs import Factory, frozen
+from attrs import Factory, evolve, frozen
 
 from meshswarm.ids import NodeId
 from meshswarm.model.registry import NeededImage, images_needed
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.standby import SetPeer, VolumeSet
-from meshswarm.store.lookups.standby import is_candidate, members_of, peers_of, sorted_sets
+from meshswarm.store.lookups.standby import (
+    is_candidate,
+    members_of,
+    peers_of,
+    sorted_sets,
+    spare_epochs,
+)
+from meshswarm.store.versions import WITH_SPARE_DATA, is_earlier
 from meshswarm.store.view import View
 
 
 @frozen(kw_only=True)
 class SetAssignment:
-    """A volume set that a node owns, is a failover candidate for, or has yet to remove."""
+    """A volume set that a node owns, is a failover candidate for, or may have old data of."""
 
     row: VolumeSet
     images: tuple[NeededImage, ...] = ()
@@ -22,18 +29,21 @@ class SetAssignment:
     peers: tuple[SetPeer, ...] = ()
     specs: Mapping[str, TaskSpec] = Factory(dict)
     """The services, by name, of which the node must check whether it could start them."""
+    spare_epochs: tuple[int, ...] = ()
+    """The epochs whose old data the node may delete when it needs the space."""
 
 
 def set_assignments_of(view: View, node_id: NodeId) -> tuple[SetAssignment, ...]:
     """Return the node's sets, by id."""
-    found = []
+    found, node = [], view.nodes.get(node_id)
     for row in sorted_sets(view):
         must_check = is_candidate(view, row, node_id)
-        if must_check or row.concerns(node_id):
+        spare = spare_epochs(row, node_id) if node and not is_earlier(node, WITH_SPARE_DATA) else ()
+        if must_check or spare or row.concerns(node_id):
             members = members_of(view, row) if row.standby(node_id) else ()
             images = dict.fromkeys(one for spec in members for one in images_needed(spec.task))
             services = filter(None, map(view.service_named, row.services)) if must_check else ()
             specs = {one.spec.name: one.spec.task for one in services}
-            peers = peers_of(view, row)
-            found.append(SetAssignment(row=row, images=tuple(images), peers=peers, specs=specs))
+            given = SetAssignment(row=row, images=tuple(images), peers=peers_of(view, row))
+            found.append(evolve(given, specs=specs, spare_epochs=spare))
     return tuple(found)

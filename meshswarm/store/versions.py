@@ -98,6 +98,9 @@ WITH_PROTECTION = (0, 6)
 WITH_PROBLEMS = (0, 6)
 """The first release whose alerts come from the list of problems."""
 
+WITH_SPARE_DATA = (0, 6)
+"""The first release whose nodes delete old data without anything new when they need the space."""
+
 WITH_START_CHECKS = (0, 6)
 """The first release whose nodes check whether they could start a service that may move to them."""
 

@@ -362,7 +362,7 @@ def test_the_database_leaves_and_its_clients_find_out(site, name):
     if "pool" in name:
         eventually(lambda: "t_data" not in sick.run("docker volume ls"))
     if name == "power cut":
-        eventually(lambda: "corrects that figure" not in site.meshswarm("why", "t_db"))
+        eventually(lambda: "works again, it retains" not in site.meshswarm("why", "t_db"))
     if lost:
         log.warning(site.meshswarm("why", "t_db").splitlines()[0])
         assert lost[-1].sent_s - lost[0].confirmed_s <= stated_loss_s(site) + 0.05  # it is rounded

@@ -29,6 +29,7 @@ BITES: dict[Mistake, tuple[int, str]] = {
     standbys.moves_before_the_last_snapshot: (21, "a planned move of .* loses writes"),
     standbys.prefers_the_older_copy: (22, "an older copy of .* wins"),
     standbys.understates_the_loss: (6, "loses .* but .* are stated"),
+    standbys.believes_the_disk: (37, "but the return says"),
     standbys.renews_while_seized: (3, TWO),
     standbys.drops_the_deputy: (38, "although the faults are harmless"),
     standbys.begins_empty: (3, "with other data: 0 writes"),

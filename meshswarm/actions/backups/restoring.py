@@ -23,7 +23,7 @@ from meshswarm.model.backup import OriginKind, Part, Restore, RestorePhase
 from meshswarm.model.host_data import is_within
 from meshswarm.model.standby import VolumeSet
 from meshswarm.store.lookups import backups
-from meshswarm.store.lookups.standby import sets_by_volume
+from meshswarm.store.lookups.standby import members_of, sets_by_volume
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.topics.backups import BeginRestores
 from meshswarm.store.view import Table, View
@@ -104,6 +104,7 @@ def described(view: View, row: Restore) -> Iterator[str]:
         if dump and dump.restore and not (row.imports or row.paths):
             yield f"  the dump in {part.name} is not imported"
     yield from _left_out(view, row)
+    yield from _other_moments(view, row)
     for name in row.empties:
         is_filled = row.imports and name in rebuilt
         why = "`restore` imports the dump" if is_filled else "the backup does not have it"
@@ -167,6 +168,20 @@ def _left_out(view: View, row: Restore) -> Iterator[str]:
     for held in filter(None, map(view.held_volumes.get, row.slots)):
         if held.unnamed_of in view.services and not (row.replaces or row.paths):
             yield f"  the unnamed volumes of {held.service} keep their present data"
+
+
+def _other_moments(view: View, row: Restore) -> Iterator[str]:
+    """Yield a line if the restore leaves the volumes of a set with data of different moments."""
+    own = next(filter(None, map(sets_by_volume(view).get, row.names)), None)
+    if own is None or row.paths:
+        return
+    stack = next(filter(None, (spec.stack for spec in members_of(view, own))), "")
+    if others := sorted({*own.names} - {*row.names}):
+        keep = "keeps its present data, so it" if len(others) == 1 else "keep their data, so they"
+        way = f"; to get all data from one moment, restore {stack} instead" if stack else ""
+        yield f"  {listed(others, most=5)} {keep} may not fit {listed(row.names, most=5)}{way}"
+    elif row.imports and any(not backups.dump_of(view, one.name) for one in row.parts):
+        yield "  the dump was made just before the other files were saved, so it may not fit them"
 
 
 async def carried_out(

@@ -30,6 +30,7 @@ from meshswarm.reports.explain.standby_losses import lack_of, return_in_words, w
 from meshswarm.store.handlers.volumes import bound_by
 from meshswarm.store.lookups.names import meant
 from meshswarm.store.lookups.standby import (
+    can_start_sets,
     copied_ms,
     find_set,
     gives_no_snapshot,
@@ -294,15 +295,7 @@ async def plan_return(client: Client, volume: str) -> PlannedTakeover:
     view = await client.read(*TABLES)
     row = set_with(view, volume)
     if (lost := way_back_of(view, row)) is None:
-        for one in (one for one in row.history if row.way_back and one.epoch == row.way_back):
-            if is_lost(view, one.source):
-                message = f"the earlier data of {row.title} is on {one.source_name}, which is down"
-                raise Conflict(message, hint="start that host, and try again")
-        raise Conflict(
-            f"{row.title} has no takeover to undo: the lost node must be back, and the service "
-            "must not have worked for two minutes on end since the takeover",
-            hint="meshswarm backup ls",
-        )
+        raise _no_way_back(view, row)
     kept, _ = await asides(client, view)
     if (lost.source, row.id, lost.epoch) not in {
         (on.id, one.set_id, one.epoch) for on, one in kept
@@ -313,6 +306,26 @@ async def plan_return(client: Client, volume: str) -> PlannedTakeover:
         )
     command = ReturnSet(id=row.id, epoch=lost.epoch)
     return PlannedTakeover(row=row, command=command, loss=return_in_words(view, row, lost))
+
+
+def _no_way_back(view: View, row: VolumeSet) -> Conflict:
+    """Return the error that says why the set cannot return to a lost owner's data now."""
+    cannot, hint = f"{row.title} has no takeover to undo", "meshswarm backup ls"
+    last = next((one for one in row.history[::-1] if one.kind is TakeoverKind.LOST), None)
+    if last is None:
+        return Conflict(f"{cannot}: no node was lost with it", hint=hint)
+    if not row.way_back and not (row.is_lost and not can_start_sets(view, last.source)):
+        why = "since the last one, the service has worked for two minutes, or its data has changed"
+        return Conflict(f"{cannot}: {why}", hint=hint)
+    where = f"the earlier data of {row.title} is on {last.source_name}"
+    if is_lost(view, last.source):
+        return Conflict(f"{where}, which is down", hint="start that host, and try again")
+    if not can_start_sets(view, last.source):
+        return Conflict(f"{where}, which is unhealthy", hint="meshswarm doctor")
+    if not last.is_measured:
+        return Conflict(f"{last.source_name} has not reported its data of {row.title}", hint=hint)
+    details = [str(prospect_of(view, row))] if row.is_lost else []
+    return Conflict(f"a takeover of {row.title} is under way", details=details)
 
 
 async def take_over(

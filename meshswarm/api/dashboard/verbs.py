@@ -106,6 +106,9 @@ VERBS: Mapping[str, Verb] = {
         "backup restore {service} --yes", "The restore of {service} has begun.", _ADMIN
     ),
     "volume-takeover": Verb("volume takeover {volume} --yes", "The standby takes {volume} over."),
+    "volume-failback": Verb(
+        "volume takeover {volume} --back --yes", "{volume} returns to its retained data."
+    ),
     "volume-forget": Verb(
         "volume forget {volumes} --node {node}",
         "Tasks may start without the data of {volumes}.",

@@ -5,6 +5,7 @@ from typing import Annotated
 
 import typer
 
+from meshswarm.actions.backups import failback
 from meshswarm.actions.services.names import volume_name
 from meshswarm.actions.standby import snapshots, takeovers
 from meshswarm.cli.contexts.connection import ask
@@ -44,7 +45,11 @@ def takeover(
     timeout: Timeout = WAIT_S,
     output: Output = None,
     back: Annotated[
-        bool, typer.Option("--back", help="Undo a takeover after which the service cannot start.")
+        bool,
+        typer.Option(
+            "--back",
+            help="Undo a takeover if the service cannot start, or if its new node is lost too.",
+        ),
     ] = False,
 ) -> None:
     """Let a standby take over although its copy is old.
@@ -56,10 +61,15 @@ def takeover(
     Example: `meshswarm volume takeover shop_data`
     """
     options = options_of(ctx, output)
-    planning = takeovers.plan_return if back else takeovers.plan_takeover
-    plan = ask(options, partial(planning, volume=volume_meant(options, volume)))
-    confirm(plan.loss, "Go back?" if back else "Take over?", yes=yes)
-    action = partial(takeovers.take_over, plan=plan, wait_s=None if detach else timeout)
+    volume, wait_s = volume_meant(options, volume), None if detach else timeout
+    if back:
+        way = ask(options, partial(failback.plan_failback, volume=volume))
+        confirm(way.loss, "Go back?", yes=yes)
+        action = partial(failback.fail_back, plan=way, wait_s=wait_s)
+    else:
+        plan = ask(options, partial(takeovers.plan_takeover, volume=volume))
+        confirm(plan.loss, "Take over?", yes=yes)
+        action = partial(takeovers.take_over, plan=plan, wait_s=wait_s)
     act(options, action, "meshswarm volume ls")
 
 

@@ -1,16 +1,46 @@
 """Say how a volume set gets off its owner, given the room that its standbys have for its tasks."""
 
+from datetime import UTC, datetime
+from itertools import takewhile
+
 from meshswarm.control.standby.room import lack_everywhere, lack_of_room
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.backup import REPLACED_DAYS
+from meshswarm.model.standby import WAY_BACK, Switch, VolumeSet
 from meshswarm.store.lookups.standby import can_start_sets
-from meshswarm.store.lookups.standby_prospects import Prospect, prospect_if_room, whole_copies
+from meshswarm.store.lookups.standby_prospects import (
+    Prospect,
+    prospect_if_room,
+    prospect_of_data,
+    whole_copies,
+)
+from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 
 
 def prospect_of(view: View, row: VolumeSet) -> Prospect:
     """Return how the set gets another owner, if its present one is down or has to be emptied."""
+    if lost := last_retained(view, row):
+        text = f"{prospect_of_data(view, row).text}, but {lost.source_name} has retained its data"
+        command = f"meshswarm volume takeover {min(row.volumes)} --back"
+        return Prospect(f"{text}, which lacks {writes_since(lost)}", command, "to use that")
     return without_room(view, row) or prospect_if_room(view, row)
+
+
+def last_retained(view: View, row: VolumeSet) -> Switch | None:
+    """Return the last takeover whose source is back with its data, if the present owner is lost
+    and no node that is up has a copy."""
+    if not all(is_lost(view, one) for one in (row.owner, *whole_copies(view, row))):
+        return None
+    since_ms = view.clock_ms - REPLACED_DAYS * 86_400_000
+    kept = takewhile(lambda one: one.cause != WAY_BACK and one.at_ms > since_ms, row.history[::-1])
+    return next((one for one in kept if one.is_measured and can_start_sets(view, one.source)), None)
+
+
+def writes_since(lost: Switch) -> str:
+    """Return the writes that the source of this takeover lacks."""
+    at = datetime.fromtimestamp(lost.at_ms // 1_000, UTC)
+    return f"all writes since the takeover at {at:%F %T} UTC"
 
 
 def without_room(view: View, row: VolumeSet) -> Prospect | None:

@@ -222,9 +222,8 @@ def _switch_to_best(state: PassState, row: VolumeSet, takeover: Takeover) -> Non
     if is_hurried and state.now_ms < until_ms:
         state.wake(until_ms)
     elif is_hurried or wait is None:
-        state.do(
-            SwitchOwner(id=row.id, takeover=takeover.number, node_id=best[0], keeps_history=True)
-        )
+        switch = SwitchOwner(id=row.id, takeover=takeover.number, node_id=best[0])
+        state.do(evolve(switch, keeps_history=True, is_final=True))
 
 
 def best_offer(view: View, row: VolumeSet) -> tuple[NodeId, Offer] | None:

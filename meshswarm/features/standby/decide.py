@@ -73,7 +73,7 @@ def room_to_run(used_bytes: int) -> int:
 
 
 def unmeasured(row: VolumeSet, me: NodeId) -> list[int]:
-    """Return the lost epochs of this node whose last writes the cluster has yet to learn."""
+    """Return the lost epochs of this node whose data it has yet to report as retained."""
     lost = (one for one in row.history if one.kind is TakeoverKind.LOST and one.source == me)
     return [one.epoch for one in lost if one.epoch and not one.is_measured]
 

@@ -57,9 +57,8 @@ def switched(view: View, row: VolumeSet, switch: Switch) -> str:
     if switch.kind is TakeoverKind.RESTORE:
         return f"{row.title} has returned to a snapshot"
     loss = f"with a loss of {writes_in_words(lost_ms_of(switch), switch.copied_ms)}"
-    if switch.lost_ms == 0:
-        is_measured = switch.is_measured and not row.policy.streams
-        loss = "with all writes that had reached its disk" if is_measured else "without loss"
+    if lost_ms_of(switch) == 0:
+        loss = "without loss"
     cause = f" ({in_words(switch.cause)})" if switch.cause else ""
     return f"{target} has taken {row.title} over from {source}{cause}, {loss}"
 
@@ -71,7 +70,10 @@ def _giving_up(undone: Switch | None) -> str:
 
 
 def lost_ms_of(switch: Switch) -> int | None:
-    """Return the upper bound of the loss. The figures of release 0.4 lacked the lease."""
+    """Return the upper bound of the loss. The figures of release 0.4 lacked the lease, and those
+    that release 0.5 may have corrected are no bound at all."""
+    if switch.is_measured and switch.copied_ms and not switch.is_final:
+        return None
     is_short = switch.lost_ms and not switch.epoch
     return (switch.lost_ms or 0) + round(1_000 * LEASE_S) if is_short else switch.lost_ms
 
@@ -82,7 +84,7 @@ def recent_losses(row: VolumeSet, now_ms: int) -> list[Switch]:
     for one in row.history:
         if one.cause == WAY_BACK:
             found = found[:-1] if found and found[-1].source == one.target else found
-        elif one.lost_ms != 0 and now_ms < one.at_ms + LOSS_TOLD_MS:
+        elif lost_ms_of(one) != 0 and now_ms < one.at_ms + LOSS_TOLD_MS:
             found.append(one)
     return found
 

@@ -1,9 +1,14 @@
-"""List the ways out of an outage in the order of their harm: wait, standby, backup, empty start."""
+"""List the ways out of an outage by their harm: wait, standby, older data, empty start."""
 
 from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
 
-from meshswarm.control.standby.prospects import prospect_of, without_room
+from meshswarm.control.standby.prospects import (
+    last_retained,
+    prospect_of,
+    without_room,
+    writes_since,
+)
 from meshswarm.control.standby.takeovers import best_offer
 from meshswarm.control.volumes.homes import forget_command
 from meshswarm.control.volumes.host_volumes import is_lost
@@ -12,7 +17,7 @@ from meshswarm.formats.wording import listed
 from meshswarm.model.backup import Backup
 from meshswarm.model.file import FileForm
 from meshswarm.model.job import RunPhase
-from meshswarm.model.standby import CopyState, VolumeSet
+from meshswarm.model.standby import CopyState, Switch, VolumeSet
 from meshswarm.reports.explain.outages import Outage
 from meshswarm.reports.explain.standby_losses import lack_of
 from meshswarm.reports.problems.problem import Remedy
@@ -49,12 +54,24 @@ def ways_out(view: View, outage: Outage) -> list[Remedy]:
             if one.state is not CopyState.COPYING and one.node_id in view.nodes:
                 step = f"bring the standby on {name_of(view, one.node_id)} back"
                 ways.append(Remedy("wait", step, "it lacks the last writes"))
-        forget = prospect_of(view, row).command
+        forget = prospect_of_data(view, row).command
     restores = [*_from_repository(view, outage)]
     restores += _from_nodes(view, outage) if row is None else ()
+    if row is not None and (lost := last_retained(view, row)):
+        saved = (backups.backup_of(view, one.subject) for one in restores)
+        saved_ms = max((one.started_at_ms for one in saved if one), default=0)
+        is_newer = lost.at_ms > max(saved_ms, row.stream.archive.until_ms)
+        restores.insert(0 if is_newer else len(restores), failback(view, row, lost))
     harm = f"this gives up {listed(outage.data, most=3)}"
     harm += "" if restores or row else ", and no backup is known"
     return [*ways, *restores, Remedy("empty", _new_start(view, outage), harm, forget)]
+
+
+def failback(view: View, row: VolumeSet, lost: Switch) -> Remedy:
+    """Return the remedy that starts from the data which the source of this takeover retains."""
+    step = f"use the data that {lost.source_name} has retained"
+    harm = f"it lacks {writes_since(lost)}"
+    return Remedy("failback", step, harm, prospect_of(view, row).command, min(row.volumes))
 
 
 def _once_there_is_room(view: View, row: VolumeSet) -> str:

@@ -170,7 +170,7 @@ class Code(Enum):
     SERVICE_STUCK = "service_stuck", ERROR, "data", _WHY, AlertKind.SERVICE_DOWN
     """A service, or some of its replicas, waits for you because its data is out of reach.
 
-    `why` lists the remedies: bring the node back, take a standby, restore, or start empty."""
+    `why` lists the remedies: wait, take a standby or retained data, restore, or start empty."""
     SERVICE_STRANDED = "service_stranded", ERROR, "services", _WHY, AlertKind.SERVICE_DOWN
     """A service waits for you, because its node is down and no other node fits it.
 

@@ -1,6 +1,7 @@
 """Find the problems of nodes and their hosts."""
 
 from collections.abc import Iterator, Mapping, Sequence
+from typing import TypeVar
 
 from attrs import evolve
 
@@ -14,13 +15,15 @@ from meshswarm.model.node import SICK, Availability, Node, NodeRole, NodeState
 from meshswarm.model.oom_scores import REPORTED_S
 from meshswarm.model.service import RuntimeKind
 from meshswarm.network.endpoints import network_problems
-from meshswarm.reports.explain.standby_losses import switched
+from meshswarm.reports.explain.standby_losses import lost_ms_of, switched
 from meshswarm.reports.overlay import Overlay
 from meshswarm.reports.problems.codes import NOTE, Code
 from meshswarm.reports.problems.problem import Problem, Remedy, run
 from meshswarm.reports.wording import is_restarting
 from meshswarm.store.lookups.standby import sorted_sets
 from meshswarm.store.view import View
+
+_P = TypeVar("_P", bound=Problem)
 
 _CURES = {
     AilmentKind.ENGINE: "systemctl restart docker",
@@ -131,7 +134,7 @@ def _taken_over(view: View, node: Node) -> Iterator[str]:
     """Yield the takeovers from a lost node that have lost nothing. A loss is a problem itself."""
     for row in sorted_sets(view):
         for one in row.history:
-            if one.source == node.id and one.at_ms >= node.since_ms and one.lost_ms == 0:
+            if one.source == node.id and one.at_ms >= node.since_ms and lost_ms_of(one) == 0:
                 yield switched(view, row, one)
 
 
@@ -186,6 +189,16 @@ def _use_of(node: Node) -> Mapping[str, int]:
     if node.suffers(AilmentKind.POOL):
         return node.description.pool_use
     return _disk_use(node) if node.suffers(AilmentKind.DISK) else {}
+
+
+def after_old_data(problem: _P, node: Node) -> _P:
+    """Name the old data that fills the node's disk or pool, and advise its removal first."""
+    if not (old_bytes := _use_of(node).get(disk_use.OLD_DATA)):
+        return problem
+    step, command = _FREEING[disk_use.OLD_DATA]
+    filled = f"{node.name} is full, and holds {size(old_bytes)} of {disk_use.OLD_DATA}"
+    remedies = (Remedy("repair", step, "only old data is deleted", command), *problem.remedies)
+    return evolve(problem, more=(*problem.more, filled), remedies=remedies)
 
 
 def _with_use(problem: Problem, use: Mapping[str, int]) -> Problem:

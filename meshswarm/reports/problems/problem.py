@@ -14,7 +14,7 @@ MAX_SENTENCE = 100
 class Remedy:
     """A step that ends a problem, with its harm."""
 
-    kind: Literal["wait", "repair", "standby", "backup", "volume_backup", "empty"]
+    kind: Literal["wait", "repair", "standby", "failback", "backup", "volume_backup", "empty"]
     step: str
     """Empty if the command says it all."""
     harm: str = "nothing is lost"

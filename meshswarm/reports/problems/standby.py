@@ -7,7 +7,7 @@ from attrs import evolve, frozen
 
 from meshswarm.control.nodes.liveness import LivenessPolicy
 from meshswarm.control.standby.candidates import takers_of
-from meshswarm.control.standby.prospects import prospect_of, without_room
+from meshswarm.control.standby.prospects import last_retained, prospect_of, without_room
 from meshswarm.control.standby.room import any_lack, lack_everywhere, lack_on_owner
 from meshswarm.control.standby.standbys import PATIENCE_MS
 from meshswarm.control.standby.takeovers import Wait, best_offer, patience_ms, wait_of
@@ -31,12 +31,19 @@ from meshswarm.reports.explain import standby_losses as losses
 from meshswarm.reports.explain.standby import copy_state, has_sync, is_deputised, takers_in_words
 from meshswarm.reports.explain.standby_joins import divisions
 from meshswarm.reports.explain.standby_losses import short_title
+from meshswarm.reports.explain.ways_out import failback
 from meshswarm.reports.problems.codes import ADVICE, NOTE, WARNING, Code
 from meshswarm.reports.problems.measures import START
+from meshswarm.reports.problems.nodes import after_old_data
 from meshswarm.reports.problems.problem import Problem, Remedy, run
 from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
 from meshswarm.store.lookups.standby import can_start_sets, needs_room, sets_by_volume, sorted_sets
-from meshswarm.store.lookups.standby_prospects import IF_ROOM, failed_checks, whole_copies
+from meshswarm.store.lookups.standby_prospects import (
+    IF_ROOM,
+    failed_checks,
+    prospect_of_data,
+    whole_copies,
+)
 from meshswarm.store.lookups.streams import can_keep
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
 from meshswarm.store.lookups.volumes import owner_of, places_of
@@ -110,8 +117,9 @@ def _of_set(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
     yield from _of_history(view, row, now_ms)
     if back := losses.way_back(view, row):
         said, harm = f"{volume} can return to its former primary", "later writes are lost"
-        remedies = (Remedy("standby", "fail back", harm, back.command, volume),)
-        yield SetFinding(Code.FAILBACK_OFFERED, volume, said, back.text, remedies=remedies)
+        remedies = (Remedy("failback", "fail back", harm, back.command, volume),)
+        found = SetFinding(Code.FAILBACK_OFFERED, volume, said, back.text, remedies=remedies)
+        yield after_old_data(found, view.nodes[row.owner]) if row.owner in view.nodes else found
     if row.takeover is not None:
         yield under_way(view, row, row.takeover)
     elif not is_lost(view, row.owner):
@@ -170,7 +178,7 @@ def _of_history(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]
         found = _of_loss(view, row, lost[-1], said, in_words(lost[-1].cause), now_ms)
         more = f"{count(len(lost) - 1, 'earlier takeover')} of the last day lost writes too"
         yield evolve(found, more=(more, *found.more)) if len(lost) > 1 else found
-    if last and last in recent and last.kind is TakeoverKind.LOST and last.lost_ms == 0:
+    if last and last in recent and last.kind is TakeoverKind.LOST and losses.lost_ms_of(last) == 0:
         said, source = f"{name} has failed over", name_of(view, last.source)
         how = losses.switched(view, row, last)
         yield SetFinding(Code.TAKEN_OVER, volume, said, how, since_ms=last.at_ms, node=source)
@@ -182,11 +190,11 @@ def _of_loss(
     source, is_well = name_of(view, last.source), can_start_sets(view, last.source)
     more = []
     if last.is_measured or (is_well and (not last.epoch or last.cause == WAY_BACK)):
-        more = [f"{source} retains the lost writes unless you remove them"]
+        more = [f"{source} retains the lost writes that reached its disk, unless you remove them"]
     elif DATA_GONE in last.cause:
         more = [f"{source} may have nothing left of those writes"]
     elif last.source in view.nodes and not is_well and last.cause != WAY_BACK:
-        more = [f"once {source} works again, it corrects that figure and retains the writes"]
+        more = [f"once {source} works again, it retains those that reached its disk"]
     is_new = now_ms < last.at_ms + losses.LOSS_ALERT_MS
     return SetFinding(
         Code.WRITES_LOST,
@@ -221,7 +229,8 @@ def _of_sick_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:
         harm = "nothing is lost" if row.stream.sync else "it may lack the last writes"
         remedies = (Remedy("wait", f"repair {owner.name}"), _take_over(row, takers, harm))
     said = f"{short_title(row)} is still on {owner.name}, which is unhealthy"
-    yield SetFinding(Code.VOLUME_STRANDED, volume, said, why, remedies=remedies, node=owner.name)
+    found = SetFinding(Code.VOLUME_STRANDED, volume, said, why, remedies=remedies, node=owner.name)
+    yield after_old_data(found, owner)
 
 
 def _take_over(row: VolumeSet, takers: str, harm: str) -> Remedy:
@@ -333,7 +342,10 @@ def _awaiting_person(view: View, row: VolumeSet, wait: Wait) -> tuple[str, tuple
     if wait is not Wait.CAPACITY and (takers := takers_in_words(view, row)):
         return way.text, (_take_over(row, takers, "it may lack the last writes"),)
     if all(is_lost(view, one) for one in whole_copies(view, row)):
-        return way.text, (Remedy("empty", "start empty", "the data is given up", way.command),)
+        data_way = prospect_of_data(view, row)
+        empty = Remedy("empty", "start empty", "the data is given up", data_way.command)
+        lost = last_retained(view, row)
+        return data_way.text, (failback(view, row, lost), empty) if lost else (empty,)
     return way.text, run(way.command)
 
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Iterable, Mapping
 from ipaddress import IPv4Address, IPv4Network
+from itertools import takewhile
 
 from meshswarm.errors import NotFound
 from meshswarm.formats.placeholders import partly_filled
@@ -11,7 +12,7 @@ from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.resources import Resources
 from meshswarm.model.service import ServiceSpec, TaskSpec
-from meshswarm.model.standby import SetPeer, Switch, VolumeSet, order_of
+from meshswarm.model.standby import SetPeer, Switch, TakeoverKind, VolumeSet, order_of
 from meshswarm.model.task import Task
 from meshswarm.model.volume import MountKind
 from meshswarm.store.versions import WITH_START_CHECKS, is_earlier
@@ -132,6 +133,22 @@ def way_back_of(view: View, row: VolumeSet) -> Switch | None:
     owner is back with its data."""
     lost = next((one for one in row.history if one.epoch == row.way_back and one.is_measured), None)
     return lost if lost and row.takeover is None and can_start_sets(view, lost.source) else None
+
+
+def spare_epochs(row: VolumeSet, node_id: NodeId) -> tuple[int, ...]:
+    """Return the epochs whose old data the node may delete when it needs the space.
+
+    Only PostgreSQL's stream proves that the present data has every commit of such an epoch. The
+    present data must also be in place, and have a synchronous copy or have worked for a while.
+    """
+    is_in_place = row.is_ready and not (row.takeover or row.is_gone or row.is_ended)
+    is_proven = row.stream.sync is not None or not row.way_back
+    if not (row.policy.streams and is_in_place and is_proven) or row.stream.remarks:
+        return ()
+    moves = takewhile(
+        lambda one: one.lost_ms == 0 and one.kind is not TakeoverKind.RESTORE, row.history[::-1]
+    )
+    return tuple(one.epoch for one in moves if one.source == node_id)
 
 
 def members_of(view: View, row: VolumeSet) -> list[ServiceSpec]:

@@ -4,13 +4,13 @@ from meshswarm.model.alert import LISTED_KINDS, Alert, AlertKind
 from meshswarm.model.backup import Part
 from meshswarm.model.cluster_defaults import ClusterDefaults
 from meshswarm.model.node import NodeDescription
-from meshswarm.model.standby import StandbyPolicy, VolumeSet
+from meshswarm.model.standby import StandbyPolicy, Switch, VolumeSet
 from meshswarm.model.task import TaskStatus
 from meshswarm.store.news.news import News
 from meshswarm.store.tables import Table
 from meshswarm.store.topics.clock import SetClockBack
 from meshswarm.store.topics.cluster_defaults import SetDefaults
-from meshswarm.store.topics.standby import ReportStartCheck, ShapeSet
+from meshswarm.store.topics.standby import ReportStartCheck, ShapeSet, SwitchOwner
 
 NEWS = News()
 
@@ -20,6 +20,9 @@ NEWS |= News(attributes={TaskStatus: frozenset({"memory_killed_at_ms"})})
 
 # The takeovers from before a restore.
 NEWS |= News(attributes=dict.fromkeys((VolumeSet, ShapeSet), frozenset({"former_switches"})))
+
+# The loss of a takeover that the return of its source does not lower.
+NEWS |= News(attributes=dict.fromkeys((Switch, SwitchOwner), frozenset({"is_final"})))
 
 # The correction of the log's time.
 NEWS |= News(classes=frozenset({SetClockBack}))

@@ -148,6 +148,8 @@ class SwitchOwner:
     node_id: NodeId
     keeps_history: bool = False
     """Whether earlier takeovers stay on record. Release 0.4 kept only the last."""
+    is_final: bool = False
+    """Whether no later report may lower the loss."""
 
 
 @frozen(kw_only=True)
@@ -225,13 +227,13 @@ class ReportFenced:
 
 @frozen(kw_only=True)
 class ReportLastWrite:
-    """Report when the data of a lost epoch was last written, by its former owner's wall clock."""
+    """Report that a former owner has retained the data of a lost epoch."""
 
     id: str
     node_id: NodeId
     epoch: int
     written_ms: int | None
-    """None if the node has the data, but cannot tell."""
+    """The last write on its disk, by its wall clock. Only release 0.5 sends a time."""
 
 
 @frozen(kw_only=True)

@@ -98,7 +98,7 @@ def test_everybody_tells_the_seconds_that_a_takeover_lost_and_then_falls_silent(
     world = lost()
     before, loss = world.view, "data lost at most 15 s of writes in a takeover from a to b"
     world.offer(B, age_ms=2_000)
-    assert f"{loss}; once a works again, it corrects that figure" in said(world)
+    assert f"{loss}; once a works again, it retains those that reached its disk" in said(world)
     assert "with a loss of at most 15 s of writes" in events(before, world)["taken over"]
     (event,) = (one for one in past(world.view) if one.event == "taken over")
     assert concerns(event, world.view.find_service("db"))

@@ -216,7 +216,7 @@ def come_back(world):
     world.do(ReportLastWrite(id=world.row.id, node_id=A.id, epoch=1, written_ms=COPIED_MS + 1_500))
 
 
-def test_the_loss_is_corrected_on_the_return_and_outlasts_a_move():
+def test_the_loss_outlasts_the_return_and_a_move():
     world = after_a_power_cut()
     said = "data lost at most {} of writes in a takeover from a to b"
     assert summary(world)[1].startswith(said.format("15 s"))
@@ -227,7 +227,7 @@ def test_the_loss_is_corrected_on_the_return_and_outlasts_a_move():
 
     (alert,) = (one for one in findings(world.view, world.now_ms) if one.alert)
     assert summary(world)[0] == str(alert)
-    assert said.format("1.5 s") == alert.sentence
+    assert said.format("15 s") == alert.sentence
     events = [word for _, word, _ in set_changes(View(), world.view, world.row)]
     assert ["taken over", "moved"] == events[:2]
 

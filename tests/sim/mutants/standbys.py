@@ -1,5 +1,6 @@
 """Mistakes that let two copies of a volume answer, that lose its writes, or that misreport it."""
 
+import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
@@ -15,7 +16,10 @@ from meshswarm.features.standby.agent.promises import Promises, Question
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.standby import Offer, VolumeSet, order_of
 from meshswarm.reports.problems import listing, services
+from meshswarm.store.handlers.standby import takeovers as handlers
+from meshswarm.store.topics.standby import ReportLastWrite
 from meshswarm.store.view import View
+from tools.sim.standby import ledger
 from tools.sim.standby.hosts import SimFence
 from tools.sim.standby.storage import SimPool
 
@@ -78,6 +82,28 @@ def prefers_the_older_copy(patch: pytest.MonkeyPatch) -> None:
 def understates_the_loss(patch: pytest.MonkeyPatch) -> None:
     """The loss is counted only until the owner's last sign of life, although its lease ran on."""
     patch.setattr(takeovers, "_unheard_ms", lambda *_: 0)
+
+
+def believes_the_disk(patch: pytest.MonkeyPatch) -> None:
+    """A former owner lowers the loss to the writes that it finds on its disk after a power cut."""
+    right_report, right_record = SetKeeper._last_write, handlers._on_record
+
+    def on_record(view: View, before: VolumeSet, after: VolumeSet) -> VolumeSet:
+        last = evolve(after.last_switch, is_final=False)
+        return right_record(view, before, evolve(after, last_switch=last))
+
+    async def last_write(keeper: SetKeeper, row: VolumeSet) -> ReportLastWrite | None:
+        if (report := await right_report(keeper, row)) is None:
+            return None
+        asides, host = keeper._parts[False].pool._storage.asides, keeper._agent.host
+        (live,) = (one for one in asides if (one.set_id, one.epoch) == (row.id, report.epoch))
+        last_ms = max((one[-1] for one in live.data.values() if one), default=0)
+        ago_ms = round(1_000 * asyncio.get_running_loop().time()) - last_ms
+        return evolve(report, written_ms=host.wall_ms() - ago_ms)
+
+    patch.setattr(SetKeeper, "_last_write", last_write)
+    patch.setattr(handlers, "_on_record", on_record)
+    patch.setattr(ledger, "lost_ms_of", lambda switch: switch.lost_ms)
 
 
 def renews_while_seized(patch: pytest.MonkeyPatch) -> None:

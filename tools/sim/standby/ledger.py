@@ -1,7 +1,8 @@
 """Check the data of volume sets against a ledger of the writes that clients have seen confirmed.
 
 The ledger loses writes in three ways only: by the switch to a copy, by the return to a snapshot,
-and by a power cut before they are durable. Each is checked when it happens.
+and by a power cut before they are durable. Each is checked when it happens. If a takeover follows
+the power cut, its stated loss must cover the writes that were not durable, then and ever after.
 """
 
 from collections.abc import Iterator, Mapping
@@ -10,6 +11,7 @@ from meshswarm.forecast.trace import Trace
 from meshswarm.forecast.violation import Violation
 from meshswarm.ids import NodeId
 from meshswarm.model.standby import CopyState, Switch, TakeoverKind, VolumeSet
+from meshswarm.reports.explain.standby_losses import lost_ms_of
 from meshswarm.store.lookups.standby import can_start_sets, sets_by_volume, sorted_sets
 from meshswarm.store.view import Key, Table, View
 from tools.sim.checkers.control import ControlChecker
@@ -35,6 +37,10 @@ class Ledger(ControlChecker):
         self._hosts, self._trace = hosts, trace
         self._asked: dict[tuple[str, str], Data] = {}
         """The confirmed writes at the time when a user asked for each kept snapshot."""
+        self._unsynced: Data = {}
+        """The writes that a power cut has taken from an owner that is not back yet."""
+        self._spans: dict[tuple[str, int], int] = {}
+        """The time between the first and the last lost write, by set and lost epoch."""
         self._given_up: list[tuple[SetHost, Live]] = []
 
     # --- tasks ------------------------------------------------------------------------------------
@@ -60,6 +66,9 @@ class Ledger(ControlChecker):
     def write(self, now_ms: int) -> None:
         """Let a client write to each volume that answers."""
         found = self.check_answering()
+        for row in sorted_sets(self.view) if self._unsynced else ():
+            if self._hosts[row.owner].is_up and not row.is_lost:
+                self._unsynced = {x: one for x, one in self._unsynced.items() if x not in row.names}
         for name, host in found.items():
             writes = (*self.confirmed.get(name, ()), now_ms)
             host.storage.place_of(name)[name] = self.confirmed[name] = writes
@@ -71,6 +80,9 @@ class Ledger(ControlChecker):
         for row in sorted_sets(self.view):
             live = host.storage.live.get(row.id)
             if row.owner == host.id and live is not None and live.epoch == row.epoch:
+                for name, writes in live.data.items():
+                    gone = self.confirmed.get(name, ())[len(writes) :]
+                    self._unsynced[name] = (*gone, *self._unsynced.get(name, ()))
                 self.confirmed |= live.data
         for asked in self._asked.values():  # the owner may not have taken the snapshot yet
             asked |= {name: one[: len(self.confirmed[name])] for name, one in asked.items()}
@@ -88,6 +100,17 @@ class Ledger(ControlChecker):
                 self._asked.setdefault((key, kept.name), dict(self.confirmed))
             if old and new and new.last_switch and new.epoch != old.epoch:
                 self._switched(old, new, new.last_switch)
+            if old and new and old.history != new.history:
+                self._check_record(new)
+
+    def _check_record(self, row: VolumeSet) -> None:
+        """Check the losses that users are told after their former owners have returned."""
+        for one in (one for one in row.history if one.is_measured):
+            span_ms, told_ms = self._spans.get((row.id, one.epoch), 0), lost_ms_of(one)
+            if span_ms and told_ms is not None:
+                self._trace.counts["loss checked after a return"] += 1
+                if told_ms < span_ms:
+                    raise Violation(f"{row.title} lost {span_ms} ms, but the return says {told_ms}")
 
     def _switched(self, old: VolumeSet, new: VolumeSet, switch: Switch) -> None:
         kind = f"{switch.kind.value}, from a sick host" if switch.cause else switch.kind.value
@@ -119,7 +142,10 @@ class Ledger(ControlChecker):
                 offered = self._snapshot(one.node_id, old, one.offer.snapshot)[name]
                 if lost and lost[0] in offered:
                     raise Violation(f"an older copy of {name} wins over that on {one.node_id}")
-        stated_ms = switch.lost_ms
+        stated_ms, lost = switch.lost_ms, (*lost, *self._unsynced.pop(name, ()))
+        if lost:
+            key = old.id, old.epoch
+            self._spans[key] = max(self._spans.get(key, 0), lost[-1] - lost[0])
         is_bearable = stated_ms is not None and stated_ms <= 1_000 * old.policy.max_loss_s
         if not is_bearable and not old.takeover.is_accepted:
             raise Violation(f"{name} loses {stated_ms} ms, and no user has accepted that")

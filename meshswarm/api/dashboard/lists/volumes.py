@@ -30,7 +30,7 @@ from meshswarm.formats.wording import size
 from meshswarm.ids import NodeId
 from meshswarm.model.backup import Backup, Restore
 from meshswarm.model.standby import CopyState, Switch, VolumeSet
-from meshswarm.reports.explain.standby_losses import switched
+from meshswarm.reports.explain.standby_losses import lost_ms_of, switched
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.standby import set_among, sorted_sets
 from meshswarm.store.lookups.volume_backups import is_lost
@@ -76,9 +76,9 @@ def _buttons(view: View) -> list[Button]:
 
 def _takeover(view: View, row: VolumeSet, switch: Switch) -> Row:
     said: Cell = f"{switched(view, row, switch)}."
-    if switch.lost_ms != 0:
+    if lost_ms_of(switch) != 0:
         said = (Stress("Lost writes:"), f" {said}")
-    tone = Tone.OK if switch.lost_ms == 0 else Tone.WARN
+    tone = Tone.OK if lost_ms_of(switch) == 0 else Tone.WARN
     return Row((row.title, ago(switch.at_ms), said), tone, is_past=True)
 
 

@@ -25,6 +25,8 @@ def way_buttons(view: View, outage: Outage, ways: Sequence[Way]) -> Iterator[But
         question = f"{label}? {as_sentence(way.harm)}"
         if way.kind == "standby":
             verb, fields = "volume-takeover", {"volume": way.subject}
+        elif way.kind == "failback":
+            verb, fields = "volume-failback", {"volume": way.subject}
         elif way.kind == "backup":
             verb, fields = "backup-restore", {"service": way.subject}
         elif way.kind == "empty" and not any(" " in name for name in outage.data):

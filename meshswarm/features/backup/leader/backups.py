@@ -128,8 +128,12 @@ class _Run:
 
     async def _missing(self) -> dict[NodeId | None, list[list[Data]]]:
         found: dict[NodeId | None, list[list[Data]]] = {}
-        for group in await asyncio.to_thread(orders.to_save, self._session.view):
+        view = self._session.view
+        for group in await asyncio.to_thread(orders.to_save, view):
             if left := [one for one in group if not self._has(orders.part_of(one))]:
+                # The volumes of a set must come from one snapshot, also after an interruption.
+                sets = {key for one in left for key in orders.sets_with(view, one)}
+                left = [x for x in group if x in left or sets & {*orders.sets_with(view, x)}]
                 found.setdefault(left[0].node_id, []).append(left)
         return found
 

@@ -114,6 +114,8 @@ class SetKeeper:
         """The sets whose lease does not run out."""
         self.on_sets: Callable[[Sequence[SetAssignment]], None] = lambda sets: None
         """Is called with the sets that a manager sends."""
+        self.spare: list[tuple[str, int]] = []
+        """The sets and epochs whose old data may give way, as a manager has told this process."""
         self._images: tuple[NeededImage, ...] = ()
         self._news, self._new_images = asyncio.Event(), asyncio.Event()
         self._seizures = asyncio.Event()
@@ -155,6 +157,7 @@ class SetKeeper:
     def take(self, sets: Sequence[SetAssignment]) -> None:
         """Note all sets that concern this node, as a manager has sent them."""
         self._starts.take(sets)
+        self.spare = [(one.row.id, epoch) for one in sets for epoch in one.spare_epochs]
         sets = [one for one in sets if one.row.concerns(self._me)]  # the others are only checked
         self._latest = {one.row.id: one.row for one in sets}
         self._news.set()
@@ -304,6 +307,8 @@ class SetKeeper:
             return of_copy if is_due else await self._last_write(row)
         copies.forget(row.id)
         if self._me in row.dropped:
+            if (retained := await self._last_write(row)) is not None:  # `drop` may have to wait
+                return retained
             await copies.drop(row)
             return await self._last_write(row) or ReportDropped(id=row.id, node_id=self._me)
         was_prepared = owner.prepared.get(row.id) == row.revision
@@ -313,13 +318,11 @@ class SetKeeper:
         return report
 
     async def _last_write(self, row: VolumeSet) -> ReportLastWrite | None:
-        """Return the report that corrects the loss of a takeover from this node, if one is due."""
+        """Return the report that this node has retained the data of a lost epoch, if one is due."""
         pool = self._parts[row.policy.streams].pool
         for epoch in decide.unmeasured(row, self._me):
-            if (aside := await pool.aside(row.id, epoch)) is not None:
-                return ReportLastWrite(
-                    id=row.id, node_id=self._me, epoch=epoch, written_ms=aside.written_ms
-                )
+            if await pool.aside(row.id, epoch) is not None:
+                return ReportLastWrite(id=row.id, node_id=self._me, epoch=epoch, written_ms=None)
         return None
 
     def _obstacle(self, row: VolumeSet, error: MeshswarmError) -> ReportOwner | None:

@@ -205,14 +205,14 @@ def report_fenced(transaction: Transaction, command: ReportFenced) -> Effects:
 
 
 def report_last_write(transaction: Transaction, command: ReportLastWrite) -> Effects:
-    """Correct the loss of a takeover. It never grows, since the first figure was an upper bound."""
+    """Record that a lost owner is back with its data. Only a loss of release 0.5 can shrink."""
     row = find_set(transaction.view, command.id)
 
     def corrected(one: Switch) -> Switch:
         if (one.epoch, one.source) != (command.epoch, command.node_id):
             return one
         figures = [] if one.lost_ms is None else [one.lost_ms]
-        if one.copied_ms and command.written_ms is not None:
+        if one.copied_ms and command.written_ms is not None and not one.is_final:
             figures.append(max(0, command.written_ms - one.copied_ms))
         return evolve(one, lost_ms=min(figures, default=None), is_measured=True)
 
@@ -305,6 +305,7 @@ def switch(transaction: Transaction, command: SwitchOwner) -> Effects:
             target=target,
             at_ms=view.clock_ms,
             lost_ms=offer.lacks_ms,
+            is_final=command.is_final,
         ),
     )
     if command.keeps_history:

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections import defaultdict
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from pathlib import Path
 
 from meshswarm.agent.agent import Agent
@@ -23,6 +23,9 @@ log = logging.getLogger(__name__)
 
 TEND_S = 2.0
 
+SPARE_BYTES = 1 << 30
+"""Spare old data stays only while this much, and its own size, fit before the disk is low."""
+
 STAGED_S = 3_600.0
 """How long a replayed snapshot is kept for the rollback that needs it."""
 
@@ -37,6 +40,8 @@ class PostgresServers:
     ) -> None:
         self._agent, self.containers, self.pool, self._volumes = agent, containers, pool, volumes
         self._do = self.containers.calls.finish
+        self.spare: Callable[[], Collection[tuple[str, int]]] = tuple
+        """Returns the sets and epochs whose old data has no commit that the present data lacks."""
         self._primaries: dict[str, TaskServer] = {}
         self._followers: dict[str, CopyServer] = {}
         self._locks = defaultdict[str, asyncio.Lock](asyncio.Lock)
@@ -69,6 +74,7 @@ class PostgresServers:
                     async with pool.used():
                         if self._primaries or self._followers or pool.health.ailment():
                             await pool.tend()
+                        await self._give_way()
                         if not is_swept:
                             await self.containers.sweep()
                             for path in await self._do(lambda: list(pool.root.glob("trash-*"))):
@@ -82,6 +88,21 @@ class PostgresServers:
             for set_id in list(self._primaries):
                 await self._forget_primary(set_id)
             self.containers.engine.close()
+
+    async def _give_way(self) -> None:
+        """Delete spare old data if the disk could not take another copy of it."""
+
+        def in_the_way(set_id: str, epoch: int) -> Path | None:
+            aside = aside_of(folder := self.pool.root / "asides", set_id, epoch)
+            if aside is None or self.pool.room_bytes() >= max(SPARE_BYTES, aside.size_bytes or 0):
+                return None
+            path = folder / aside.id
+            return path if aside.expires and not SetFolder(path).data().stranger() else None
+
+        for key in self.spare():
+            if (path := await self._do(in_the_way, *key)) is not None and key in self.spare():
+                log.info("old data without new commits gives way aside=%s", path.name)
+                await self.pool.discard(path)
 
     async def contents(self, set_id: str) -> Contents:
         """Return the node's data of a set."""

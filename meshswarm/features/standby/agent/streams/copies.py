@@ -85,6 +85,8 @@ class StreamCopies:
     async def drop(self, row: VolumeSet) -> None:
         """Remove this node's copy, but not before the new owner has set its data up."""
         if row.started_epoch < row.epoch and not row.is_ended:
+            if decide.unmeasured(row, self._me):  # that primary may be lost too
+                await self._retire(row)
             raise Unavailable("the new primary has yet to set up its data")
         await self._retire(row)
         await self._servers.delete(row.id, (await self._servers.contents(row.id)).snapshots)

@@ -1,0 +1,138 @@
+"""After a takeover, the reported loss stays true, and the old data neither harms nor hides."""
+
+import pytest
+from attrs import evolve
+
+from meshswarm.api.dashboard.models.outage import way_buttons
+from meshswarm.control.standby.prospects import prospect_of
+from meshswarm.model.ailment import AilmentKind
+from meshswarm.model.disk_use import LIVE_DATA, OLD_DATA
+from meshswarm.reports.explain.outages import outage_of
+from meshswarm.reports.explain.standby_losses import switched
+from meshswarm.reports.explain.ways_out import ways_out
+from meshswarm.reports.problems.codes import Code
+from meshswarm.reports.problems.standby import findings
+from meshswarm.store.set_assignments import set_assignments_of
+from meshswarm.store.topics.standby import ReportLastWrite, ReportServer
+from tests.control.standby.test_findings import describe
+from tests.control.standby.test_sick_owners import COPIED_MS, after_a_power_cut, crash, summary
+from tests.control.standby.test_streams import STREAMS, naming
+from tests.support.set_world import A, B, C, SetWorld
+
+BACK = "meshswarm volume takeover data --back"
+
+
+def come_back(world, written_ms=None):
+    world.revive(A)
+    world.do(ReportLastWrite(id=world.row.id, node_id=A.id, epoch=1, written_ms=written_ms))
+
+
+def problem(world, code):
+    return next(one for one in findings(world.view, world.now_ms) if one.code is code)
+
+
+@pytest.mark.parametrize("written_ms", [None, COPIED_MS - 5, COPIED_MS + 100])
+def test_the_last_write_on_a_disk_never_shrinks_the_loss(written_ms):
+    world = after_a_power_cut()
+    come_back(world, written_ms)
+    assert "data lost at most 15 s of writes" in str(summary(world))
+
+
+@pytest.mark.parametrize("lost_ms", [0, 100])
+def test_a_figure_that_release_0_5_has_corrected_is_not_believed(lost_ms):
+    world = after_a_power_cut()
+    last = evolve(world.row.last_switch, lost_ms=lost_ms, is_measured=True, is_final=False)
+    row = evolve(world.row, last_switch=last)
+    world.view = evolve(world.view, volume_sets=world.view.volume_sets.set(row.id, row))
+    assert problem(world, Code.WRITES_LOST).headline.startswith("data lost all writes after ")
+    assert "with a loss of all writes after " in switched(world.view, row, last)
+    assert Code.TAKEN_OVER not in {one.code for one in findings(world.view, world.now_ms)}
+
+
+def just_taken_over():
+    """Return a world in which b has taken PostgreSQL over from a, and no new copy gets ready."""
+    world = SetWorld.with_db(STREAMS)
+    world.do(naming(world, B))
+    world.slow |= {A.id, C.id}
+    world.kill(A)
+    world.wait(20_000)
+    world.offer(B)
+    assert (B.id, 0) == (world.row.owner, world.row.last_switch.lost_ms)
+    return world
+
+
+def lose_successor(world):
+    world.kill(B)
+    world.wait(30_000)
+
+
+def spare(world, node=A):
+    return [epoch for one in set_assignments_of(world.view, node.id) for epoch in one.spare_epochs]
+
+
+def test_old_data_is_spare_only_while_the_present_data_is_safe():
+    world = just_taken_over()
+    come_back(world)
+    assert [] == spare(world)
+    world.slow.clear()
+    world.work()
+    world.do(naming(world, world.view.nodes[world.row.standbys[0].node_id]))
+    assert ([1], [], []) == (spare(world), spare(world, B), spare(world, C))
+    world.slow |= {A.id, C.id}
+    lose_successor(world)
+    assert [] == spare(world)
+
+
+def test_old_data_is_spare_once_the_service_has_worked_unless_no_copy_had_all_of_it():
+    world = just_taken_over()
+    world.wait(130_000)
+    assert [1] == spare(world)
+    row = world.row
+    world.do(ReportServer(id=row.id, node_id=B.id, revision=row.revision, remarks=("unlogged",)))
+    assert [] == spare(world)
+
+
+def test_old_data_with_lost_writes_is_never_spare():
+    world = after_a_power_cut()
+    come_back(world)
+    world.wait(130_000)
+    assert [] == spare(world)
+
+
+def test_removing_the_old_data_that_fills_a_pool_comes_before_a_failback():
+    world = just_taken_over()
+    come_back(world)
+    crash(world, 2)
+    world.sicken(B, AilmentKind.POOL)
+    describe(world, B, pool_use={OLD_DATA: 1 << 30, LIVE_DATA: 900 << 20})
+    found = problem(world, Code.FAILBACK_OFFERED)
+    assert ["meshswarm backup ls", BACK] == [one.command for one in found.remedies]
+    assert "1.0 GiB of retained old data" in found.text
+
+
+def test_the_first_hosts_data_is_offered_before_an_empty_start():
+    world = just_taken_over()
+    lose_successor(world)
+    assert BACK not in str(summary(world))
+    come_back(world)
+
+    outage = outage_of(world.view, world.view.find_service("db"))
+    ways = ways_out(world.view, outage)
+    assert ["wait", "failback", "empty"] == [one.kind for one in ways]
+    assert ways[1].harm.startswith("it lacks all writes since the takeover at ")
+    assert "volume forget" in ways[2].command
+    assert BACK in str(summary(world))
+    assert BACK == problem(world, Code.TAKEOVER_WAITS).command
+    assert BACK == prospect_of(world.view, world.row).command
+    buttons = way_buttons(world.view, outage, ways)
+    assert ["volume-failback", "volume-forget"] == [one.verb for one in buttons]
+
+
+def test_the_first_hosts_data_is_offered_until_it_expires():
+    world = just_taken_over()
+    come_back(world)
+    world.wait(600_000)
+    lose_successor(world)
+    assert BACK in str(summary(world))
+    world.view = evolve(world.view, clock_ms=world.now_ms + 31 * 86_400_000)
+    assert BACK not in str(summary(world))
