@@ -175,11 +175,15 @@ def concerning(view: View, service: Service, problems: Sequence[Problem]) -> lis
 
 def problem_lines(problems: Sequence[Problem]) -> Iterator[str]:
     """Yield a line for each problem. Several remedies get a number each, and lines of their own."""
+    listed_before = set()
     for one in problems:
         if len(one.remedies) < 2 and not any(x.kind == "empty" for x in one.remedies):
             yield str(one)
             continue
         yield one.text
+        if (commands := tuple(x.command for x in one.remedies)) in listed_before:
+            continue
+        listed_before.add(commands)
         for number, remedy in enumerate(one.remedies, 1):
             yield f"  {number}. {remedy.text}"
             yield from [f"     {remedy.command}"] if remedy.command else []

@@ -157,3 +157,5 @@ def _help_lines(problem: Problem, indent: str) -> Iterator[str]:
     # The last line of the summary names `why`, which also lists the remedies that cost data.
     if first and first.kind == "repair" and first.command != f"meshswarm why {problem.subject}":
         yield f"{indent}try{f' on {first.node}' if first.node else ''}: `{first.command}`"
+    elif first and (way := problem.advised) and way.kind == "failback":
+        yield from (f"{indent}you can {way.step}: `{way.command}`", f"{indent}{way.harm}")

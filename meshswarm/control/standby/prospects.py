@@ -4,8 +4,9 @@ from datetime import UTC, datetime
 from itertools import takewhile
 
 from meshswarm.control.standby.room import lack_everywhere, lack_of_room
+from meshswarm.formats.text_codes import WAY_BACK
 from meshswarm.model.backup import REPLACED_DAYS
-from meshswarm.model.standby import WAY_BACK, Switch, VolumeSet
+from meshswarm.model.standby import Switch, VolumeSet
 from meshswarm.store.lookups.standby import can_start_sets
 from meshswarm.store.lookups.standby_prospects import (
     Prospect,

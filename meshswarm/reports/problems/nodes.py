@@ -49,6 +49,8 @@ _FREEING = {
 }
 """The step and the command that help against each kind of data."""
 
+_OLD_HARM = "only old data is deleted"
+
 
 def of_nodes(view: View, start: str) -> Iterator[Problem]:
     """Yield the problems of all nodes. `start` is the command that starts one."""
@@ -197,7 +199,7 @@ def after_old_data(problem: _P, node: Node) -> _P:
         return problem
     step, command = _FREEING[disk_use.OLD_DATA]
     filled = f"{node.name} is full, and holds {size(old_bytes)} of {disk_use.OLD_DATA}"
-    remedies = (Remedy("repair", step, "only old data is deleted", command), *problem.remedies)
+    remedies = Remedy("repair", step, _OLD_HARM, command), *(x for x in problem.remedies if x.step)
     return evolve(problem, more=(*problem.more, filled), remedies=remedies)
 
 
@@ -213,7 +215,8 @@ def _with_use(problem: Problem, use: Mapping[str, int]) -> Problem:
     for kind in sorted(largest, key=lambda kind: kind in (disk_use.LIVE_DATA, disk_use.VOLUMES)):
         step, command = _FREEING[kind]
         on = "" if command.startswith("meshswarm") else problem.node
-        remedies.append(Remedy("repair", step, command=command.format(problem.node), node=on))
+        remedy = Remedy("repair", step, command=command.format(problem.node), node=on)
+        remedies.append(evolve(remedy, harm=_OLD_HARM) if kind == disk_use.OLD_DATA else remedy)
     filled = "it holds " + listed([f"{size(use[kind])} of {kind}" for kind in largest])
     return evolve(problem, more=(filled, *problem.more), remedies=tuple(remedies))
 

@@ -3,7 +3,9 @@
 import pytest
 from attrs import evolve
 
+from meshswarm.actions.standby.takeovers import _no_way_back
 from meshswarm.api.dashboard.models.outage import way_buttons
+from meshswarm.cli.cluster import summary as status
 from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.disk_use import LIVE_DATA, OLD_DATA
@@ -121,7 +123,8 @@ def test_the_first_hosts_data_is_offered_before_an_empty_start():
     assert ["wait", "failback", "empty"] == [one.kind for one in ways]
     assert ways[1].harm.startswith("it lacks all writes since the takeover at ")
     assert "volume forget" in ways[2].command
-    assert BACK in str(summary(world))
+    assert 1 == str(summary(world)).count(BACK)
+    assert BACK in str(status.summary(world.view, (), world.now_ms))
     assert BACK == problem(world, Code.TAKEOVER_WAITS).command
     assert BACK == prospect_of(world.view, world.row).command
     buttons = way_buttons(world.view, outage, ways)
@@ -136,3 +139,19 @@ def test_the_first_hosts_data_is_offered_until_it_expires():
     assert BACK in str(summary(world))
     world.view = evolve(world.view, clock_ms=world.now_ms + 31 * 86_400_000)
     assert BACK not in str(summary(world))
+
+
+def test_a_refused_failback_says_what_is_in_the_way():
+    def refusal():
+        return _no_way_back(world.view, world.row).message
+
+    world = SetWorld.with_db()
+    assert "no node was lost" in refusal()
+    world = just_taken_over()
+    assert "is on a, which is down" in refusal()
+    world.revive(A)
+    world.work()
+    assert "a has not reported its data" in refusal()
+    come_back(world)
+    world.wait(130_000)
+    assert "has worked for two minutes" in refusal()

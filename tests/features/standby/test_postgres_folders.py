@@ -123,3 +123,21 @@ async def test_a_dropped_owner_keeps_its_data_aside_unless_another_copy_exists(
 
     assert asides == len(list(node.pool.root.glob("asides/*/volumes/data")))
     assert not live.path.parent.exists()
+
+
+@pytest.mark.parametrize("case", ["low disk", "enough space", "not spare", "other files"])
+async def test_only_spare_old_data_gives_way_and_only_to_a_low_disk(tmp_path, monkeypatch, case):
+    containers = mock.AsyncMock(calls=Calls("test", 2))
+    me = SimpleNamespace(cluster_id="c", node_id="n", name="n")
+    pool = Folders(SimpleNamespace(volume_pool_dir=tmp_path), me, containers)
+    live = pool.folder(ROW.id, "live")
+    live.create_volume("data", {}, evolve(server(1), folder="pg"))
+    live.save("epoch", b"1")
+    if case == "other files":
+        (live.volumes()[0] / "upload").touch()
+    await pool.set_aside(live)
+    monkeypatch.setattr(pool, "room_bytes", lambda: servers.SPARE_BYTES - (case != "enough space"))
+    own = servers.PostgresServers(mock.Mock(), containers, pool, mock.Mock())
+    own.spare = lambda: [(ROW.id, 2 if case == "not spare" else 1)]
+    await own._give_way()
+    assert (case != "low disk") == any(pool.root.glob("asides/*"))
