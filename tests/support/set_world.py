@@ -86,7 +86,7 @@ class SetWorld(ModelWorld):
         """Let the node report these ailments, and no others."""
         self.do(symptoms_report(one, *kinds))
 
-    def check(self, one: Node, obstacle: str = "db: there is no /etc/timezone") -> None:
+    def check(self, one: Node, obstacle: str = "db: there is no /etc/site.conf") -> None:
         """Let the node report the result of its check whether it could start the only set."""
         self.do(ReportStartCheck(id=self.row.id, node_id=one.id, obstacle=obstacle))
 

@@ -44,6 +44,11 @@ class FilesRoot:
         return self._node / "post-start"
 
     @property
+    def time_zone(self) -> Path:
+        """Return the substitute for a missing /etc/timezone (`time_zone`)."""
+        return self._node / "timezone"
+
+    @property
     def state_key(self) -> Path:
         """Return the file for the key that opens a locked agent's data keys (`state_keys`)."""
         return self._node / "state-key"

@@ -52,9 +52,9 @@ def test_metrics_and_the_dashboard_have_the_lag_of_a_node_that_answers(guarded):
 
 def test_commands_say_that_no_standby_could_start_the_service(guarded):
     for node in ("idn3", "idn2"):
-        obstacle = "t_db: there is no /etc/timezone"
+        obstacle = "t_db: there is no /etc/site.conf"
         guarded.apply(ReportStartCheck(id=guarded.set.id, node_id=node, obstacle=obstacle))
-    started, cause = list(guarded.started), "n2 cannot start t_db: there is no /etc/timezone"
+    started, cause = list(guarded.started), "n2 cannot start t_db: there is no /etc/site.conf"
 
     def said(line):
         code = guarded.run(line)

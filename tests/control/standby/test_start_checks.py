@@ -18,7 +18,7 @@ from tests.support.set_world import TWO_COPIES, A, B, C, SetWorld, owner_report
 
 DRAIN = UpdateNode(node_id=A.id, availability=Availability.DRAIN)
 STREAMS = StandbyPolicy(streams=True)
-CAUSE = "cannot start db: there is no /etc/timezone"
+CAUSE = "cannot start db: there is no /etc/site.conf"
 
 
 def without_heir() -> SetWorld:

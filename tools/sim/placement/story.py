@@ -28,7 +28,7 @@ from meshswarm.model.volume import Mount, MountKind
 
 GIB = 1 << 30
 
-HOST_PATH = "/etc/timezone"
+HOST_PATH = "/etc/site.conf"
 """The path that only some hosts have."""
 
 STANDBYS = {"true": StandbyPolicy(), "postgres": StandbyPolicy(streams=True)}

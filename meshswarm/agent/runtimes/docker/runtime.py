@@ -23,7 +23,7 @@ from meshswarm.agent.filled_placeholders import filled
 from meshswarm.agent.runtimes import port_pipe
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.docker.cleanup import Sweeper
-from meshswarm.agent.runtimes.docker.containers import hooks, limits, pipes, resolv_conf
+from meshswarm.agent.runtimes.docker.containers import hooks, limits, pipes, resolv_conf, time_zone
 from meshswarm.agent.runtimes.docker.containers import options as container_options
 from meshswarm.agent.runtimes.docker.containers import spec as container_spec
 from meshswarm.agent.runtimes.docker.containers.attached import AttachedTasks
@@ -331,9 +331,8 @@ class DockerRuntime:
         if resolv_conf.is_walled(assignment.spec, traits):
             labels[container_spec.WALLED_LABEL] = "true"
         config = await self._config_of(assignment, labels)
-        image = str(assignment.spec.image)
         host = config["HostConfig"]
-        permit = await self._permits.devices(task.id, image)
+        permit = await self._permits.devices(task.id, str(assignment.spec.image))
         host["Devices"] = [*host.get("Devices", ()), *permit]
         if permit:  # otherwise the engine does not see the node's files
             resolv_conf.add(host, assignment.spec, traits, self._files.of(self.kind, task.id))
@@ -342,10 +341,11 @@ class DockerRuntime:
         return config
 
     async def _config_of(self, assignment: Assignment, labels: Mapping[str, str]) -> Json:
+        traits = await self._change(self._engine.traits)
         return container_spec.config_of(
-            assignment,
+            await time_zone.provided(assignment, traits, self._files, self._permits),
             labels,
-            traits=await self._change(self._engine.traits),
+            traits=traits,
             proxies=proxies_for(self._host),
             log_bytes=self._log_bytes,
             files=self._files.files(self.kind, assignment.task.id),

@@ -43,6 +43,13 @@ class StartPermits:
     async def devices(self, task_id: TaskId, image: str) -> list[dict[str, Any]]:
         """Return the device that makes a container need its permit; empty if the engine cannot see
         permits."""
+        if not await self.is_seen(image):
+            return []
+        path = str(self._path(task_id))
+        return [{"PathOnHost": path, "PathInContainer": NULL, "CgroupPermissions": "rwm"}]
+
+    async def is_seen(self, image: str) -> bool:
+        """Return whether the engine sees this node's files. The first call tries the image."""
         async with self._lock:
             if self._is_seen is None:
                 try:
@@ -51,10 +58,7 @@ class StartPermits:
                     if failure.reason is Reason.RUNTIME_UNAVAILABLE:
                         raise
                     log.info("docker permits are tried with the next image: %s", failure.message)
-        if not self._is_seen:
-            return []
-        path = str(self._path(task_id))
-        return [{"PathOnHost": path, "PathInContainer": NULL, "CgroupPermissions": "rwm"}]
+        return bool(self._is_seen)
 
     def give(self, task_id: TaskId) -> None:
         """Let the task's container start."""

@@ -32,6 +32,7 @@ from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.data_failures import DataGone, DataInUse
 from meshswarm.agent.runtimes.docker import labels as docker_labels
 from meshswarm.agent.runtimes.docker.containers import spec as container_spec
+from meshswarm.agent.runtimes.docker.containers import time_zone
 from meshswarm.agent.runtimes.docker.engine import descriptions
 from meshswarm.agent.runtimes.docker.engine.calls import Engine, Json
 from meshswarm.agent.runtimes.docker.engine.errors import NoSource, no_source
@@ -180,7 +181,7 @@ class Volumes:
         """
         if mount.create_host_path or mount.selinux is None or mount.source is None:
             return
-        if not await self._looks.run(Path(mount.source).exists):
+        if not (time_zone.is_missing(mount) or await self._looks.run(Path(mount.source).exists)):
             raise no_source(mount.source, self._node_name)
 
     async def _check_folder(self, mount: Mount, *, is_expected: bool) -> None:
