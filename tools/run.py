@@ -195,7 +195,7 @@ def servers(arguments: Sequence[str]) -> int:
 
 
 def apps(arguments: Sequence[str]) -> int:
-    """Measure real apps on servers, through power cuts and releases; `apps -h` has the options."""
+    """Check real apps on servers, through power cuts and releases; `apps -h` has the options."""
     os.execv(PYTHON, [str(PYTHON), "-m", "tools.apps", *arguments])
 
 

@@ -1,15 +1,19 @@
 """The pure parts of `tools/run.py apps`: what counts as lost, as an outage and as an added line."""
 
 import math
+from unittest.mock import ANY
 
 import pytest
 import yaml
+from attrs import evolve
 
 from meshswarm.reports.explain.standby_losses import writes_in_words
+from meshswarm.reports.verdict import Outcome, verdict_row
+from meshswarm.reports.verdict import Verdict as StackVerdict
 from tools.apps import claims, images
 from tools.apps.catalog import ADDED_FILE, APPS, VENDOR_FILE, lines_added
 from tools.apps.ledger import Item, Kind, Ledger, Verdict, Visit, outage_s
-from tools.apps.measures import Measure, Promise, Report, Writes, table
+from tools.apps.measures import OWN_START, Measure, Promise, Report, Writes, breaches, table
 from tools.rig.servers import mirror
 
 POST, OTHER_POST = Item(Kind.TEXT, "visit-1"), Item(Kind.TEXT, "visit-2")
@@ -88,6 +92,14 @@ def test_only_the_lines_that_the_vendors_file_lacks_count(added, expected):
 
 
 @pytest.mark.parametrize("app", APPS, ids=lambda app: app.name)
+def test_a_user_adds_only_the_route_and_no_line_for_the_data(app):
+    added = yaml.safe_load(app.text_of(ADDED_FILE))
+    assert ["services"] == list(added)
+    (service,) = added["services"].values()
+    assert {"x-meshswarm": {"http": ANY}} == service
+
+
+@pytest.mark.parametrize("app", APPS, ids=lambda app: app.name)
 def test_the_mirror_has_each_image_that_an_app_runs(app):
     assert "x-meshswarm" not in app.text_of(VENDOR_FILE)
     assert "image" not in app.text_of(ADDED_FILE)
@@ -108,6 +120,55 @@ def test_a_later_move_without_loss_hides_no_loss():
     lossy = "b has taken shop_data over from a, with a loss of at most 13 s of writes"
     moved = "c has taken shop_data over from b (a task kept failing there), without loss"
     assert [None, 0, 13] == [claims.loss_s(one) for one in ([], [moved], [lossy, moved])]
+
+
+@pytest.mark.parametrize(
+    ("outcome", "stack", "expected"),
+    [
+        (Outcome.SURVIVES, "shop", Promise(outage_s=15, loss_s=2)),
+        (Outcome.ONCE_IN_SYNC, "shop", Promise(outage_s=None)),
+        (Outcome.SURVIVES, "other", Promise(outage_s=None)),
+    ],
+)
+def test_only_the_stacks_own_verdict_that_it_survives_is_a_promise(outcome, stack, expected):
+    row = verdict_row(StackVerdict(stack=stack, outcome=outcome, back_s=15, loss_s=2))
+    assert expected == claims.verdict({"verdicts": [row]}, "shop")
+
+
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        ({}, []),
+        ({"back_s": None}, ["did not return by itself"]),
+        ({"back_s": None, "is_judged": False}, []),
+        (
+            {"back_s": 20.5},
+            ["worked again after 20.5 s; the verdict says 15 s, and its own start takes 5.0 s"],
+        ),
+        ({"promised": Promise(outage_s=None, loss_s=2)}, ["had no verdict that it survives"]),
+        ({"writes": None}, ["could not be read"]),
+        ({"writes": Writes(confirmed=9, without_file=1)}, ["lists uploads without their file: 1"]),
+        (
+            {"writes": Writes(confirmed=9, lost=1, lost_s=2.1)},
+            ["lost the writes of 2.1 s; 2 s were allowed"],
+        ),
+        (
+            {"promised": None, "writes": Writes(confirmed=9, lost=1)},
+            ["lost the writes of 0.0 s; 0 s were allowed"],
+        ),
+    ],
+)
+def test_a_cut_breaks_the_promise_in_each_of_these_ways(changes, expected):
+    cut = Measure(
+        step="cut a",
+        app="wp",
+        back_s=20,
+        writes=Writes(confirmed=9, lost=3, lost_s=2),
+        promised=Promise(outage_s=15, loss_s=2),
+        is_judged=True,
+    )
+    measures = [Measure(step=OWN_START, app="wp", back_s=5), evolve(cut, **changes)]
+    assert [f"cut a: wp {one}" for one in expected] == breaches(measures)
 
 
 def test_the_table_has_a_line_for_each_app_and_step():

@@ -1,5 +1,6 @@
 """Volumes with a standby on three hosts: their data follows the service wherever it starts."""
 
+import json
 import tarfile
 import time
 from collections.abc import Iterator
@@ -11,6 +12,8 @@ from meshswarm.model.standby import LEASE_S, CopyState, VolumeSet
 from tests.rig.test_services import are_ready, view
 from tests.support.dev import Dev, eventually
 from tests.support.docker_engine import IMAGE
+from tools.apps import claims
+from tools.apps.measures import Promise
 from tools.rig.fleet import Fleet, fleet
 
 pytestmark = pytest.mark.engines
@@ -29,6 +32,31 @@ volumes:
   new:
     labels: {{team: shop}}
 """
+
+APP = f"""
+x-meshswarm: {{standby: auto}}
+services:
+  web:
+    image: {IMAGE}
+    command:
+      - sh
+      - -c
+      - while sleep 0.05; do read now _ < /proc/uptime; echo $$now > /files/$$now;
+        echo $$now | nc -w 1 db 7; done
+    volumes: [files:/files]
+    depends_on: [db]
+  db:
+    image: {IMAGE}
+    command: nc -ll -p 7 -e sh -c 'head -n 1 >> /rows/table'
+    volumes: [rows:/rows]
+volumes:
+  files:
+  rows:
+"""
+"""Uploads a file, and then records it in a row. Both hold the time of the upload."""
+
+BUSY_S = 10
+"""How much longer than its verdict a takeover may take on a machine that runs other tests."""
 
 
 class Scene:
@@ -242,3 +270,36 @@ def test_the_sets_of_two_hosts_become_one_and_take_over_together(scene: Scene) -
     hosts.crash(owner)
     eventually(lambda: [standby] * 2 == places())
     assert ("files", "rows") == (shell("t_app", "cat /old/file"), shell("t_db", "cat /new/file"))
+    hosts.boot(owner)
+
+
+def test_one_line_brings_an_app_back_from_a_power_cut_as_its_verdict_says(scene: Scene) -> None:
+    def shell(service: str, command: str) -> list[str]:
+        running = hosts.running(service)
+        return [
+            line
+            for one in running
+            for line in hosts.engines[one.host].docker("exec", one.id, "sh", "-c", command).split()
+        ]
+
+    def rows() -> list[str]:
+        return shell("app_db", "cat /rows/table 2>/dev/null; true")
+
+    def verdict() -> Promise:
+        return claims.verdict(json.loads(cli.try_("status", "-o", "json").stdout), "app")
+
+    hosts, cli = scene.hosts, scene.cli
+    eventually(lambda: are_ready(hosts))
+    cli.deploy(APP, name="app")
+    eventually(lambda: len(rows()) > 50 and verdict().outage_s is not None)
+    (db,), promised = hosts.running("app_db"), verdict()
+    cut_s = time.clock_gettime(time.CLOCK_BOOTTIME)
+    hosts.crash(db.host)
+    off_s = time.clock_gettime(time.CLOCK_BOOTTIME)
+
+    eventually(lambda: any(float(one) > off_s for one in rows()))
+    found = rows()
+    assert set(found) <= set(shell("app_web", "cat /files/*"))
+    times_s = list(map(float, found))
+    assert cut_s - max(one for one in times_s if one < off_s) <= promised.loss_s
+    assert min(one for one in times_s if one > off_s) - off_s <= promised.outage_s + BUSY_S

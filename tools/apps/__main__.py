@@ -1,6 +1,7 @@
 """Take real apps through a life on three servers, and print what their users saw. Takes root.
 
-The run only measures: its exit code is 0 even if an app stays down or loses writes.
+The exit code is 1 if, after a power cut, an app stays down, lists an upload without its file, or
+loses more writes or time than its verdict allows. The other steps are only measured.
 """
 
 import argparse
@@ -13,8 +14,8 @@ from pathlib import Path
 from tools.apps import bench, plain
 from tools.apps.browser import RequestFailed
 from tools.apps.catalog import APPS
-from tools.apps.life import STEPS, Life
-from tools.apps.measures import Measure, table
+from tools.apps.life import CUTS, STEPS, Life
+from tools.apps.measures import Measure, breaches, table
 from tools.rig import s3
 from tools.rig.debian import CannotRun
 from tools.rig.servers import shell
@@ -24,10 +25,15 @@ ALL_STEPS = ("compose", *STEPS)
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Return 0, or the exit code of the shell. Raises `CannotRun` if the bench itself fails."""
+    """Return 1 if the promise is broken, or else 0 or the exit code of the shell.
+
+    Raises `CannotRun` if the bench itself fails.
+    """
     given = _parser().parse_args(arguments)
     apps = [app for app in APPS if app.name in (given.app or [app.name])]
     steps = set(given.step or ALL_STEPS)
+    if steps & CUTS.keys():
+        steps.add("compose")  # it measures the apps' own starts
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     if steps & {"backup", "restore"} and (obstacle := s3.install()):
         raise CannotRun(obstacle)
@@ -35,15 +41,18 @@ def main(arguments: Sequence[str]) -> int:
         made.say(f"all commands and their output go to {given.log}")
         measures: list[Measure] = plain.measure(made, apps) if "compose" in steps else []
         if steps != {"compose"}:
-            measures += Life(made, apps, cleanup).live(steps)
+            measures += Life(made, apps, cleanup).live(steps, given.runs)
         made.say("done")
         print(table(measures), flush=True)
+        for said in (broken := breaches(measures)):
+            print(f"BROKEN: {said}", flush=True)
         if not (given.keep or given.run):
-            return 0
+            return 1 if broken else 0
         for app in apps:
             visit = f"curl -k --connect-to ::{bench.ADDRESS} https://{app.domain}"
             made.say(f"{app.name} is in the folder of that name; visit it with `{visit}`")
-        return shell.attend(made.site, given.run)
+        code = shell.attend(made.site, given.run)
+        return 1 if broken else code
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -59,6 +68,9 @@ def _parser() -> argparse.ArgumentParser:
         help=f"only these steps, and those that they need: {', '.join(ALL_STEPS)}",
     )
     parser.add_argument(
+        "--runs", type=_positive, default=1, metavar="N", help="cut each host N times (default: 1)"
+    )
+    parser.add_argument(
         "--patience",
         type=float,
         default=120.0,
@@ -69,6 +81,12 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--keep", action="store_true", help="then open a shell beside the apps")
     parser.add_argument("--run", metavar="COMMAND", help="run this in place of that shell")
     return parser
+
+
+def _positive(text: str) -> int:
+    if not text.isdecimal() or int(text) < 1:
+        raise argparse.ArgumentTypeError("it must be a whole number, and at least 1")
+    return int(text)
 
 
 if __name__ == "__main__":

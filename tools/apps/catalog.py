@@ -4,11 +4,11 @@ Each folder of `projects/` has the vendor's `compose.yaml`, which stays as it is
 `compose.override.yaml` with all that a user adds for the cluster.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
 
 import yaml
-from attrs import field, frozen
+from attrs import frozen
 
 from tools.apps import clients
 
@@ -27,8 +27,6 @@ class App:
     image: str
     next_image: str
     bad_image: str
-    host_files: Mapping[str, str] = field(factory=dict, hash=False)
-    """Files that the vendor's file mounts and that some hosts lack, each with a usual content."""
 
     @property
     def domain(self) -> str:
@@ -68,7 +66,6 @@ APPS = (
         image="gitea/gitea:1.25.4",
         next_image="gitea/gitea:1.25.5",
         bad_image="gitea/gitea:1.25.5-bad",
-        host_files={"/etc/timezone": "Etc/UTC\n"},
     ),
 )
 

@@ -42,6 +42,14 @@ def promise(forecast: Row, stack: str) -> Promise:
     )
 
 
+def verdict(status: Row, stack: str) -> Promise:
+    """Return what the JSON of `status` promises for the loss of any one server."""
+    for one in status.get("verdicts") or ():
+        if one["stack"] == stack and one["survives"]:
+            return Promise(outage_s=one["back_s"], loss_s=one["loss_s"])
+    return Promise(outage_s=None)
+
+
 def report(events: Sequence[Row], status: Row, stack: str, exit_code: int | None) -> Report:
     """Return what these events of volumes, and the JSON of `status`, say about the stack."""
     problems = status.get("problems")

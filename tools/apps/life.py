@@ -1,5 +1,6 @@
 """The life of the apps on a cluster. Each step does what the guide tells a user to do."""
 
+import itertools
 import secrets
 import time
 from collections import Counter
@@ -21,11 +22,8 @@ from tools.rig import s3
 from tools.rig.servers.kept import RELEASES
 from tools.rig.servers.server import LAPTOP
 
-STEPS = (
-    "deploy",
-    *(f"cut-{host}" for host in RELEASES),
-    *("release", "bad-release", "drain", "backup", "restore"),
-)
+CUTS = {f"cut-{host}": host for host in RELEASES}
+STEPS = ("deploy", *CUTS, "release", "bad-release", "drain", "backup", "restore")
 """All steps in their order. Each needs `deploy`, and `restore` needs `backup`."""
 
 
@@ -46,21 +44,21 @@ class Life:
         """The last good image that each app has run."""
         self._backup: _Backup | None = None
 
-    def live(self, chosen: Collection[str]) -> list[Measure]:
-        """Take these steps, and the steps that they need. Return the measures."""
+    def live(self, chosen: Collection[str], runs: int) -> list[Measure]:
+        """Take these steps, and the steps that they need. The cuts are made `runs` times."""
         steps: dict[str, Callable[[], None]] = {
             "deploy": self._deploy,
-            **{f"cut-{host}": partial(self._cut, host) for host in RELEASES},
+            "cuts": lambda: self._cut_each([CUTS[x] for x in CUTS if x in chosen], runs),
             "release": lambda: self._release("release", lambda app: app.next_image),
             "bad-release": lambda: self._release("bad release", lambda app: app.bad_image),
             "drain": self._drain,
             "backup": self._back_up,
             "restore": self._restore,
         }
-        needed = {"deploy", *chosen, *(["backup"] if "restore" in chosen else [])}
-        for name in STEPS:
+        needed = {"deploy", "cuts", *chosen, *(["backup"] if "restore" in chosen else [])}
+        for name, step in steps.items():
             if name in needed:
-                steps[name]()
+                step()
         return self._observer.measures()
 
     # --- deploys ----------------------------------------------------------------------------------
@@ -132,7 +130,11 @@ class Life:
 
     # --- hosts ------------------------------------------------------------------------------------
 
-    def _cut(self, host: str) -> None:
+    def _cut_each(self, hosts: Sequence[str], runs: int) -> None:
+        for run, host in itertools.product(range(1, runs + 1), hosts):
+            self._cut(host, f" ({run})" if runs > 1 else "")
+
+    def _cut(self, host: str, suffix: str) -> None:
         """Measure the cut while the host is off, and then its return, which may correct a loss."""
         bench, since = self._bench, datetime.now(UTC)
 
@@ -151,9 +153,14 @@ class Life:
             bench.site.boot(host)
             return self._for_all(Outcome(notes=(*await_state("ready"), *self._await_standbys())))
 
-        foresee = partial(self._simulate, "--kill", host)
-        self._observer.watch(Event(title=f"cut {host}", host=host, foresee=foresee, happen=cut))
-        self._observer.watch(Event(title=f"{host} returns", happen=switch_on, since=since))
+        def foresee() -> dict[App, Promise]:
+            status = bench.rows("status")
+            return {app: claims.verdict(status, app.name) for app in self._apps}
+
+        judged = partial(Event, is_judged=True, since=since)
+        watch = self._observer.watch
+        watch(judged(title=f"cut {host}{suffix}", host=host, foresee=foresee, happen=cut))
+        watch(judged(title=f"{host} returns{suffix}", happen=switch_on))
 
     def _drain(self) -> None:
         """Drain the host that has data of the most apps."""
@@ -175,8 +182,13 @@ class Life:
 
     def _await_standbys(self) -> tuple[str, ...]:
         """Wait as the guide does before it pulls the plug. Return a note if that is in vain."""
-        is_in_time = self._bench.await_rows(("volume", "ls"), claims.is_protected)
-        return () if is_in_time else ("a volume of the cluster got no standby in time",)
+
+        def all_survive(status: claims.Row) -> bool:
+            promises = (claims.verdict(status, app.name) for app in self._observer.living)
+            return all(one.outage_s is not None for one in promises)
+
+        is_in_time = self._bench.await_rows(("status",), all_survive)
+        return () if is_in_time else ("an app was not protected in time",)
 
     def _for_all(self, outcome: Outcome) -> dict[App, Outcome]:
         return dict.fromkeys(self._observer.living, outcome)

@@ -1,14 +1,17 @@
-"""The measures of a run as plain values, and the table that shows them."""
+"""The measures of a run as plain values, the promise that they must keep, and their table."""
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from attrs import field, frozen
+
+OWN_START = "Compose: crashed"
+"""The step that measures how long an app itself needs to start after a crash."""
 
 
 @frozen(kw_only=True)
 class Promise:
-    """What `simulate` predicted just before a step."""
+    """What the cluster predicted just before a step: its verdict for a cut, or else `simulate`."""
 
     outage_s: float | None
     """The longest outage of a service, without the app's own start; None if one stays down."""
@@ -38,7 +41,7 @@ class Writes:
     lost: int = 0
     """Writes of this or an earlier step that the app no longer has."""
     lost_s: float = 0.0
-    """How long before the step's event the oldest of them was confirmed."""
+    """The time from the oldest of them to the step's event, or to the newest if that is later."""
     without_file: int = 0
     """Uploads that the app newly lists without their file."""
     mails_lost: int | None = None
@@ -65,6 +68,41 @@ class Measure:
     memory_bytes: Mapping[str, int] = field(factory=dict)
     """The memory of meshswarm on each host that is on."""
     notes: tuple[str, ...] = ()
+    is_judged: bool = False
+    """Whether the step can break the promise. Other steps are only measured."""
+
+
+def breaches(measures: Sequence[Measure]) -> list[str]:
+    """Return a sentence for each way in which an app did not come through as promised."""
+    starts_s = {one.app: one.back_s or 0 for one in measures if one.step == OWN_START}
+    return [
+        f"{one.step}: {one.app} {said}"
+        for one in measures
+        if one.is_judged
+        for said in (*_of_time(one, starts_s[one.app]), *_of_data(one))
+    ]
+
+
+def _of_time(one: Measure, start_s: float) -> Iterator[str]:
+    outage_s = one.promised.outage_s if one.promised else math.inf
+    if outage_s is None:
+        yield "had no verdict that it survives"
+    if one.back_s is None:
+        yield "did not return by itself"
+    elif outage_s is not None and one.back_s > outage_s + start_s:
+        allowed = f"the verdict says {outage_s:.0f} s, and its own start takes {start_s:.1f} s"
+        yield f"worked again after {one.back_s:.1f} s; {allowed}"
+
+
+def _of_data(one: Measure) -> Iterator[str]:
+    if one.writes is None:
+        yield "could not be read"
+        return
+    if one.writes.without_file:
+        yield f"lists uploads without their file: {one.writes.without_file}"
+    loss_s = (one.promised and one.promised.loss_s) or 0
+    if one.writes.lost and (one.writes.lost_s > loss_s or not loss_s):
+        yield f"lost the writes of {one.writes.lost_s:.1f} s; {loss_s:.0f} s were allowed"
 
 
 HEADINGS = (

@@ -51,6 +51,8 @@ class Event:
     foresee: Callable[[], Mapping[App, Promise]] = dict
     host: str = ""
     """The host that the event takes away."""
+    is_judged: bool = False
+    """Whether the run fails unless the apps come through as promised."""
     since: datetime = field(factory=lambda: datetime.now(UTC))
     """Takeovers from this time on belong to the event."""
 
@@ -106,7 +108,7 @@ class Observer:
                     notes=(*outcomes[app].notes, *helped.get(app, ())),
                 )
                 measure = self._judged(app, measure, found.get(app), outcomes[app], began_s)
-            measure = evolve(measure, memory_bytes=memory)
+            measure = evolve(measure, memory_bytes=memory, is_judged=event.is_judged)
             measure = amend(app, measure) if amend else measure
             self._bench.log(repr(measure))
             self._measures.append((measure, self._mails_due(app, first_s)))
@@ -161,11 +163,6 @@ class Observer:
         if is_suspect:
             bench.try_("rollback", app=app)
             yield "`rollback`"
-        for path, content in app.host_files.items():
-            if lacking := [one for one in servers if one.is_on and not one.path(path).exists()]:
-                for server in lacking:
-                    server.run('printf %s "$2" > "$1"; sync "$1"', path, content)
-                yield f"{path} was created on {', '.join(one.name for one in lacking)}"
         if off := [one.name for one in servers if not one.is_on]:
             bench.site.boot(*off)
             yield f"{', '.join(off)} was switched on"
@@ -214,10 +211,11 @@ class Observer:
         for fate, items in (("lost", verdict.lost), ("no file", verdict.without_file)):
             for item in sorted(items):
                 self._bench.log(f"{app.name}: {fate}: {item.kind} {item.name}")
+        moments = [began_s, *verdict.lost.values()]  # a cut itself takes a moment
         writes = Writes(
             confirmed=confirmed,
             lost=len(verdict.lost),
-            lost_s=began_s - min([began_s, *verdict.lost.values()]),
+            lost_s=max(moments) - min(moments),
             without_file=len(verdict.without_file),
         )
         notes = [f"{len(verdict.given_up)} writes were undone"] if outcome.undone else []

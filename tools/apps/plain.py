@@ -9,8 +9,9 @@ from pathlib import Path
 from tools.apps.bench import COMMAND_S, Bench, side_by_side
 from tools.apps.browser import Browser
 from tools.apps.catalog import App
+from tools.apps.clients import Client
 from tools.apps.ledger import since_last_failure
-from tools.apps.measures import Measure
+from tools.apps.measures import OWN_START, Measure
 from tools.apps.visitors import Visitors, holds_within
 from tools.rig.debian import CannotRun
 
@@ -22,37 +23,44 @@ SERVER = "a"
 def measure(bench: Bench, apps: Sequence[App]) -> list[Measure]:
     """Return the first start of each app, and its start after a crash. Leave the server empty.
 
-    The images are pulled beforehand, and only one app runs at a time.
+    The images are pulled beforehand. All apps start at the same time, as after a power cut.
     """
     bench.say("start the apps under Compose")
     for app in apps:
         bench.write_project(app, _folder(bench, app), app.image)
     side_by_side(apps, lambda app: _compose(bench, app, "pull", "--quiet"))
-    first, again = zip(*(_starts(bench, app) for app in apps), strict=True)
+    visitors = {app: Visitors(_client(bench, app), bench.mailbox) for app in apps}
+    first = side_by_side(apps, lambda app: _first_start(bench, app, visitors[app]))
+    for words in (("kill",), ("rm", "--force")):
+        side_by_side(apps, lambda app: _compose(bench, app, *words))  # noqa: B023 - it is used now
+    again = side_by_side(apps, lambda app: _restart(bench, app, visitors[app]))
+    side_by_side(apps, lambda app: _compose(bench, app, "down", "--volumes", "--timeout", "0"))
     # No host of the cluster may begin with the advantage of having the images.
     bench.site[SERVER].run("docker image prune --all --force")
-    return [*first, *again]
+    return [*first.values(), *again.values()]
 
 
-def _starts(bench: Bench, app: App) -> tuple[Measure, Measure]:
+def _client(bench: Bench, app: App) -> Client:
     address = bench.site[SERVER].address
-    client = app.client(Browser(f"http://{address}:{app.port}", address))
+    return app.client(Browser(f"http://{address}:{app.port}", address))
+
+
+def _first_start(bench: Bench, app: App, visitors: Visitors) -> Measure:
     began_s = time.monotonic()
     _compose(bench, app, "up", "--detach")
-    if not holds_within(3 * bench.patience_s, client.answers):
+    if not holds_within(3 * bench.patience_s, visitors.client.answers):
         raise _failure(bench, app)
-    first = Measure(step="Compose: new", app=app.name, back_s=time.monotonic() - began_s)
-    bench.install(client)
-
-    visitors = Visitors(client, bench.mailbox)
+    measure = Measure(step="Compose: new", app=app.name, back_s=time.monotonic() - began_s)
+    bench.install(visitors.client)
     _first_write_s(bench, app, visitors)
-    _compose(bench, app, "kill")
-    _compose(bench, app, "rm", "--force")
+    return measure
+
+
+def _restart(bench: Bench, app: App, visitors: Visitors) -> Measure:
     began_s = time.monotonic()
     _compose(bench, app, "up", "--detach")
     back_s = _first_write_s(bench, app, visitors) - began_s
-    _compose(bench, app, "down", "--volumes", "--timeout", "0")
-    return first, Measure(step="Compose: crashed", app=app.name, back_s=back_s)
+    return Measure(step=OWN_START, app=app.name, back_s=back_s)
 
 
 def _first_write_s(bench: Bench, app: App, visitors: Visitors) -> float:

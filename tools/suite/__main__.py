@@ -150,7 +150,7 @@ def release_stages() -> list[Stage]:
         Part("ci", ("-m", "tools.suite"), ("--all",)),
         Part("covered", WITH_ENGINE, (*BY_HOSTS, "-m", "covered_by and not long")),
         *on_servers,
-        Part("apps", ("-m", "tools.apps")),
+        Part("apps", ("-m", "tools.apps", "--runs", "3")),
     ]
     last = [Part("hosts", ("-m", "tools.rig.newest"), BY_HOSTS), Part("vm", ("-m", "tools.rig.vm"))]
     return [first, *long_stages(), last]

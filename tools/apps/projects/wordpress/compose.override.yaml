@@ -2,7 +2,3 @@ services:
   wordpress:
     x-meshswarm:
       http: {host: wordpress.example.org, port: 80, tls: self-signed}
-      volumes: {standby: true}
-  db:
-    x-meshswarm:
-      volumes: {standby: true}
