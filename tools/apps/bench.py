@@ -1,6 +1,7 @@
 """Three servers, the laptop from which a user drives them, and a log of all that the user does."""
 
 import json
+import os
 import shlex
 import subprocess
 import sys
@@ -55,8 +56,9 @@ class Bench:
         self._began_s = time.monotonic()
 
     def say(self, text: str) -> None:
-        """Print a line of progress, and log it."""
-        print(f"apps: {self.log(text)}", file=sys.stderr, flush=True)
+        """Print a line of progress with the machine's load, and log it."""
+        entry = self.log(f"{text} (load {os.getloadavg()[0]:.1f})")
+        print(f"apps: {entry}", file=sys.stderr, flush=True)
 
     def log(self, text: str) -> str:
         """Log the text after the time since the start, and return that entry."""

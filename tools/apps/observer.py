@@ -133,7 +133,8 @@ class Observer:
         """Return the app's outage and its failed requests. Its visits end once it works."""
         visitors = self.visitors[app]
         works = holds_within(self._bench.patience_s, lambda: visitors.finish_if_working(ended_s))
-        visits = [one for one in list(visitors.visits) if one.ended_s >= began_s]
+        later = (one for one in list(visitors.visits) if one.ended_s >= began_s)
+        visits = [evolve(one, began_s=max(one.began_s, began_s)) for one in later]
         for one in visits:
             if one.failure:
                 times = f"{one.began_s - began_s:.1f} s to {one.ended_s - began_s:.1f} s"
