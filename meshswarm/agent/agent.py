@@ -300,6 +300,8 @@ class Agent:
 
     def _assigned(self, change: AssignmentChange) -> None:
         self.supervisor.assign(change)
+        for runtime in self.runtimes.values() if change.full or change.retained is not None else ():
+            runtime.board.retained = frozenset(change.retained or ())
         sets = self.supervisor.volume_sets
         if sets is not None and (change.full or change.volume_sets is not None):
             sets.take(change.volume_sets or ())

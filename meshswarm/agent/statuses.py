@@ -112,7 +112,7 @@ def stopped(record: TaskRecord, message: str, held: Held | None, now_ms: int) ->
         end = "stopped on its return" if is_on_return else "had ended before its return"
         message = f"it was replaced or removed while its node was silent, and {end}"
         if record.status.has_unnamed_volumes or (held is not None and held.has_unnamed_volumes):
-            message += "; its unnamed volumes went with it"
+            message += "; its unnamed volumes did not move with it"
     return terminal(record, TaskState.SHUTDOWN, reason, message, held, now_ms)
 
 

@@ -6,7 +6,7 @@ It makes a `StackSpec` and warnings from Compose text, or reports all errors at 
 import posixpath
 from collections.abc import Mapping
 
-from attrs import evolve, frozen
+from attrs import Factory, evolve, frozen
 
 from meshswarm.compose import stack_name
 from meshswarm.compose.attributes import value_types
@@ -36,6 +36,7 @@ from meshswarm.compose.source.interpolate import Decrypt, Variables, is_clean
 from meshswarm.compose.source.yaml_source import MAIN, Origin
 from meshswarm.errors import Invalid
 from meshswarm.model.cron_labels import checked_cron_job, is_cron_job
+from meshswarm.model.given_names import Declared
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
 
@@ -74,6 +75,8 @@ class Loaded:
     """Whether the file asks for `standby: auto`, or refuses it; None if it says neither."""
     exempt: frozenset[str] = frozenset()
     """The full names of the services and jobs with `standby: false`."""
+    declared: Mapping[str, Declared] = Factory(dict)
+    """The volumes that the images declare, by service, as far as nodes have been asked."""
     is_settled: bool = False
     """Whether `spec` has the standbys that `standby` or the cluster's default have chosen."""
     unset: tuple[str, ...] = ()

@@ -90,7 +90,7 @@ def of_data(view: View, services: Sequence[Service]) -> Iterator[Caveat]:
             yield Caveat(Gap.STARTS_EMPTY, said, "`on_lost_node: empty` asks for that", name)
         elif any(one.status.has_unnamed_volumes for one in tasks):
             said = f"the unnamed volumes of {WHO} start empty on another server"
-            yield Caveat(Gap.STARTS_EMPTY, said, "name each volume that has data", name)
+            yield Caveat(Gap.STARTS_EMPTY, said, "a deploy with a standby copies them", name)
         if rows and (rule := buffering_of(spec.task, _configs(view, spec))):
             yield Caveat(
                 Gap.IN_MEMORY, f"{_short(spec.name, spec.stack)} {rule.effect}", rule.help, name

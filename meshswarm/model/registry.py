@@ -9,6 +9,7 @@ from attrs import evolve, field, frozen
 
 from meshswarm.errors import Invalid
 from meshswarm.ids import NodeId, Version
+from meshswarm.model.given_names import Declared
 from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.model.volume import MountKind
 
@@ -152,6 +153,8 @@ class Prefetch:
     needed: NeededImage
     from_nodes: bool = True
     """Whether the node may ask other nodes for the image. Managers refuse some workers that."""
+    pulls: bool = True
+    """False to ask only about an image that the engine has. Agents before 0.6 ignore that."""
 
 
 @frozen(kw_only=True)
@@ -163,6 +166,8 @@ class PrefetchReport:
     failure: str = ""
     content: str = ""
     """A hash of the image's layers and settings; empty from agents before release 0.6."""
+    declared: Declared | None = None
+    """The image's volumes; None from agents before release 0.6."""
 
 
 def images_needed(task: TaskSpec) -> list[NeededImage]:

@@ -124,6 +124,8 @@ class HeldVolumes:
     """Volumes that earlier tasks of the slot left on other nodes, by name."""
     unnamed_of: ServiceId | None = None
     """The service whose task had unnamed volumes too. These are removed with the service."""
+    unnamed_left: Mapping[NodeId, ServiceId] = Factory(dict)
+    """The former primaries that retain unnamed volumes of the slot, while that service exists."""
     placed_at: Index = Index(0)
     """The log index at which the task that used the volumes was placed. Reports of earlier tasks
     are ignored."""

@@ -13,7 +13,7 @@ from meshswarm.model.task import DesiredState, Task, TaskState
 from meshswarm.model.volume import LostNode
 from meshswarm.store.commands import RegisterNode
 from meshswarm.store.lookups.standby import has_moved, set_of
-from meshswarm.store.lookups.volumes import kept_for, running_spec
+from meshswarm.store.lookups.volumes import kept_for, moves_with_set, running_spec
 from meshswarm.store.set_assignments import SetAssignment as SetAssignment
 from meshswarm.store.set_assignments import set_assignments_of
 from meshswarm.store.view import Key, Table, View, task_order
@@ -22,6 +22,7 @@ PART = 50
 """How many tasks one part of a change has. A part takes a millisecond to make and encode."""
 
 _Sent = tuple[DesiredState, int, float | None, tuple[str, ...], str]
+_Slots = tuple[tuple[ServiceId, int], ...]
 
 
 @frozen(kw_only=True)
@@ -58,6 +59,8 @@ class AssignmentChange:
     removed: tuple[TaskId, ...] = ()
     volume_sets: tuple[SetAssignment, ...] | None = None
     """All sets of the node; None if they are as before, which in a `full` change means none."""
+    retained: _Slots | None = None
+    """The slots whose unnamed volumes stay on the node even without a task. None is as above."""
 
 
 def assignments_of(view: View, node_id: NodeId) -> dict[TaskId, Assignment]:
@@ -82,6 +85,7 @@ class SentAssignments:
         self._node_id = node_id
         self._sent: dict[TaskId, _Sent] = {}
         self._sets: tuple[SetAssignment, ...] = ()
+        self._retained: _Slots = ()
 
     def all(self, view: View) -> AssignmentChange:
         """Return all assignments, as the first message of a session."""
@@ -94,15 +98,15 @@ class SentAssignments:
         """
         change = _joined(list(self.next_in_parts(view, keys)))
         is_empty = not change.upserts and not change.removed and change.volume_sets is None
-        return None if is_empty else change
+        return None if is_empty and change.retained is None else change
 
     def all_in_parts(self, view: View) -> Iterator[AssignmentChange]:
         """Yield all assignments in parts of at most `PART` tasks."""
         self._sent.clear()
-        self._sets = ()
+        self._sets, self._retained = (), ()
         own = view.tasks_by_node.get(self._node_id, ())
         ordered = sorted(own, key=lambda one: task_order(view.tasks[one]))
-        yield from self._parts(view, ordered, full=True)
+        yield from self._parts(view, ordered, full=True, of_data=True)
 
     def next_in_parts(self, view: View, keys: Iterable[Key] | None) -> Iterator[AssignmentChange]:
         """Yield the changes in a later view in parts. If nothing has changed, all are empty."""
@@ -112,14 +116,16 @@ class SentAssignments:
             concerned = chain(self._sent, (one for one in own if one not in self._sent))
         else:
             concerned = {TaskId(key) for table, key in keys if table is Table.TASKS}
-        yield from self._parts(view, sorted(concerned), full=False)
+        yield from self._parts(view, sorted(concerned), full=False, of_data=keys is None)
 
     def _parts(
-        self, view: View, task_ids: Sequence[TaskId], *, full: bool
+        self, view: View, task_ids: Sequence[TaskId], *, full: bool, of_data: bool
     ) -> Iterator[AssignmentChange]:
-        """Yield the changes of these tasks, in at least one part."""
+        """Yield the changes of these tasks, in at least one part. `of_data` adds `retained`."""
         sets = set_assignments_of(view, self._node_id)
         first = self._part(view, task_ids[:PART], full=full)
+        if of_data and (now := _retained_in(view).get(self._node_id, ())) != self._retained:
+            first, self._retained = evolve(first, retained=now), now
         yield first if sets == self._sets else evolve(first, volume_sets=sets)
         self._sets = sets
         for start in range(PART, len(task_ids), PART):
@@ -142,6 +148,26 @@ class SentAssignments:
         )
 
 
+_recent: tuple[View | None, dict[NodeId, _Slots]] = (None, {})
+"""The last result of `_retained_in` after its view, for which all nodes ask in turn."""
+
+
+def _retained_in(view: View) -> dict[NodeId, _Slots]:
+    """Return the slots whose unnamed volumes a takeover may leave or has left, by their nodes."""
+    global _recent
+    if _recent[0] is not view:
+        found: dict[NodeId, set[tuple[ServiceId, int]]] = {}
+        for held in view.held_volumes.values():
+            services = dict(held.unnamed_left)
+            if held.unnamed_of and held.node_id and moves_with_set(view, held):
+                services[held.node_id] = held.unnamed_of
+            for node_id, service_id in services.items():
+                if service_id in view.services and held.slot.isdecimal():
+                    found.setdefault(node_id, set()).add((service_id, int(held.slot)))
+        _recent = view, {node_id: tuple(sorted(slots)) for node_id, slots in found.items()}
+    return _recent[1]
+
+
 def _joined(parts: Sequence[AssignmentChange]) -> AssignmentChange:
     """Join the parts of one change."""
     return evolve(
@@ -159,6 +185,7 @@ class Encoder:
         self._upserts: list[bytes] = []
         self._removed: list[bytes] = []
         self._sets: list[bytes] | None = None
+        self._retained = b""
 
     def add(self, part: AssignmentChange) -> None:
         """Encode the next part."""
@@ -167,10 +194,13 @@ class Encoder:
         self._removed += map(_encoded, part.removed)
         if part.volume_sets is not None:
             self._sets = list(map(_encoded, part.volume_sets))
+        if part.retained is not None:
+            self._retained = _encoded([list(one) for one in part.retained])
 
     def whole(self) -> bytes:
         """Return the encoded change, or no bytes if it is empty."""
-        if not (self._full or self._upserts or self._removed or self._sets is not None):
+        has_tasks = self._full or self._upserts or self._removed
+        if not (has_tasks or self._retained or self._sets is not None):
             return b""
         fields = {
             "full": _encoded(self._full),
@@ -180,6 +210,8 @@ class Encoder:
         }
         if self._sets is not None:
             fields["volume_sets"] = b"".join([codec.array_head(len(self._sets)), *self._sets])
+        if self._retained:
+            fields["retained"] = self._retained
         pairs = ((codec.text(name), value) for name, value in fields.items())
         return b"".join([codec.map_head(len(fields)), *chain.from_iterable(pairs)])
 

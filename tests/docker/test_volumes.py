@@ -246,9 +246,24 @@ async def test_unnamed_volumes_go_with_their_slot_and_named_ones_stay(
         assert 2 == len(engine.volumes)
         node.supervisor.assign(gone("t1"))
         said = await node.says(TaskState.SHUTDOWN, Reason.NODE_RETURNED)
-        assert said.message.endswith("its unnamed volumes went with it")
+        assert said.message.endswith("its unnamed volumes did not move with it")
         await node.until(lambda: {} == engine.containers)
         await node.until(lambda: ["kept"] == list(engine.volumes))
+
+
+async def test_the_unnamed_volumes_of_a_slot_with_a_standby_are_retained(
+    engine: FakeEngine, tmp_path: Path
+) -> None:
+    first = keeping()
+    async with Node(engine, tmp_path).running(first) as node:
+        await node.says(TaskState.RUNNING)
+        node.runtime.board.retained = {(first.task.service_id, 1)}
+        node.supervisor.assign(gone("t1"))
+        await node.until(lambda: {} == engine.containers)
+        await node.runtime.volumes.sweep()
+        assert 1 == len(engine.volumes)
+        node.runtime.board.retained = ()
+        await node.until(lambda: {} == engine.volumes)
 
 
 def test_what_an_image_declares_gives_way_to_what_is_mounted_there() -> None:

@@ -141,6 +141,36 @@ def test_data_follows_its_service_from_a_plain_volume_and_back(scene: Scene) -> 
     assert "/pool/" not in hosts.engines[third].docker("volume", "inspect", "t_old", "t_new")
 
 
+def test_the_volume_of_an_image_is_carried_over_and_survives_a_power_cut(scene: Scene) -> None:
+    hosts, cli = scene.hosts, scene.cli
+    cli.try_("stack", "rm", "t")
+    eventually(lambda: not hosts.running("t_db"))
+    cli.run("node", "activate", *hosts.names)
+    for engine in hosts.engines.values():
+        made = engine.docker("create", IMAGE, "true")
+        engine.docker("commit", "--change", "VOLUME /rows", made, "declaring:1")
+        engine.docker("rm", made)
+    db = "image: 'declaring:1', command: sleep 1000, network_mode: none, stop_signal: SIGKILL"
+    text = f"services: {{db: {{{db}}}}}"
+    cli.deploy(text)
+    scene.shell("echo before > /rows/file; chown -R 7:8 /rows; chmod 700 /rows")
+
+    cli.deploy(f"x-meshswarm: {{standby: auto}}\n{text}")
+    first, second = scene.protected()
+    scene.shell("echo after >> /rows/file")
+    eventually(lambda: "after" in scene.in_pool(second, "sets/*/snapshots/*/*/*/t_db_rows_1/file"))
+    hosts.crash(first)
+    scene.runs_on(second)
+    assert "before\nafter\n7:8 700" == scene.shell("cat /rows/file; stat -c '%u:%g %a' /rows")
+
+    hosts.boot(first)
+    eventually(lambda: are_ready(hosts))
+    cli.run("stack", "rm", "t")
+    eventually(lambda: not hosts.running("t_db"))
+    cli.run("volume", "rm", "t_db_rows_1")
+    eventually(lambda: not scene.sets())
+
+
 def test_a_new_volume_is_measured_restored_and_removed_like_a_plain_one(scene: Scene) -> None:
     scene.cli.try_("stack", "rm", "t")  # the first test leaves these behind
     eventually(lambda: not scene.hosts.running("t_db"))

@@ -19,7 +19,7 @@ from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.guards.volume_changes import nodes_with
 from meshswarm.store.handlers.files import is_as_asked
-from meshswarm.store.lookups.volumes import name_for, places_of
+from meshswarm.store.lookups.volumes import awaits_carrying, name_for, places_of
 from meshswarm.store.view import Table, View
 
 TABLES = (Table.SERVICES, Table.JOBS, Table.RUNS, Table.HELD_VOLUMES, Table.NODES)
@@ -70,7 +70,12 @@ def unnamed_deleted(
     rows = [row for _, row in sorted(view.held_volumes.items()) if row.unnamed_of in view.services]
     if slots := [row.key for row in rows if row.service in removed]:
         yield f"this deletes the unnamed volumes of {listed(slots, most=5)}"
-    rows = [row for row in rows if any(spec.name == row.service for spec in started)]
+    specs = {spec.name: spec for spec in started}
+    rows = [
+        x
+        for x in rows
+        if x.service in specs and not awaits_carrying(view, specs[x.service], x.slot)
+    ]
     for group in groups_with(view, started, removed) if rows else ():
         homes = data_of(view, group)
         named = {on for on, names in homes.items() if names[0] not in view.held_volumes}

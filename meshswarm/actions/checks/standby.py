@@ -11,6 +11,7 @@ from meshswarm.control.standby.wanted import (
     Wanted,
     has_own_snapshots,
     sets_with,
+    slots_to_carry,
     volumes_in,
     wishes_of,
 )
@@ -102,6 +103,7 @@ class _Layout:
             rows = sets_with(self.view, unit)
             for row in (one for one in rows if one.owner != rows[0].owner):
                 slots, to = bound_by(self.view, row.owner, row.volumes), rows[0].owner
+                slots = [one for one in slots if one.key not in slots_to_carry(self.view, unit)]
                 if unnamed := [one.key for one in slots if one.unnamed_of in self.view.services]:
                     text = (
                         f"{row.title} would move without the unnamed volumes of {listed(unnamed)}"

@@ -35,6 +35,7 @@ from meshswarm.control.volumes.host_volumes import data_for
 from meshswarm.errors import Conflict, MeshswarmError, NotFound, Unavailable
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.file import OF_ONE_OFF, FileKind
+from meshswarm.model.given_names import has_given_name
 from meshswarm.model.host_data import SHARED_PATHS, SPECIAL_FILES
 from meshswarm.model.pipe import PipeRequest
 from meshswarm.model.placement import Placement
@@ -134,7 +135,10 @@ def one_off_spec(view: View, spec: ServiceSpec, request: PipeRequest) -> Service
         working_dir=request.working_dir or task.working_dir,
         options={**options, "tty": is_terminal, "stdin_open": request.has_input},
         mounts=tuple(
-            evolve(x, source=x.source and name_for(x.source, spec.name, "1")) for x in task.mounts
+            evolve(x, source=None)  # as in Compose, the command gets its own unnamed volumes
+            if has_given_name(spec.name, x)
+            else evolve(x, source=x.source and name_for(x.source, spec.name, "1"))
+            for x in task.mounts
         ),
         networks=tuple(
             evolve(x, aliases=(), endpoint={}) for x in task.networks if x.name != ENTRY

@@ -46,7 +46,7 @@ from meshswarm.actions.stacks.selection import builds_for, part_of, with_rest
 from meshswarm.actions.stacks.verdicts import verdicts_of
 from meshswarm.actions.stacks.waiting_tasks import try_again, with_same_tasks
 from meshswarm.actions.standby.examination import examine_databases
-from meshswarm.actions.standby.protection import settled
+from meshswarm.actions.standby.protection import settled, with_declared
 from meshswarm.actions.standby.snapshots import before_deploy
 from meshswarm.actions.waiting.slots import Goal, is_step_done
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
@@ -107,12 +107,17 @@ async def deploy(
     if choices.project is not None and not choices.replace:
         await check_project(client, loaded.spec, choices.project)
     choices = await revisions.with_base(client, loaded.spec.name, choices)
-    built = await settled(client, await with_images(client, loaded, choices, record), record)
-    if choices.only or choices.keeps_orphans:
-        built, choices = await in_part(client, built, choices, record)
+    built = await with_images(client, loaded, choices, record)
     if choices.with_logins:
         await take_logins(client, specs_of(loaded.spec), record)
-    stack = await submit(client, built, choices, record, WAIT_S if wait_s is None else wait_s)
+    fetch_s = WAIT_S if wait_s is None else wait_s
+    built = await with_declared(
+        client, built, choices.resolve, choices.only, record, pull_s=fetch_s
+    )
+    built = await settled(client, built, record)
+    if choices.only or choices.keeps_orphans:
+        built, choices = await in_part(client, built, choices, record)
+    stack = await submit(client, built, choices, record, fetch_s)
     await follow(client, stack, wait_s, record)
     return record.report()
 

@@ -21,7 +21,7 @@ from meshswarm.actions.stacks.selection import part_of, with_rest
 from meshswarm.actions.stacks.stack_plan import SOURCES, StackPlan, plan_of
 from meshswarm.actions.stacks.verdicts import verdicts_of
 from meshswarm.actions.standby.examination import has_moved_tag
-from meshswarm.actions.standby.protection import protected
+from meshswarm.actions.standby.protection import protected, with_declared
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import Conflict, Invalid, MeshswarmError
@@ -87,6 +87,7 @@ async def dry_run(
             view = after = with_bindings(view, old.bindings())
             choices = evolve(choices, moves_in=True)
         images = await foretell_builds(client, loaded, choices.rebuild, tell, choices.only)
+        loaded = await with_declared(client, loaded, choices.resolve, choices.only, tell)
         loaded = protected(view, loaded, tell)
         if choices.only or choices.keeps_orphans:
             loaded, choices = await in_part(client, loaded, choices, tell)

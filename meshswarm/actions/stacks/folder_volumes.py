@@ -16,6 +16,7 @@ from meshswarm.compose.convert.shared_folders import (
 )
 from meshswarm.compose.load import Loaded
 from meshswarm.formats.wording import listed
+from meshswarm.model.given_names import with_kept_names
 from meshswarm.model.image import ProjectPath
 from meshswarm.model.node import NodeRole
 from meshswarm.model.service import ServiceSpec
@@ -50,6 +51,7 @@ def with_kept_folders(view: View, loaded: Loaded) -> StackSpec:
     def kept(spec: ServiceSpec) -> ServiceSpec:
         if (present := view.service_named(spec.name)) is not None:
             spec = with_kept_data(spec, present.spec, _kept_paths(loaded, spec), holders)
+            spec = with_kept_names(spec, present.spec)
         mounts = tuple(map(with_content, spec.task.mounts))
         return evolve(spec, task=evolve(spec.task, mounts=mounts))
 

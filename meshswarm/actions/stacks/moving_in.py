@@ -29,7 +29,7 @@ from meshswarm.actions.stacks.project import load_with
 from meshswarm.actions.stacks.same_images import Comparer
 from meshswarm.actions.stacks.selection import builds_for, part_of, scaled
 from meshswarm.actions.standby.examination import examine_databases
-from meshswarm.actions.standby.protection import settled
+from meshswarm.actions.standby.protection import settled, with_declared
 from meshswarm.actions.volumes.sights import sights_of
 from meshswarm.client import Client
 from meshswarm.compose.convert.shared_folders import with_services
@@ -83,6 +83,7 @@ async def find_old(
         tell(note(f"{listed(silent, most=5)} could not be asked for containers of Compose"))
     if not any(one.containers for one in sights.values()):
         return None
+    loaded = await with_declared(client, loaded, choices.resolve, choices.only, ignore)
     stack = part_of(checked_stack(view, loaded, choices, ignore), choices.only)
     stack = await resolved_stack(client, stack, choices.resolve, ignore)
     if (old := old_project(view, stack, sights)) is None:
@@ -151,6 +152,9 @@ async def move_in(
             loaded = scaled(load_with(choices.project, list(choices.only)), counts)
         for command in old.bindings():
             await client.propose(command)
+        loaded = await with_declared(
+            client, loaded, choices.resolve, choices.only, tell, pull_s=wait_s
+        )
         loaded = await settled(client, loaded, tell)
         plain = _without_new_standbys(await client.read(Table.VOLUME_SETS), loaded.spec)
         first = tell if plain == loaded.spec else partial(_without_notices, tell)

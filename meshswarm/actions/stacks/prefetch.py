@@ -8,7 +8,7 @@ from attrs import Factory, define, evolve
 
 from meshswarm.actions.checks.effect import effect_of
 from meshswarm.actions.checks.ties import names_in
-from meshswarm.actions.events import Tell, info, note, warning
+from meshswarm.actions.events import Tell, ignore, info, note, warning
 from meshswarm.actions.registries.pins import Unresolved
 from meshswarm.actions.registries.resolving import resolve_digests
 from meshswarm.client import Client
@@ -20,6 +20,7 @@ from meshswarm.formats import codec
 from meshswarm.formats.wording import listed, span
 from meshswarm.ids import NodeId
 from meshswarm.mesh.peers import Lane
+from meshswarm.model.given_names import Declared
 from meshswarm.model.node import Availability, Node, NodeRole
 from meshswarm.model.registry import (
     PREFETCH,
@@ -85,6 +86,7 @@ class Search:
     is_decisive: bool
     """False if the tasks may get the image even if all answers are failures."""
     is_found: bool = False
+    declared: Declared | None = None
     failures: dict[NodeId, str] = Factory(dict)
 
     @property
@@ -169,6 +171,24 @@ async def fetch_images(
     if asking.was_denied:
         await refuse_missing_images(client, view, [one for one in specs if one.name in lacking])
     return {name for one in searches for name in one.services} - lacking
+
+
+async def declared_volumes(
+    client: Client, stack: str, specs: Sequence[ServiceSpec], pull_s: float, tell: Tell
+) -> dict[str, Declared]:
+    """Return what the images declare, by service. Leave out those that no node has in time.
+
+    If no node has an image, one may get it within `pull_s` seconds.
+    """
+    view, images = await client.read(*TABLES), {one.name: one.task.image for one in specs}
+    searches = [x for x in searches_for(view, specs) if x.needed.image == images[x.services[0]]]
+    with suppress(TimeoutError):
+        async with time_limit(max(pull_s, LEAST_S)):
+            await _Asking(client, view, stack, ignore, pulls=False).search_all(searches)
+            if lacking := [one for one in searches if pull_s and not one.is_found]:
+                await _admit(client, view, lacking)
+                await _Asking(client, view, stack, tell).search_all(lacking)
+    return {name: one.declared for one in searches if one.declared for name in one.services}
 
 
 async def content_on(client: Client, view: View, asked: Prefetch, tell: Tell) -> str:
@@ -276,8 +296,11 @@ def _may_read(view: View, node: Node, digest: str) -> bool:
 class _Asking:
     """The questions of one deploy to the nodes."""
 
-    def __init__(self, client: Client, view: View, stack: str, tell: Tell) -> None:
+    def __init__(
+        self, client: Client, view: View, stack: str, tell: Tell, *, pulls: bool = True
+    ) -> None:
         self._client, self._view, self._stack, self._tell = client, view, stack, tell
+        self._pulls = pulls
         self._turns = asyncio.Semaphore(MAX_TOGETHER)
         self.was_denied = False
 
@@ -312,7 +335,11 @@ class _Asking:
         digest = search.needed.digest
         from_nodes = digest in self._view.images or _may_read(self._view, node, digest)
         asked = Prefetch(
-            node_id=node.id, stack=self._stack, needed=search.needed, from_nodes=from_nodes
+            node_id=node.id,
+            stack=self._stack,
+            needed=search.needed,
+            from_nodes=from_nodes,
+            pulls=self._pulls,
         )
         try:
             last = await self.last_report(asked, node)
@@ -324,7 +351,7 @@ class _Asking:
             self._tell(note(f"{node.name} could not be asked for {search.needed.image}: {why}"))
             return
         if last.is_done:
-            search.is_found = True
+            search.is_found, search.declared = True, last.declared
         else:
             search.failures[node.id] = last.failure
 

@@ -4,7 +4,7 @@ The choice becomes a part of each service's spec, so the revision records it. A 
 from that record, and never changes the kind of a standby by itself.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from attrs import evolve
 
@@ -12,9 +12,14 @@ from meshswarm.actions.checks import before
 from meshswarm.actions.checks.standby import HELP, faults_of_member, new_faults
 from meshswarm.actions.checks.ties import MOST_NAMED, check_ties, names_in
 from meshswarm.actions.events import Tell, ignore, note, warning
+from meshswarm.actions.registries.pins import pinned
+from meshswarm.actions.registries.resolving import resolve_digests
 from meshswarm.actions.stacks.changes import with_kept_replicas
+from meshswarm.actions.stacks.prefetch import declared_volumes
 from meshswarm.actions.standby.examination import examine_databases
+from meshswarm.actions.standby.naming import can_get_names, named
 from meshswarm.client import Client
+from meshswarm.compose.convert.shared_folders import with_services
 from meshswarm.compose.load import Loaded
 from meshswarm.control.scheduling.fit import WITHOUT_COMPANY, fits
 from meshswarm.control.scheduling.loads import Load
@@ -25,6 +30,8 @@ from meshswarm.control.ties.groups import specs_in
 from meshswarm.errors import Conflict
 from meshswarm.formats.wording import listed
 from meshswarm.model.databases import POSTGRES, database_of
+from meshswarm.model.given_names import Declared
+from meshswarm.model.resolve import Resolve
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import specs_of
 from meshswarm.model.standby import PROTECTION, Protection, StandbyPolicy
@@ -42,6 +49,35 @@ Specs = dict[str, ServiceSpec]
 async def set_default(client: Client, *, is_on: bool) -> None:
     """Choose whether stacks that do not exist yet are protected as with `standby: auto`."""
     await client.propose(SetDefaults(standby=is_on))
+
+
+async def with_declared(
+    client: Client,
+    loaded: Loaded,
+    resolve: Resolve,
+    only: Collection[str],
+    tell: Tell,
+    *,
+    pull_s: float = 0,
+) -> Loaded:
+    """Return the project with the volumes that the images of its protected services declare.
+
+    A node may pull an image for `pull_s` seconds. An image that no node gets is only reported.
+    """
+    if loaded.is_settled:
+        return loaded
+    view = await client.read(*before.TABLES)
+    specs = [x for x in _to_protect(view, loaded) if can_get_names(view, x)]
+    if not (specs := [one for one in specs if one.name in (only or [one.name])]):
+        return loaded
+    digests, _ = await resolve_digests(client, specs, resolve)
+    specs = [pinned(one, digests[one.name]) for one in specs]
+    found = await declared_volumes(client, loaded.spec.name, specs, pull_s, tell)
+    if unknown := sorted({str(one.task.image) for one in specs if one.name not in found}):
+        said = f"no node could inspect {listed(unknown, most=MOST_NAMED)}, so a new `VOLUME` there"
+        then = "gets its standby only at the next deploy" if pull_s else "is not part of this plan"
+        tell(note(f"{said} {then}"))
+    return evolve(loaded, declared=found)
 
 
 async def settled(client: Client, loaded: Loaded, tell: Tell) -> Loaded:
@@ -65,9 +101,19 @@ def protected(view: View, loaded: Loaded, tell: Tell, *, may_stream: bool = True
 
     :raises Conflict: if the file asks for that, and a manager runs an earlier release.
     """
-    if loaded.is_settled or (origin := origin_of(view, loaded)) is None:
-        return evolve(loaded, is_settled=True)
-    stack = loaded.spec
+    if loaded.is_settled:
+        return loaded
+    stack, names = loaded.spec, {one.name for one in _to_protect(view, loaded)}
+
+    def with_names(spec: ServiceSpec, standby: StandbyPolicy | None, tell: Tell) -> ServiceSpec:
+        image = loaded.declared.get(spec.name, Declared())
+        return named(view, spec, image, standby, tell) if spec.name in names else spec
+
+    # Any unnamed volume is a reason for a standby, but only a standby is a reason for a name.
+    trial = with_services(stack, lambda x: with_names(x, x.standby or _recorded(view, x), tell))
+    if (origin := origin_of(view, loaded)) is None:
+        return evolve(loaded, spec=trial, is_settled=True)
+    loaded = evolve(loaded, spec=trial)
     written = {one.name: one for one in specs_of(with_kept_replicas(view, loaded))}
     with_data = [one for one in written.values() if _writes_volumes(one)]
     open_ = [one for one in with_data if not one.standby and one.name not in loaded.exempt]
@@ -86,7 +132,9 @@ def protected(view: View, loaded: Loaded, tell: Tell, *, may_stream: bool = True
     def marked(spec: ServiceSpec) -> ServiceSpec:
         mark = Protection.EXEMPT if spec.name in loaded.exempt else origin
         labels = {**spec.labels, PROTECTION: mark.value}
-        return evolve(spec, standby=specs[spec.name].standby, labels=labels)
+        if (standby := specs[spec.name].standby) is not None:
+            spec = with_names(spec, standby, ignore)
+        return evolve(spec, standby=standby, labels=labels)
 
     stack = evolve(
         stack,
@@ -110,6 +158,12 @@ def origin_of(view: View, loaded: Loaded) -> Protection | None:
     was = protection_of(own)
     is_due = protects_by_default(view) and (was is not None or not own)
     return Protection.DEFAULT if is_due or was is Protection.DEFAULT else None
+
+
+def _to_protect(view: View, loaded: Loaded) -> list[ServiceSpec]:
+    """Return the services that have a standby, or that get one if they have data."""
+    is_whole, services = origin_of(view, loaded) is not None, loaded.spec.services
+    return [one for one in services if one.standby or (is_whole and one.name not in loaded.exempt)]
 
 
 def _writes_volumes(spec: ServiceSpec) -> bool:

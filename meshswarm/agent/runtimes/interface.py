@@ -117,6 +117,8 @@ class Board:
     """The state of each task that a runtime holds. Late reports never replace newer ones."""
 
     def __init__(self) -> None:
+        self.retained: Collection[Place] = ()
+        """The slots whose unnamed volumes stay even without a task, since they have a standby."""
         self.places: Callable[[], Mapping[Place, Collection[TaskId]] | None] = dict
         """Returns the slots whose data must stay on this node, each with its tasks that should run;
         None while that is not known."""

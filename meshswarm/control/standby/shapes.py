@@ -15,6 +15,7 @@ from meshswarm.control.standby.wanted import (
     has_own_snapshots,
     is_being_joined,
     sets_with,
+    slots_to_carry,
     volumes_in,
     wishes_in,
 )
@@ -41,7 +42,7 @@ from meshswarm.store.view import View
 def shape_sets(state: PassState) -> None:
     """Bring the sets in line with the specs, and stop the tasks whose volumes change."""
     wishes = wishes_in(state.view)
-    for wanted in wishes.sets:
+    for wanted in (one for one in wishes.sets if not slots_to_carry(state.view, one)):
         rows = sets_with(state.view, wanted)
         if not rows and not (wanted.is_joint and len(nodes_with(state, wanted)) > 1):
             _create(state, wanted)
@@ -153,7 +154,8 @@ def _reshape(state: PassState, row: VolumeSet, wishes: Wishes) -> None:
         new = names.difference(sets_by_volume(state.view), *(one.names for one, _ in led))
         if not is_being_joined(state.view, row):
             new |= {name for name in names if row.changes.get(name) is Change.RELEASE}
-        if len(new | row.volumes) <= (1 if row.policy.streams else MAX_VOLUMES):
+        fits = len(new | row.volumes) <= (1 if row.policy.streams else MAX_VOLUMES)
+        if fits and not (new and any(slots_to_carry(state.view, one) for one in own)):
             changes = _joining(state, row.owner, new)
         changes |= dict.fromkeys(sorted(leaving), Change.RELEASE)
     policy = own[0].policy if own else row.policy

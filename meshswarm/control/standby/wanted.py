@@ -18,7 +18,7 @@ from meshswarm.model.standby import StandbyPolicy, VolumeSet
 from meshswarm.model.volume import MountKind
 from meshswarm.store.handlers.standby.volume_sets import NAME
 from meshswarm.store.lookups.standby import is_switching, sets_by_volume
-from meshswarm.store.lookups.volumes import name_for
+from meshswarm.store.lookups.volumes import awaits_carrying, name_for
 from meshswarm.store.view import View
 
 
@@ -155,8 +155,15 @@ def company_of(view: View, row: VolumeSet) -> tuple[tuple[ServiceSpec, ...], lis
 
 def leaders_in(view: View) -> dict[str, VolumeSet]:
     """Return, by their ids, which set the other sets must follow to its node."""
-    rows = (sets_with(view, unit) for unit in wishes_in(view).units)
+    units = (one for one in wishes_in(view).units if not slots_to_carry(view, one))
+    rows = (sets_with(view, unit) for unit in units)
     return {row.id: some[0] for some in rows for row in some[1:]}
+
+
+def slots_to_carry(view: View, wanted: Wanted) -> list[str]:
+    """Return the slots whose data is still in unnamed volumes. The set's shape waits for them."""
+    slots = ((spec, slot) for spec in wanted.members for slot in slots_in(spec))
+    return [f"{spec.name}.{slot}" for spec, slot in slots if awaits_carrying(view, spec, slot)]
 
 
 def is_being_joined(view: View, row: VolumeSet) -> bool:

@@ -36,7 +36,7 @@ from meshswarm.model.volume import OF_COMPOSE
 from meshswarm.store.lookups.restored import awaits_restore
 from meshswarm.store.lookups.standby import drain_by_ms, set_among, sets_by_volume
 from meshswarm.store.lookups.volume_transfers import name_of, title_of, transfer_using
-from meshswarm.store.lookups.volumes import owner_of, places_of, slot_of
+from meshswarm.store.lookups.volumes import awaits_carrying, owner_of, places_of, slot_of
 from meshswarm.store.view import View
 
 FIRST_SLOT = 1
@@ -137,7 +137,8 @@ def _own_home(state: PassState, service: Service, slot: int, spec: TaskSpec) -> 
             if name in volumes and not is_given_up(view, service, node_id)
         }
         is_unnamed = held.unnamed_of in (service.id, OF_COMPOSE)
-        if is_unnamed and held.node_id is not None and not is_lost(view, held.node_id):
+        carries = awaits_carrying(view, service.spec, slot) and held.node_id in view.nodes
+        if is_unnamed and held.node_id is not None and (carries or not is_lost(view, held.node_id)):
             here = frozenset((held.node_id,))
             # The slot returns to its named volumes, even if it left unnamed ones elsewhere since.
             if all(on == here for on in found.values()):
@@ -146,7 +147,7 @@ def _own_home(state: PassState, service: Service, slot: int, spec: TaskSpec) -> 
                 # while the node is not ready and not known to be down, or is low on disk space.
                 node = view.nodes[held.node_id]
                 volumes[unnamed] = node.state is not NodeState.READY or waits_for_space(node, spec)
-                volumes[unnamed] |= held.unnamed_of == OF_COMPOSE
+                volumes[unnamed] |= held.unnamed_of == OF_COMPOSE or carries
                 found[unnamed] = here
     sets = sets_by_volume(view)
     found |= {

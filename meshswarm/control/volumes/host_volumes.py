@@ -8,16 +8,24 @@ which a task writes counts as a volume, and has its path as its name.
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.followers import followers_of
 from meshswarm.control.ties.groups import data_of, group_of, tasks_named
-from meshswarm.ids import NodeId, TaskId
+from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.host_data import data_paths, is_shared
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.model.service import Service, ServiceSpec, TaskSpec
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
-from meshswarm.model.volume import OF_COMPOSE, LostNode, MountKind
+from meshswarm.model.volume import OF_COMPOSE, HeldVolumes, LostNode, MountKind
 from meshswarm.store.commands import SetDesired
 from meshswarm.store.lookups.restored import awaits_restore
-from meshswarm.store.lookups.volumes import name_for, names_on, owner_of, places_of, slot_of
+from meshswarm.store.lookups.volumes import (
+    moves_with_set,
+    name_for,
+    names_on,
+    owner_of,
+    places_of,
+    slot_of,
+)
 from meshswarm.store.topics.volumes import HoldVolumes
+from meshswarm.store.versions import WITH_PROTECTION, managers_know
 from meshswarm.store.view import Key, Table, View
 
 MOST_NOTED = 1_000
@@ -139,6 +147,9 @@ def _news(view: View, task: Task) -> HoldVolumes | None:
         if task.fencing.index < held.placed_at:
             return None
         names |= names_on(held, task.node_id)
+        is_same = (held.node_id, held.unnamed_of) == (task.node_id, task.service_id)
+        if service and is_same and task.status.state is not TaskState.RUNNING:
+            unnamed_of = service.id  # the status of an ended task may not show its volumes
         # Volumes that the slot no longer uses keep their data, and a user may return to them.
         elsewhere = {name: on for name, on in places_of(held).items() if name not in names}
         known = (held.node_id, frozenset(held.names), held.unnamed_of, held.elsewhere)
@@ -151,8 +162,20 @@ def _news(view: View, task: Task) -> HoldVolumes | None:
         names=tuple(sorted(names)),
         unnamed_of=unnamed_of,
         elsewhere=elsewhere,
+        unnamed_left={} if held is None else _unnamed_left(view, held, task),
         placed_at=task.fencing.index,
     )
+
+
+def _unnamed_left(view: View, held: HeldVolumes, task: Task) -> dict[NodeId, ServiceId]:
+    """Return the nodes that retain unnamed volumes of the slot, now that this task has run."""
+    found = {on: of for on, of in held.unnamed_left.items() if of == task.service_id}
+    has_moved = held.node_id != task.node_id and moves_with_set(view, held)
+    is_known = has_moved and managers_know(view, WITH_PROTECTION)
+    if is_known and held.node_id and held.unnamed_of == task.service_id:
+        found[held.node_id] = task.service_id
+    used = task.node_id if task.status.has_unnamed_volumes else None
+    return {on: of for on, of in found.items() if on != used and on in view.nodes}
 
 
 def _renewal(view: View, task: Task) -> SetDesired | None:

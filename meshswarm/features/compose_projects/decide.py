@@ -12,6 +12,7 @@ from meshswarm.errors import Conflict
 from meshswarm.features.compose_projects.messages import Handover, OldContainer, Sight
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
+from meshswarm.model.given_names import has_given_name
 from meshswarm.model.host_data import PathLook, is_path, path_of
 from meshswarm.model.node import Availability, Node
 from meshswarm.model.service import ServiceSpec
@@ -242,6 +243,8 @@ def _unsuited(old: OldProject) -> Iterator[str]:
 
 
 def _source(spec: ServiceSpec, target: str) -> str:
-    """Return the volume or host path that the service has at this path; "" if it has none."""
-    mounts = (one for one in spec.task.mounts if one.target == target)
+    """Return the volume or host path that the service has at this path; "" if its file has none."""
+    mounts = (
+        x for x in spec.task.mounts if x.target == target and not has_given_name(spec.name, x)
+    )
     return next((path_of(one) or one.source or "" for one in mounts), "")

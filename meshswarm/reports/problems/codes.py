@@ -254,6 +254,17 @@ class Code(Enum):
     passed. A failback raises no alert.
 
     `backup ls` lists the old data that the former primary retains, and `backup open` opens it."""
+    UNNAMED_LEFT = "unnamed_left", WARNING, "standby", _STANDBY
+    """A service has moved to its standby without the data of its unnamed volumes. The former
+    primary retains that data. With `standby: postgres` this is a note: the database has moved.
+
+    To use the data again, `volume move --force` the service back before the next deploy. To
+    delete it, run `volume forget SERVICE.SLOT --node NODE`."""
+    UNNAMED_VOLUMES = "unnamed_volumes", WARNING, "standby", _STANDBY
+    """A service that moves with a standby has unnamed volumes, which are not copied. With
+    `standby: postgres` this is a note, since the database is in a named volume.
+
+    Give the service a standby of its own, and deploy again: that names the volumes."""
     STANDBY_MISSING = "standby_missing", WARNING, "standby", _STANDBY, AlertKind.STANDBY_MISSING
     """A volume has fewer standbys that could take over than it asks for. A first copy counts, and
     so does a standby that is down for less than five minutes. With `standby: postgres`, only a

@@ -11,7 +11,7 @@ from meshswarm.control.standby.prospects import last_retained, prospect_of, with
 from meshswarm.control.standby.room import any_lack, lack_everywhere, lack_on_owner
 from meshswarm.control.standby.standbys import PATIENCE_MS
 from meshswarm.control.standby.takeovers import Wait, best_offer, patience_ms, wait_of
-from meshswarm.control.standby.wanted import Wanted, wishes_in
+from meshswarm.control.standby.wanted import Wanted, slots_to_carry, wishes_in
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.text_codes import DATA_GONE, WAY_BACK, in_words
 from meshswarm.formats.wording import count, listed, seconds, span
@@ -27,6 +27,7 @@ from meshswarm.model.standby import (
     TakeoverKind,
     VolumeSet,
 )
+from meshswarm.model.volume import HeldVolumes
 from meshswarm.reports.explain import standby_losses as losses
 from meshswarm.reports.explain.standby import copy_state, has_sync, is_deputised, takers_in_words
 from meshswarm.reports.explain.standby_joins import divisions
@@ -46,7 +47,7 @@ from meshswarm.store.lookups.standby_prospects import (
 )
 from meshswarm.store.lookups.streams import can_keep
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
-from meshswarm.store.lookups.volumes import owner_of, places_of
+from meshswarm.store.lookups.volumes import owner_of, places_of, unnamed_home
 from meshswarm.store.view import View
 
 CATCH_UP_MS = 60_000
@@ -87,6 +88,8 @@ def findings(view: View, now_ms: int, service: str | None = None) -> Iterator[Se
 
     for row in (one for one in sorted_sets(view) if not one.is_ended):
         yield from of(tuple(row.services), _of_set(view, row, now_ms))
+    for held in (x for x in view.held_volumes.values() if x.unnamed_of or x.unnamed_left):
+        yield from of((held.service,), _of_unnamed(view, held))
     wishes = wishes_in(view)
     for wanted in wishes.sets:
         yield from of(tuple(one.name for one in wanted.members), _unformed(view, wanted))
@@ -110,6 +113,21 @@ def tell_sets(view: View, service: Service, now_ms: int) -> list[str]:
 def _divided(volume: str, text: str, is_trouble: bool) -> SetFinding:
     code = Code.STANDBY_WEAK if is_trouble else Code.VOLUME_CHANGING
     return SetFinding(code, volume, f"{volume} is copied separately", text)
+
+
+def _of_unnamed(view: View, held: HeldVolumes) -> Iterator[SetFinding]:
+    """Yield the slot's unnamed volumes that a takeover would leave behind, or has left behind."""
+    row = next(filter(None, map(sets_by_volume(view).get, sorted(places_of(held)))), None)
+    severity = NOTE if row and row.policy.streams else WARNING
+    found = partial(SetFinding, subject=held.key, severity=severity)
+    if row and unnamed_home(view, held):
+        said = f"the unnamed volumes of {held.key} would be empty after a takeover"
+        yield found(Code.UNNAMED_VOLUMES, headline=said, reason="a standby copies only named ones")
+    if left := sorted(
+        name_of(view, on) for on, of in held.unnamed_left.items() if of in view.services
+    ):
+        said = f"{held.key} has moved without the data of its unnamed volumes"
+        yield found(Code.UNNAMED_LEFT, headline=said, reason=f"{listed(left)} retains that data")
 
 
 def _of_set(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
@@ -446,7 +464,9 @@ def _unformed(view: View, wanted: Wanted) -> Iterator[SetFinding]:
     nodes = {node_id for name, node_id in places if name in wanted.names}
     where, why = listed(sorted(name_of(view, one) for one in nodes)), ""
     node = view.nodes.get(min(nodes)) if nodes else None
-    if len(nodes) > 1:
+    if slots := slots_to_carry(view, wanted):
+        why = f"the data is in unnamed volumes until the next task of {listed(slots)} has started"
+    elif len(nodes) > 1:
         why = f"the data that must move together is on {where}"
     elif node is not None and not can_keep(node, wanted.members):
         pool = node.description.volume_pool

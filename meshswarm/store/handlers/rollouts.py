@@ -9,6 +9,7 @@ from attrs import evolve
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.formats.text_codes import TO_REVISION, USER_ROLLBACK
 from meshswarm.ids import ServiceId, Version
+from meshswarm.model.given_names import with_kept_names
 from meshswarm.model.rollout import (
     FailureAction,
     Rollout,
@@ -308,16 +309,20 @@ def _go_back(
     if (error := missing(transaction.view, service.spec.name, revision.task)) is not None:
         raise error
     stable, rollout = _stable(transaction, service), transaction.view.rollouts.get(service.id)
-    spec = evolve(service.spec, task=revision.task)
+    spec = with_kept_names(evolve(service.spec, task=revision.task), service.spec)
+    if is_new := spec.task != revision.task:
+        target = max(transaction.view.revisions[service.id]) + 1
     transaction.put_service(
         evolve(service, spec=spec, revision=target, updated_at_ms=transaction.view.clock_ms)
     )
     is_settled = rollout is None or not rollout.is_under_way
-    if is_settled and is_reload(service.spec.task, revision.task):
+    if is_settled and not is_new and is_reload(service.spec.task, revision.task):
         _give_tasks(transaction, service, target, RolloutPhase.ROLLED_BACK, reason)
         return
     phase = RolloutPhase.ROLLING_BACK
     _begin(transaction, service.id, phase, stable, reason, message, spec.rollback)
+    if is_new:
+        put_revision(transaction, service.id, target)
 
 
 def _begin(

@@ -11,6 +11,7 @@ from meshswarm.ids import Version
 from meshswarm.model.config import Config
 from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret, pin_key
 from meshswarm.model.git import CLUSTER, GitStack, Overridden, SyncOutcome
+from meshswarm.model.given_names import with_kept_names
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import (
     RevisionFile,
@@ -202,7 +203,8 @@ def roll_back_service(transaction: Transaction, command: RollBackService) -> Eff
     if command.revision is not None:
         effects = rollouts.roll_back_service(transaction, command)
     else:
-        effects = services.put_service(transaction, PutService(spec=evolve(spec, task=task)))
+        restored = with_kept_names(evolve(spec, task=task), spec)
+        effects = services.put_service(transaction, PutService(spec=restored))
         service = transaction.view.services[command.service_id]
         rollouts.turn_into_rollback(transaction, service, "a user has asked for it")
     latest = latest_revision(view, target.spec.name) or target

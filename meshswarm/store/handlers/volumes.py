@@ -36,6 +36,7 @@ def hold_volumes(transaction: Transaction, command: HoldVolumes) -> Effects:
         names=command.names,
         unnamed_of=command.unnamed_of,
         elsewhere=command.elsewhere,
+        unnamed_left=command.unnamed_left,
         placed_at=command.placed_at,
         since_ms=view.clock_ms,
     )
@@ -121,6 +122,9 @@ def _without(held: HeldVolumes, node_id: NodeId, names: Set[str]) -> HeldVolumes
         for name, place in held.elsewhere.items()
         if place != node_id or name not in names
     }
+    if held.key in names:
+        retaining = {on: of for on, of in held.unnamed_left.items() if on != node_id}
+        held = evolve(held, unnamed_left=retaining)
     if held.node_id != node_id:
         return evolve(held, elsewhere=elsewhere)
     left = tuple(name for name in held.names if name not in names)
@@ -170,6 +174,7 @@ def _mounted(view: View, task: Task) -> Iterator[str]:
 def _names_on(held: HeldVolumes, node_id: NodeId) -> frozenset[str]:
     """Return the volumes of a slot on the node. Its unnamed volumes have the slot's name."""
     has_unnamed = held.unnamed_of is not None and held.node_id == node_id
+    has_unnamed |= node_id in held.unnamed_left
     return names_on(held, node_id) | ({held.key} if has_unnamed else frozenset())
 
 
@@ -182,7 +187,7 @@ def forget_node_volumes(transaction: Transaction, node: Node) -> None:
     rows = [
         row
         for row in view.held_volumes.values()
-        if row.node_id == node.id or node.id in row.elsewhere.values()
+        if row.node_id == node.id or node.id in (*row.elsewhere.values(), *row.unnamed_left)
     ]
     for row in sorted(rows, key=lambda row: row.key):
         names = sorted(names_on(row, node.id))

@@ -10,6 +10,7 @@ from meshswarm.ids import Version
 from meshswarm.model.config import Config
 from meshswarm.model.dependency import Condition
 from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret, pin_key
+from meshswarm.model.given_names import with_kept_names
 from meshswarm.model.job import RunPhase
 from meshswarm.model.service import Service, ServiceSpec, TaskSpec
 from meshswarm.model.stack import StackSpec
@@ -190,6 +191,7 @@ def restored_spec(view: View, revision: StackRevision, *, with_data: bool = Fals
         present, spec = view.service_named(spec.name), started(spec)
         if present is None or (present.spec.mode, present.spec.stack) != (spec.mode, spec.stack):
             return spec
+        spec = with_kept_names(spec, present.spec)
         if spec.name in migrations and _has_completed(view, present):
             return evolve(spec, task=present.spec.task, replicas=present.spec.replicas)
         if spec.name in revision.note.without_replicas:

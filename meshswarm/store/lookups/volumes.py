@@ -5,12 +5,13 @@ from attrs import evolve
 from meshswarm.errors import Invalid, NotFound
 from meshswarm.formats.placeholders import partly_filled
 from meshswarm.ids import NodeId
+from meshswarm.model.given_names import given_name, has_given_name
 from meshswarm.model.host_data import fenced, is_path, is_shared, path_of
 from meshswarm.model.node import NodeState
-from meshswarm.model.service import Service, TaskSpec
+from meshswarm.model.service import Service, ServiceSpec, TaskSpec
 from meshswarm.model.task import Task
-from meshswarm.model.volume import HeldVolumes, LostNode
-from meshswarm.store.lookups.standby import set_of
+from meshswarm.model.volume import OF_COMPOSE, HeldVolumes, LostNode
+from meshswarm.store.lookups.standby import set_of, sets_by_volume
 from meshswarm.store.view import View
 
 RESTORED = "restored"
@@ -79,6 +80,29 @@ def places_of(held: HeldVolumes) -> dict[str, NodeId]:
     """Return the node that has each named volume of the slot."""
     here = {} if held.node_id is None else dict.fromkeys(held.names, held.node_id)
     return {**held.elsewhere, **here}
+
+
+def unnamed_home(view: View, held: HeldVolumes) -> NodeId | None:
+    """Return the node that has the slot's unnamed volumes; None if the slot has none."""
+    is_present = held.unnamed_of == OF_COMPOSE or held.unnamed_of in view.services
+    return held.node_id if is_present else None
+
+
+def awaits_carrying(view: View, spec: ServiceSpec, slot: int | str) -> bool:
+    """Return whether the slot's unnamed volumes have got names, with which no task has run yet.
+
+    That task must run on their node, and carries their data over.
+    """
+    held = view.held_volumes.get(f"{spec.name}.{slot}")
+    if held is None or unnamed_home(view, held) is None:
+        return False
+    given = (one.target for one in spec.task.mounts if has_given_name(spec.name, one))
+    return any(given_name(spec.name, one, slot) not in places_of(held) for one in given)
+
+
+def moves_with_set(view: View, held: HeldVolumes) -> bool:
+    """Return whether one of the slot's volumes is in a set."""
+    return not sets_by_volume(view).keys().isdisjoint(places_of(held))
 
 
 def refuse_slot(view: View, name: str) -> None:

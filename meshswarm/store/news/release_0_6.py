@@ -6,11 +6,13 @@ from meshswarm.model.cluster_defaults import ClusterDefaults
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.standby import StandbyPolicy, Switch, VolumeSet
 from meshswarm.model.task import TaskStatus
+from meshswarm.model.volume import HeldVolumes
 from meshswarm.store.news.news import News
 from meshswarm.store.tables import Table
 from meshswarm.store.topics.clock import SetClockBack
 from meshswarm.store.topics.cluster_defaults import SetDefaults
 from meshswarm.store.topics.standby import ReportStartCheck, ShapeSet, SwitchOwner
+from meshswarm.store.topics.volumes import HoldVolumes
 
 NEWS = News()
 
@@ -47,3 +49,6 @@ NEWS |= News(attributes={StandbyPolicy: frozenset({"is_joint"})})
 NEWS |= News(
     classes=frozenset({ClusterDefaults, SetDefaults}), tables=frozenset({Table.CLUSTER_DEFAULTS})
 )
+
+# The unnamed volumes that a former primary retains.
+NEWS |= News(attributes=dict.fromkeys((HeldVolumes, HoldVolumes), frozenset({"unnamed_left"})))

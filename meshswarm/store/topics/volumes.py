@@ -22,6 +22,7 @@ class HoldVolumes:
     placed_at: Index
     unnamed_of: ServiceId | None = None
     elsewhere: Mapping[str, NodeId] = Factory(dict)
+    unnamed_left: Mapping[NodeId, ServiceId] = Factory(dict)
 
 
 @frozen(kw_only=True)

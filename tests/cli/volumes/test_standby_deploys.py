@@ -30,7 +30,7 @@ def with_keys(keys, more=""):
 @pytest.mark.parametrize(
     ("services", "said"),
     [
-        ({"db": f"image: db, volumes: [/data], {STANDBY}"}, "has no named volume"),
+        ({"db": f"image: db, {STANDBY}"}, "has no named volume"),
         ({"db": f"{DB}, network_mode: host"}, "t_db uses the host's network"),
         ({"db": f"{DB}, deploy: {{mode: global}}"}, "t_db is global"),
         ({"db": f"{DB}, deploy: {{replicas: 2}}"}, "several replicas on t_data"),
@@ -203,9 +203,9 @@ def test_a_plan_announces_the_restarts_and_a_deploy_waits_for_them(cluster):
     assert 3 == len(cluster.started)
 
 
-def test_unnamed_volumes_get_a_warning(cluster):
+def test_unnamed_volumes_get_a_name(cluster):
     assert 0 == cluster.deploy("plan", db=DB.replace("'data:/data'", "'data:/data', /cache"))
-    assert "warning: t_db has an unnamed volume at /cache" in cluster.err
+    assert "standby copy of t_data and t_db_cache_1" in cluster.err
 
 
 def test_the_keys_survive_config_updates_and_rollbacks(cluster):

@@ -71,10 +71,15 @@ class Prefetcher:
         yield Chunk(codec.unstructure(result))
 
     async def _result(self, asked: Prefetch, report: Report) -> PrefetchReport | Unavailable:
+        content = ""
         try:
-            content = await self.fetch(asked.needed, report, from_nodes=asked.from_nodes)
+            if asked.pulls:
+                content = await self.fetch(asked.needed, report, from_nodes=asked.from_nodes)
+            declared = await self._images.declared(asked.needed.spec)
         except RuntimeFailure as failure:
             return PrefetchReport(failure=failure.message)
         except Unavailable as error:
             return error
-        return PrefetchReport(is_done=True, content=content)
+        if declared is None and not asked.pulls:
+            return PrefetchReport(failure="the engine lacks the image")
+        return PrefetchReport(is_done=True, content=content, declared=declared)

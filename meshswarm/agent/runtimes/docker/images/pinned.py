@@ -9,6 +9,7 @@ from meshswarm.agent.runtimes.docker.engine.calls import Engine
 from meshswarm.agent.runtimes.docker.engine.descriptions import content_of
 from meshswarm.agent.runtimes.docker.images.shared_pulls import MAX_KNOWN, Images, Report
 from meshswarm.agent.runtimes.interface import RuntimeFailure
+from meshswarm.model.given_names import Declared
 from meshswarm.model.image import repository_of
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason
@@ -103,6 +104,18 @@ class PinnedImages:
     async def content(self, reference: str, platform: str | None) -> str:
         """Return the hash of the layers and settings of an image that the engine has."""
         return content_of(await self._change(self._engine.image, reference) or {}, platform)
+
+    async def declared(self, spec: TaskSpec) -> Declared | None:
+        """Return the volumes of the task's image, without pulling; None if the engine lacks it."""
+        name, digest = str(spec.image), spec.image_digest
+        known = self._known.get((spec.image, digest, spec.platform))
+        pinned = known[1] if known else f"{repository_of(name)}@{digest}"
+        if (found := await self._change(self._engine.image, pinned if digest else name)) is None:
+            return None
+        config = found.get("Config") or {}
+        variables = dict(one.partition("=")[::2] for one in config.get("Env") or ())
+        paths = tuple(sorted(config.get("Volumes") or ()))
+        return Declared(paths=paths, pgdata=variables.get("PGDATA", ""))
 
     async def check(self, container: str, name: str, image_id: str) -> None:
         """Remove a new container, and fail, if its image's name was moved just before."""

@@ -17,12 +17,14 @@ import tarfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 from attrs import evolve
 
 from meshswarm.agent.runtimes.docker.containers import spec as container_spec
 from meshswarm.agent.runtimes.docker.engine.calls import GO_DIRECTORY, GO_LINK, Engine, Json
+from meshswarm.agent.runtimes.docker.volumes.volume_engine import PIECE_BYTES
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.volumes import folders
 from meshswarm.model.task import Reason
@@ -80,6 +82,17 @@ class Filling:
             if is_large:
                 os.sync()
             engine.drop_volume(self._marker)
+
+    def copy_from(self, volume: Mount) -> None:
+        """Fill the volume with the files of another one, which no container may run with."""
+        source = Filling(self._engine, volume, self._image)
+        if source._is_used():
+            raise RuntimeFailure(
+                Reason.MOUNT_FAILED, f"a container still runs with {volume.source}"
+            )
+        with source._helped():
+            pieces = partial(self._engine.read_files, source._helper, TARGET, PIECE_BYTES)
+            self.fill(pieces, is_large=True)
 
     def _is_used(self) -> bool:
         users = self._engine.containers({"volume": [self._name]})

@@ -2,7 +2,8 @@
 
 A service (`volumes: [/data]`) or its image can declare a volume without a name. It gets a name
 here, and labels that identify its slot. The slot's next container gets the same volume, as with
-Compose. The volume is removed once the slot has left this node.
+Compose. The volume is removed once the slot has left this node, unless the slot has a standby.
+If a deploy names the volume, its data is copied into the named one.
 
 *Invariant:* a volume that is neither ours nor adopted from Compose is never removed, nor is the
 content of any volume.
@@ -37,11 +38,14 @@ from meshswarm.agent.runtimes.docker.engine import descriptions
 from meshswarm.agent.runtimes.docker.engine.calls import Engine, Json
 from meshswarm.agent.runtimes.docker.engine.errors import NoSource, no_source
 from meshswarm.agent.runtimes.docker.labels import quoted_or_unset
+from meshswarm.agent.runtimes.docker.volumes.filling import Filling
 from meshswarm.agent.runtimes.docker.volumes.known_folders import KnownFolders
 from meshswarm.agent.runtimes.interface import Board, Place, RuntimeFailure
 from meshswarm.agent.task_record import Held, HeldState
 from meshswarm.agent.volumes import folders
 from meshswarm.ids import ClusterId, NodeId, ServiceId, TaskId
+from meshswarm.model.given_names import given_name
+from meshswarm.model.given_names import unnamed as unnamed
 from meshswarm.model.host_data import is_of_host, is_path, outlasts_reboot, path_of
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason, Task
@@ -112,6 +116,7 @@ class Volumes:
                     warnings += await self._check(mount, assignment)
             written = {one.source for one in spec.mounts if one.source and not one.read_only}
             await self._check_compose(assignment.task.stack, assignment.task.service_name, written)
+            await self._carry_over(assignment)
             named = await self._named(assignment.task, unnamed(spec, declared))
             names = [str(mount.source) for mount in named]
             self._promised.update(names)
@@ -167,7 +172,7 @@ class Volumes:
             adopted = volume["Labels"].get(_STANDS_FOR)
             if adopted and place in occupied:
                 continue  # a marker is idle even while a container has the adopted volume
-            is_needed = place in places and use not in used
+            is_needed = (place in places or place in self._board.retained) and use not in used
             if volume["Name"] in idle and not is_needed and not self._promised[volume["Name"]]:
                 markers[adopted] -= 1
                 if adopted and not markers[adopted]:  # a later move-in may have adopted it too
@@ -314,6 +319,31 @@ class Volumes:
             named.append(evolve(mount, source=name, labels=dict(mount.labels) | own))
         return named
 
+    async def _carry_over(self, assignment: Assignment) -> None:
+        """Fill each volume that a deploy has just named with the data of the unnamed one."""
+        task, spec = assignment.task, assignment.spec
+        given = [
+            x for x in spec.mounts if x.source == given_name(task.service_name, x.target, task.slot)
+        ]
+        if not (new := [one for one in given if one.source not in assignment.kept_volumes]):
+            return
+        labels = self._ours | container_spec.slot_labels(task.service_id, task.slot)
+        await self._adopt(task, labels)
+        known = await self._inherited(task, labels)
+        for mount in (one for one in new if one.target in known):
+            self._board.note_pull(task.id, f"copying the unnamed volume at {mount.target}")
+            filling = Filling(self._engine, self._marked(mount), str(spec.image))
+            old = Mount(kind=MountKind.VOLUME, source=known[mount.target], target=mount.target)
+            try:
+                await self._changes.run(filling.copy_from, old)
+            except RuntimeFailure as failure:
+                if failure.reason is Reason.IMAGE_NOT_FOUND:  # the caller pulls the image
+                    raise
+                said = f"the unnamed volume at {mount.target} cannot be copied into {mount.source}"
+                raise RuntimeFailure(Reason.MOUNT_FAILED, f"{said}: {failure.message}") from failure
+            finally:
+                self._board.note_pull(task.id, "")
+
     async def _inherited(self, task: Task, labels: Mapping[str, str]) -> dict[str, str]:
         """Return the slot's volumes by their targets.
 
@@ -368,19 +398,6 @@ def _sources_of(points: Iterable[Json]) -> set[str]:
 def _data_among(sources: Iterable[str]) -> list[str]:
     """Return the volumes and folders, without single files and sockets of the host."""
     return [one for one in sources if not posixpath.isabs(one) or Path(one).is_dir()]
-
-
-def unnamed(spec: TaskSpec, declared: Iterable[str]) -> list[Mount]:
-    """Return the unnamed volumes of the service, then those of its image.
-
-    A volume of the image is left out if something else is mounted at its path.
-    """
-    mounts, in_memory = spec.mounts, spec.options.get("tmpfs") or ()
-    taken = {mount.target for mount in mounts}
-    taken |= {posixpath.normpath(one.partition(":")[0]) for one in in_memory}
-    paths = (posixpath.normpath(path) for path in declared)
-    own = [mount for mount in mounts if mount.kind is MountKind.VOLUME and not mount.source]
-    return own + [Mount(kind=MountKind.VOLUME, target=path) for path in paths if path not in taken]
 
 
 def differences_of(mount: Mount, found: Json) -> list[str]:

@@ -1,0 +1,63 @@
+"""Choose which unnamed volumes a deploy names: those of the services that have a standby."""
+
+import posixpath
+from collections.abc import Iterator
+
+from meshswarm.actions.events import Tell, warning
+from meshswarm.model.given_names import Declared, given_name, unnamed, with_given_names
+from meshswarm.model.host_data import is_within
+from meshswarm.model.service import RuntimeKind, ServiceSpec
+from meshswarm.model.standby import StandbyPolicy
+from meshswarm.model.volume import MountKind
+from meshswarm.store.lookups.volumes import places_of, unnamed_home
+from meshswarm.store.versions import WITH_PROTECTION, is_earlier
+from meshswarm.store.view import View
+
+POSTGRES_HOME = "/var/lib/postgresql"
+"""The folder in which PostgreSQL's images declare their volume."""
+
+
+def can_get_names(view: View, spec: ServiceSpec) -> bool:
+    """Return whether the unnamed volumes outlast a task, and all nodes can copy their data."""
+    is_lasting = not (spec.mode.is_job or spec.mode.is_global)
+    is_upgraded = not any(is_earlier(one, WITH_PROTECTION) for one in view.nodes.values())
+    return is_lasting and spec.task.runtime is RuntimeKind.DOCKER and is_upgraded
+
+
+def named(
+    view: View, spec: ServiceSpec, image: Declared, standby: StandbyPolicy | None, tell: Tell
+) -> ServiceSpec:
+    """Return the spec with names for the unnamed volumes that this standby is to copy.
+
+    While `standby` is yet to be chosen, PostgreSQL's unused volume gets no name: as a second
+    volume, it would rule a stream out.
+    """
+    if not can_get_names(view, spec):
+        return spec
+    paths = [one.target for one in unnamed(spec.task, image.paths) if not one.read_only]
+    if data := posixpath.normpath(spec.task.environment.get("PGDATA") or image.pgdata).strip("."):
+        volumes = (one.target for one in spec.task.mounts if one.kind is MountKind.VOLUME)
+        used = max((one for one in (*paths, *volumes) if is_within(data, one)), default="")
+        if standby is None:
+            paths = [one for one in paths if one == used or not is_within(one, POSTGRES_HOME)]
+        elif standby.streams:
+            paths = [one for one in paths if one == used]
+    elif standby and standby.streams:
+        paths = []
+    for path, name in dict(_outdated(view, spec, paths)).items():
+        said = f"the unnamed volume of {spec.name} at {path} gets no standby, since {name} has"
+        tell(warning(f"{said} older data; remove that with `meshswarm volume rm {name}`"))
+        paths.remove(path)
+    return with_given_names(spec, paths)
+
+
+def _outdated(view: View, spec: ServiceSpec, paths: list[str]) -> Iterator[tuple[str, str]]:
+    """Yield each path whose name an earlier stack has used, while the slot has unnamed data."""
+    present = view.service_named(spec.name)
+    mounted = {one.target for one in present.spec.task.mounts if one.source} if present else ()
+    for held in (one for one in view.held_volumes.values() if one.service == spec.name):
+        for path in paths if unnamed_home(view, held) else ():
+            if path not in mounted and (
+                name := given_name(spec.name, path, held.slot)
+            ) in places_of(held):
+                yield path, name
