@@ -211,12 +211,14 @@ def _harms(cut: _Cut, services: Sequence[Service]) -> Iterator[Caveat]:
 
 
 def _needed_voters(view: View, rows: Sequence[VolumeSet]) -> list[NodeId]:
-    """Return the standbys without which neither they nor a leader could renew the tasks' leases."""
+    """Return the managers without which neither a leader nor the standbys could renew a lease."""
     managers = [one for one in view.nodes.values() if one.role is NodeRole.MANAGER]
     up = [one.id for one in managers if one.state is not NodeState.DOWN]
     if len(up) > majority_of(len(managers)):
         return []
-    return [one for one in up for row in rows if row.standby(one)]
+    standbys = {one.node_id for row in rows for one in row.standbys}
+    is_one_down = any(x.state is NodeState.DOWN for x in view.nodes.values() if x.id in standbys)
+    return [one for one in up if is_one_down or one in standbys]
 
 
 def _away_ms(fate: ServiceForecast, rows: Sequence[VolumeSet]) -> int:

@@ -108,6 +108,13 @@ def test_the_verdict_changes_with_the_cluster():
     assert ("fails", "no_majority") == brief(world)
 
 
+def test_while_the_standby_is_down_the_lease_needs_each_remaining_manager():
+    world = with_db()
+    world.kill(B)
+    world.wait(20_000)
+    assert ("a", "c") == judged(world)[0].fatal_nodes
+
+
 def test_a_standby_that_cannot_start_the_service_is_no_protection():
     world = with_db()
     world.check(B)
