@@ -101,7 +101,7 @@ class PostgresServers:
 
         for key in self.spare():
             if (path := await self._do(in_the_way, *key)) is not None and key in self.spare():
-                log.info("old data without new commits gives way aside=%s", path.name)
+                log.info("old data without new commits gives way folder=%s", path.name)
                 await self.pool.discard(path)
 
     async def contents(self, set_id: str) -> Contents:
