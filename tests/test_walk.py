@@ -130,3 +130,10 @@ def test_all_is_not_well_without_an_answer_or_without_a_copy():
 
 def test_only_first_remedies_are_tried():
     assert [("why", "db")] == verdict("", DOWN).remedies
+
+
+def test_a_stack_without_a_copy_must_not_be_said_to_survive():
+    volumes = printed([{"name": "a_data", "takeover": None, "standbys": None}])
+    stack = {"survives": True, "back_s": 17, "sentence": "a survives", "exceptions": []}
+    assert 1 == len([*verdicts.misjudged(stack, "a", volumes)])
+    assert [] == [*verdicts.misjudged(stack | {"survives": False}, "a", volumes)]

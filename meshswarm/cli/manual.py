@@ -56,6 +56,7 @@ PARTS = {
         "dashboard",
         "alerts",
         "metrics",
+        "verdict",
         "simulate",
         "operations",
         "problems",

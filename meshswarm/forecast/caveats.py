@@ -51,8 +51,7 @@ def why_down(end: View, spec: ServiceSpec, fate: ServiceForecast, lost: NodeId) 
     elif fate.serving:
         found = Caveat(Gap.FEWER_REPLICAS, f"fewer replicas of {WHO} run afterwards", look)
     else:
-        reason = next((f" ({one.message})" for one in fate.down if one.message), "")
-        found = Caveat(Gap.STAYS_DOWN, f"no other server runs {WHO}{reason}", look)
+        found = Caveat(Gap.STAYS_DOWN, f"no other server can run {WHO}", look)
     is_fatal = found.code is not Gap.FEWER_REPLICAS
     return evolve(found, services=(spec.name,), is_fatal=is_fatal)
 

@@ -19,6 +19,7 @@ from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.model.service import Service
 from meshswarm.model.standby import CopyState, VolumeSet
+from meshswarm.model.task import TaskState
 from meshswarm.raft.quorum import majority_of
 from meshswarm.reports.verdict import Caveat, Gap, Outcome, Verdict
 from meshswarm.store.lookups.backups import is_trial
@@ -90,7 +91,7 @@ def _is_at_rest(view: View) -> bool:
     rows = view.volume_sets.values()
     return (
         all(one.is_healthy for one in view.tasks.values() if one.is_live)
-        and not any(_is_idle(view, one) for one in view.services.values())
+        and not any(_is_idle(view, one) for own in _stacks(view, None).values() for one in own)
         and not any(one.is_under_way for one in view.rollouts.values())
         and all(one.state is NodeState.READY for one in view.nodes.values())
         and all(_is_ready(view, row) and not row.moves_to for row in rows)
@@ -99,8 +100,13 @@ def _is_at_rest(view: View) -> bool:
 
 
 def _is_idle(view: View, service: Service) -> bool:
-    is_served = any(one.is_live and one.is_healthy for one in view.tasks_of(service.id))
-    return not is_served and wanted(view, service, ()) > 0
+    """Return whether the service lacks a working task, and has not simply completed."""
+    tasks = view.tasks_of(service.id)
+    nodes = (view.nodes.get(x.node_id) for x in tasks if x.node_id and x.is_live and x.is_healthy)
+    if any(one and one.state is not NodeState.DOWN for one in nodes):
+        return False
+    has_completed = any(one.status.state is TaskState.COMPLETE for one in tasks)
+    return not has_completed or wanted(view, service, ()) > 0
 
 
 def _stacks(view: View, only: Collection[str] | None) -> dict[str, list[Service]]:

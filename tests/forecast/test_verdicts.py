@@ -148,3 +148,10 @@ def test_a_forecast_has_only_the_stacks_that_can_affect_each_other():
         view = narrowed(world.view, [stack])
         assert kept == {one.stack for one in view.tasks.values()}
         assert kept == {one.names[0] for one in view.volume_sets.values()}
+
+
+def test_a_task_on_a_lost_server_does_not_count_as_working():
+    shop = Shop().up(x=PINNED % "c")
+    shop.kill(C)
+    shop.wait(20_000)
+    assert ("fails", "not_running") == brief(shop)

@@ -23,6 +23,7 @@ PLAIN = evolve(
     has_worker=False,
     has_health_check=False,
     has_standby=False,
+    has_auto=False,
     has_named_volume=True,
     restart="always",
 )

@@ -309,7 +309,8 @@ class Life:
             self._must("node", "activate", host)
         else:
             self.script.append(f"# {step.kind} on the host {host}")
-            self.world.ail(step.kind, host, lambda: self._look_at_outage(host))
+            back_s = self._watch.promised_s(self.project) if step.kind == "unplug" else None
+            self.world.ail(step.kind, host, lambda: self._look_at_outage(host, before, back_s))
         self._faults += lasting(lambda: self._unhealed(before), HEAL_S)
         for one in (one for one in self.ours.running() if one.role == "db"):
             kept = one.facts["rows"]
@@ -317,8 +318,10 @@ class Life:
                 self.ours.rows = kept
         return NOTHING
 
-    def _look_at_outage(self, host: str) -> None:
+    def _look_at_outage(self, host: str, before: list[Container], back_s: int | None) -> None:
         self._faults += lasting(lambda: self._watch.overlooked(host), REPORT_S)
+        if back_s is not None:  # the outage has lasted `AILING_S` already, which is the slack
+            self._faults += lasting(lambda: self._watch.stranded(before, host), back_s)
 
     def _may_lose(self, kept: str, since_s: float) -> bool:
         """Return whether it is acceptable that only the rows in `kept` survived a host failure."""

@@ -40,6 +40,8 @@ class Project:
     has_named_volume: bool
     has_second_volume: bool = False
     runs_postgres: bool = False
+    has_auto: bool = False
+    """Whether the file has the line `standby: auto`."""
     restart: str
     version: str = "1"
     variable: str = "1"
@@ -61,6 +63,7 @@ class Project:
             "services": {self.names[role]: self._service(role) for role in self.needs},
             "volumes": {"data": {}, "uploads": {}},
             "secrets": {"word": {"file": "./secret"}},
+            **({"x-meshswarm": {"standby": "auto"}} if self.has_auto else {}),
         }
         return {
             "compose.yml": json.dumps(document),

@@ -35,7 +35,7 @@ WEIGHTS = {
     "[kill|pause|rm -f|create|images|attach] {web}": 1,
     # Changes in the folder.
     "edit [version|version|variable|variable|file|secret]": 14,
-    "edit [has_worker|has_migration|has_standby|has_second_volume|has_health_check]": 5,
+    "edit [has_worker|has_migration|has_standby|has_auto|has_second_volume|has_health_check]": 5,
     # Steps that Compose lacks.
     "bad-release": 2,
     "rollback [||{web}|{web}|--with-data]": 3,

@@ -33,6 +33,11 @@ class Verdict:
         """Whether the JSON has neither an error nor a warning."""
         return self.problems is not None and not troubles(self.problems)
 
+    def of_stack(self, name: str) -> Row:
+        """Return whether the stack survives the loss of a server; empty if it has no verdict."""
+        rows = json.loads(self.document.stdout or "{}").get("verdicts") or ()
+        return next((one for one in rows if one["stack"] == name), {})
+
     @property
     def remedies(self) -> list[tuple[str, ...]]:
         """The words of each first remedy that is a command of meshswarm."""
@@ -66,6 +71,18 @@ def unwell(
     for row in json.loads(volumes.stdout or "[]"):
         if not is_protected([row]):
             yield f"no copy of {row['name']} is in sync"
+
+
+def misjudged(stack: Row, name: str, volumes: Done) -> Iterator[str]:
+    """Yield where the verdict of a stack whose database runs contradicts the list of volumes."""
+    rows = [x for x in json.loads(volumes.stdout or "[]") if x["name"] == f"{name}_data"]
+    is_copied = is_protected(rows) and all(one["standbys"] for one in rows)
+    if not stack:
+        yield "verdict: the stack runs, but has none"
+    elif rows and stack["survives"] and not (is_copied and stack["back_s"]):
+        yield f"verdict: no copy of the data is in sync, but {stack['sentence']}"
+    elif rows and is_copied and any(one["code"] == "no_standby" for one in stack["exceptions"]):
+        yield f"verdict: the data has a copy, but {stack['sentence']}"
 
 
 def is_reading(words: tuple[str, ...]) -> bool:

@@ -6,7 +6,7 @@ from itertools import pairwise
 from random import Random
 from textwrap import indent
 
-from attrs import Factory, define, frozen
+from attrs import Factory, define, evolve, frozen
 
 from tools.walk.life import Life
 from tools.walk.project import Project, drawn_project
@@ -53,7 +53,8 @@ class Tally:
 def drawn(seed: int, count: int) -> tuple[Project, list[Step]]:
     """Return the project and the first `count` steps of a seed."""
     random = Random(seed)
-    return drawn_project(random), drawn_steps(random, count)
+    project = evolve(drawn_project(random), has_auto=Random(f"auto {seed}").random() < 0.4)
+    return project, drawn_steps(random, count)
 
 
 def live(world: World, project: Project, steps: Sequence[Step], tally: Tally) -> Iterator[Finding]:

@@ -51,6 +51,20 @@ class Watch:
             running = self._ours.running()
             for text in (*verdicts.unwell(project, running, *reports), *self._unreached(running)):
                 yield f"verdict: all is well, but {text}"
+            if any(one.role == "db" for one in running):
+                stack = verdict.of_stack(project.name)
+                yield from verdicts.misjudged(stack, project.name, reports[1])
+
+    def promised_s(self, project: Project) -> int | None:
+        """Return when the project would be back after the loss of a host; None if it would not."""
+        stack = self._verdict().of_stack(project.name)
+        return stack["back_s"] if stack.get("survives") else None
+
+    def stranded(self, before: Iterable[Container], host: str) -> Iterator[str]:
+        """Yield the roles that ran before, and now run on no other host than this one."""
+        elsewhere = {one.role for one in self._ours.running() if one.host != host}
+        for role in sorted({one.role for one in before} - elsewhere):
+            yield f"verdict: the stack was to survive the loss of {host}, but {role} is not back"
 
     def overlooked(self, host: str) -> Iterator[str]:
         """Yield the faults of the list of problems while this host does not work."""

@@ -10,6 +10,7 @@ from meshswarm.control import decide
 from meshswarm.control.scheduling.claims import Claims
 from meshswarm.control.standby import standbys
 from meshswarm.features.volume_transfers.decide import MovePlan
+from meshswarm.forecast import narrowing, verdicts
 from meshswarm.model.service import TaskSpec
 from meshswarm.reports import why
 from meshswarm.reports.problems import causes, listing, services, standby
@@ -101,3 +102,19 @@ def names_a_missing_cause(patch: pytest.MonkeyPatch) -> None:
 def finds_no_causes(patch: pytest.MonkeyPatch) -> None:
     """Each problem stands alone."""
     patch.setattr(causes.Causes, "cause_of", lambda me, problem: "")
+
+
+def judges_without_other_stacks(patch: pytest.MonkeyPatch) -> None:
+    """A verdict's forecast leaves out the stacks that compete for the same nodes."""
+    patch.setattr(narrowing, "_entangled", lambda view: ())
+
+
+def judges_only_the_first_host(patch: pytest.MonkeyPatch) -> None:
+    """A verdict looks at the loss of one host, and not of each."""
+    right = verdicts._hosts_of
+    patch.setattr(verdicts, "_hosts_of", lambda view, services: right(view, services)[:1])
+
+
+def forgets_the_lease(patch: pytest.MonkeyPatch) -> None:
+    """A verdict promises that a stack is back at once."""
+    patch.setattr(verdicts, "_away_ms", lambda fate, rows: 0)

@@ -79,8 +79,9 @@ def leaders_of(apps: Apps, name: str) -> set[str]:
 
 
 def unit_of(apps: Apps, name: str) -> set[str]:
-    """Return the service and all that a volume, a namespace or an affinity connects with it."""
+    """Return the service and all that data, a namespace or an affinity connects with it."""
     bonds = {x.name: {x.name, x.volume, x.sidecar_of, x.affinity} - {""} for x in apps.values()}
+    bonds |= {x.name: bonds[x.name] | {x.stack} for x in apps.values() if x.standby == "joint"}
     reached = {name}
     while more := [own for own in bonds.values() if own & reached and not own <= reached]:
         reached = reached.union(*more)

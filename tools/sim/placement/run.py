@@ -15,7 +15,7 @@ from meshswarm.reports.problems.problem import Problem, problem_row
 from meshswarm.store.lookups.standby import sorted_sets
 from meshswarm.store.lookups.volume_transfers import unfinished
 from tools.sim.checkers.problems import malformed, unfolded
-from tools.sim.placement import judges, verdicts
+from tools.sim.placement import judges, survival, verdicts
 from tools.sim.placement.agents import Agents
 from tools.sim.placement.cluster import BEGIN_MS, Cluster
 from tools.sim.placement.stays import Stays
@@ -43,6 +43,7 @@ class Rule(Enum):
     REMEDY = "bad remedy"
     FORM = "malformed problem"
     FOLDS = "not folded"
+    VERDICT = "wrong verdict"
 
 
 class Play:
@@ -148,6 +149,7 @@ class Play:
         self._read_the_list()
         self._object(Rule.ALARMS, verdicts.false_alarms(cluster, apps, self._problems))
         self._object(Rule.REMEDY, verdicts.bad_remedies(cluster, self._problems, copy_s))
+        self._object(Rule.VERDICT, survival.misjudged(cluster, apps, copy_s, self.counts))
         if self._is_well:
             self.counts["rests with all well"] += 1
             self._object(Rule.PROTECTS, verdicts.unprotected(cluster, apps, copy_s))

@@ -31,7 +31,11 @@ GIB = 1 << 30
 HOST_PATH = "/etc/site.conf"
 """The path that only some hosts have."""
 
-STANDBYS = {"true": StandbyPolicy(), "postgres": StandbyPolicy(streams=True)}
+STANDBYS = {
+    "true": StandbyPolicy(),
+    "postgres": StandbyPolicy(streams=True),
+    "joint": StandbyPolicy(is_joint=True),
+}
 
 
 @frozen(kw_only=True)
@@ -51,6 +55,7 @@ class App:
     """A service. With its defaults, it asks for nothing."""
 
     name: str
+    stack: str = ""
     gib: int = 0
     priority: int = 0
     replicas: int = 1
@@ -86,6 +91,7 @@ class App:
         )
         return ServiceSpec(
             name=self.name,
+            stack=self.stack or None,
             mode=Mode.GLOBAL if self.is_global else Mode.REPLICATED,
             replicas=self.replicas,
             priority=self.priority,
@@ -138,6 +144,9 @@ class Story:
 
 EPISODES = 4
 
+STACKED = (3,)
+"""The last digits of the seeds whose services are in stacks, as `standby: auto` makes them."""
+
 FIRST = {
     Verb.MOVE: 6,
     Verb.DEPLOY: 5,
@@ -174,14 +183,17 @@ def draw(seed: int) -> Story:
         for name in "abcd"[: rng.choice((2, 2, 2, 3, 3, 4))]
     )
     copy_s = rng.choice((1, 4, 20))
-    author = _Author(rng, hosts, has_rivals=seed % 2 == 0)
+    author = _Author(rng, hosts, has_rivals=seed % 2 == 0, has_stacks=seed % 10 in STACKED)
     return Story(hosts=hosts, copy_s=copy_s, steps=tuple(author.steps()))
 
 
 class _Author:
     """Draws steps, and remembers the services that they have deployed."""
 
-    def __init__(self, rng: Random, hosts: tuple[Host, ...], *, has_rivals: bool) -> None:
+    def __init__(
+        self, rng: Random, hosts: tuple[Host, ...], *, has_rivals: bool, has_stacks: bool
+    ) -> None:
+        self._has_stacks = has_stacks
         self._rng, self._hosts, self._has_rivals = rng, hosts, has_rivals
         self._apps: dict[str, App] = {}
         self._numbers = count(1)
@@ -196,7 +208,8 @@ class _Author:
     def steps(self) -> Iterator[Step]:
         """Yield the first deploys, some episodes, and the loss of a database's node."""
         rng = self._rng
-        yield self._deploy(self._new("db"), 2)
+        for _ in range(2 if self._has_stacks else 1):
+            yield self._deploy(self._new("db"), 2)
         for left in reversed(range(1 if self._has_rivals else rng.randint(1, len(self._hosts)))):
             yield self._deploy(self._new(), rng.choice((0, 2)) if left else None)
         for _ in range(EPISODES):
@@ -247,6 +260,15 @@ class _Author:
         return self._rng.random() < self._shares[feature]
 
     def _new(self, kind: str = "") -> App:
+        app = self._drawn(kind)
+        if not self._has_stacks:
+            return app
+        is_apart = len(self._apps) > 1 and not app.volume and self._rng.random() < 0.4
+        is_joint = app.name.startswith("db") and self._rng.random() < 0.85
+        stack = "blog" if is_apart else "shop"
+        return evolve(app, stack=stack, standby="joint" if is_joint else app.standby)
+
+    def _drawn(self, kind: str) -> App:
         rng, others = self._rng, list(self._apps.values())
         kind = kind or rng.choice(("db", "db", "web", "web", "web", "global", "sidecar", "worker"))
         app = App(
