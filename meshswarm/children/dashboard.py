@@ -45,6 +45,10 @@ def _results(order: Order) -> Iterator[tuple[str, object]]:
         from meshswarm.children.log_search import search
 
         yield "found", manager.ask(lambda client: search(client, order, tell))
+    elif order["work"] == "verdicts":
+        from meshswarm.children.forecasts import all_verdicts
+
+        yield from all_verdicts(manager)
     else:
         from meshswarm.children.forecasts import what_if
         from meshswarm.children.pasted_stack import deploy, plan

@@ -8,12 +8,15 @@ from attrs import evolve
 
 from meshswarm.actions.child import Caller
 from meshswarm.actions.simulation import lags_of, question_of, state_and_managers
+from meshswarm.actions.stacks.verdicts import verdicts_of
 from meshswarm.answers import Answer
 from meshswarm.client import Client
 from meshswarm.forecast.forecast import Forecast, forecast
 from meshswarm.forecast.serving_chart import NOBODY, SlotRow, slot_rows
+from meshswarm.formats import codec
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.plain import plain
+from meshswarm.reports.verdict import Verdict
 from meshswarm.store.view import View
 
 MAX_ROWS = 40
@@ -48,6 +51,15 @@ def what_if(options: Caller, order: dict[str, Any]) -> Iterator[tuple[str, objec
                 "span_ms": question.span_ms,
             }
         yield "other" if number else "forecast", shown
+
+
+def all_verdicts(options: Caller) -> Iterator[tuple[str, object]]:
+    """Yield the verdict of each stack."""
+
+    async def judge(client: Client) -> list[Verdict]:
+        return await verdicts_of(client, await client.read(), budget_s=OTHERS_S)
+
+    return (("verdict", codec.unstructure(one)) for one in options.ask(judge))
 
 
 def outcome(found: Forecast, rows: Collection[SlotRow]) -> dict[str, object]:

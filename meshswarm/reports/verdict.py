@@ -1,6 +1,6 @@
 """Define a stack's verdict: whether it survives the loss of any one server, and at what cost."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from enum import Enum
 
 from attrs import frozen
@@ -95,6 +95,10 @@ class Verdict:
         for one in self.exceptions:
             word = "because" if one.is_fatal else "also" if self.back_s is None else "except"
             yield f"  {word}: {plain_line(str(one))}"
+
+
+Verdicts = Mapping[str, Verdict | None]
+"""The stacks that have been judged, by name. A stopped stack has None."""
 
 
 def verdict_row(verdict: Verdict) -> dict[str, object]:

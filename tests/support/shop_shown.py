@@ -27,6 +27,7 @@ from meshswarm.model.standby import (
 )
 from meshswarm.model.task import Reason, TaskState
 from meshswarm.model.volume import HeldVolumes, Mount, MountKind
+from meshswarm.reports.verdict import Outcome, Verdict
 from tests.support import routed
 from tests.support.builders import NOW_MS
 from tests.support.clusters_shown import DAY_S, Sketch
@@ -42,6 +43,8 @@ PART = Part(
     snapshot="s",
     size_bytes=392 << 20,
 )
+
+SURVIVES = {"shop": Verdict(stack="shop", outcome=Outcome.SURVIVES, back_s=17, loss_s=4)}
 
 
 def shop(now_ms: int = NOW_MS, db_on: str = "garage") -> Sketch:

@@ -19,10 +19,11 @@ from meshswarm.store.view import View
 from tests.support.clusters_shown import LED, Sketch, usage_of
 from tests.support.http_api import serving
 from tests.support.managers import Manager, managers
+from tests.support.shop_shown import SURVIVES
 
 
 class Stage:
-    """Stands for the manager's view, its quorum and its agents."""
+    """Stands for the manager's view, its quorum, its agents and the verdicts."""
 
     def __init__(self, manager: Manager, backend: Backend) -> None:
         self.manager, self.backend, self.feed = manager, backend, backend.feed
@@ -32,11 +33,13 @@ class Stage:
         """The lines that each task has written."""
         self.following = 0
         self.dashboard = live.Dashboard(self)
-        self.dashboard.measurer = self
+        self.dashboard.measurer = self.dashboard.judge = self
+        self.verdicts = {}
 
     def show(self, sketch: Sketch, quorum: Quorum = LED, rounds: int = 2) -> None:
         self.view, self.quorum = sketch.view(), quorum
         self.usage = usage_of(self.view, rounds)
+        self.verdicts = SURVIVES if self.view.volume_sets else {}
 
     def note(self, subject: object) -> None:
         """As the measurer: the measurements are given."""

@@ -23,6 +23,7 @@ PROGRAM = (sys.executable, "-P", "-m", "meshswarm.children.dashboard")
 
 COMMAND = Work("command", "command", 60)
 WHAT_IF = Work("what-if", "forecast", 180)
+VERDICTS = Work("verdicts", "verdict", 60)
 PLAN = Work("plan", "plan", 180)
 LOG_SEARCH = Work("logs", "log request", 60)
 DEPLOY = Work("deploy", "deploy", 420)

@@ -91,10 +91,10 @@ def sources_of(scene: Scene, subject: Subject) -> tuple[object, ...]:
     if subject.kind is Kind.TOP:
         return (flag(scene),)
     if subject.kind.value in LISTS:
-        return flag(scene), scene.quorum, survey, scene.problems
+        return flag(scene), scene.quorum, survey, scene.problems, scene.verdicts
     service = survey.view.service_named(subject.name) if subject.kind is Kind.SERVICE else None
     if service is None:
-        return flag(scene), scene.quorum, scene.usage, survey
+        return flag(scene), scene.quorum, scene.usage, survey, scene.verdicts
     run = survey.view.runs.get(service.id)
     job = survey.view.jobs.get(run.job_id) if run and run.job_id else None
     state, sets = survey.states[service.id], sets_of(survey.view, subject.name)

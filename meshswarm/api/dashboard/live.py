@@ -15,6 +15,7 @@ from typing import TypeVar
 
 from meshswarm.api.backend import Backend
 from meshswarm.api.dashboard.drawing import Drawing, Kind, Subject, drawn, failure, sources_of
+from meshswarm.api.dashboard.judging import Judge
 from meshswarm.api.dashboard.lists.stacks import stack_names
 from meshswarm.api.dashboard.logs import Logs
 from meshswarm.api.dashboard.measuring import Measurer
@@ -49,6 +50,9 @@ FORGET_S = 600.0
 
 RETRY_S = 5.0
 
+JUDGED = (Kind.OVERVIEW, Kind.STACKS, Kind.STACK, Kind.VOLUMES)
+"""The pages that show verdicts."""
+
 
 class _Channel:
     """One page and its browsers."""
@@ -80,12 +84,13 @@ class Dashboard:
         self._news_at = self._time_at = 0.0
         """When the rests end, by the monotonic clock."""
         self.measurer = Measurer(backend, self._channels.keys)
+        self.judge = Judge(backend, lambda: any(x.kind in JUDGED for x in self._channels))
         self.logs = Logs(backend)
 
     async def run(self) -> None:
         """Work until cancelled. A bug is logged, and never ends the manager."""
         async with asyncio.TaskGroup() as parts:
-            for work in (self._draw_pages, self.measurer.run, self.logs.run):
+            for work in (self._draw_pages, self.measurer.run, self.judge.run, self.logs.run):
                 parts.create_task(_keep_running(work), name=f"dashboard {work.__qualname__}")
 
     async def drawing(self, subject: Subject) -> Drawing:
@@ -192,8 +197,11 @@ class Dashboard:
     async def _next_scene(self, before: Scene | None) -> Scene:
         """Return the present scene; `before` if that is the same, or while the dashboard rests."""
         view, quorum, usage = self._backend.view, quorum_of(self._backend), self.measurer.usage
+        verdicts = self.judge.verdicts
         if before is None:
-            return Scene(await self._work(partial(surveyed, view, now_ms())), quorum, usage)
+            return Scene(
+                await self._work(partial(surveyed, view, now_ms())), quorum, usage, verdicts
+            )
         survey, now_s = before.survey, time.monotonic()
         is_old = now_ms() - survey.at_ms >= (CALM_RETELL_MS if survey.is_calm else RETELL_MS)
         if now_s < self._time_at:
@@ -201,7 +209,8 @@ class Dashboard:
         if now_s >= self._news_at and (is_old or view is not survey.view):
             survey = await self._work(partial(surveyed, view, now_ms(), survey))
         is_same = (survey, quorum, usage) == (before.survey, before.quorum, before.usage)
-        return before if is_same else Scene(survey, quorum, usage)
+        is_same &= verdicts == before.verdicts
+        return before if is_same else Scene(survey, quorum, usage, verdicts)
 
     async def _draw(self, scene: Scene, subject: Subject, channel: _Channel) -> None:
         def draw() -> tuple[tuple[object, ...], Drawing]:

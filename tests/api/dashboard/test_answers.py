@@ -24,11 +24,12 @@ from meshswarm.model.standby import CopyState, Standby
 from meshswarm.model.task import Reason, TaskState
 from meshswarm.model.vitals import Point, Requests
 from meshswarm.model.volume import HeldVolumes
+from meshswarm.reports.verdict import Caveat, Gap, Outcome
 from meshswarm.store.topics.backups import BeginRestores
 from tests.support.builders import NOW_MS
 from tests.support.clusters_shown import DAY_S, LED, LOST, calm, empty
 from tests.support.git_world import GitWorld
-from tests.support.shop_shown import CRASH, PART, after_bad_release, after_power_cut, shop
+from tests.support.shop_shown import CRASH, PART, SURVIVES, after_bad_release, after_power_cut, shop
 
 ADMIN = Access()
 SAFE, RISK, NOT_YET = (f"Your data is {x}." for x in ("safe", "at risk", "not fully protected yet"))
@@ -36,7 +37,7 @@ LOSS = "shop_data lost at most 12 s of writes in a takeover from garage to cella
 
 
 def scene(home, later_s=0, **usage):
-    return Scene(surveyed(home.view(), NOW_MS + 1_000 * later_s), LED, Usage(**usage))
+    return Scene(surveyed(home.view(), NOW_MS + 1_000 * later_s), LED, Usage(**usage), SURVIVES)
 
 
 def says(home, later_s=0):
@@ -55,7 +56,7 @@ def changed(home, key, **fields):
 
 
 def verdict(home, later_s=0):
-    return [str(one) for one in about_data(home.view(), NOW_MS + 1_000 * later_s)]
+    return [str(one) for one in about_data(home.view(), NOW_MS + 1_000 * later_s, None, SURVIVES)]
 
 
 def sections(page):
@@ -156,7 +157,7 @@ def test_safe_data_names_the_unnamed_volumes_that_no_backup_saves():
     web, node_id = view.find_service("shop_web"), next(iter(view.nodes))
     held = HeldVolumes(service="shop_web", slot="2", node_id=node_id, unnamed_of=web.id)
     view = evolve(view, held_volumes=view.held_volumes.set(held.key, held))
-    first, *rest = map(str, about_data(view, NOW_MS))
+    first, *rest = map(str, about_data(view, NOW_MS, None, SURVIVES))
     assert "Your data is safe, except unnamed volumes." == first
     assert "No backup saves the unnamed volumes of shop_web." in rest
 
@@ -315,3 +316,21 @@ def test_a_service_leads_with_its_lost_writes_and_marks_the_replica_that_failed(
 def test_the_curves_of_the_week_stand_in_for_those_that_are_not_measured_yet():
     page = service_page(scene(shop(), weeks={"service/shop_web": week_of([Point(0)])}), "shop_web")
     assert (0, 2) == (len(page.curves), len(page.week.curves))
+
+
+def test_data_is_safe_only_if_the_verdict_says_so():
+    def said(verdicts):
+        return about_data(shop().view(), NOW_MS, None, verdicts)
+
+    good, caveat = SURVIVES["shop"], Caveat(Gap.IN_MEMORY, "redis saves rarely", "add a flag")
+    assert SAFE == str(said(SURVIVES)[0])
+    assert [NOT_YET, "The verdict on shop is not known yet."] == [*map(str, said({})[:2])]
+    assert NOT_YET == str(said({"shop": evolve(good, outcome=Outcome.FAILS)})[0])
+    first, reason, *_ = said({"shop": evolve(good, exceptions=(caveat,))})
+    assert (NOT_YET, ("Except: redis saves rarely; add a flag.",)) == (str(first), reason.details)
+
+
+def test_the_pages_of_stacks_show_the_verdict():
+    seen = scene(shop())
+    assert "Yes" in list_page(seen, "stacks", ADMIN).sections[0].rows[0].cells
+    assert "survives the loss of any" in str(list_page(seen, "stack", ADMIN, name="shop").says[1])

@@ -46,8 +46,7 @@ def _after_cut(trial: Trial, host: NodeId, names: set[str], verdict: Verdict) ->
     elif verdict.survives and cluster.now_ms - cut_ms > 1_000 * (verdict.back_s or 0) + SLACK_MS:
         yield f"it takes {(cluster.now_ms - cut_ms) // 1_000} s"
     elif host in verdict.fatal_nodes and not trial.reaches(lambda: bool(down())):
-        if all(one.code is not Gap.NO_STANDBY for one in verdict.exceptions):  # a replica may stay
-            yield "all services return"
+        yield "all services return"
     switches = (x for row in cluster.view.volume_sets.values() for x in row.history)
     if verdict.loss_s == 0 and any(one.at_ms > cut_ms and one.lost_ms != 0 for one in switches):
         yield "writes are lost"

@@ -50,6 +50,7 @@ def list_page(
             revision=revision,
             requests=scene.usage.requests,
             problems=scene.problems,
+            verdicts=scene.verdicts,
         )
     )
     if page is None:

@@ -19,6 +19,7 @@ from meshswarm.ids import ServiceId
 from meshswarm.model.access import Access
 from meshswarm.model.vitals import Requests
 from meshswarm.reports.problems.problem import Problem
+from meshswarm.reports.verdict import Verdicts
 from meshswarm.store.view import View
 
 MAX_ROWS = 200
@@ -39,6 +40,7 @@ class Reading:
     revision: int = 0
     """A revision of the named stack; 0 for the latest."""
     problems: Sequence[Problem] = ()
+    verdicts: Verdicts = Factory(dict)
     requests: Mapping[ServiceId, Requests] = Factory(dict)
 
 

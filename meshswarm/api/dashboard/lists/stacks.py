@@ -23,6 +23,7 @@ from meshswarm.api.dashboard.lists.page import (
 )
 from meshswarm.api.dashboard.lists.routes import address_links
 from meshswarm.api.dashboard.lists.volumes import volume_section
+from meshswarm.api.dashboard.models.data import about_verdict
 from meshswarm.api.dashboard.models.overview import predicate
 from meshswarm.api.dashboard.models.problems import about_problem
 from meshswarm.api.dashboard.models.services import Condition, ServiceState
@@ -45,6 +46,7 @@ from meshswarm.model.job import Job
 from meshswarm.model.stack import specs_of
 from meshswarm.model.stack_revision import RevisionOutcome, StackRevision
 from meshswarm.reports.plain import without_defaults
+from meshswarm.reports.verdict import Outcome, Verdict
 from meshswarm.store.guards.variables import HIDDEN
 from meshswarm.store.handlers.jobs import jobs_of
 from meshswarm.store.handlers.services import is_of_job
@@ -67,16 +69,31 @@ def stacks_page(reading: Reading) -> ListPage:
         said = _verdict(reading, name, states)
         state = "Well" if said.tone is Tone.OK else said.lead
         deployed = (str(stack.revision or ""), ago(stack.updated_at_ms)) if stack else ("", "")
-        rows.append(Row((stack_link(name), state, str(len(states)), *deployed), said.tone))
+        survives = _survives(reading.verdicts.get(name))
+        rows.append(
+            Row((stack_link(name), state, survives, str(len(states)), *deployed), said.tone)
+        )
     rows = worst_first(rows)
     has = f"The cluster has {counted(len(rows), 'stack')}."
     says = Sentence(Tone.OK, ("No stack is in trouble." if rows else "Nothing is deployed.",), has)
     if ill := [str(row.cells[0]) for row in rows if row.tone in (Tone.DOWN, Tone.WARN)]:
         lead = ("There is ", Stress("trouble"), f" in {in_words(ill)}.")
         says = Sentence(rows[0].tone, lead, has)
-    heads = ("Stack", "State", "Services", "Revision", "Deployed")
+    heads = ("Stack", "State", "Survives a lost server", "Services", "Revision", "Deployed")
     note = "" if rows else "`meshswarm up` makes a stack from a Compose file."
     return ListPage([says], [Section("Stacks", heads, rows, note)])
+
+
+def _survives(verdict: Verdict | None) -> str:
+    if verdict is None or verdict.outcome is Outcome.UNKNOWN:
+        return ""
+    if not verdict.survives:
+        return "No" if verdict.outcome is Outcome.FAILS else "Once in sync"
+    return (
+        f"Yes, with {counted(len(verdict.exceptions), 'exception')}"
+        if verdict.exceptions
+        else "Yes"
+    )
 
 
 def stack_names(view: View) -> set[str]:
@@ -101,6 +118,7 @@ def stack_page(reading: Reading) -> ListPage | None:
         says.append(Sentence(Tone.OK, (Stress(f"Revision {kept[-1].number} failed:"), f" {why}")))
         if good := [one for one in kept if one.outcome is RevisionOutcome.SUCCEEDED]:
             buttons.append(evolve(_rollback(view, good[-1]), is_advised=True))
+    says += [about_verdict(verdict)] if (verdict := reading.verdicts.get(name)) else []
     if name in view.stacks:
         buttons.append(Button(verb="stack-rm", label="Remove", fields={"stack": name}, stack=name))
     data = volume_section(view, [one for one in data_in(view) if own.intersection(one.services)])

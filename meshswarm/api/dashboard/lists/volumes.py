@@ -61,7 +61,9 @@ def volumes_page(reading: Reading) -> ListPage:
         Section("Backups", ("Backup", "When", "Outcome", "Size"), made, _about_plan(view)),
         Section("Snapshots", ("Volume", "When", "Label"), snapshots),
     ]
-    says = about_data(reading.survey.view, reading.survey.at_ms, reading.survey.problems)
+    says = about_data(
+        reading.survey.view, reading.survey.at_ms, reading.survey.problems, reading.verdicts
+    )
     return ListPage(says, sections, _buttons(view))
 
 

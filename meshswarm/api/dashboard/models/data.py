@@ -22,6 +22,7 @@ from meshswarm.reports.problems.codes import ADVICE, Code
 from meshswarm.reports.problems.listing import problems_in
 from meshswarm.reports.problems.problem import Problem
 from meshswarm.reports.problems.standby import findings
+from meshswarm.reports.verdict import Gap, Verdict, Verdicts
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.standby import sets_by_volume
 from meshswarm.store.lookups.volume_backups import is_lost
@@ -30,6 +31,8 @@ from meshswarm.store.view import View
 DATA_PAGE = problems.DATA_PAGE
 
 MAX_RISKS = 20
+
+_COSTS_DATA = (Gap.IN_MEMORY, Gap.DIFFERENT_MOMENTS, Gap.STARTS_EMPTY)
 
 
 def about_losses(
@@ -50,11 +53,17 @@ def about_takeovers(view: View, now_ms: int) -> Iterator[Sentence]:
         yield about_problem(view, last)
 
 
-def about_data(view: View, now_ms: int, known: Sequence[Problem] | None = None) -> list[Sentence]:
+def about_data(
+    view: View,
+    now_ms: int,
+    known: Sequence[Problem] | None = None,
+    verdicts: Verdicts | None = None,
+) -> list[Sentence]:
     """Return whether the data is safe, and then the reasons. `known` is the list of problems.
 
     Data is safe if neither its copies nor its backups have a problem, the last scheduled backup
-    has all of it, and the last drill has restored all of it.
+    has all of it, the last drill has restored all of it, and its stacks survive the loss of a
+    server.
     """
     used = [one for one in backups.data_in(view) if one.services]
     wanted = [one for one in used if not one.is_excluded]
@@ -73,7 +82,7 @@ def about_data(view: View, now_ms: int, known: Sequence[Problem] | None = None) 
     if not wanted:
         lead_text = "No volume needs a backup." if used else "No service uses a named volume."
         return [Sentence(Tone.OK, (lead_text,)), *_limits(view, used)]
-    doubts = [*risks, *_doubts(view, wanted)]
+    doubts = [*risks, *_doubts(view, wanted), *_unsurvived(view, wanted, verdicts or {})]
     but = ", except what you exclude" if any(one.is_excluded or one.skipped for one in used) else ""
     if never_saved(view):
         but = f"{but} and unnamed volumes" if but else ", except unnamed volumes"
@@ -85,6 +94,23 @@ def _risk(view: View, problem: Problem) -> Sentence:
     """Return a problem of the data. On its own page, advice and old losses have a colour too."""
     said = about_problem(view, problem)
     return evolve(said, tone=Tone.WARN) if problem.is_loss or problem.severity is ADVICE else said
+
+
+def about_verdict(verdict: Verdict) -> Sentence:
+    """Return a stack's verdict, with its exceptions."""
+    first, *exceptions = (f"{line.strip()}." for line in verdict.lines())
+    return Sentence(Tone.OK, (), first, tuple(x[0].upper() + x[1:] for x in exceptions), True)
+
+
+def _unsurvived(view: View, wanted: Sequence[backups.Data], known: Verdicts) -> Iterator[Sentence]:
+    """Yield the verdicts that do not promise the return of this data."""
+    services = (view.service_named(name) for one in wanted for name in one.services)
+    stacks = sorted({one.spec.stack for one in services if one and one.spec.stack})
+    if unknown := in_words(one for one in stacks if one not in known):
+        yield Sentence(Tone.OK, (), f"The verdict on {unknown} is not known yet.")
+    for one in [*filter(None, map(known.get, stacks))][:MAX_RISKS]:
+        if not one.survives or any(x.code in _COSTS_DATA for x in one.exceptions):
+            yield about_verdict(one)
 
 
 def _doubts(view: View, wanted: Sequence[backups.Data]) -> Iterator[Sentence]:

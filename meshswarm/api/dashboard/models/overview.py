@@ -213,7 +213,7 @@ def overview(scene: Scene, chosen: Filter) -> Overview:
 
 def _about_data(scene: Scene) -> list[Sentence]:
     view = scene.survey.view
-    verdict, *reasons = about_data(view, scene.survey.at_ms, scene.problems)
+    verdict, *reasons = about_data(view, scene.survey.at_ms, scene.problems, scene.verdicts)
     advice = [one for one in reasons if one.problem and not one.problem.is_trouble]
     risks = [one for one in advice if one.tone is Tone.WARN]
     return [verdict, *risks[:1], *about_last_backup(view)]

@@ -30,6 +30,7 @@ from meshswarm.reports.problems.folding import Fold, folded
 from meshswarm.reports.problems.listing import problems_in
 from meshswarm.reports.problems.measures import Measures
 from meshswarm.reports.problems.problem import Problem
+from meshswarm.reports.verdict import Verdicts
 from meshswarm.store.lookups.backups import is_trial
 from meshswarm.store.view import View
 
@@ -110,6 +111,7 @@ class Scene:
     survey: Survey
     quorum: Quorum
     usage: Usage = Factory(Usage)
+    verdicts: Verdicts = Factory(dict)
 
     @cached_property
     def problems(self) -> Sequence[Problem]:
