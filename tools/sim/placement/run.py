@@ -137,7 +137,7 @@ class Play:
         )
         rows = [problem_row(one) for one in self._problems]
         self._object(Rule.FORM, malformed(rows))
-        if self._only_lost:
+        if self._only_lost and verdicts.is_knowable(cluster):
             self._object(Rule.FOLDS, unfolded(rows, self._only_lost))
         if self._is_well and verdicts.is_knowable(cluster):
             down = verdicts.unserved(cluster, self._user.apps)
