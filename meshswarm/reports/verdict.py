@@ -19,7 +19,7 @@ class Outcome(Enum):
     """The stack will survive once the copies that are under way are in sync."""
     FAILS = "fails"
     UNKNOWN = "unknown"
-    """The cluster is too large for a forecast of each server."""
+    """The forecasts did not finish, as in a very large cluster."""
 
 
 class Gap(Enum):
@@ -78,7 +78,7 @@ class Verdict:
         """Return the verdict without its exceptions."""
         if self.outcome is Outcome.UNKNOWN:
             instead = "try `meshswarm simulate --kill NODE`"
-            return f"{self.stack} has no verdict, since the forecasts take too long; {instead}"
+            return f"{self.stack} has no verdict, since its forecasts did not finish; {instead}"
         if self.outcome is Outcome.FAILS:
             where = listed(self.fatal_nodes, " or ", most=MOST_NAMED) or "a server"
             return f"{self.stack} does not survive the loss of {where}"

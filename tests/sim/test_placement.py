@@ -28,6 +28,9 @@ BITES: dict[Mistake, tuple[int, Rule]] = {
     placement.blames_a_node_that_is_up: (4, Rule.REMEDY),
     placement.names_a_missing_cause: (1, Rule.FORM),
     placement.finds_no_causes: (5, Rule.FOLDS),
+    placement.judges_without_other_stacks: (3, Rule.VERDICT),
+    placement.judges_only_the_first_host: (3, Rule.VERDICT),
+    placement.forgets_the_lease: (63, Rule.VERDICT),
 }
 """For each mistake: a seed that has shown it, which is tried first, and the rule that it breaks."""
 

@@ -1,6 +1,7 @@
 """Measure what a verdict needs, and compute it within a budget."""
 
 import asyncio
+import logging
 import time
 from collections.abc import Collection, Sequence
 from contextlib import suppress
@@ -12,9 +13,11 @@ from meshswarm.answers import Answer
 from meshswarm.client import Client
 from meshswarm.pacing.timeouts import time_limit
 from meshswarm.pacing.wall_clock import now_ms
-from meshswarm.reports.verdict import Verdict
+from meshswarm.reports.verdict import Outcome, Verdict
 from meshswarm.store.commands import Command
 from meshswarm.store.view import View
+
+log = logging.getLogger("meshswarm.forecast")
 
 ANSWER_S = 1.0
 """How long the verdict waits for the lags of copies, and for the managers' settings."""
@@ -52,4 +55,8 @@ async def verdicts_of(
         end_s = time.thread_time() + budget_s
         return verdicts(view, question, now_ms(), only, lambda: time.thread_time() > end_s)
 
-    return await asyncio.to_thread(judge)
+    try:
+        return await asyncio.to_thread(judge)
+    except Exception:  # a fault of the model must neither fail a deploy nor hide the status
+        log.exception("the forecast for the verdicts has failed")
+        return [Verdict(stack=one, outcome=Outcome.UNKNOWN) for one in sorted(only or view.stacks)]
