@@ -7,12 +7,13 @@ from meshswarm.actions.events import ignore
 from meshswarm.actions.stacks.prepare import USUAL, checked_stack
 from meshswarm.actions.stacks.project import find_project, load_with
 from meshswarm.control.standby.wanted import volumes_in
+from meshswarm.formats import codec
 from meshswarm.model.given_names import Declared, given_name
 from meshswarm.model.stack_revision import RevisionNote
 from meshswarm.model.task import TaskState, TaskStatus
 from meshswarm.model.volume import OF_COMPOSE
 from meshswarm.reports.problems.standby import findings
-from meshswarm.store.assignments import SentAssignments
+from meshswarm.store.assignments import AssignmentChange, Encoder, SentAssignments
 from meshswarm.store.commands import (
     PutStack,
     RemoveStack,
@@ -81,7 +82,9 @@ class Images(Shop):
         return {one.code.label: one.text for one in found if "unnamed" in one.code.label}
 
     def retained_on(self, node):
-        return SentAssignments(self.view.find_node(node).id).all(self.view).retained
+        encoder = Encoder()
+        encoder.add(SentAssignments(self.view.find_node(node).id).all(self.view))
+        return codec.decode(encoder.whole(), AssignmentChange).retained
 
 
 GIVEN = given_name("shop_db", "/var/lib/mysql")
