@@ -39,7 +39,7 @@ NO_MAJORITY = Caveat(
 def why_down(end: View, spec: ServiceSpec, fate: ServiceForecast, lost: NodeId) -> Caveat:
     """Return why the service lacks tasks in the view `end`, long after the loss of a node."""
     rows, look = sets_of(end, spec.name), f"see `meshswarm simulate --kill {end.nodes[lost].name}`"
-    if not rows and _has_data(spec) and spec.on_lost_node is LostNode.WAIT:
+    if not rows and writes_data(spec) and spec.on_lost_node is LostNode.WAIT:
         if spec.labels.get(PROTECTION) == Protection.EXEMPT.value:
             said = f"with `standby: false`, the data of {WHO} waits for its server"
             return Caveat(Gap.EXEMPT, said, "a cache can set `on_lost_node: empty`", (spec.name,))
@@ -70,7 +70,8 @@ def _why_stuck(end: View, row: VolumeSet, lost: NodeId) -> Caveat | None:
     return Caveat(Gap.COPY_BEHIND, said, "see `max_loss`, and `meshswarm volume ls`")
 
 
-def _has_data(spec: ServiceSpec) -> bool:
+def writes_data(spec: ServiceSpec) -> bool:
+    """Return whether the service writes a volume or a path that binds it to its node."""
     written = {one.source for one in spec.task.mounts if not one.read_only}
     has_data = data_paths(spec) or written & volumes_of(spec.task).keys()
     return bool(has_data) and not spec.mode.is_global
@@ -84,7 +85,7 @@ def of_data(view: View, services: Sequence[Service]) -> Iterator[Caveat]:
         rows = sets_of(view, spec.name)
         sets |= {row.id: name for row in rows[:1] if row.id not in sets}
         tasks = (one for one in view.tasks_of(service.id) if one.is_live)
-        if not rows and _has_data(spec) and spec.on_lost_node is LostNode.EMPTY:
+        if not rows and writes_data(spec) and spec.on_lost_node is LostNode.EMPTY:
             said = f"the data of {WHO} starts empty on another server"
             yield Caveat(Gap.STARTS_EMPTY, said, "`on_lost_node: empty` asks for that", name)
         elif any(one.status.has_unnamed_volumes for one in tasks):

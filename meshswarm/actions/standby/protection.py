@@ -28,6 +28,7 @@ from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.control.ties.finding import most_replicas
 from meshswarm.control.ties.groups import specs_in
 from meshswarm.errors import Conflict
+from meshswarm.forecast.caveats import writes_data
 from meshswarm.formats.wording import listed
 from meshswarm.model.databases import POSTGRES, database_of
 from meshswarm.model.given_names import Declared
@@ -35,6 +36,7 @@ from meshswarm.model.resolve import Resolve
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import specs_of
 from meshswarm.model.standby import PROTECTION, Protection, StandbyPolicy
+from meshswarm.model.volume import LostNode
 from meshswarm.store.lookups.protection import protection_of, protects_by_default
 from meshswarm.store.lookups.standby import sets_by_volume
 from meshswarm.store.topics.cluster_defaults import SetDefaults
@@ -125,6 +127,9 @@ def protected(view: View, loaded: Loaded, tell: Tell, *, may_stream: bool = True
         for one in open_
         if one.name in firm or _can_have_one(view, one, tell)
     }
+    for one in written.values():
+        if one not in with_data and one.name not in loaded.exempt and _has_other_data(one):
+            _can_have_one(view, one, tell)
     written |= {name: chosen.pop(name) for name in firm}
     chosen = _without_faults(view, stack.name, written, chosen, tell)
     specs = _joined(view, stack.name, written | chosen, tell)
@@ -170,6 +175,11 @@ def _writes_volumes(spec: ServiceSpec) -> bool:
     written = tuple(one for one in spec.task.mounts if not one.read_only)
     own = evolve(spec, task=evolve(spec.task, mounts=written))
     return spec.backup is None and not spec.mode.is_global and bool(volumes_in(own, 1))
+
+
+def _has_other_data(spec: ServiceSpec) -> bool:
+    """Return whether the service would wait for its node, with data that no standby can copy."""
+    return spec.backup is None and spec.on_lost_node is LostNode.WAIT and writes_data(spec)
 
 
 def _recorded(view: View, spec: ServiceSpec) -> StandbyPolicy | None:

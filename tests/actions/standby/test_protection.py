@@ -120,6 +120,7 @@ def test_removing_the_line_ends_the_standby_with_a_warning():
     ("web", "why"),
     [
         ("image: web, volumes: ['files:/files', '/srv/media:/media']", "the path /srv/media"),
+        ("image: web, volumes: ['/srv/media:/media']", "the path /srv/media"),
         (f"{WEB}, network_mode: host", "the host's network"),
         (f"{WEB}, deploy: {{replicas: 2}}", "several replicas"),
     ],
