@@ -286,7 +286,7 @@ def test_a_deploy_by_step_ends_well_with_its_step_and_says_how_to_go_on(
     assert main(["deploy", str(file), "--name", "blog"], client.connect) == 0
     said = capsys.readouterr().err
     assert "runs as the file says" not in said
-    assert said.endswith(
+    assert said.partition("blog does not survive")[0].endswith(
         "blog_web is paused after its step: 1 of 2 tasks have the new version; "
         "`meshswarm service resume blog_web` continues\n"
     )

@@ -94,6 +94,8 @@ def test_deploy_waits_until_every_slot_runs(
         "blog_web.1 running on n1",
         "blog_web.2 running on n1",
         "stack blog runs as the file says (stack revision 1)",
+        "blog does not survive the loss of n1",
+        "  because: it is the only server; three servers survive the loss of one",
     ]
 
 

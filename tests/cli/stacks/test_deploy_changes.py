@@ -141,7 +141,7 @@ def test_what_completes_is_told_as_completed(
     deploy: {restart_policy: {condition: on-failure}}
 """
     assert deploy(client, tmp_path, text) == 0
-    assert capsys.readouterr().err.splitlines()[-1] == (
+    assert capsys.readouterr().err.splitlines()[-3] == (
         "stack shop runs as the file says (stack revision 1); shop_migrate has completed"
     )
 

@@ -83,6 +83,7 @@ def test_a_release_is_a_list_of_effects_with_its_changes_and_outcome(shop):
         {"field": "environment KEY", "verb": "added", "old": None, "new": None},
     ]
     assert code == 0
+    assert ["shop"] * 3 == [row.pop("verdict")["stack"] for row in rows]
     assert rows == [
         {"name": "shop_db", "effect": "unchanged", "changes": [], **common},
         {"name": "shop_old", "effect": "removed", "changes": [], **common},
@@ -174,11 +175,12 @@ def test_a_cluster_that_is_lost_during_the_wait_leaves_the_outcome_unknown(shop)
     assert (code, row["outcome"], row["effect"]) == (7, "unknown", "created")
 
 
-def test_people_see_a_few_addresses_last_and_programs_get_all(shop):
+def test_people_see_a_few_addresses_and_programs_get_all(shop):
     web = "web: {image: web, ports: ['8080:80']}"
     said = shop.deploy(web)[1].err.splitlines()
     first = "127.0.1.1:8080 on n1, 127.0.1.2:8080 on n2, 127.0.1.3:8080 on n3"
-    assert said[-1] == f"shop_web answers at {first} and 1 more"
+    assert said[-2] == f"shop_web answers at {first} and 1 more"
+    assert said[-1].startswith("shop survives the loss of any one server")
     assert shop.addresses(web) == [f"127.0.1.{number}:8080" for number in range(1, 5)]
 
 
@@ -194,7 +196,7 @@ def test_a_port_of_a_task_is_named_on_its_node_as_the_node_chose_it(shop):
     shop.on_change = publishing
     on_n2 = "deploy: {placement: {constraints: [node.id == idn2]}}"
     said = shop.deploy(f"web: {{image: web, ports: ['80', '53/udp'], {on_n2}}}")[1].err.splitlines()
-    assert said[-1] == "shop_web answers at 127.0.1.2:32768 on n2, [::1]:53/udp on n2"
+    assert said[-3] == "shop_web answers at 127.0.1.2:32768 on n2, [::1]:53/udp on n2"
 
 
 def test_a_node_that_is_down_has_no_address(shop):

@@ -62,7 +62,7 @@ def test_commands_say_that_no_standby_could_start_the_service(guarded):
         return code
 
     assert 0 == guarded.deploy(db=DB)
-    assert f"t_data lacks a standby that can take over, since {cause}" in guarded.err
+    assert f"t does not survive the loss of n1 because: {cause}" in guarded.err
     said("why t_db")
     said("volume ls -o json")
     said("simulate --kill n1 --for 20s")
