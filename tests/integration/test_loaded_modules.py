@@ -105,9 +105,10 @@ def test_a_reading_command_loads_only_the_client_and_reads_once(
     assert ["opened", "DATA managers", "DATA read", *further] == calls
 
 
-def test_an_unchanged_up_loads_no_forecast_and_proposes_once(folder: tuple[Path, Path]) -> None:
+def test_an_unchanged_up_loads_no_server_and_proposes_once(folder: tuple[Path, Path]) -> None:
     modules, calls = used_by("up -d", *folder)
-    assert not UNNEEDED & modules
+    for_verdict = {"nacl", "meshswarm.forecast", "meshswarm.cluster"}
+    assert set() == (UNNEEDED - for_verdict) & modules
     assert (1, 1) == (calls.count("opened"), calls.count("DATA propose"))
 
 
