@@ -64,7 +64,7 @@ IN_SUMMARY = frozenset({
     Code.ROLLOUT_FAILED, Code.ROLLOUT_PAUSED, Code.ROLLOUT_BLOCKED, Code.CRASH_LOOP,
     Code.MOUNT_BLOCKED, Code.SERVICE_DOWN, Code.SERVICE_STARTING, Code.SERVICE_SHORT,
     Code.SERVICE_CHANGING, Code.RESTARTED, Code.JOB_FAILED, Code.JOB_STUCK, Code.NEW_IMAGE,
-    Code.UPDATES_BLOCKED, Code.IMAGE_UNCHECKED,
+    Code.UPDATES_BLOCKED, Code.IMAGE_UNCHECKED, Code.STOPPED,
 })  # fmt: skip
 """The problems that a report draws in full, with the steps of the rollout and with each slot."""
 

@@ -92,8 +92,14 @@ async def _look(client: Client) -> list[str]:
 
 
 async def _rows(client: Client) -> list[dict[str, object]] | None:
-    found = await _measure(client)
-    return found and [problem_row(one) for one in problems_in(found[0], now_ms(), found[1])]
+    """Return the problems, each cause before its effects; None if they are not known."""
+    if (found := await _measure(client)) is None:
+        answers = await client.statuses()
+        if leader_of(answers) is not None:
+            return None
+        found = View(), Measures(answers=answers)
+    folds = folded(problems_in(found[0], now_ms(), found[1]))
+    return [problem_row(one) for fold in folds for one in (fold.cause, *fold.effects)]
 
 
 def summary(
@@ -137,9 +143,12 @@ def _fold_lines(fold: Fold, at_ms: int) -> Iterator[str]:
 
 def _help_lines(problem: Problem, indent: str) -> Iterator[str]:
     """Yield the reason that the sentence lacks, and the command that helps with an error."""
-    if not problem.is_brief:
-        yield f"{indent}{plain_line(problem.reason)}"
-    first = problem.remedies[0] if problem.severity is ERROR and problem.remedies else None
-    # The last line of the summary names `why`, which also lists the remedies that cost data.
-    if first and first.kind == "repair" and first.command != f"meshswarm why {problem.subject}":
-        yield f"{indent}try{f' on {first.node}' if first.node else ''}: `{first.command}`"
+    is_error = problem.severity is ERROR
+    if problem.details and (not problem.is_brief or (is_error and not problem.cause)):
+        yield f"{indent}{plain_line(problem.details[0])}"
+    for first in problem.remedies[:1] if is_error else ():
+        is_look = first.command == f"meshswarm why {problem.subject}"  # the last line names it
+        if first.kind != "repair":  # only `why` lists the remedies that cost data
+            yield f"{indent}for the ways out: `meshswarm why {problem.app or problem.subject}`"
+        elif not is_look:
+            yield f"{indent}try{f' on {first.node}' if first.node else ''}: `{first.command}`"

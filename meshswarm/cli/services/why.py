@@ -32,7 +32,7 @@ from meshswarm.reports.plain import plain
 from meshswarm.reports.problems.listing import problems_in
 from meshswarm.reports.problems.measures import Measures
 from meshswarm.reports.problems.problem import Problem, problem_row
-from meshswarm.reports.why import Exit, SlotReport, WhyReport, concerning, why_node
+from meshswarm.reports.why import IN_SUMMARY, Exit, SlotReport, WhyReport, concerning, why_node
 from meshswarm.reports.why import why as explain
 from meshswarm.reports.why_job import why_job
 from meshswarm.store.handlers.services import is_of_job
@@ -184,6 +184,7 @@ async def _explained(
         traffic |= requests_row(requests)
     lines = [*of_job.summary] if of_job and is_read else []
     if report is not None and is_read:
+        lines += () if of_job else _headlines(name, problems)
         lines += in_lines(report, moment, await _crashes(client, report))
     elif report is not None:
         lines += (_name(report, slot) for slot in report.slots)
@@ -192,6 +193,14 @@ async def _explained(
     of_git = git_document(view, (job or view.find_service(name)).spec.stack)
     document = cast("dict[str, object]", plain(of_job or report)) | traffic | of_git
     return document | problems_document(view, name, problems), lines
+
+
+def _headlines(name: str, problems: Sequence[Problem]) -> Iterator[str]:
+    """Yield the sentence and the remedy of each trouble whose details the report has."""
+    for one in problems:
+        if one.code in IN_SUMMARY and one.is_trouble and name in one.services and not one.cause:
+            is_circle = one.command in ("", f"meshswarm why {name}")
+            yield one.headline + ("" if is_circle else f"; try: `{one.command}`")
 
 
 def problems_document(view: View, name: str, problems: Sequence[Problem]) -> dict[str, object]:

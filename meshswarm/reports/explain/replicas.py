@@ -102,8 +102,9 @@ def replica_of(view: View, service: Service, slot: Slot, now_ms: int) -> Replica
         return _on_silent_node(found, node)
     has_own_trouble = live is not None and live.status.reason in TROUBLES
     is_current = history.failed is not None and (history.is_looping or history.failed is dead[-1])
+    found = evolve(found, since_ms=history.since_ms) if is_current else found
     if history.failed is not None and is_current and not has_own_trouble:
-        return _with_reason(evolve(found, since_ms=history.since_ms), history.failed.status.reason)
+        return _with_reason(found, history.failed.status.reason)
     if dead and dead[-1].status.state is TaskState.LOST:
         lost_on = node_name(view, dead[-1].node_id) or ""
         found = evolve(found, since_ms=dead[-1].status.since_ms, blamed=lost_on)

@@ -72,6 +72,10 @@ class Code(Enum):
     """The node is up, but its engine, disk, network or volume pool does not work.
 
     Repair that part. Meanwhile tasks and data move, if another node is better off."""
+    DRAIN_WAITS = "drain_waits", WARNING, "nodes", "meshswarm node ps {}"
+    """A drained node still has tasks, so it must not be switched off yet.
+
+    Wait, or remove the obstacle that the problem names."""
     HOST_OUT_OF_MEMORY = "host_out_of_memory", WARNING, "memory", "meshswarm top"
     """The whole host has recently run out of memory, and the kernel has killed processes.
 
@@ -153,6 +157,16 @@ class Code(Enum):
     """A release has failed, and is paused. For ten minutes after its rollback it is a warning.
 
     Deploy a correction, or run `rollback`."""
+    RELEASE_UNDONE = (
+        "release_undone",
+        WARNING,
+        "services",
+        "meshswarm stack history {}",
+        AlertKind.ROLLOUT_FAILED,
+    )
+    """A deploy has failed in the last ten minutes, and the cluster has rolled the stack back.
+
+    Deploy a correction."""
     ROLLOUT_PAUSED = "rollout_paused", ERROR, "services", "meshswarm service resume {}"
     """A user, or the end of a step, has paused a release.
 
@@ -342,7 +356,9 @@ class Code(Enum):
     SERVICE_CHANGING = "service_changing", NOTE, "services"
     """A service serves, while some of its replicas start."""
     RESTARTED = "restarted", NOTE, "services"
-    """A replica has just started again after a failure."""
+    """A replica has just started again after a failure. After two in a row, it is a warning."""
+    STOPPED = "stopped", NOTE, "services", "meshswarm start {}"
+    """A user has stopped a service."""
     RECOVERED = "recovered", NOTE, "services"
     """An app that was hit by the loss of a node works again."""
     VOLUME_CHANGING = "volume_changing", NOTE, "standby"

@@ -19,7 +19,7 @@ from meshswarm.reports.problems.git import of_git
 from meshswarm.reports.problems.measures import START, Measures
 from meshswarm.reports.problems.nodes import of_nodes
 from meshswarm.reports.problems.problem import Problem
-from meshswarm.reports.problems.services import of_job, of_second_writers, of_service
+from meshswarm.reports.problems.services import of_job, of_releases, of_second_writers, of_service
 from meshswarm.reports.problems.standby import findings, findings_of
 from meshswarm.store.lookups.backups import is_trial
 from meshswarm.store.view import Table, View
@@ -27,7 +27,7 @@ from meshswarm.store.view import Table, View
 TABLES = (
     *outages.TABLES,
     *(Table.HTTP_ENTRIES, Table.CERTIFICATES, Table.OBSERVATIONS, Table.VOLUME_TRANSFERS),
-    *(Table.GIT_SOURCES, Table.GIT_STACKS),
+    *(Table.GIT_SOURCES, Table.GIT_STACKS, Table.STACKS, Table.STACK_REVISIONS),
 )
 """The tables from which problems are derived."""
 
@@ -52,6 +52,8 @@ def problems_in(view: View, now_ms: int, measures: Measures | None = None) -> li
         found += of_job(view, job)
     for service in (one for one in view.services.values() if not is_trial(one)):
         found += of_service(view, service, at_ms, measures.requests.get(service.id))
+    told = {one.app for one in found if one.code is Code.ROLLOUT_FAILED}
+    found += (one for one in of_releases(view, at_ms) if one.app not in told)
     return _with_causes(view, [*found, *_recovered(view, found)], at_ms)
 
 

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from attrs import evolve
 
+from meshswarm.control.nodes.drain import why_here
 from meshswarm.control.nodes.mass_outage import MAX_NAMED, is_held
 from meshswarm.formats.text_codes import GONE
 from meshswarm.formats.wording import first_few, listed, size
@@ -60,6 +61,7 @@ def of_nodes(view: View, start: str) -> Iterator[Problem]:
         yield from _of_state(view, node, start.format(name=node.name))
         yield from (_with_use(one, _use_of(node)) for one in _of_health(node))
         if node.state is not NodeState.DOWN:
+            yield from _of_drain(view, node)
             yield from _of_host(node)
             if why := overlay.obstacle(node):
                 said = f"node {node.name} is not in the overlay"
@@ -124,7 +126,7 @@ def _margin(view: View, node: Node) -> str:
     managers: Sequence[Node] = [x for x in view.sorted_nodes() if x.role is NodeRole.MANAGER]
     left = [one.name for one in managers if one.state is not NodeState.DOWN]
     is_thin = node in managers and node.name not in left and len(left) == len(managers) // 2 + 1
-    return f", so the majority needs {listed(left)}" if is_thin else ""
+    return ", and no further manager may fail" if is_thin else ""
 
 
 def _taken_over(view: View, node: Node) -> Iterator[str]:
@@ -138,6 +140,13 @@ def _taken_over(view: View, node: Node) -> Iterator[str]:
 def cure_for(node: Node) -> str:
     """Return the command that helps on the host of an unhealthy node."""
     return _CURES[node.ailments[0].kind]
+
+
+def _of_drain(view: View, node: Node) -> Iterator[Problem]:
+    if node.availability is Availability.DRAIN:
+        for task in [one for one in view.tasks_on(node.id) if one.is_live and one.slot][:1]:
+            said = f"node {node.name} is drained, but still runs {task.service_name}"
+            yield Problem(Code.DRAIN_WAITS, node.name, said, why_here(view, task, view.clock_ms))
 
 
 def _of_health(node: Node) -> Iterator[Problem]:

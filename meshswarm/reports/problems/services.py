@@ -1,6 +1,7 @@
 """Find the problems of services, their releases and jobs."""
 
 from collections.abc import Iterator, Sequence
+from itertools import pairwise
 
 from attrs import evolve
 
@@ -13,18 +14,21 @@ from meshswarm.model.job import Job, Run, RunPhase
 from meshswarm.model.node import NodeState
 from meshswarm.model.rollout import Rollout, RolloutPhase, RolloutReason
 from meshswarm.model.service import Service
-from meshswarm.model.task import Reason
+from meshswarm.model.stack_revision import RevisionOutcome
+from meshswarm.model.task import Reason, TaskState
 from meshswarm.model.vitals import Requests
 from meshswarm.reports.explain.outages import Outage, outage_of
 from meshswarm.reports.explain.replicas import Replica, explanation, replica_of
 from meshswarm.reports.explain.rollout import why_rollout_waits
 from meshswarm.reports.explain.slots import is_known_well, is_unwatched
 from meshswarm.reports.explain.ways_out import ways_out
-from meshswarm.reports.problems.codes import ERROR, WARNING, Code
+from meshswarm.reports.problems.codes import ERROR, NOTE, WARNING, Code
 from meshswarm.reports.problems.problem import Problem, Remedy, run
 from meshswarm.reports.wording import Tone, node_name
 from meshswarm.store.lookups import vitals
 from meshswarm.store.lookups.jobs import has_failed, last_result
+from meshswarm.store.lookups.stack_revisions import revisions_of
+from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.lookups.volumes import owner_of, second_writers
 from meshswarm.store.view import View
 
@@ -39,6 +43,8 @@ WAIT_MS = 60_000
 
 DOWN_MS = 120_000
 """How long a service may be down without an alert, while the cluster keeps trying."""
+
+_LOOPS = {Reason.COMPLETED: "keeps exiting", Reason.UNHEALTHY: "keeps failing its health check"}
 
 
 def of_service(
@@ -90,6 +96,24 @@ def of_outage(view: View, outage: Outage) -> Problem:
     )
 
 
+def of_releases(view: View, now_ms: int) -> Iterator[Problem]:
+    """Yield the stacks that the cluster has just rolled back. Git reports its own commits."""
+    for name in sorted(view.stacks.keys() - view.git_stacks.keys()):
+        for failed, latest in pairwise(revisions_of(view, name)[-2:]):
+            is_recent = now_ms - latest.created_at_ms < ROLLED_BACK_MS
+            if failed.outcome is RevisionOutcome.ROLLED_BACK and is_recent:
+                yield Problem(
+                    Code.RELEASE_UNDONE,
+                    name,
+                    f"revision {failed.number} of stack {name} failed and was rolled back",
+                    failed.reason,
+                    since_ms=latest.created_at_ms,
+                    services=tuple(one.name for one in failed.spec.services),
+                    app=name,
+                    occurrence=str(failed.number),
+                )
+
+
 def is_failed(rollout: Rollout) -> bool:
     """Return whether the cluster has paused or reversed the rollout because it failed."""
     return rollout.reason in (RolloutReason.TASKS_FAILED, RolloutReason.NO_PROGRESS)
@@ -131,16 +155,20 @@ def _of_memory(view: View, service: Service, now_ms: int) -> Iterator[Problem]:
     if task is None or now_ms - (at_ms := task.status.memory_killed_at_ms) >= KILLED_MS:
         return
     name, limit = service.spec.name, view.spec_of(task).task.limits.memory_bytes
-    step = "raise the limit, also in the Compose file" if task.stack else "raise the limit"
-    command = f"meshswarm service update {name} --limit-memory {2 * limit >> 20}M"
     yield Problem(
         Code.MEMORY_LIMIT,
         name,
         f"{name} reached its memory limit of {size(limit)}",
         f"the kernel killed a process on {node_name(view, task.node_id)}",
         since_ms=at_ms,
-        remedies=(Remedy("repair", step, "its tasks restart", command),),
+        remedies=(_more_memory(service, limit),),
     )
+
+
+def _more_memory(service: Service, limit: int) -> Remedy:
+    step = f"raise the limit of {size(limit)}" + ", also in the file" * bool(service.spec.stack)
+    command = f"meshswarm service update {service.spec.name} --limit-memory {2 * limit >> 20}M"
+    return Remedy("repair", step, "its tasks restart", command)
 
 
 def _is_plainly_well(view: View, service: Service) -> bool:
@@ -163,9 +191,12 @@ def _replicas(view: View, service: Service, now_ms: int) -> list[Replica]:
 
 def _of_replicas(view: View, service: Service, now_ms: int) -> Iterator[Problem]:
     """Yield the one problem that describes the service's replicas best."""
-    if _is_plainly_well(view, service):
+    name = service.spec.name
+    if is_stopped(service.spec):
+        yield Problem(Code.STOPPED, name, f"{name} is stopped", since_ms=service.updated_at_ms)
+    if is_stopped(service.spec) or _is_plainly_well(view, service):
         return
-    name, replicas = service.spec.name, _replicas(view, service, now_ms)
+    replicas = _replicas(view, service, now_ms)
     missing = [one for one in replicas if not one.serves and not is_unwatched(view, one.slot)]
     if service.spec.mode.is_global and not replicas:
         why = "each node is drained, or does not meet its constraints"
@@ -174,22 +205,35 @@ def _of_replicas(view: View, service: Service, now_ms: int) -> Iterator[Problem]
     elif not all(one.serves for one in replicas) and (outage := outage_of(view, service)):
         yield of_outage(view, outage)
     elif crashing := [one for one in replicas if one.history.is_crashing]:
-        yield _of_crashes(view, name, crashing, is_down=len(missing) == len(replicas))
+        yield _of_crashes(service, crashing, is_down=len(missing) == len(replicas))
     elif missing:
         yield _of_missing(view, service, missing, len(replicas), now_ms)
     elif fresh := [one for one in replicas if one.history.is_fresh]:
-        said = f"{name} has just started again after a failure"
-        yield Problem(Code.RESTARTED, name, said, since_ms=fresh[0].since_ms)
+        history = max((one.history for one in fresh), key=lambda one: one.failures)
+        times = "a failure" if history.failures == 1 else f"{history.failures} failures in a row"
+        yield Problem(
+            Code.RESTARTED,
+            name,
+            f"{name} has just started again after {times}",
+            severity=NOTE if history.failures == 1 else WARNING,
+            since_ms=history.since_ms,
+            remedies=run(f"meshswarm logs {name}"),
+        )
 
 
-def _of_crashes(view: View, name: str, crashing: Sequence[Replica], *, is_down: bool) -> Problem:
-    first = crashing[0]
+def _of_crashes(service: Service, crashing: Sequence[Replica], *, is_down: bool) -> Problem:
+    name, first = service.spec.name, crashing[0]
     failed = first.history.failed
     assert failed is not None, "a slot that crashes has a failed task"
-    does = "is not restarted any more" if first.history.is_given_up else "keeps crashing"
+    has_run, limit = failed.status.started_at_ms is not None, service.spec.task.limits.memory_bytes
+    does = _LOOPS.get(failed.status.reason, "keeps crashing")
+    does = "cannot start" if failed.status.state is TaskState.REJECTED else does
+    does = "is not restarted any more" if first.history.is_given_up else does
+    remedies = run(f"meshswarm {'logs' if has_run else 'why'} {name}")
+    if failed.status.reason is Reason.OUT_OF_MEMORY and limit:
+        remedies = (_more_memory(service, limit),)
     where = f" in {len(crashing)} slots" if len(crashing) > 1 else ""
     which = "the last task" if failed is first.slot.dead[-1] else "an earlier task"
-    has_run = failed.status.started_at_ms is not None
     return Problem(
         Code.CRASH_LOOP,
         name,
@@ -197,7 +241,7 @@ def _of_crashes(view: View, name: str, crashing: Sequence[Replica], *, is_down: 
         f"{which} {end_of(failed, most=None)}",
         severity=ERROR if is_down else WARNING,
         since_ms=first.history.since_ms,
-        remedies=run(f"meshswarm {'logs' if has_run else 'why'} {name}"),
+        remedies=remedies,
     )
 
 
@@ -214,6 +258,8 @@ def _of_missing(
     elif is_down:
         code = Code.SERVICE_DOWN if troubled else Code.SERVICE_STARTING
         said = f"{name} is {'down' if troubled else 'starting'}"
+        node = view.node_named(first.blamed)
+        said = f"{name} may be down" if node and node.state is NodeState.SUSPECT else said
     elif troubled or now_ms - since_ms >= WAIT_MS:
         code, said = Code.SERVICE_SHORT, short
     else:

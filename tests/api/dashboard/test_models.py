@@ -53,7 +53,7 @@ def crash(home, web, times, state=TaskState.RUNNING, **fields):
 
 def test_a_cause_is_the_answer_and_the_apps_that_it_has_hit_are_below_it():
     first, second, *others = says(troubled())
-    assert first.startswith("Node garage is down, so the majority needs attic and cellar. 13 of 14")
+    assert first.startswith("Node garage is down, and no further manager may fail. 13 of 14")
     assert second.startswith("media_thumbs is down")
     assert all(one.endswith(" works again.") for one in others)
     assert says(troubled(), LOST)[0].startswith("There is no majority: 1 of 3 managers answers.")
@@ -101,7 +101,11 @@ def test_a_crashed_replica_has_its_last_words_and_its_next_start():
 
 @pytest.mark.parametrize(
     ("times", "answer"),
-    [(4, "All is well."), (5, "Service web keeps crashing.")],
+    [
+        (1, "All is well."),
+        (4, "web has just started again after 4"),
+        (5, "Service web keeps crashing."),
+    ],
 )
 def test_a_replica_that_runs_between_crashes_is_not_well(times, answer):
     home, web = with_web("", replicas=1)

@@ -237,7 +237,7 @@ def test_nodes_without_an_engine_or_with_a_full_disk() -> None:
     assert [each[1:3] for each in troubles(check_cluster(facts))] == [
         (
             "nodes",
-            "node n2 is down, so the majority needs n1 and n3; nothing was heard from it for 9 s",
+            "node n2 is down, and no further manager may fail; nothing was heard from it for 9 s",
         ),
         ("engine", "the container engine of n1 does not answer"),
         (

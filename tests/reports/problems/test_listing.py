@@ -11,7 +11,8 @@ from meshswarm.cluster.clients.earlier_clients import unknown_alerts
 from meshswarm.features.alerts.decide.firing import firing
 from meshswarm.model.alert import AlertKind
 from meshswarm.model.dependency import Dependency
-from meshswarm.model.node import NodeRole, NodeState
+from meshswarm.model.node import Availability, NodeRole, NodeState
+from meshswarm.model.resources import Resources
 from meshswarm.model.rollout import RolloutPhase
 from meshswarm.model.service import Mode
 from meshswarm.model.task import Reason, TaskState
@@ -20,11 +21,14 @@ from meshswarm.reports.problems.codes import NOTE, Code
 from meshswarm.reports.problems.listing import problems_in
 from meshswarm.reports.problems.measures import Measures
 from meshswarm.reports.problems.problem import MAX_SENTENCE, Problem, problem_row
-from meshswarm.reports.problems.services import DOWN_MS, WAIT_MS
+from meshswarm.reports.problems.services import DOWN_MS, ROLLED_BACK_MS, WAIT_MS
 from meshswarm.reports.why import why
+from meshswarm.store.lookups.stopped import stopped
+from tests.control.rollouts.test_stack_fallback import deploy, end, work
 from tests.control.standby.test_findings import describe, lost
 from tests.features.alerts.test_decide import DOWN, UP, WEB, crashed, rolling
 from tests.support.builders import NOW_MS, node, service, task, view
+from tests.support.model_world import ModelWorld
 from tests.support.set_world import A, B, C, SetWorld, stateful
 
 
@@ -43,7 +47,7 @@ def test_a_lost_host_is_one_line_with_one_more_for_the_app_from_the_cut_to_its_r
     world.wait(6_000)
     assert [
         "not all is well: 1 problem",
-        "  - node a is down, so the majority needs b and c (for 2s)",
+        "  - node a is down, and no further manager may fail (for 2s)",
         "    - db is down: it ran on a; it is about to fail over",
     ] == status(world)
     world.wait(9_000)
@@ -168,3 +172,52 @@ def test_a_long_reason_becomes_a_detail_and_no_sentence_is_cut_in_the_middle():
 
 def test_no_two_codes_share_a_label():
     assert len(Code.__members__) == len({one.label for one in Code})
+
+
+def test_a_deploy_that_the_cluster_has_rolled_back_is_a_warning_and_an_alert_for_a_while():
+    world = ModelWorld(node("n1"))
+    for version in "ab":
+        deploy(world, version)
+        if version == "b":
+            end(world, "shop_worker", TaskState.FAILED, Reason.START_FAILED)
+        end(world, "shop_migrate", TaskState.COMPLETE)
+        work(world, 50)
+    assert "release_undone/shop" in troubles(world.view, world.now_ms)
+    assert ["rollout_failed/shop"] == [one.key for one in firing(world.view, world.now_ms)]
+    assert "release_undone/shop" not in troubles(world.view, world.now_ms + ROLLED_BACK_MS)
+
+
+def test_a_drained_node_that_is_not_empty_is_a_problem():
+    drained = evolve(UP, availability=Availability.DRAIN)
+    assert {"drain_waits/a": ""} == troubles(view([drained], [WEB], [task(WEB, 1, drained)]))
+    assert {} == troubles(view([drained]))
+
+
+@pytest.mark.parametrize(("failures", "is_trouble"), [(1, False), (2, True)])
+def test_a_task_that_runs_between_two_crashes_is_not_called_well(failures, is_trouble):
+    state = view([UP], [WEB], crashed(WEB, failures, then=TaskState.RUNNING))
+    assert is_trouble == bool(troubles(state))
+
+
+@pytest.mark.parametrize(
+    ("state", "reason", "does", "command"),
+    [
+        (TaskState.REJECTED, Reason.IMAGE_NOT_FOUND, "cannot start", "why web"),
+        (TaskState.FAILED, Reason.UNHEALTHY, "keeps failing its health check", "logs web"),
+        (TaskState.FAILED, Reason.OUT_OF_MEMORY, "keeps crashing", "--limit-memory 32M"),
+    ],
+)
+def test_a_crash_loop_is_named_by_what_fails(state, reason, does, command):
+    web = service("web", limits=Resources(memory_bytes=16 << 20))
+    *failed, waiting = crashed(web)
+    started = {} if state is TaskState.FAILED else {"started_at_ms": None}
+    failed = [
+        evolve(x, status=evolve(x.status, state=state, reason=reason, **started)) for x in failed
+    ]
+    (problem,) = problems_in(view([UP], [web], [*failed, waiting]), NOW_MS)
+    assert (f"service web {does}", True) == (problem.headline, problem.command.endswith(command))
+
+
+def test_a_stopped_service_is_a_note():
+    halted = evolve(WEB, spec=stopped(WEB.spec))
+    assert "note: web is stopped" == summary(view([UP], [halted]), (), NOW_MS)[-1]

@@ -13,7 +13,7 @@ from meshswarm.store.topics.alerts import ChangeAlerts
 from meshswarm.store.versions import WITH_CERTIFICATE_ALERTS, WITH_PROBLEMS, managers_know
 from meshswarm.store.view import Table, View
 
-TABLES = (*listing.TABLES, Table.ALERTS, Table.STACKS, Table.STACK_REVISIONS)
+TABLES = (*listing.TABLES, Table.ALERTS)
 """The tables that `firing` reads."""
 
 GATHER_MS = 10_000

@@ -60,7 +60,7 @@ _ENDS = {
     AlertKind.WRITES_LOST: "the takeover of {} is past; its lost writes were not merged",
     AlertKind.STANDBY_MISSING: "volume {} no longer lacks a standby",
     AlertKind.STANDBY_BEHIND: "the standby of {} is no longer behind",
-    AlertKind.SERVICE_DOWN: "{} is no longer down",
+    AlertKind.SERVICE_DOWN: "{} is back, or was removed",
     AlertKind.NO_MAJORITY: "manager {} is part of a majority again",
     AlertKind.BACKUP_FAILED: "backups no longer fail",
     AlertKind.BACKUP_OLD: "no backup is overdue any more",
