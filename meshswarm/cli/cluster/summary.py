@@ -98,14 +98,22 @@ async def _look(client: Client) -> list[str]:
 
 
 async def _rows(client: Client) -> dict[str, object]:
+    """Return the problems, each cause before its effects, and the verdicts; None if not known."""
     if (found := await _measure(client)) is None:
-        return {"problems": None, "verdicts": None}
+        answers = await client.statuses()
+        known = None if leader_of(answers) else _problem_rows(View(), Measures(answers=answers))
+        return {"problems": known, "verdicts": None}
     view, measures = found
     verdicts = await verdicts_of(client, view, answers=measures.answers)
     return {
-        "problems": [problem_row(one) for one in problems_in(view, now_ms(), measures)],
+        "problems": _problem_rows(view, measures),
         "verdicts": [verdict_row(one) for one in verdicts],
     }
+
+
+def _problem_rows(view: View, measures: Measures) -> list[dict[str, object]]:
+    folds = folded(problems_in(view, now_ms(), measures))
+    return [problem_row(one) for fold in folds for one in (fold.cause, *fold.effects)]
 
 
 def summary(
@@ -157,11 +165,14 @@ def _fold_lines(fold: Fold, at_ms: int) -> Iterator[str]:
 
 def _help_lines(problem: Problem, indent: str) -> Iterator[str]:
     """Yield the reason that the sentence lacks, and the command that helps with an error."""
-    if not problem.is_brief:
-        yield f"{indent}{plain_line(problem.reason)}"
-    first = problem.remedies[0] if problem.severity is ERROR and problem.remedies else None
-    # The last line of the summary names `why`, which also lists the remedies that cost data.
-    if first and first.kind == "repair" and first.command != f"meshswarm why {problem.subject}":
-        yield f"{indent}try{f' on {first.node}' if first.node else ''}: `{first.command}`"
-    elif first and (way := problem.advised) and way.kind == "failback":
-        yield from (f"{indent}you can {way.step}: `{way.command}`", f"{indent}{way.harm}")
+    is_error = problem.severity is ERROR
+    if problem.details and (not problem.is_brief or (is_error and not problem.cause)):
+        yield f"{indent}{plain_line(problem.details[0])}"
+    for first in problem.remedies[:1] if is_error else ():
+        is_look = first.command == f"meshswarm why {problem.subject}"  # the last line names it
+        if first.kind == "repair" and not is_look:
+            yield f"{indent}try{f' on {first.node}' if first.node else ''}: `{first.command}`"
+        elif (way := problem.advised) and way.kind == "failback":
+            yield from (f"{indent}you can {way.step}: `{way.command}`", f"{indent}{way.harm}")
+        elif first.kind != "repair":  # only `why` lists all remedies that cost data
+            yield f"{indent}for the ways out: `meshswarm why {problem.app or problem.subject}`"

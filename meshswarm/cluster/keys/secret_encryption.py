@@ -96,14 +96,16 @@ class SecretEncryption:
         self._known: dict[str, _Keys] = {}
 
     async def run(self) -> None:
-        """Give every manager a copy of the key, while this manager leads."""
+        """Give every manager a copy of the key.
+
+        Followers do that too, a little later, since a new manager may lead before it has the key.
+        """
         while True:
-            await asyncio.sleep(SHARE_INTERVAL_S)
-            if self._leads():
-                try:
-                    await self.share()
-                except MeshswarmError as error:  # the next round tries again
-                    log.warning("cannot share the key for secrets: %s", error.message)
+            await asyncio.sleep(SHARE_INTERVAL_S * (1 if self._leads() else 1.5))
+            try:
+                await self.share()
+            except MeshswarmError as error:  # the next round tries again
+                log.warning("cannot share the key for secrets: %s", error.message)
 
     async def share(self) -> None:
         """Encrypt the key for managers without a copy. Raises the error if the command is
