@@ -4,6 +4,7 @@ A view does not contain everything, so some things are assumed:
 
 - Images are present. Tasks take a fixed time to start and to become healthy (`Assumptions`).
 - A task of a job takes as long as the last one that completed. If none did, it runs for ever.
+- A task whose completion another service awaits, such as a migration, succeeds at once.
 - If a revision has no healthy task and one has failed, all its tasks fail as the last one did.
   Otherwise the simulation would repair what the real cluster can't.
 """
@@ -17,6 +18,7 @@ from attrs.validators import ge
 
 from meshswarm.agent.probes import verdicts as probes
 from meshswarm.agent.task_record import Exit, Held, HeldState
+from meshswarm.control.services.dependencies import runs_to_its_end
 from meshswarm.forecast.clock import Clock
 from meshswarm.forecast.disk import Disk
 from meshswarm.forecast.hosts import Host
@@ -127,6 +129,9 @@ class Programs:
             return
         self._started.add(task_id)
         habit = self._habits.get((task.service_id, task.revision))
+        service = self._view().services.get(task.service_id)
+        if habit is None and service and runs_to_its_end(self._view(), service):
+            habit = Habit(after_ms=self._assumed.start_ms, exit=Exit(code=0))
         if habit is not None:
             self._clock.after(habit.after_ms + 1, partial(_act, host, task_id, habit))
         elif held.health is Health.STARTING:

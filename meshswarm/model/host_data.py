@@ -189,6 +189,11 @@ def writes_through_host(task: TaskSpec) -> bool:
     )
 
 
+def is_sandboxed(task: TaskSpec) -> bool:
+    """Return whether the task has a network stack of its own, which the host cannot cut off."""
+    return any(name in str(task.options.get("runtime", "")) for name in ("runsc", "kata"))
+
+
 def _may_run_twice(service: ServiceSpec, task: TaskSpec) -> bool:
     """Return whether the service's own settings let two of its tasks write at a time."""
     most = service.autoscale.max if service.autoscale else service.replicas

@@ -20,7 +20,6 @@ from meshswarm.store.handlers import (
     autoscale,
     backups,
     clock,
-    cluster_defaults,
     configs,
     credentials,
     docker_objects,
@@ -424,7 +423,7 @@ REGISTRY: Mapping[type, Row] = {
     ),
     node_commands.RecordNodeEvent: Row(nodes.record_event, say.record_node_event),
     SetDefaults: Row(
-        cluster_defaults.set_defaults,
+        owners.set_defaults,
         lambda c, _: f"new stacks get {'a' if c.standby else 'no'} standby by default",
     ),
     SetClockBack: Row(

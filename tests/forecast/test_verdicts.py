@@ -155,3 +155,10 @@ def test_a_task_on_a_lost_server_does_not_count_as_working():
     shop.kill(C)
     shop.wait(20_000)
     assert ("fails", "not_running") == brief(shop)
+
+
+def test_a_migration_that_has_yet_to_run_is_no_reason_to_fail():
+    shop, after = Shop(), "depends_on: {migrate: {condition: service_completed_successfully}}"
+    loaded = project(AUTO, migrate="image: web, restart: 'no'", web=f"{WEB}, {after}")
+    stack = checked_stack(shop.view, loaded, USUAL, lambda _: None)
+    assert ("once_in_sync",) == brief(shop, commands=(PutStack(spec=stack),))

@@ -24,7 +24,7 @@ from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
 from meshswarm.model import postgres
 from meshswarm.model.databases import POSTGRES, database_of
-from meshswarm.model.host_data import data_paths, fenced, is_shared_data
+from meshswarm.model.host_data import data_paths, fenced, is_sandboxed, is_shared_data
 from meshswarm.model.network import NetworkMode
 from meshswarm.model.node import Node
 from meshswarm.model.service import RuntimeKind, ServiceSpec
@@ -237,6 +237,8 @@ def faults_of_member(spec: ServiceSpec) -> Iterator[tuple[str, str]]:
             "uses the host's network, where it cannot be cut off before a takeover",
             ("remove `network_mode: host`, and publish its ports"),
         )
+    if own and is_sandboxed(task):
+        yield "has a runtime in which it cannot be cut off before a takeover", "remove `runtime`"
     if own and spec.on_lost_node is LostNode.EMPTY:
         yield "would start empty on a lost node, despite the standby", "remove `on_lost_node`"
     if own and task.stop_after_s is not None:

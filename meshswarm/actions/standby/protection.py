@@ -21,6 +21,7 @@ from meshswarm.actions.standby.naming import can_get_names, named
 from meshswarm.client import Client
 from meshswarm.compose.convert.shared_folders import with_services
 from meshswarm.compose.load import Loaded
+from meshswarm.control.scheduling.filters import suits
 from meshswarm.control.scheduling.fit import WITHOUT_COMPANY, fits
 from meshswarm.control.scheduling.loads import Load
 from meshswarm.control.scheduling.units import Unit
@@ -202,6 +203,9 @@ def _can_have_one(view: View, spec: ServiceSpec, tell: Tell) -> bool:
     faults = [*faults_of_member(spec)]
     if most_replicas(spec) > 1 and _recorded(view, spec) is None:
         faults.append(("has several replicas", "give it `standby: true` if it needs one"))
+    suited = sum(map(suits(spec.task) or bool, view.nodes.values()))
+    if suited == 1 < len(view.nodes) and _recorded(view, spec) is None:
+        faults.append(("may run on only one node", "loosen its constraints if it needs one"))
     for text, hint in faults[:1]:
         tell(warning(f"{spec.name} gets no standby, since it {text}; {hint}"))
     return not faults

@@ -28,6 +28,7 @@ from meshswarm.agent.runtimes.process.runtime import root_of
 from meshswarm.agent.runtimes.process.task_dir import TaskDir
 from meshswarm.agent.runtimes.procfs import boot_id, boot_ms, signal_number
 from meshswarm.ids import TaskId
+from meshswarm.model.host_data import is_sandboxed
 from meshswarm.model.network import NetworkMode
 from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.pacing.timeouts import time_limit
@@ -66,7 +67,7 @@ class HostFence:
             or spec.network_mode is NetworkMode.HOST
         ):
             return "it shares the network of its host"
-        if any(name in str(spec.options.get("runtime", "")) for name in ("runsc", "kata")):
+        if is_sandboxed(spec):
             return "its `runtime` has a kernel of its own"
         if self._is_remote:
             return "its engine is remote; set `agent.docker_host` to the host's own"

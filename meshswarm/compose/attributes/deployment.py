@@ -214,3 +214,11 @@ OWN_ROLLOUT: Rows = (
     ),
     yes("step", value_types.flag, "true: pause after each step until `meshswarm service resume`"),
 )
+
+OWN_STACK: Rows = (
+    yes(
+        "x-meshswarm.rollback_on_failure",
+        value_types.flag,
+        "Whether a failed deploy returns the whole stack to its last good revision (false)",
+    ),
+)

@@ -7,7 +7,7 @@ attributes, and the reference is this table as text. To support another attribut
 from meshswarm.compose.attributes import container, inert, parse_text, value_types
 from meshswarm.compose.attributes.attribute import Table
 from meshswarm.compose.attributes.build import BUILD
-from meshswarm.compose.attributes.deployment import DEPLOY, OWN_ROLLOUT, UPDATE
+from meshswarm.compose.attributes.deployment import DEPLOY, OWN_ROLLOUT, OWN_STACK, UPDATE
 from meshswarm.compose.attributes.notation import Rows as _Rows
 from meshswarm.compose.attributes.notation import ignored as _ignored
 from meshswarm.compose.attributes.notation import refused as _refused
@@ -76,11 +76,7 @@ _TOP: _Rows = (
     _yes("jobs.*", section, "A job: the attributes of a service, and its triggers"),
     *_refused("models", "models are not run here; run one as a service"),
     _yes("x-meshswarm", section, "Settings of the stack that Compose does not have"),
-    _yes(
-        "x-meshswarm.rollback_on_failure",
-        value_types.flag,
-        "Whether a failed deploy returns the whole stack to its last good revision (false)",
-    ),
+    *OWN_STACK,
     standby.OF_STACK,
 )
 

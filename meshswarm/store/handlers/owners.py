@@ -1,6 +1,9 @@
-"""Carry out the command that records owners."""
+"""Carry out the commands that record the owners of objects, and the defaults of new stacks."""
 
 from meshswarm.errors import Invalid
+from meshswarm.model.cluster_defaults import DEFAULTS, ClusterDefaults
+from meshswarm.store.outcome import Effects
+from meshswarm.store.topics.cluster_defaults import SetDefaults
 from meshswarm.store.topics.owners import RecordOwners
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table
@@ -18,3 +21,9 @@ def record_owners(transaction: Transaction, command: RecordOwners) -> tuple[tupl
         if known is None or not known.stack:
             transaction.put_row(Table.OWNERS, owner.key, owner)
     return ()
+
+
+def set_defaults(transaction: Transaction, command: SetDefaults) -> Effects:
+    """Write the row of the defaults."""
+    transaction.put_row(Table.CLUSTER_DEFAULTS, DEFAULTS, ClusterDefaults(standby=command.standby))
+    return ((DEFAULTS, "updated"),)

@@ -123,6 +123,8 @@ def test_removing_the_line_ends_the_standby_with_a_warning():
         ("image: web, volumes: ['/srv/media:/media']", "the path /srv/media"),
         (f"{WEB}, network_mode: host", "the host's network"),
         (f"{WEB}, deploy: {{replicas: 2}}", "several replicas"),
+        (f"{WEB}, runtime: runsc", "a runtime"),
+        (f"{WEB}, deploy: {{placement: {{constraints: [node.hostname == c]}}}}", "only one node"),
     ],
 )
 def test_what_cannot_be_protected_runs_as_before_and_is_named(web, why):

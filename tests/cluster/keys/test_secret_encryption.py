@@ -1,5 +1,6 @@
 """Secrets in a cluster: sealed wherever they lie, open only for a node whose task uses them."""
 
+import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -7,6 +8,7 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
+from meshswarm.cluster.keys import secret_encryption
 from meshswarm.cluster.keys.secret_encryption import SecretEncryption
 from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.errors import Corrupt, Denied, Invalid, Unavailable
@@ -30,7 +32,7 @@ from meshswarm.store.outcome import Outcome
 from meshswarm.store.view import View
 from tests.support.builders import NOW_MS, node, service_spec
 from tests.support.live_files import contents_of
-from tests.support.managers import Manager, Managers, managers
+from tests.support.managers import Manager, Managers, managers, until
 
 CONTENT = b"correct horse battery staple"
 
@@ -196,6 +198,18 @@ async def test_a_manager_that_comes_later_is_given_the_key() -> None:
     await alone.encryption("n1", "n1", "n2").share()
     assert CONTENT == second.opened(row)
     assert row.digest == (await alone.put(second)).digest
+
+
+async def test_a_follower_gives_the_key_to_a_leader_that_lacks_it(monkeypatch) -> None:
+    monkeypatch.setattr(secret_encryption, "SHARE_INTERVAL_S", 0.001)
+    alone = Alone()
+    row = await alone.put(alone.encryption("n1", "n1"))
+    follower = alone.encryption("n1", "n1", "n2")
+    monkeypatch.setattr(follower, "_leads", lambda: False)
+    sharing = asyncio.create_task(follower.run())
+    await until(lambda: len(alone.view.secrets_keys[row.key_id].sealed_for) == 2)
+    sharing.cancel()
+    assert CONTENT == alone.encryption("n2", "n1", "n2").opened(row)
 
 
 async def test_two_that_make_the_key_at_once_agree_on_one() -> None:
