@@ -206,9 +206,10 @@ async def test_a_follower_gives_the_key_to_a_leader_that_lacks_it(monkeypatch) -
     row = await alone.put(alone.encryption("n1", "n1"))
     follower = alone.encryption("n1", "n1", "n2")
     monkeypatch.setattr(follower, "_leads", lambda: False)
-    sharing = asyncio.create_task(follower.run())
-    await until(lambda: len(alone.view.secrets_keys[row.key_id].sealed_for) == 2)
-    sharing.cancel()
+    async with asyncio.TaskGroup() as group:
+        sharing = group.create_task(follower.run(), name="sharing")
+        await until(lambda: len(alone.view.secrets_keys[row.key_id].sealed_for) == 2)
+        sharing.cancel()
     assert CONTENT == alone.encryption("n2", "n1", "n2").opened(row)
 
 
