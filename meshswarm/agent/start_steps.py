@@ -20,6 +20,7 @@ from meshswarm.agent.task_record import (
     Wait,
 )
 from meshswarm.ids import TaskId
+from meshswarm.model.given_names import given_name, has_given_name
 from meshswarm.model.task import DesiredState, Health, Reason, TaskState, TaskStatus
 
 
@@ -69,9 +70,19 @@ def _prepare(record: TaskRecord, records: Records, now_ms: int) -> Step:
     status = evolve(record.status, reason=reason, message=message)
     if status != record.status and Reason.WAITS_FOR_DEPENDENCY in (reason, record.status.reason):
         return Report(status=status)
-    if reason is not Reason.NONE:
+    if reason is not Reason.NONE or (_may_carry(record) and _running_predecessor(record, records)):
         return Wait()
     return _place(record) or Prepare(assignment=record.assignment)
+
+
+def _may_carry(record: TaskRecord) -> bool:
+    """Return whether preparing the task may copy an unnamed volume, to which nothing may write."""
+    assert record.assignment is not None
+    task, kept = record.assignment.task, record.assignment.kept_volumes
+    given = (
+        x.target for x in record.assignment.spec.mounts if has_given_name(task.service_name, x)
+    )
+    return any(given_name(task.service_name, one, task.slot) not in kept for one in given)
 
 
 def wait_for_volumes(record: TaskRecord, why: str) -> Step:

@@ -1,5 +1,6 @@
 """The agent's decisions, driven by a synchronous toy that carries out one step after the other."""
 
+import pytest
 from attrs import evolve
 
 from meshswarm.agent import plan
@@ -15,7 +16,9 @@ from meshswarm.agent.task_record import (
     Wait,
 )
 from meshswarm.ids import TaskId
+from meshswarm.model.given_names import given_name
 from meshswarm.model.task import DesiredState, Health, Reason, TaskState, TaskStatus
+from meshswarm.model.volume import Mount, MountKind
 from tests.agent.assignments import assignment, full, gone, spec, upsert
 from tests.agent.toy import Toy, remains, running
 
@@ -411,6 +414,21 @@ def test_a_successor_starts_once_its_superseded_predecessor_has_stopped() -> Non
         toy.status("new").state,
         toy.status("new").reason,
     )
+    toy.end(TaskId("old"), Exit(code=143))
+    toy.settle()
+    assert TaskState.RUNNING is toy.status("new").state
+
+
+@pytest.mark.parametrize(("kept", "is_early"), [((), False), (("demo_web_rows_1",), True)])
+def test_unnamed_data_is_copied_only_after_its_writer_has_stopped(kept, is_early) -> None:
+    toy = Toy()
+    toy.stubborn = True
+    toy.find(remains("old", state=HeldState.RUNNING))
+    rows = Mount(kind=MountKind.VOLUME, source=given_name("demo_web", "/rows"), target="/rows")
+    new = assignment("new", fencing=2, runs=spec(mounts=(rows,)))
+    toy.tell(full(evolve(new, kept_volumes=kept)))
+    toy.settle()
+    assert is_early == toy.records[TaskId("new")].is_prepared
     toy.end(TaskId("old"), Exit(code=143))
     toy.settle()
     assert TaskState.RUNNING is toy.status("new").state
