@@ -17,6 +17,10 @@ from meshswarm.model.volume import Mount, MountKind
 MAX_PATH = 60
 """How many characters of the path a name has at most."""
 
+ANY_SLOT = "{{.Task.Slot  }}"
+"""The spaces tell a given name from one that a user has written, such as `db_data_{{.Task.Slot}}`.
+Commands must treat that one as release 0.5 does."""
+
 
 @frozen(kw_only=True)
 class Declared:
@@ -28,7 +32,7 @@ class Declared:
     """Its variable `PGDATA`."""
 
 
-def given_name(service: str, target: str, slot: int | str = "{{.Task.Slot}}") -> str:
+def given_name(service: str, target: str, slot: int | str = ANY_SLOT) -> str:
     """Return the name for the service's unnamed volume at this path."""
     words = re.sub(r"[^a-zA-Z0-9]+", "-", target).strip("-")[:MAX_PATH]
     if f"/{words.replace('-', '/')}" != target:  # another path may have the same words

@@ -39,7 +39,7 @@ from meshswarm.store.lookups.standby import sets_by_volume, sorted_sets
 from meshswarm.store.lookups.standby_prospects import copies_in_words
 from meshswarm.store.lookups.streams import can_keep, streamed, why_no_sets
 from meshswarm.store.lookups.volume_transfers import name_of
-from meshswarm.store.lookups.volumes import name_for, places_of
+from meshswarm.store.lookups.volumes import name_for, places_of, unnamed_home
 from meshswarm.store.view import View
 
 HELP = "meshswarm help standby"
@@ -164,8 +164,15 @@ class _Layout:
                 )
 
     def _can_gather(self, places: Sequence[tuple[str, NodeId]], wanted: Wanted) -> bool:
-        """Return whether each volume is on one node, which can put it into a set."""
-        nodes = [self.view.nodes.get(on) for _, on in places]
+        """Return whether each volume is on one node, which can put it into a set.
+
+        No slot may have unnamed volumes that it would leave behind.
+        """
+        view, carried = self.view, slots_to_carry(self.view, wanted)
+        slots = (one for name, on in places for one in bound_by(view, on, {name}))
+        if any(unnamed_home(view, one) and one.key not in carried for one in slots):
+            return False
+        nodes = [view.nodes.get(on) for _, on in places]
         is_unique = len({name for name, _ in places}) == len(places)
         return is_unique and all(node and can_keep(node, wanted.members) for node in nodes)
 

@@ -4,6 +4,7 @@ import posixpath
 from collections.abc import Iterator
 
 from meshswarm.actions.events import Tell, warning
+from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.model.given_names import Declared, given_name, unnamed, with_given_names
 from meshswarm.model.host_data import is_within
 from meshswarm.model.service import RuntimeKind, ServiceSpec
@@ -49,6 +50,17 @@ def named(
         tell(warning(f"{said} older data; remove that with `meshswarm volume rm {name}`"))
         paths.remove(path)
     return with_given_names(spec, paths)
+
+
+def left_by_down(view: View, spec: ServiceSpec) -> list[str]:
+    """Return the removed service's volumes that seem to have given names, and are not mounted."""
+    rows = (one for one in view.held_volumes.values() if one.service == spec.name)
+    return [
+        name
+        for held in (() if view.service_named(spec.name) else rows)
+        for name in sorted(places_of(held).keys() - {*volumes_in(spec, 1)})
+        if name.startswith(f"{spec.name}_") and name.endswith(f"_{held.slot}")
+    ]
 
 
 def _outdated(view: View, spec: ServiceSpec, paths: list[str]) -> Iterator[tuple[str, str]]:

@@ -17,7 +17,7 @@ from meshswarm.actions.registries.resolving import resolve_digests
 from meshswarm.actions.stacks.changes import with_kept_replicas
 from meshswarm.actions.stacks.prefetch import declared_volumes
 from meshswarm.actions.standby.examination import examine_databases
-from meshswarm.actions.standby.naming import can_get_names, named
+from meshswarm.actions.standby.naming import can_get_names, left_by_down, named
 from meshswarm.client import Client
 from meshswarm.compose.convert.shared_folders import with_services
 from meshswarm.compose.load import Loaded
@@ -25,10 +25,11 @@ from meshswarm.control.scheduling.filters import suits
 from meshswarm.control.scheduling.fit import WITHOUT_COMPANY, fits
 from meshswarm.control.scheduling.loads import Load
 from meshswarm.control.scheduling.units import Unit
+from meshswarm.control.standby.candidates import can_run
 from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.control.ties.finding import most_replicas
 from meshswarm.control.ties.groups import specs_in
-from meshswarm.errors import Conflict
+from meshswarm.errors import Conflict, Unavailable
 from meshswarm.forecast.caveats import writes_data
 from meshswarm.formats.wording import listed
 from meshswarm.model.databases import POSTGRES, database_of
@@ -66,6 +67,8 @@ async def with_declared(
     """Return the project with the volumes that the images of its protected services declare.
 
     A node may pull an image for `pull_s` seconds. An image that no node gets is only reported.
+
+    :raises Unavailable: if the service would then start without the data that it had before `down`.
     """
     if loaded.is_settled:
         return loaded
@@ -76,6 +79,10 @@ async def with_declared(
     digests, _ = await resolve_digests(client, specs, resolve)
     specs = [pinned(one, digests[one.name]) for one in specs]
     found = await declared_volumes(client, loaded.spec.name, specs, pull_s, tell)
+    for spec in (one for one in specs if pull_s and one.name not in found):
+        if left := left_by_down(view, spec):
+            said = f"no node could inspect {spec.task.image}, so {spec.name} would start without"
+            raise Unavailable(f"{said} {listed(left, most=MOST_NAMED)}", hint="try again")
     if unknown := sorted({str(one.task.image) for one in specs if one.name not in found}):
         said = f"no node could inspect {listed(unknown, most=MOST_NAMED)}, so a new `VOLUME` there"
         then = "gets its standby only at the next deploy" if pull_s else "is not part of this plan"
@@ -102,7 +109,7 @@ async def settled(client: Client, loaded: Loaded, tell: Tell) -> Loaded:
 def protected(view: View, loaded: Loaded, tell: Tell, *, may_stream: bool = True) -> Loaded:
     """Return the project with a standby for all data that can have one. Pure.
 
-    :raises Conflict: if the file asks for that, and a manager runs an earlier release.
+    :raises Conflict: if the stack is to be protected, and a manager runs an earlier release.
     """
     if loaded.is_settled:
         return loaded
@@ -121,8 +128,7 @@ def protected(view: View, loaded: Loaded, tell: Tell, *, may_stream: bool = True
     with_data = [one for one in written.values() if _writes_volumes(one)]
     open_ = [one for one in with_data if not one.standby and one.name not in loaded.exempt]
     is_alone = sum(one.name not in loaded.exempt for one in with_data) == 1
-    # A change that would end a standby which the file asks for is refused by the later checks.
-    firm = {x.name for x in open_ if origin is Protection.AUTO and _recorded(view, x) is not None}
+    firm = {one.name for one in open_ if _is_firm(view, one, origin)}
     chosen = {
         one.name: evolve(one, standby=_kind_for(view, one, may_stream and is_alone))
         for one in open_
@@ -152,16 +158,16 @@ def protected(view: View, loaded: Loaded, tell: Tell, *, may_stream: bool = True
 
 def origin_of(view: View, loaded: Loaded) -> Protection | None:
     """Return why the stack is protected as a whole; None if it is not."""
+    # A `run` before the first deploy leaves a stack without services, which is still new.
+    own = [x for x in specs_in(view) if x.stack == loaded.spec.name and not x.task.is_one_off]
+    was = protection_of(own)
     if not managers_know(view, WITH_PROTECTION):
-        if loaded.standby:
+        if loaded.standby or (loaded.standby is None and was is Protection.DEFAULT):
             hint = "upgrade them first: meshswarm help upgrade"
             raise Conflict("`standby: auto` needs release 0.6 on all managers", hint=hint)
         return None
     if loaded.standby is not None:
         return Protection.AUTO if loaded.standby else None
-    # A `run` before the first deploy leaves a stack without services, which is still new.
-    own = [x for x in specs_in(view) if x.stack == loaded.spec.name and not x.task.is_one_off]
-    was = protection_of(own)
     is_due = protects_by_default(view) and (was is not None or not own)
     return Protection.DEFAULT if is_due or was is Protection.DEFAULT else None
 
@@ -189,6 +195,18 @@ def _recorded(view: View, spec: ServiceSpec) -> StandbyPolicy | None:
         return present.standby if protection_of([present]) else None
     rows = filter(None, map(sets_by_volume(view).get, volumes_in(spec, 1)))
     return next((row.policy for row in rows), None)
+
+
+def _is_firm(view: View, spec: ServiceSpec, origin: Protection) -> bool:
+    """Return whether the service keeps its standby, even if the checks then refuse the deploy.
+
+    The default gives way to a change of the file. But if no node can run the service, an engine
+    may just be down, and ending the standby would delete its snapshots for nothing.
+    """
+    if (recorded := _recorded(view, spec)) is None:
+        return False
+    is_able = can_run([evolve(spec, standby=recorded)])
+    return origin is Protection.AUTO or not any(map(is_able, view.nodes.values()))
 
 
 def _kind_for(view: View, spec: ServiceSpec, is_only_data: bool) -> StandbyPolicy:

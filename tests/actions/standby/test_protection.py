@@ -207,6 +207,33 @@ def test_the_default_refuses_no_deploy():
     assert (set(), 2, True) == (bare.sets(), len(bare.running()), bare.has_told("no btrfs"))
 
 
+def without_engines(shop):
+    for node in (A, B, C):
+        describe(shop, node, volume_pool=PoolFacts(obstacle="its engine does not answer"))
+    return shop
+
+
+def test_the_default_ends_no_standby_while_no_node_can_keep_it():
+    shop = without_engines(new_cluster().up("", db=DB, web=WEB)).up("", db=DB, web=WEB)
+    assert {("shop_files", "shop_rows")} == shop.sets()
+    shop.do(RemoveStack(name="shop"))
+    with pytest.raises(Conflict, match="no node can run"):
+        shop.up("", db=DB, web=WEB)
+
+
+def test_a_mistyped_constraint_ends_no_standby():
+    web = f"{WEB}, deploy: {{placement: {{constraints: [node.hostname == typo]}}}}"
+    with pytest.raises(Conflict):
+        new_cluster().up("", web=WEB).up("", web=web)
+
+
+def test_a_manager_of_an_earlier_release_ends_no_standby():
+    shop = new_cluster().up("", db=DB, web=WEB)
+    describe(shop, A, meshswarm_version="0.5.13")
+    with pytest.raises(Conflict, match="on all managers"):
+        shop.up("", db=DB, web=WEB)
+
+
 def test_volumes_keep_their_kind_of_standby_after_down():
     shop = new_cluster().up("", db=DB, web=WEB)
     shop.do(RemoveStack(name="shop"))

@@ -1,17 +1,21 @@
 """A standby covers unnamed volumes too, and no takeover deletes those that it does not cover."""
 
+from unittest.mock import AsyncMock, Mock
+
 import pytest
 from attrs import evolve
 
 from meshswarm.actions.events import ignore
 from meshswarm.actions.stacks.prepare import USUAL, checked_stack
 from meshswarm.actions.stacks.project import find_project, load_with
+from meshswarm.actions.standby import protection
 from meshswarm.control.standby.wanted import volumes_in
+from meshswarm.errors import Unavailable
 from meshswarm.formats import codec
-from meshswarm.model.given_names import Declared, given_name
+from meshswarm.model.given_names import Declared, given_name, has_given_name
 from meshswarm.model.stack_revision import RevisionNote
 from meshswarm.model.task import TaskState, TaskStatus
-from meshswarm.model.volume import OF_COMPOSE
+from meshswarm.model.volume import OF_COMPOSE, Mount, MountKind
 from meshswarm.reports.problems.standby import findings
 from meshswarm.store.assignments import AssignmentChange, Encoder, SentAssignments
 from meshswarm.store.commands import (
@@ -189,6 +193,36 @@ def test_the_data_of_an_earlier_stack_never_replaces_newer_unnamed_data():
     shop.do(RemoveStack(name="shop"))
     shop.up("", db=MARIA).up(db=MARIA)
     assert ([], True) == (shop.sources(), shop.has_told(f"{ROWS} has older data"))
+
+
+def test_a_stack_is_not_gathered_without_its_unnamed_volumes():
+    shop = Images().up("", db=LOGGING, web=keyed(WEB, "true"))
+    before = shop.running()
+    shop.up(known={}, db=LOGGING, web=keyed(WEB, "true"))
+    assert (before, True) == (shop.running(), shop.has_told("one moment"))
+    shop.up(db=LOGGING, web=keyed(WEB, "true"))
+    assert (before["shop_db.1"], 1) == (shop.first_place(ROWS), len(shop.sets()))
+
+
+async def test_a_failed_inspection_after_down_does_not_start_the_service_empty(monkeypatch):
+    monkeypatch.setattr(protection, "declared_volumes", AsyncMock(return_value={}))
+    digests = AsyncMock(return_value=({"shop_db": ""}, None))
+    monkeypatch.setattr(protection, "resolve_digests", digests)
+
+    async def inspect():
+        client, loaded = Mock(read=AsyncMock(return_value=shop.view)), project(AUTO, db=MARIA)
+        await protection.with_declared(client, loaded, USUAL.resolve, (), ignore, pull_s=1)
+
+    shop = Images().up(db=MARIA)
+    await inspect()
+    shop.do(RemoveStack(name="shop"))
+    with pytest.raises(Unavailable, match=ROWS):
+        await inspect()
+
+
+def test_a_name_that_a_user_has_written_is_not_a_given_one():
+    mount = Mount(kind=MountKind.VOLUME, source="shop_db_data_{{.Task.Slot}}", target="/data")
+    assert not has_given_name("shop_db", mount)
 
 
 def test_no_name_is_given_while_a_node_could_not_carry_the_data_over():
