@@ -2,6 +2,7 @@
 
 from attrs import evolve
 
+from meshswarm.agent.probes.verdicts import listening
 from meshswarm.agent.task_record import Exit, Held, TaskRecord
 from meshswarm.formats.plain_text import plain_line
 from meshswarm.model.task import Health, Reason, TaskState, TaskStatus
@@ -23,9 +24,12 @@ def running(record: TaskRecord, held: Held, now_ms: int) -> TaskStatus:
     """Return the status of a running task; it equals the present one if nothing has changed."""
     health, message = verdict(record, held)
     reasons = {Health.UNHEALTHY: Reason.UNHEALTHY, Health.NOT_READY: Reason.NOT_READY}
+    reason = reasons.get(health, Reason.NONE)
+    if record.awaited_ports and health is Health.NOT_READY:
+        health = Health.STARTING  # its peers may have to reach it before it opens its port
     status = TaskStatus(
         state=TaskState.RUNNING,
-        reason=reasons.get(health, Reason.NONE),
+        reason=reason,
         message=message_of(message or _warning(record, held)),
         since_ms=record.status.since_ms,
         runtime_id=held.runtime_id,
@@ -53,7 +57,8 @@ def _warning(record: TaskRecord, held: Held) -> str:
     """
     before = record.status
     has_said = before.state is TaskState.RUNNING and before.reason is Reason.NONE
-    return held.warning or (before.message if has_said else "")
+    was_waiting = before.health is Health.STARTING and not record.is_checked
+    return held.warning or (before.message if has_said and not was_waiting else "")
 
 
 def ended(record: TaskRecord, held: Held, now_ms: int) -> TaskStatus:
@@ -195,6 +200,9 @@ def verdict(record: TaskRecord, held: Held) -> tuple[Health, str]:
     Until the startup probe has succeeded, nothing else counts. Then failures come first, a task
     that is not ready second, and results that are not known yet last.
     """
+    if ports := record.awaited_ports:
+        readiness = record.probed.readiness if record.probed else listening(ports, ())
+        return readiness.health, readiness.message
     failing = ""
     if held.health is Health.UNHEALTHY:
         said = plain_line(held.health_message) or "no output"

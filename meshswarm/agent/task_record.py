@@ -62,6 +62,8 @@ class Held:
     runtime: RuntimeKind
     runtime_id: str = ""
     """The container's id, or the process id as text."""
+    pid: int = 0
+    """The first process of a running container whose sockets the host's kernel has; else 0."""
     state: HeldState = HeldState.CREATED
     started_at_ms: int | None = None
     exit: Exit | None = None
@@ -211,6 +213,20 @@ class TaskRecord:
     def runs(self) -> bool:
         """Return whether the runtime says that the task is running."""
         return self.held is not None and self.held.state is HeldState.RUNNING
+
+    @property
+    def is_checked(self) -> bool:
+        """Return whether the task has a probe, or a health check from its spec or its image."""
+        has_probes = self.assignment is not None and bool(self.assignment.spec.probes)
+        return has_probes or (self.held is not None and self.held.health is not Health.NONE)
+
+    @property
+    def awaited_ports(self) -> tuple[int, ...]:
+        """Return the ports of the task's routes, unless it has a check or was ready before."""
+        if self.assignment is None or self.held is None or not self.held.pid:
+            return ()
+        was_ready = self.status.state is TaskState.RUNNING and self.status.health is Health.NONE
+        return () if was_ready or self.is_checked else self.assignment.route_ports
 
     @property
     def is_doubted(self) -> bool:

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 
 from attrs import evolve
 
-from meshswarm.entry.labels import Labelled, site_of
+from meshswarm.entry.labels import Labelled, Site, site_of
 from meshswarm.entry.rules import wildcard_over
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.network import NetworkUse, Protocol
@@ -47,6 +47,13 @@ def is_routed(spec: ServiceSpec) -> bool:
     """Return whether the service's labels let the entry send requests to its tasks."""
     labelled = served_labels(spec)
     return labelled is not None and any(not one.url for one in site_of(labelled).balancers.values())
+
+
+def route_ports(spec: ServiceSpec) -> tuple[int, ...]:
+    """Return the ports of the tasks to which the service's own routers send requests."""
+    site = site_of(labelled) if (labelled := served_labels(spec)) else Site()
+    used = (site.balancers.get(router.balancer.partition("@")[0]) for router in site.routers)
+    return tuple(sorted({one.port for one in used if one is not None and not one.url}))
 
 
 def has_option(spec: ServiceSpec, name: str) -> bool:

@@ -120,7 +120,7 @@ class Reason(Enum):
     OUT_OF_MEMORY = "out_of_memory"
     UNHEALTHY = "unhealthy"
     NOT_READY = "not_ready"
-    """The task runs, but its readiness probe says that it is not ready for work."""
+    """The task runs, but its readiness probe fails, or it has opened no port of its routes yet."""
     FENCED = "fenced"
     """The agent stops or has stopped the task, since it had no manager for `stop_after`."""
     VANISHED = "vanished"
@@ -242,6 +242,11 @@ class Task:
     def held_addresses(self) -> Mapping[str, str]:
         """Return the addresses that no other task may get. A lost task may still use its own."""
         return {} if TaskState.COMPLETE <= self.status.state < TaskState.LOST else self.addresses
+
+    @property
+    def is_closed(self) -> bool:
+        """Return whether the task has no check, and has opened no port of its routes yet."""
+        return self.status.health is Health.STARTING and self.status.reason is Reason.NOT_READY
 
     @property
     def is_healthy(self) -> bool:

@@ -26,7 +26,7 @@ class Standing(Enum):
     SILENT = "silent"
     """The task was healthy, but its node or its engine does not answer."""
     STARTING = "starting"
-    """The task runs, and its health check has not passed yet."""
+    """The task runs, and its health check has not passed yet, or a port of its routes is closed."""
     LEAVING = "leaving"
     """The task still runs, but is about to stop."""
     UNHEALTHY = "unhealthy"
@@ -75,6 +75,8 @@ class Endpoint:
     revision: int = 0
     is_shutting_down: bool = False
     """Whether the task's host shuts down."""
+    is_closed: bool = False
+    """Whether the task is known not to listen on its routes' ports yet. The entry leaves it out."""
 
     @cached_property
     def ingress_ports(self) -> Mapping[tuple[int, Protocol], Port]:
@@ -146,6 +148,7 @@ def endpoint_of(view: View, task: Task) -> Endpoint | None:
         unchecked_from=task.fencing.index if _is_unchecked(task) else 0,
         revision=task.revision,
         is_shutting_down=node is not None and node.is_shutting_down,
+        is_closed=task.is_closed,
     )
 
 

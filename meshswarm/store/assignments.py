@@ -5,11 +5,13 @@ from itertools import chain
 
 from attrs import evolve, frozen
 
+from meshswarm.entry.services import route_ports
 from meshswarm.formats import codec
 from meshswarm.ids import Index, NodeId, ServiceId, TaskId
+from meshswarm.model.entry import ENTRY
 from meshswarm.model.host_data import fenced
 from meshswarm.model.service import ServiceSpec, TaskSpec
-from meshswarm.model.task import DesiredState, Task, TaskState
+from meshswarm.model.task import DesiredState, Health, Task, TaskState
 from meshswarm.model.volume import LostNode
 from meshswarm.store.commands import RegisterNode
 from meshswarm.store.lookups.standby import has_moved, set_of
@@ -21,7 +23,7 @@ from meshswarm.store.view import Key, Table, View, task_order
 PART = 50
 """How many tasks one part of a change has. A part takes a millisecond to make and encode."""
 
-_Sent = tuple[DesiredState, int, float | None, tuple[str, ...], str]
+_Sent = tuple[DesiredState, int, float | None, tuple[str, ...], str, tuple[int, ...]]
 _Slots = tuple[tuple[ServiceId, int], ...]
 
 
@@ -42,6 +44,8 @@ class Assignment:
     """Volumes and paths that have held data on this node. The task waits if one of them is gone."""
     volume_set: str = ""
     """The set that has volumes of the task. The task starts only while this node owns the set."""
+    route_ports: tuple[int, ...] = ()
+    """The ports of its routes. A container without a check starts until it listens on them."""
 
 
 @frozen(kw_only=True)
@@ -223,7 +227,19 @@ def _encoded(value: object) -> bytes:
 def _assignment_of(view: View, task: Task) -> Assignment:
     spec = running_spec(view, task)
     kept = kept_for(view, task) if spec.mounts and task.status.state < TaskState.STARTING else ()
-    return Assignment(task=task, spec=spec, kept_volumes=kept, volume_set=_set_id(view, task))
+    return Assignment(
+        task=task,
+        spec=spec,
+        kept_volumes=kept,
+        volume_set=_set_id(view, task),
+        route_ports=_route_ports(view, task),
+    )
+
+
+def _route_ports(view: View, task: Task) -> tuple[int, ...]:
+    """Return the ports that the entry uses now. Labels can change them without a new revision."""
+    service = view.services.get(task.service_id) if ENTRY in view.service_ids else None
+    return () if service is None else route_ports(service.spec)
 
 
 def _set_id(view: View, task: Task) -> str:
@@ -234,8 +250,8 @@ def _set_id(view: View, task: Task) -> str:
 def concerns_all_nodes(before: View, after: View, changed: Iterable[Key]) -> bool:
     """Return whether these rows may change assignments whose tasks are as they were.
 
-    That is so if a user has forgotten volumes, or has changed how a service treats its data; and if
-    a volume set, its images or its peers may have changed.
+    That is so if a user has forgotten volumes, or has changed a route's port or how a service
+    treats its data; and if a volume set, its images or its peers may have changed.
     """
     for table, key in changed:
         if table is Table.VOLUME_SETS or (table is Table.NODES and has_moved(before, after, key)):
@@ -247,6 +263,8 @@ def concerns_all_nodes(before: View, after: View, changed: Iterable[Key]) -> boo
         elif table is Table.SERVICES:
             old, new = (view.services.get(ServiceId(key)) for view in (before, after))
             if old and new and _data_rules(old.spec) != _data_rules(new.spec):
+                return True
+            if old and new and route_ports(old.spec) != route_ports(new.spec):
                 return True
             if old and new and old.revision != new.revision and _is_in_set(after, new.spec):
                 return True
@@ -272,7 +290,9 @@ def _sent_of(view: View, task: Task, before: _Sent | None) -> _Sent:
     kept = before[3] if before else ()
     if spec.mounts and task.status.state < TaskState.STARTING:
         kept = kept_for(view, task)
-    return task.desired, task.revision, spec.stop_after_s, kept, _set_id(view, task)
+    is_starting = task.status.state < TaskState.RUNNING or task.status.health is Health.STARTING
+    ports = _route_ports(view, task) if is_starting or before is None else before[5]
+    return task.desired, task.revision, spec.stop_after_s, kept, _set_id(view, task), ports
 
 
 Told = SentAssignments  # the name up to release 0.3

@@ -4,7 +4,8 @@ import pytest
 from attrs import evolve
 
 from meshswarm.formats import codec
-from meshswarm.model.task import DesiredState, TaskState
+from meshswarm.model.entry import ENTRY
+from meshswarm.model.task import DesiredState, Health, TaskState
 from meshswarm.model.volume import HeldVolumes, Mount, MountKind
 from meshswarm.store.assignments import (
     PART,
@@ -12,6 +13,7 @@ from meshswarm.store.assignments import (
     Encoder,
     SentAssignments,
     assignments_of,
+    concerns_all_nodes,
 )
 from meshswarm.store.view import Key, Table
 from tests.support.builders import node, service, task, view
@@ -47,6 +49,32 @@ def test_a_task_that_returns_to_its_former_volume_is_told_that_it_should_be_ther
     before = view([N1, N2], [db], [task(db, 1, N1, TaskState.ASSIGNED)], held_volumes=[row])
     [one] = assignments_of(before, N1.id).values()
     assert ("data",) == one.kept_volumes
+
+
+def routed(port):
+    labels = {
+        "traefik.http.routers.web.rule": "Host(`example.org`)",
+        "traefik.http.routers.web.service": "web",
+        "traefik.http.services.web.loadbalancer.server.port": str(port),
+        "traefik.http.services.unused.loadbalancer.server.port": "9999",
+    }
+    return evolve(WEB, spec=evolve(WEB.spec, labels=labels))
+
+
+def test_only_a_task_that_starts_is_told_the_corrected_port_of_its_route():
+    starts = task(WEB, 2, N1, id="starts")
+    starts = evolve(starts, status=evolve(starts.status, health=Health.STARTING))
+    before, after = (view([N1], [routed(x), service(ENTRY)], [RUNS, starts]) for x in (80, 3000))
+    sent = SentAssignments(N1.id)
+    assert {one.route_ports for one in sent.all(before).upserts} == {(80,)}
+    assert concerns_all_nodes(before, after, [(Table.SERVICES, WEB.id)])
+    [told] = sent.next(after, None).upserts
+    assert (told.task.id, told.route_ports) == ("starts", (3000,))
+
+
+def test_labels_are_no_route_without_the_entry():
+    [told] = assignments_of(view([N1], [routed(80)], [RUNS]), N1.id).values()
+    assert not told.route_ports
 
 
 def keys(*names: str) -> frozenset[Key]:

@@ -436,7 +436,8 @@ def _after_failures(view: View, history: History, found: SlotProgress) -> SlotPr
     if failed is None:
         return found
     found = evolve(found, failures=history.failures, failed=failed, is_looping=history.is_looping)
-    if task is not None and task is not failed and task.status.reason not in _RESTARTS:
+    has_reason = task is not None and task.status.reason not in _RESTARTS and not task.is_closed
+    if has_reason and task is not failed:
         return found
     return evolve(
         found,

@@ -14,7 +14,9 @@ from meshswarm.agent.part_restarts import in_words, keep_up
 from meshswarm.agent.probes import checks as probe_checks
 from meshswarm.agent.probes import verdicts as probes
 from meshswarm.agent.probes.checks import Found
+from meshswarm.agent.probes.listeners import listeners_of
 from meshswarm.agent.runtimes.interface import Runtime, RuntimeFailure
+from meshswarm.agent.runtimes.procfs import PROC
 from meshswarm.agent.task_record import Held, Probed, TaskRecord
 from meshswarm.errors import Unavailable
 from meshswarm.ids import TaskId
@@ -29,6 +31,9 @@ MAX_CONNECTIONS = 32
 
 MAX_COMMANDS = 4
 """How many commands may run beside tasks at once; further ones wait and are late."""
+
+PORT_INTERVALS_S = (0.05, 1.0)
+"""The least and the most time between two looks at the ports of a task that starts."""
 
 
 @define(eq=False)
@@ -61,7 +66,7 @@ class ProbeRunner:
         """Start or stop probing a task whose record changed."""
         probing = self._probings.get(record.task_id)
         wanted = probes.to_probe(record)
-        if not wanted:
+        if not (wanted or (record.awaited_ports and record.is_wanted and record.runs)):
             if probing is not None:
                 del self._probings[record.task_id]
                 if probing.running is not None:
@@ -93,7 +98,9 @@ class ProbeRunner:
     async def _probe_all(self, probing: _Probing) -> None:
         """Run the startup probe until it succeeds, then the others. `look` cancels this."""
         wanted, task_id = probes.to_probe(probing.record), probing.record.task_id
-        if self._probings.get(task_id) is probing:
+        if not wanted:
+            await self._await_ports(probing)
+        elif self._probings.get(task_id) is probing:
             self._say(task_id, probing.probed)
         if wanted.startup is not None:
             await self._probe(probing, ProbeKind.STARTUP, wanted.startup)
@@ -102,6 +109,22 @@ class ProbeRunner:
                 if (probe := wanted.of(kind)) is not None:
                     name = f"{kind.value} {task_id}"
                     group.create_task(self._probe(probing, kind, probe), name=name)
+
+    async def _await_ports(self, probing: _Probing) -> None:
+        """Report the readiness of a task without a check, until `look` cancels this.
+
+        A task whose sockets were never visible is ready. If they vanish later, the task has ended.
+        """
+        (pause_s, longest_s), was_seen = PORT_INTERVALS_S, False
+        while (held := probing.record.held) is not None:
+            async with self._connections:
+                found = await asyncio.to_thread(listeners_of, PROC / str(held.pid), held.runtime_id)
+            if found is not None:
+                said, was_seen = probes.listening(probing.record.awaited_ports, found), True
+                probing.probed = Probed(readiness=said)
+            if probing.probed != probing.record.probed and (found is not None or not was_seen):
+                self._say(probing.record.task_id, probing.probed)
+            await asyncio.sleep(pause_s := min(1.05 * pause_s, longest_s))
 
     async def _probe(self, probing: _Probing, kind: ProbeKind, probe: Probe) -> None:
         """Repeat the checks of one probe. A startup probe ends with its first success."""

@@ -6,8 +6,11 @@ engines define it. Until the first success, failures within the start period do 
 start interval replaces the interval there.
 """
 
+from collections.abc import Collection, Sequence
+
 from attrs import evolve, frozen
 
+from meshswarm.agent.probes.listeners import Listener
 from meshswarm.agent.task_record import Held, Probed, Said, TaskRecord
 from meshswarm.errors import Unavailable
 from meshswarm.model.probe import CommandCheck, Probe, ProbeKind, Probes
@@ -19,6 +22,8 @@ MAX_OUTPUT = 200
 
 ANY_ADDRESS = ("0.0.0.0", "::", "")
 LOOPBACK = "127.0.0.1"
+RESOLVER = "127.0.0.11"
+"""The address at which the engine's DNS server listens in each container."""
 
 
 # --- one probe ----------------------------------------------------------------------------------
@@ -161,6 +166,25 @@ def well_after_s(spec: TaskSpec) -> float:
 
 def _well_s(probe: Probe) -> float:
     return probe.initial_delay_s + probe.interval_s * (probe.success_threshold - 1)
+
+
+def listening(ports: Sequence[int], listeners: Collection[Listener]) -> Said:
+    """Return the readiness of a task without a check, whose routes lead to these ports.
+
+    It is NOT_READY while none of the ports is open, and STARTING while only some are.
+    """
+    opened = {port for address, port in listeners if not address.is_loopback}
+    closed = [port for port in ports if port not in opened]
+    if not closed:
+        return Said()
+    own = sorted(str(at) for at, port in listeners if port == closed[0] and str(at) != RESOLVER)
+    message = f"it does not listen on port {closed[0]} of its route"
+    if own:
+        message = f"it listens on port {closed[0]} only at {own[0]}, but its route needs 0.0.0.0"
+    elif opened:
+        message += f", only on {', '.join(map(str, sorted(opened)[:8]))}"
+    health = Health.STARTING if opened.intersection(ports) else Health.NOT_READY
+    return Said(health=health, message=message)
 
 
 # --- addresses -----------------------------------------------------------------------------------

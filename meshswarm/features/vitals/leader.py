@@ -76,6 +76,8 @@ class Vitals:
         """The last counters of each entry, and when they came."""
         self._began_s = self._read_s = time.monotonic()
         self._past: dict[ServiceId, list[Interval]] = {}
+        self._served: set[ServiceId] = set()
+        """The services that had a ready task at the last reading."""
         self._evidence: dict[ServiceId, releases.Evidence] = {}
         self._measured = Measurement(0, {})
         self._answers: dict[str, Counts] = defaultdict(Counts)
@@ -161,12 +163,15 @@ class Vitals:
         if self._past and not is_known and time.monotonic() - self._read_s < BLIND_S:
             return counts  # the next reading covers this time too
         began_s, self._read_s = self._read_s, time.monotonic()
+        routed = [key for key, service in view.services.items() if _serves(service)]
+        served = {key for key in routed if any(one.is_healthy for one in view.tasks_of(key))}
+        throughout, self._served = served & self._served, served
         self._past = {
             key: remembered(
-                self._past.get(key, ()), Interval(began_s, self._read_s, counts[key][CLIENTS])
+                self._past.get(key, ()),
+                Interval(began_s, self._read_s, counts[key][CLIENTS], key in throughout),
             )
-            for key, service in view.services.items()
-            if is_known and _serves(service)
+            for key in (routed if is_known else ())
         }
         self._began_s = self._began_s if is_known else self._read_s
         return counts

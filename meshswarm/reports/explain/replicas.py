@@ -100,7 +100,7 @@ def replica_of(view: View, service: Service, slot: Slot, now_ms: int) -> Replica
     live, dead = slot.live, slot.dead
     if live is not None and (node := silent_node(view, live)) is not None:
         return _on_silent_node(found, node)
-    has_own_trouble = live is not None and live.status.reason in TROUBLES
+    has_own_trouble = live is not None and live.status.reason in TROUBLES and not live.is_closed
     is_current = history.failed is not None and (history.is_looping or history.failed is dead[-1])
     found = evolve(found, since_ms=history.since_ms) if is_current else found
     if history.failed is not None and is_current and not has_own_trouble:
@@ -114,6 +114,10 @@ def replica_of(view: View, service: Service, slot: Slot, now_ms: int) -> Replica
     reason = task.status.reason if task else reason_of(view, service, slot, now_ms)[0]
     if live is not None and live.status.health is Health.UNHEALTHY:
         reason = Reason.UNHEALTHY
+    if live is not None and live.is_closed:
+        is_late = now_ms - since_ms >= 1_000 * service.spec.update.healthy_deadline_s
+        tone = Tone.WARN if is_late else Tone.MOVE
+        return evolve(found, tone=tone, reason=reason, cause="Its port is not open yet")
     if reason in WAITS:
         return evolve(found, tone=Tone.MOVE, reason=reason, cause=WAITS[reason])
     return _with_reason(found, reason)

@@ -11,7 +11,13 @@ from meshswarm.entry.traffic import CLIENTS, Counts
 from meshswarm.features.entry.agent.feed import answers_in
 from meshswarm.features.vitals import leader
 from meshswarm.features.vitals.decide.points import Measurement, points_of
-from meshswarm.features.vitals.decide.requests import Interval, growth, observed, remembered
+from meshswarm.features.vitals.decide.requests import (
+    Interval,
+    growth,
+    observed,
+    remembered,
+    requests_of,
+)
 from meshswarm.features.vitals.week import add_points, read_points
 from meshswarm.model.vitals import STEP_MS, WEEK_MS, Observation, Point
 from tests.support.builders import NOW_MS, node, service, task, view
@@ -34,6 +40,12 @@ def test_only_enough_failed_requests_make_a_service_fail():
     assert (True, False) == after((30, 30), (30, 0))
     assert (False, True) == after(*[(1, 1), *[(0, 0)] * 9] * 10)
     assert (False, False) == after((30, 30), *[(0, 0)] * 181)
+
+
+def test_requests_before_a_task_is_ready_are_not_its_failures():
+    past = [Interval(0, 10, Counts(requests=30, errors=30), is_served=False)]
+    row = observed(Observation(service_id="web"), past, 10, 10_000)
+    assert (row.is_busy, row.failing_since_ms, requests_of(past).error_share) == (True, 0, 0)
 
 
 def test_retries_are_not_errors_of_clients():

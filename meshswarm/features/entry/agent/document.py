@@ -73,7 +73,7 @@ def document_of(
     or are empty."""
     tasks: dict[ServiceId, list[Endpoint]] = {source.id: [] for source in sources}
     for task in routes.tasks.values():
-        if task.service_id in tasks:
+        if task.service_id in tasks and not task.is_closed:
             tasks[task.service_id].append(task)
     files, problems = {"entry.yml": _own_file(entry, challenges_url)}, {}
     parts = route(sources)

@@ -30,6 +30,8 @@ class Interval(NamedTuple):
     began_s: float
     ended_s: float
     counts: Counts
+    is_served: bool = True
+    """Whether a task was ready at both looks. If not, errors say only that none was ready."""
 
 
 def total(parts: Iterable[Counts], less: Counts = Counts()) -> Counts:  # noqa: B008 - it is frozen
@@ -86,9 +88,10 @@ def requests_of(past: Sequence[Interval]) -> Requests:
     recent = [one for one in past if past[-1].ended_s - one.ended_s < MINUTE_S]
     counts = total(one.counts for one in recent)
     flow = flow_of([[(recent[0].began_s, Counts()), (recent[-1].ended_s, counts)]])
+    served = total(one.counts for one in recent if one.is_served)
     return Requests(
         per_s=flow.requests_per_s,
-        error_share=counts.errors / max(1, counts.requests),
+        error_share=served.errors / max(1, served.requests),
         p95_ms=1_000 * flow.latency_p95_s,
     )
 
@@ -97,9 +100,10 @@ def observed(
     row: Observation, past: Sequence[Interval], watched_s: float, now_ms: int
 ) -> Observation:
     """Return the row after these answers. A manager that has just begun to watch ends nothing."""
-    counts, per_s = total(one.counts for one in past), requests_of(past).per_s if past else 0.0
+    served = [one.counts for one in past if one.is_served]
+    counts, per_s = total(served), requests_of(past).per_s if past else 0.0
     stays_busy = row.is_busy and (per_s >= BUSY_PER_S / 2 or watched_s < MINUTE_S)
-    last = total([one.counts for one in past if one.counts.requests][-1:])
+    last = total([one for one in served if one.requests][-1:])
     since_ms = row.failing_since_ms
     if counts.requests < ENOUGH:
         since_ms = since_ms if watched_s < MEMORY_S or 2 * last.errors > last.requests else 0

@@ -123,6 +123,7 @@ def held_of(container: Mapping[str, Any]) -> Held | None:
     grace_s = container["Config"].get("StopTimeout")
     return evolve(
         known,
+        pid=state.get("Pid", 0) if _shares_kernel(container) else 0,
         state=status,
         started_at_ms=_ms(state["StartedAt"]),
         exit=_exit_of(state) if status is HeldState.EXITED else None,
@@ -137,6 +138,12 @@ def held_of(container: Mapping[str, Any]) -> Held | None:
         has_terminal=bool(container["Config"].get("Tty")),
         hooks=labels.get(HOOKS_LABEL, ""),
     )
+
+
+def _shares_kernel(container: Mapping[str, Any]) -> bool:
+    """Return whether the container runs on the host's kernel, unlike those of gVisor and Kata."""
+    runtime = container.get("HostConfig", {}).get("Runtime") or "runc"
+    return any(name in runtime for name in ("runc", "crun", "oci", "nvidia"))
 
 
 def _labelled(labels: Mapping[str, str], container: str) -> Held | None:
