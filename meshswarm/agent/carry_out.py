@@ -1,8 +1,10 @@
 """Carry out single steps of the plan, in the runtime of their task."""
 
+import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import nullcontext
+from typing import Any
 
 from meshswarm.agent import last_line
 from meshswarm.agent.fence.renewals import Renewals
@@ -10,8 +12,10 @@ from meshswarm.agent.files.file_store import FileStore
 from meshswarm.agent.network.traffic import Traffic
 from meshswarm.agent.part_restarts import in_words
 from meshswarm.agent.plan import seen
+from meshswarm.agent.probes.listeners import listeners_of
 from meshswarm.agent.runtimes.data_failures import DataGone, DataInUse
 from meshswarm.agent.runtimes.interface import Runtime, RuntimeFailure
+from meshswarm.agent.runtimes.procfs import PROC
 from meshswarm.agent.task_record import (
     Failure,
     Fetch,
@@ -27,9 +31,16 @@ from meshswarm.agent.task_record import (
 )
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import Reason
+from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.assignments import Assignment
 
 log = logging.getLogger(__name__)
+
+LISTEN_S = 30.0
+"""How long a database for which requests wait may take to listen, before it counts as running."""
+
+LOOK_S = 0.1
+"""The time between two looks at a task's ports, or at its lease."""
 
 _FAULTS: dict[type[Step], Reason] = {
     Place: Reason.MOUNT_FAILED,
@@ -51,7 +62,9 @@ class StepRunner:
         files: FileStore,
         traffic: Traffic | None = None,
         renewals: Callable[[], Renewals | None] = lambda: None,
+        alone_ms: Callable[[TaskRecord], int] = lambda record: 0,
     ) -> None:
+        self._alone_ms = alone_ms
         self._traffic = traffic
         self._runtimes = runtimes
         self._files = files
@@ -117,11 +130,29 @@ class StepRunner:
             await renewals.renew()
         if self._traffic is not None:
             await self._traffic.settle(record.assignment)
+            if record.assignment and self._traffic.is_awaited(record.assignment.task.service_id):
+                listens = wait_at_most(LISTEN_S, _until_listening(runtime, record))
+                await self._while_leased(record, listens)
 
     async def _stop(self, runtime: Runtime, record: TaskRecord, *, kill: bool) -> None:
         if self._traffic is not None and not kill:
-            await self._traffic.drain(record.assignment)
+            await self._while_leased(record, self._traffic.drain(record.assignment))
         await runtime.stop(record.task_id, kill=kill)
+
+    async def _while_leased(self, record: TaskRecord, wait: Coroutine[Any, Any, object]) -> None:
+        """Await this, but never delay the end of a task whose lease runs out."""
+        if (after_s := record.stop_after_s) is None:
+            await wait
+            return
+        waiting, renewals = asyncio.create_task(wait, name="traffic"), self._renewals()
+        try:
+            while not waiting.done() and self._alone_ms(record) < 1_000 * (after_s - LOOK_S):
+                if renewals is not None and renewals.is_cut(record):
+                    break
+                await asyncio.wait([waiting], timeout=LOOK_S)
+        finally:
+            if not waiting.cancel():
+                waiting.result()
 
     async def _remove(self, runtime: Runtime, record: TaskRecord) -> None:
         for work in self.before_remove:
@@ -142,6 +173,16 @@ class StepRunner:
         """Return the last line that the task wrote, or "" if it cannot be read."""
         runtime = self._runtimes.get(kind) if (kind := kind_of(record)) else None
         return "" if runtime is None else await last_line.last_line(runtime, record.task_id)
+
+
+async def _until_listening(runtime: Runtime, record: TaskRecord) -> None:
+    """Wait until a container without a check has opened a port for others, or has ended."""
+    while (now := seen(record, runtime.board.look(record.task_id))).runs and not now.is_checked:
+        assert now.held is not None
+        found = await asyncio.to_thread(listeners_of, PROC / str(now.held.pid), now.held.runtime_id)
+        if found is None or any(not address.is_loopback for address, _ in found):
+            return
+        await asyncio.sleep(LOOK_S)
 
 
 def kind_of(record: TaskRecord) -> RuntimeKind | None:

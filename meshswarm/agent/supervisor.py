@@ -107,7 +107,7 @@ class Supervisor:
         self._memory = memory
         self._say = say
         self._files = files
-        self.performer = StepRunner(runtimes, files, traffic, lambda: self.renewals)
+        self.performer = StepRunner(runtimes, files, traffic, lambda: self.renewals, self.alone_ms)
         self._now_ms = now_ms
         self._alone_ms = alone_ms
         self.volume_sets: VolumeSets | None = None

@@ -1,7 +1,7 @@
 """Derive from the state what every node must know to route traffic, and keep a copy of it.
 
-Each route follows from one row and has that row's key. So a manager sends only the routes that have
-changed.
+Each route has the key of the row from which it follows. So a manager sends only the routes that
+have changed.
 """
 
 from collections.abc import Iterable, Mapping
@@ -10,7 +10,7 @@ from typing import Any
 from attrs import Factory, evolve, frozen
 
 from meshswarm.entry.labels import Labelled
-from meshswarm.entry.services import goes_to_zero, served_labels
+from meshswarm.entry.services import goes_to_zero, is_routed, served_labels
 from meshswarm.formats import codec
 from meshswarm.formats.text_codes import GONE
 from meshswarm.ids import Index, NodeId, ServiceId, TaskId, digest_id
@@ -22,6 +22,7 @@ from meshswarm.model.standby import Stream
 from meshswarm.network.endpoints import Endpoint, endpoint_of
 from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.lookups.ports import open_ports
+from meshswarm.store.lookups.replacements import clients_of, is_replaced
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import Key, Table, View
 
@@ -71,6 +72,8 @@ class ServiceRoute:
     """The labels that the HTTP entry serves."""
     goes_to_zero: bool = False
     """Whether the entry holds requests while the service has no ready task."""
+    holds: tuple[ServiceId, ...] = ()
+    """The services whose requests wait in the entry, because this one is being replaced."""
 
     @property
     def short_name(self) -> str:
@@ -165,7 +168,7 @@ def route_of(view: View, key: Key) -> Route | None:
     if table is Table.TASKS and (task := view.tasks.get(TaskId(name))):
         return endpoint_of(view, task)
     if table is Table.SERVICES and (service := view.services.get(ServiceId(name))):
-        return _service_route(service)
+        return _service_route(view, service)
     if table is Table.NODES and (node := view.nodes.get(NodeId(name))):
         # A node that was left behind may still run in the original cluster.
         return None if node.message == GONE else _node_route(node)
@@ -209,7 +212,7 @@ def _entry_route(entry: HttpEntry) -> AccountRoute | None:
     return route if route.thumbprint or route.address or has_command else None
 
 
-def _service_route(service: Service) -> ServiceRoute | None:
+def _service_route(view: View, service: Service) -> ServiceRoute | None:
     spec, task = service.spec, service.spec.task
     ports = tuple(port for port in open_ports(task) if port.is_ingress)
     http = served_labels(spec)
@@ -229,7 +232,16 @@ def _service_route(service: Service) -> ServiceRoute | None:
         created_at_ms=service.created_at_ms,
         http=http,
         goes_to_zero=http is not None and goes_to_zero(spec),
+        holds=held_by(view, service),
     )
+
+
+def held_by(view: View, service: Service) -> tuple[ServiceId, ...]:
+    """Return the routed services whose requests wait for a planned replacement of this one."""
+    if not is_replaced(view, service):
+        return ()
+    concerned = sorted({service.id, *clients_of(view, service)})
+    return tuple(one for one in concerned if is_routed(view.services[one].spec))
 
 
 def encode_change(key: Key, route: Route | None) -> bytes:

@@ -300,6 +300,7 @@ def _add_entry(agent: Agent) -> None:
     )
     if agent.traffic is not None:
         agent.traffic.followers.append(feed.follow)
+        agent.traffic.has_waiting = feed.has_waiting
         serve_call(agent.endpoint, ANSWERING, agent.traffic.tell_answering)
         agent.parts["entry"] = feed.run
         keeper = AddressKeeper(

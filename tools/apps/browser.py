@@ -10,8 +10,8 @@ from typing import Any
 from urllib.parse import urlencode, urlsplit
 
 CONNECT_S = 5.0
-ANSWER_S = 60.0
-"""A request fails if its answer takes longer, as it would behind most proxies."""
+ANSWER_S = 150.0
+"""A request fails if its answer takes longer. The entry may hold it for 120 s of that time."""
 
 _TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 _TLS.check_hostname, _TLS.verify_mode = False, ssl.CERT_NONE  # the certificates are self-signed

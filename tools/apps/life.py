@@ -23,7 +23,7 @@ from tools.rig.servers.kept import RELEASES
 from tools.rig.servers.server import LAPTOP
 
 CUTS = {f"cut-{host}": host for host in RELEASES}
-STEPS = ("deploy", *CUTS, "release", "bad-release", "drain", "backup", "restore")
+STEPS = ("deploy", *CUTS, "release", "restart", "bad-release", "drain", "backup", "restore")
 """All steps in their order. Each needs `deploy`, and `restore` needs `backup`."""
 
 
@@ -50,6 +50,7 @@ class Life:
             "deploy": self._deploy,
             "cuts": lambda: self._cut_each([CUTS[x] for x in CUTS if x in chosen], runs),
             "release": lambda: self._release("release", lambda app: app.next_image),
+            "restart": self._restart,
             "bad-release": lambda: self._release("bad release", lambda app: app.bad_image),
             "drain": self._drain,
             "backup": self._back_up,
@@ -125,8 +126,18 @@ class Life:
             title=title,
             foresee=lambda: side_by_side(apps, foresee),
             happen=lambda: side_by_side(apps, release),
+            is_planned=all(image_of(app) != app.bad_image for app in apps),
         )
         self._observer.watch(event)
+
+    def _restart(self) -> None:
+        """Restart all services of each app, also its database."""
+
+        def restart(app: App) -> Outcome:
+            return Outcome.of(self._bench.try_("restart", app=app))
+
+        happen = partial(side_by_side, self._observer.living, restart)
+        self._observer.watch(Event(title="restart", happen=happen, is_planned=True))
 
     # --- hosts ------------------------------------------------------------------------------------
 
@@ -173,7 +184,8 @@ class Life:
             return self._for_all(Outcome.of(bench.try_("node", "drain", host)))
 
         foresee = partial(self._simulate, "--drain", host)
-        self._observer.watch(Event(title=f"drain {host}", host=host, foresee=foresee, happen=drain))
+        event = Event(title=f"drain {host}", host=host, foresee=foresee, happen=drain)
+        self._observer.watch(evolve(event, is_planned=True))
         bench.run("node", "activate", host)
 
     def _simulate(self, *event: str) -> dict[App, Promise]:

@@ -69,18 +69,29 @@ class Measure:
     """The memory of meshswarm on each host that is on."""
     notes: tuple[str, ...] = ()
     is_judged: bool = False
-    """Whether the step can break the promise. Other steps are only measured."""
+    """Whether the step can break the promise about a lost host."""
+    is_planned: bool = False
+    """Whether the step must cost no request and no write."""
 
 
 def breaches(measures: Sequence[Measure]) -> list[str]:
     """Return a sentence for each way in which an app did not come through as promised."""
     starts_s = {one.app: one.back_s or 0 for one in measures if one.step == OWN_START}
-    return [
-        f"{one.step}: {one.app} {said}"
-        for one in measures
-        if one.is_judged
-        for said in (*_of_time(one, starts_s[one.app]), *_of_data(one))
-    ]
+    found = []
+    for one in measures:
+        if one.is_judged or one.is_planned:
+            own = _of_time(one, starts_s[one.app]) if one.is_judged else _of_requests(one)
+            found += (f"{one.step}: {one.app} {said}" for said in (*own, *_of_data(one)))
+    return found
+
+
+def _of_requests(one: Measure) -> Iterator[str]:
+    if one.back_s is None:
+        yield "did not return by itself"
+    if one.failed:
+        yield f"failed requests: {sum(one.failed.values())}"
+    if one.reported and one.reported.exit_code:
+        yield f"got exit code {one.reported.exit_code} from the command"
 
 
 def _of_time(one: Measure, start_s: float) -> Iterator[str]:

@@ -53,6 +53,8 @@ class Event:
     """The host that the event takes away."""
     is_judged: bool = False
     """Whether the run fails unless the apps come through as promised."""
+    is_planned: bool = False
+    """Whether the run fails if a request fails, or if a write is lost."""
     since: datetime = field(factory=lambda: datetime.now(UTC))
     """Takeovers from this time on belong to the event."""
 
@@ -109,6 +111,7 @@ class Observer:
                 )
                 measure = self._judged(app, measure, found.get(app), outcomes[app], began_s)
             measure = evolve(measure, memory_bytes=memory, is_judged=event.is_judged)
+            measure = evolve(measure, is_planned=event.is_planned)
             measure = amend(app, measure) if amend else measure
             self._bench.log(repr(measure))
             self._measures.append((measure, self._mails_due(app, first_s)))

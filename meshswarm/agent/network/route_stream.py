@@ -2,11 +2,13 @@
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
+from meshswarm.entry.traffic import ANSWERING
 from meshswarm.errors import MeshswarmError, NotFound
-from meshswarm.ids import Index
+from meshswarm.ids import Index, NodeId, ServiceId
 from meshswarm.mesh.links import Link
+from meshswarm.mesh.node_links import NodeLink
 from meshswarm.mesh.peers import Lane
 from meshswarm.mesh.requests import whole_of
 from meshswarm.network.routes import APPLIED, CONFIRM, CONFIRM_S, STREAM, Routes, decode_changes
@@ -75,6 +77,17 @@ class RouteStream:
             else:
                 log.warning("stopping tasks although some nodes may still send them traffic")
             self._confirmed = index
+
+    async def is_answering(self, node_id: NodeId, services: Sequence[ServiceId]) -> bool:
+        """Return whether another node says that these services have open requests there."""
+        if self._link is None:
+            return False
+        try:
+            link = NodeLink(node_id, self._link)
+            return bool((await link.call(ANSWERING, list(services), timeout_s=CONFIRM_S)).body)
+        except MeshswarmError as error:
+            log.info("node=%s names no open requests: %s", node_id, error.message)
+            return False
 
     async def _is_confirmed(self, link: Link, index: int) -> bool:
         try:

@@ -29,15 +29,16 @@ from meshswarm.formats import codec
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.mesh.requests import Reply, Request
 from meshswarm.model.ailment import Symptoms
+from meshswarm.model.entry import ENTRY
 from meshswarm.model.network import Wire
 from meshswarm.model.service import RuntimeKind
-from meshswarm.model.task import DesiredState, Reason
+from meshswarm.model.task import DesiredState, Reason, Task
 from meshswarm.network.attachment import attached
 from meshswarm.network.devices import VXLAN_PORT
 from meshswarm.network.endpoints import Endpoint, Standing, chosen
 from meshswarm.network.link_health import symptoms_of
 from meshswarm.network.outlook import Outlook
-from meshswarm.network.routes import NodeRoute, Routes
+from meshswarm.network.routes import NodeRoute, Routes, ServiceRoute
 from meshswarm.network.trial import HOLD_S, Tried
 from meshswarm.pacing.timeouts import time_limit
 from meshswarm.pacing.waiting import wait_at_most
@@ -59,6 +60,12 @@ OWN_HOLD_S = 5.0
 
 DRAIN_LOOK_S = 0.2
 """The time between two looks at the open requests of a task that leaves."""
+
+URGENT_S = 2.0
+"""How long a fenced task on a sick node waits for its traffic to end."""
+
+WAITING_S = 125.0
+"""How long a task of the entry that leaves stays for the requests that wait in it."""
 
 MAX_PROBLEMS = 8
 """How many problems of its network a node reports."""
@@ -82,6 +89,8 @@ class Traffic:
         self.stream = RouteStream(self._is_due.set)
         self.followers: list[Callable[[Routes], Awaitable[None]]] = []
         """Each is awaited after a pass, before the node reports the routes as in force."""
+        self.has_waiting: Callable[[], bool] = lambda: False
+        """Returns whether requests wait in this node's entry."""
         self._containers: dict[TaskId, Container] = {}
         self._unseen: set[TaskId] = set()
         """Containers from before the agent's start, on which the engine has not reported yet."""
@@ -203,6 +212,11 @@ class Traffic:
         if assignment is not None and _is_routed(assignment):
             await self._next_pass()
 
+    def is_awaited(self, service_id: ServiceId) -> bool:
+        """Return whether the requests of other services wait for this one."""
+        route = self._outlook.routes.services.get(service_id) if self._outlook else None
+        return route is not None and any(one != service_id for one in route.holds)
+
     @asynccontextmanager
     async def sharing_names(self, originals: Mapping[str, str]) -> AsyncIterator[None]:
         """Let a container of `run` see the names that its task sees. See `Board.sharing_names`."""
@@ -217,26 +231,30 @@ class Traffic:
     async def drain(self, assignment: Assignment | None) -> None:
         """Wait until a task that the managers stop has no more traffic.
 
-        A task does not wait if it has `stop_after`, or if no other task can take its traffic and
-        the entry does not hold it.
+        A task does not wait if no other task can take its traffic and the entry does not hold it.
+        A database also waits for the open requests of the services that are held for it.
         """
         if assignment is None or assignment.task.desired <= DesiredState.RUNNING:
             return
-        task, spec = assignment.task, assignment.spec
         if assignment.volume_set:
             await self._await_hold(assignment)
-        if not (task.addresses or spec.ports) or spec.stop_after_s is not None:
-            return
+        if assignment.task.addresses or assignment.spec.ports:
+            is_urgent = assignment.spec.stop_after_s and self._outlook and self._outlook.me.is_sick
+            await wait_at_most(URGENT_S if is_urgent else None, self._drain(assignment.task))
+
+    async def _drain(self, task: Task) -> None:
         await self._until(lambda: self._is_out(task.id) or not self.stream.is_offered)
         outlook = self._outlook
-        if outlook is None or task.service_id not in outlook.routes.services:
+        if outlook is None or (route := outlook.routes.services.get(task.service_id)) is None:
             return
-        others = chosen(outlook.endpoints.get(task.service_id, ()))
+        others = chosen(outlook.endpoints.get(route.id, ()))
+        is_relieved = any(one.standing is not Standing.LEAVING for one in others)
         endpoint = outlook.routes.tasks.get(task.id)
-        is_held = outlook.routes.services[task.service_id].goes_to_zero
-        if endpoint and (is_held or any(one.standing is not Standing.LEAVING for one in others)):
+        if endpoint is None or route.id in outlook.held:  # its clients could not finish
+            return
+        if is_relieved or route.goes_to_zero or route.holds:
             await self.stream.confirm(outlook.routes.index)
-            await self._await_answers(endpoint)
+            await self._await_answers(endpoint, route)
 
     async def _await_hold(self, assignment: Assignment) -> None:
         """Let this node, and then the others, hold back new connections if a streamed set moves."""
@@ -247,16 +265,17 @@ class Traffic:
             await wait_at_most(LOOK_S, self.stream.confirm(self._outlook.routes.index))
 
     async def drain_host(self) -> None:
-        """Wait until all nodes know that this host shuts down, and until its tasks that others have
-        relieved have answered their open requests."""
+        """Wait until all nodes know that this host shuts down, and until its tasks that get no more
+        requests have answered the open ones."""
         await self._until(lambda: self._outlook is not None and self._outlook.me.is_away)
         if (outlook := self._outlook) is None or not outlook.own:
             return
         await self.stream.confirm(outlook.routes.index, rounds=1)  # systemd does not wait long
         async with asyncio.TaskGroup() as group:
             for task in outlook.own:
-                if task not in chosen(outlook.endpoints[task.service_id]):
-                    group.create_task(self._await_answers(task), name="open requests")
+                route = outlook.routes.services.get(task.service_id)
+                if route and (route.holds or task not in chosen(outlook.endpoints[route.id])):
+                    group.create_task(self._await_answers(task, route), name="open requests")
 
     async def tell_answering(self, request: Request) -> Reply:
         """Return those of the services in the request whose tasks here have open requests."""
@@ -277,17 +296,42 @@ class Traffic:
         inside = (Standing.SERVING, Standing.SILENT, Standing.STARTING)
         return task is None or task.standing not in inside
 
-    async def _await_answers(self, task: Endpoint) -> None:
+    async def _await_answers(self, task: Endpoint, route: ServiceRoute) -> None:
+        if route.name == ENTRY:
+            await wait_at_most(WAITING_S, self._while_waiting())
         try:
             async with time_limit(self._drain_s):
                 while True:
                     await asyncio.sleep(DRAIN_LOOK_S)  # first, for connections that are on the way
-                    if not await self._host.open_requests(task):
+                    if not await self._is_in_use(task, route):
                         return
         except TimeoutError:
             log.info("task=%s is stopped with connections in use", task.task_id)
         except OSError as error:
             log.warning("cannot see the open requests of task=%s: %s", task.task_id, error)
+
+    async def _while_waiting(self) -> None:
+        while self.has_waiting():  # noqa: ASYNC110 -- nothing tells when the last one has left
+            await asyncio.sleep(DRAIN_LOOK_S)
+
+    async def _is_in_use(self, task: Endpoint, route: ServiceRoute) -> bool:
+        """Return whether the task has open requests, or a service that is held for it has.
+
+        The connections of a database say little: a worker may wait on one for ever.
+        """
+        if (not route.holds or route.id in route.holds) and await self._host.open_requests(task):
+            return True
+        endpoints = self._outlook.endpoints if self._outlook else {}
+        services = [one for one in route.holds if one != route.id]
+        running = (Standing.SERVING, Standing.LEAVING)
+        clients = [x for one in services for x in endpoints.get(one, ()) if x.standing in running]
+        for one in clients:
+            if one.node_id == self._node_id and await self._host.open_requests(one):
+                return True
+        for node_id in {one.node_id for one in clients} - {self._node_id}:
+            if await self.stream.is_answering(node_id, services):
+                return True
+        return False
 
     # --- passes -----------------------------------------------------------------------------------
 

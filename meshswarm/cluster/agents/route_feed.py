@@ -72,7 +72,7 @@ class RouteFeed:
     async def run(self) -> None:
         """Follow the state from the first request on, until cancelled."""
         await self._is_needed.wait()
-        with self._feed.watching(frozenset(routes.KINDS)) as watch:
+        with self._feed.watching(frozenset({*routes.KINDS, Table.ROLLOUTS})) as watch:
             self._watch = watch
             while True:
                 await watch.wait()
@@ -186,11 +186,19 @@ class RouteFeed:
 
 
 def _concerned(view: View, changed: Iterable[Key]) -> Iterator[Key]:
-    """Yield the changed keys, and those of the tasks on changed nodes."""
+    """Yield the changed keys, those of the tasks on changed nodes, and those of their services."""
+    services: set[str] = set()
     for table, key in changed:
+        if table in (Table.SERVICES, Table.ROLLOUTS):
+            services.add(key)
+            continue
         yield table, key
+        tasks = [TaskId(key)] if table is Table.TASKS else []
         if table is Table.NODES:
-            yield from ((Table.TASKS, one) for one in view.tasks_by_node.get(NodeId(key), ()))
+            tasks += view.tasks_by_node.get(NodeId(key), ())
+            yield from ((Table.TASKS, one) for one in tasks)
+        services.update(view.tasks[one].service_id for one in tasks if one in view.tasks)
+    yield from ((Table.SERVICES, one) for one in services)
 
 
 def _preparing_node(view: View, key: Key) -> NodeId | None:

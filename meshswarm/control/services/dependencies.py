@@ -5,7 +5,6 @@ of a dead task never waits, so a dependency that fails later stops nothing. The 
 dependency is read from that service's rows.
 """
 
-from collections.abc import Iterable
 from itertools import takewhile
 
 from attrs import evolve, frozen
@@ -20,6 +19,7 @@ from meshswarm.model.job import RunPhase
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import RestartCondition, Service
 from meshswarm.model.task import Health, Reason, TaskState
+from meshswarm.store.lookups.replacements import dependents_of as dependents_of
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.view import View
 
@@ -66,17 +66,6 @@ def _awaited(view: View, service: Service) -> list[Dependency]:
             other = view.service_named(one.service)
             further = other.spec.depends_on if other is not None else ()
             found += [x for x in further if x not in found and x.service in view.service_ids]
-    return found
-
-
-def dependents_of(view: View, names: Iterable[str]) -> set[ServiceId]:
-    """Return the services that depend on one of these, directly or through others."""
-    found: set[ServiceId] = set()
-    waiting = list(names)
-    while waiting:
-        new = set(view.dependents.get(waiting.pop(), ())) - found
-        found |= new
-        waiting += (view.services[one].spec.name for one in new)
     return found
 
 

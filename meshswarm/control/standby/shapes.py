@@ -3,7 +3,7 @@
 Two sets become one on a common node: one releases its volumes, and the leading one adopts them.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from attrs import evolve
 
@@ -26,6 +26,7 @@ from meshswarm.model.standby import MAX_HISTORY, Change, Switch, VolumeSet
 from meshswarm.model.task import DesiredState, Reason, Task
 from meshswarm.store.commands import SetDesired
 from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
+from meshswarm.store.lookups.replacements import clients_of
 from meshswarm.store.lookups.standby import is_switching, sets_by_volume, sorted_sets
 from meshswarm.store.lookups.streams import can_keep
 from meshswarm.store.lookups.volume_transfers import (
@@ -76,6 +77,14 @@ def stop_tasks(state: PassState, tasks: Iterable[Task]) -> None:
         if task.is_live:
             reason = Reason.VOLUME_TRANSFER
             state.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN, reason=reason))
+
+
+def stop_in_order(state: PassState, tasks: Sequence[Task]) -> None:
+    """Stop those of these tasks that none of the others needs. Call it until all have ended."""
+    view, present = state.view, {task.service_id for task in tasks}
+    services = filter(None, map(view.services.get, present))
+    needed = {one.id for one in services if present & clients_of(view, one)}
+    stop_tasks(state, (task for task in tasks if task.service_id not in needed))
 
 
 def holders_of(state: PassState, name: str) -> set[NodeId]:

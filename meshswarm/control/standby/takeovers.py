@@ -29,7 +29,7 @@ from meshswarm.control.standby.room import (
     lack_of_room,
     lack_on_owner,
 )
-from meshswarm.control.standby.shapes import stop_tasks
+from meshswarm.control.standby.shapes import stop_in_order, stop_tasks
 from meshswarm.control.standby.standbys import ANSWERING
 from meshswarm.control.standby.wanted import company_of, wishes_in
 from meshswarm.control.volumes.host_volumes import is_lost
@@ -484,7 +484,7 @@ def _hand_over(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
         return
     state.wake(takeover.began_ms + allowed_ms)
     if tasks := tasks_beside(view, row.owner, row.volumes, with_anchors=target != row.owner):
-        stop_tasks(state, tasks)
+        (stop_tasks if may_seize else stop_in_order)(state, tasks)
     elif not is_move or (standby is not None and standby.offer is not None):
         state.do(
             SwitchOwner(id=row.id, takeover=takeover.number, node_id=target, keeps_history=True)

@@ -7,7 +7,7 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.occupancy import shortage
 from meshswarm.control.scheduling.priorities import lesser
 from meshswarm.control.scheduling.units import unit_of
-from meshswarm.control.standby.shapes import stop_tasks
+from meshswarm.control.standby.shapes import stop_in_order, stop_tasks
 from meshswarm.control.ties.groups import data_of, group_of
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import span
@@ -41,7 +41,7 @@ def drive_transfers(state: PassState) -> None:
 
 def _stop(state: PassState, row: VolumeTransfer) -> None:
     tasks = tasks_to_stop(state.view, row)
-    stop_tasks(state, tasks)
+    stop_in_order(state, tasks)
     if not tasks:
         state.do(AdvanceTransfer(id=row.id, phase=row.phase))
 

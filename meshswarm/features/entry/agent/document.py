@@ -35,7 +35,7 @@ class Document:
     files: Mapping[str, bytes]
     problems: Mapping[ServiceId, tuple[str, ...]]
     ready: Mapping[ServiceId, bool] = Factory(dict)
-    """For each service that may go to zero, whether its requests go straight to tasks."""
+    """For each service, whether its requests go straight to tasks."""
     places: Mapping[ServiceId, Sequence[str]] = Factory(dict)
     """For each of these services, the addresses and ports of its first few tasks."""
 
@@ -77,11 +77,10 @@ def document_of(
             tasks[task.service_id].append(task)
     files, problems = {"entry.yml": _own_file(entry, challenges_url)}, {}
     parts = route(sources)
-    ready = {
-        key: second_pass.is_ready(own)
-        for key, own in tasks.items()
-        if holds_url and routes.services[key].goes_to_zero
-    }
+    held = {key for one in routes.services.values() for key in one.holds}
+    sleepy = {key for key in tasks if holds_url and routes.services[key].goes_to_zero}
+    held |= {key for key in sleepy if not second_pass.is_ready(tasks[key])}
+    ready = {key: key not in held for key in tasks if holds_url}
     waits = {
         name: not ready[part.source.id]
         for part in parts
@@ -101,11 +100,13 @@ def document_of(
             services |= _services(name, balancer, zip(targets, places, strict=True))
             if name in waits:
                 reached[part.source.id] += filter(None, places[:_TRIED_TASKS])
-        routers = _routers(part, waits)
+        routers = _routers(part, waits, is_patient=part.source.id in sleepy)
         groups = {"routers": routers, "middlewares": dict(part.middlewares), "services": services}
         for name in part.balancers.keys() & waits.keys():
             url = second_pass.hold_url(holds_url, entry.task_id, part.source.id)
-            more = second_pass.second_pass(name, part.balancers[name], entry, url)
+            more = second_pass.second_pass(
+                name, part.balancers[name], entry, url if waits[name] else ""
+            )
             groups = {kind: group | more[kind] for kind, group in groups.items()}
         if filled := {name: group for name, group in groups.items() if group}:
             files[file_name(part.source)] = file_text({"http": filled})
@@ -140,15 +141,15 @@ def router_of(name: str) -> tuple[ServiceId, str]:
     return ServiceId(service_id), written
 
 
-def _routers(part: Routed, waits: Mapping[str, bool]) -> Tree:
-    """Return the routers. `waits` has the balancers of services that may go to zero, and says
-    whether their requests wait now."""
+def _routers(part: Routed, waits: Mapping[str, bool], *, is_patient: bool) -> Tree:
+    """Return the routers. `waits` says for each balancer whether its requests wait now."""
+    retry = second_pass.PATIENT if is_patient else "retry"
     return {
         f"{scheme}-{full_name(router.name, part.source.id)}": {
             "entrypoints": scheme,
             "rule": router.rule.text,
             "priority": str(router.priority),
-            **_destination(router, waits.get(router.balancer)),
+            **_destination(router, retry, waits=waits.get(router.balancer, False)),
             **({"tls": "true"} if scheme == "https" else {}),
             **({"observability": router.observability} if router.observability else {}),
         }
@@ -157,11 +158,10 @@ def _routers(part: Routed, waits: Mapping[str, bool]) -> Tree:
     }
 
 
-def _destination(router: Router, waits: bool | None) -> Tree:
+def _destination(router: Router, retry: str, *, waits: bool) -> Tree:
     if waits:
         held = second_pass.held_name(router.balancer)
         return {"middlewares": [*router.middlewares, held], "service": held}
-    retry = "retry" if waits is None else second_pass.PATIENT
     return {"middlewares": [*router.middlewares, retry], "service": router.balancer}
 
 

@@ -23,7 +23,7 @@ from meshswarm.features.entry.agent.document import certificates_file
 from meshswarm.features.entry.agent.holds import Holds
 from meshswarm.features.entry.agent.publisher import Publisher
 from meshswarm.features.entry.agent.traefik_task import TraefikTask
-from meshswarm.features.entry.decide.traefik import PORTS
+from meshswarm.features.entry.decide.traefik import HELD, PORTS
 from meshswarm.formats import codec
 from meshswarm.ids import ServiceId, TaskId
 from meshswarm.mesh.endpoint import Endpoint
@@ -105,6 +105,7 @@ class EntryFeed:
 
     async def follow(self, routes: Routes) -> None:
         """Return once each started Traefik of this node has the routes, or cannot get them now."""
+        routes = self._holds.limited(routes, asyncio.get_running_loop().time())
         tasks = [(held, use) for held, use in self._running() if held.task_id in routes.tasks]
         self._publishers = {held.task_id: self._publisher(held, use) for held, use in tasks}
         self._holds.keep(self._publishers)
@@ -114,8 +115,20 @@ class EntryFeed:
             for task_id, publisher in self._publishers.items():
                 entry, url = routes.tasks[task_id], urls.get(task_id, "")
                 acme = url if _thumbprint(routes) else ""
-                work = publisher.publish(routes, entry, certificates, acme, url)
+                work = publisher.publish(
+                    routes, entry, certificates, acme, self._for_holds(task_id, url)
+                )
                 group.create_task(work, name="entry")
+
+    def _for_holds(self, task_id: TaskId, url: str) -> str:
+        """Return the URL, unless the task lacks the entry point for it, as in release 0.2."""
+        record = self._records().get(task_id)
+        words = record.assignment.spec.command if record and record.assignment else None
+        return url if any(f"entrypoints.{HELD}." in one for one in words or ()) else ""
+
+    def has_waiting(self) -> bool:
+        """Return whether requests wait on this node."""
+        return bool(self._holds.waiting)
 
     async def run(self) -> None:
         """Tell the leader of waiting requests until cancelled, then stop listening. Traefik serves
@@ -156,13 +169,10 @@ class EntryFeed:
         return Publisher(traefik, partial(self._holds.put, held.task_id), on_places)
 
     async def _listen(self, routes: Routes, tasks: Sequence[Held]) -> dict[TaskId, str]:
-        """Listen for the entry's tasks, and return the URL at which each reaches this agent.
-
-        The result is empty unless the cluster has an ACME account or a service that scales to zero.
-        """
+        """Listen for the entry's tasks, and return the URL at which each reaches this agent."""
         if thumbprint := _thumbprint(routes):
             self._challenges.thumbprint = thumbprint
-        elif not tasks or not any(one.goes_to_zero for one in routes.services.values()):
+        elif not tasks:
             return {}
         try:
             addresses = {one.task_id: own_address_for(one.address or LOOPBACK) for one in tasks}

@@ -13,15 +13,22 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 
+from attrs import evolve
+
 from meshswarm.features.entry.agent.second_pass import HOLD, HOLD_S, ROUND_S, ROUNDS
 from meshswarm.ids import ServiceId, TaskId
+from meshswarm.network.routes import Routes
 from meshswarm.pacing.timeouts import time_limit
+from meshswarm.store.view import Table
 
 MAX_HELD = 1_000
 """How many requests may wait for one service on one node."""
 
 MAX_HELD_IN_ALL = 4_000
 """How many requests may wait on one node."""
+
+FOR_OTHERS_S = HOLD_S - 10
+"""How long a replacement holds the requests of other services, which may work without it."""
 
 CLOSE_S = 5.0
 """How long Traefik has to read an answer."""
@@ -58,14 +65,27 @@ class Holds:
         self._unheard: dict[tuple[TaskId, ServiceId], Listening] = {}
         """The services that requests have waited for, until one of their tasks listens."""
         self._changed = asyncio.Event()
+        self._since_s: dict[ServiceId, float] = {}
+        """When the replacement of each service began."""
+
+    def limited(self, routes: Routes, now_s: float) -> Routes:
+        """Return the routes in which no replacement holds others beyond `FOR_OTHERS_S`."""
+        replaced = [one for one in routes.services.values() if one.holds]
+        self._since_s = {one.id: self._since_s.get(one.id, now_s) for one in replaced}
+        late = [
+            ((Table.SERVICES, one.id), evolve(one, holds=tuple({one.id} & {*one.holds})))
+            for one in replaced
+            if now_s >= self._since_s[one.id] + FOR_OTHERS_S
+        ]
+        return routes.changed(routes.index, late) if late else routes
 
     def put_places(self, entry: TaskId, places: Mapping[ServiceId, Sequence[str]]) -> None:
-        """Note where this Traefik sends the requests of each service that may go to zero."""
+        """Note where this Traefik sends the requests of each service."""
         self._places[entry] = places
         self._unheard = {k: one for k, one in self._unheard.items() if self._is_known(*k)}
 
     def put(self, entry: TaskId, ready: Mapping[ServiceId, bool]) -> None:
-        """Note the services that may go to zero, and whether this Traefik has a task for each."""
+        """Note for each service whether this Traefik passes its requests on."""
         if ready != self._ready.get(entry):
             self._ready[entry] = ready
             self._changed.set()

@@ -1,4 +1,4 @@
-"""Make the parts of Traefik's document for services that may go to zero replicas. Pure.
+"""Make the parts of Traefik's document through which requests wait for a task. Pure.
 
 A request keeps the document with which it began, so it never sees a task that starts later. After
 it has waited (see `holds`), Traefik therefore sends it to its own entry point on loopback. There it
@@ -40,7 +40,10 @@ def held_name(balancer: str) -> str:
 
 
 def second_pass(name: str, balancer: Balancer, entry: Endpoint, hold_url: str) -> dict[str, Tree]:
-    """Return the routers, middlewares and services through which requests wait for a balancer."""
+    """Return the routers, middlewares and services through which requests wait for a balancer.
+
+    Without `hold_url`, return only the way for the requests that have waited.
+    """
     held, port = held_name(name), entry.host_ports.get(f"{HELD_PORT}/tcp", HELD_PORT)
     rounds = {
         f"{held}+{number}": {
@@ -55,15 +58,18 @@ def second_pass(name: str, balancer: Balancer, entry: Endpoint, hold_url: str) -
         "middlewares": [f"{held}+unmark", PATIENT],
         "service": name,
     }
+    routers = {f"{HELD}-{name}": router}
+    unmark = {f"{held}+unmark": {"headers": {"customrequestheaders": {_HEADER: ""}}}}
+    if not hold_url:
+        return {"routers": routers, "middlewares": unmark, "services": {}}
     middlewares = {
         held: {"chain": {"middlewares": [*rounds, f"{held}+mark"]}},
         f"{held}+mark": {"headers": {"customrequestheaders": {_HEADER: name}}},
-        f"{held}+unmark": {"headers": {"customrequestheaders": {_HEADER: ""}}},
     }
     servers = [{"url": f"{scheme}://127.0.0.1:{port}"}]
     return {
-        "routers": {f"{HELD}-{name}": router},
-        "middlewares": rounds | middlewares,
+        "routers": routers,
+        "middlewares": rounds | middlewares | unmark,
         "services": {held: {"loadbalancer": {"passhostheader": "true", "servers": servers}}},
     }
 

@@ -1,0 +1,89 @@
+"""Tell which services are between two tasks on purpose, and which other services need them."""
+
+from collections.abc import Iterable
+
+from meshswarm.ids import NodeId, ServiceId
+from meshswarm.model.databases import program_of
+from meshswarm.model.node import NodeState
+from meshswarm.model.service import RestartCondition, Service
+from meshswarm.model.task import STOPPED_OUTSIDE, DesiredState, Health, Reason, Task, TaskState
+from meshswarm.store.view import View
+
+
+def dependents_of(view: View, names: Iterable[str]) -> set[ServiceId]:
+    """Return the services that depend on one of these, directly or through others."""
+    found: set[ServiceId] = set()
+    waiting = list(names)
+    while waiting:
+        new = set(view.dependents.get(waiting.pop(), ())) - found
+        found |= new
+        waiting += (view.services[one].spec.name for one in new)
+    return found
+
+
+def clients_of(view: View, service: Service) -> set[ServiceId]:
+    """Return the services that need this one while they run. This relation has no cycles.
+
+    Many files omit `depends_on`. So a well-known database or queue counts as needed by its whole
+    stack, except by other such programs and by the services on which those depend.
+    """
+    spec = service.spec
+    found = dependents_of(view, [spec.name])
+    if spec.stack and program_of(spec.task):
+        stack = view.services_of(spec.stack)
+        known = {one.id for one in stack if program_of(one.spec.task)}
+        others = (one for one in stack if one.id not in known)
+        found |= {one.id for one in others if not known & dependents_of(view, [one.spec.name])}
+    return found
+
+
+def is_replaced(view: View, service: Service) -> bool:
+    """Return whether no task of the service is ready, because of a planned replacement.
+
+    A failure of the new task ends that state, unless a rollout still retries or rolls back.
+    """
+    spec, ids = service.spec, view.tasks_by_service.get(service.id, ())
+    if spec.mode.is_job or not (spec.replicas or spec.mode.is_global):
+        return False
+    if any(_has_started(task := view.tasks[one]) and not _goes_off(view, task) for one in ids):
+        return False
+    tasks = view.tasks_of(service.id)
+    may_end = spec.task.restart.condition is not RestartCondition.ANY
+    if may_end and any(one.status.state is TaskState.COMPLETE for one in tasks):
+        return False  # a migration
+    if any(map(_has_started, tasks)):
+        return True
+    former = [one for one in tasks if not one.is_live]
+    if (rollout := view.rollouts.get(service.id)) and rollout.phase.is_active:
+        return any(_was_stopped(view, one) for one in former)
+    last = max(former, key=lambda one: one.created_at_ms, default=None)
+    if last is None or not _was_stopped(view, last):
+        return False
+    return len(former) < len(tasks) or last.ending is Reason.VOLUME_TRANSFER
+
+
+def _has_started(task: Task) -> bool:
+    is_running = task.is_live and task.status.state is TaskState.RUNNING
+    return is_running and task.status.health is not Health.STARTING
+
+
+def _goes_off(view: View, task: Task) -> bool:
+    """Return whether the task's host shuts down, and no successor can start before its end."""
+    node = view.nodes.get(task.node_id or NodeId(""))
+    if node is None or not node.is_shutting_down:
+        return False
+    has_data = any(not one.read_only for one in view.spec_of(task).task.mounts)
+    return has_data or node.state in (NodeState.SUSPECT, NodeState.DOWN)
+
+
+def _was_stopped(view: View, task: Task) -> bool:
+    """Return whether the task makes way for a successor, or has ended with a reboot."""
+    if task.status.state is TaskState.FAILED:
+        return task.status.reason in STOPPED_OUTSIDE
+    node = view.nodes.get(task.node_id or NodeId(""))
+    is_heard = node is not None and node.state is not NodeState.DOWN
+    is_orderly = task.status.state is TaskState.SHUTDOWN or (
+        is_heard and not task.status.state.is_terminal
+    )
+    is_asked = task.desired is DesiredState.SHUTDOWN
+    return is_asked and is_orderly and task.ending in (Reason.NONE, Reason.VOLUME_TRANSFER)
