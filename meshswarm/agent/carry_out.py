@@ -144,15 +144,14 @@ class StepRunner:
         if (after_s := record.stop_after_s) is None:
             await wait
             return
-        waiting, renewals = asyncio.create_task(wait, name="traffic"), self._renewals()
-        try:
+        renewals = self._renewals()
+        async with asyncio.TaskGroup() as group:
+            waiting = group.create_task(wait, name=f"traffic of {record.task_id}")
             while not waiting.done() and self._alone_ms(record) < 1_000 * (after_s - LOOK_S):
                 if renewals is not None and renewals.is_cut(record):
                     break
                 await asyncio.wait([waiting], timeout=LOOK_S)
-        finally:
-            if not waiting.cancel():
-                waiting.result()
+            waiting.cancel()
 
     async def _remove(self, runtime: Runtime, record: TaskRecord) -> None:
         for work in self.before_remove:

@@ -1,4 +1,5 @@
-"""Services follow their requests behind a real Traefik, also to zero replicas and back."""
+"""Services follow their requests behind a real Traefik, also to zero replicas and back. Their
+requests wait in the same way while they are replaced."""
 
 import json
 import sys
@@ -6,6 +7,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -98,6 +100,37 @@ def test_no_request_is_lost_on_the_way_to_zero_and_back(entry: tuple[Dev, int]) 
         count = len(answers)
         eventually(lambda: len(answers) > count + 20)
     assert {(200, "50000")} == {(one.status, one.body) for one in answers}
+
+
+def test_no_request_fails_or_is_repeated_while_an_app_or_its_database_is_replaced(
+    entry: tuple[Dev, int], tmp_path: Path
+) -> None:
+    dev, http = entry
+    seen = tmp_path / "seen"
+    services = {name: server(name, {}) for name in ("app", "db")}
+    for one in services.values():
+        probe = {"tcp": {"port": 80}, "interval": "200ms", "failure_threshold": 500}
+        one["x-meshswarm"] |= {"probes": {"startup": probe}}
+        del one["x-meshswarm"]["autoscale"]
+        one["deploy"] = {"update_config": {"order": "stop-first", "monitor": "0s"}}
+    del services["db"]["x-meshswarm"]["http"]
+    db_port = services["db"]["ports"][0].partition(":")[0]
+    work = f"""
+        open("{seen}", "a").write(".")
+        time.sleep(0.7)
+        __import__("urllib.request").request.urlopen("http://127.0.0.1:{db_port}", b"x").read()
+        size ="""
+    services["app"]["command"][2] = SERVER.replace("\n        size =", work)
+    services["app"]["depends_on"] = ["db"]
+    dev.deploy(json.dumps({"services": services}), name="one")
+    request = partial(post, ("127.0.0.1", http), 9, "app")
+    eventually(lambda: request().status == 200)
+    seen.write_text("")
+    with load(*[request] * 3) as answers:
+        for name in ("one_app", "one_db"):
+            dev.run("service", "restart", name, timeout_s=PATIENCE_S)
+    assert {(200, "9")} == {(one.status, one.body) for one in answers}
+    assert len(answers) == len(seen.read_text())
 
 
 def test_latency_and_connections_add_replicas_and_remove_them(entry: tuple[Dev, int]) -> None:

@@ -77,7 +77,7 @@ class Measure:
 def breaches(measures: Sequence[Measure]) -> list[str]:
     """Return a sentence for each way in which an app did not come through as promised."""
     starts_s = {one.app: one.back_s or 0 for one in measures if one.step == OWN_START}
-    found = []
+    found: list[str] = []
     for one in measures:
         if one.is_judged or one.is_planned:
             own = _of_time(one, starts_s[one.app]) if one.is_judged else _of_requests(one)

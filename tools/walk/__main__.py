@@ -14,6 +14,7 @@ from tools.walk.project import Project
 from tools.walk.steps import Step
 from tools.walk.walker import Finding, Tally, drawn, live, shrunk
 from tools.walk.world import World, world
+from tools.with_engine import install_traefik, traefik
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -32,14 +33,19 @@ def main(arguments: Sequence[str]) -> int:
         parser.error(obstacle)
     if given.postgres and (obstacle := postgres.install()):  # the hosts have no way out
         parser.error(obstacle)
+    install_traefik()
+    if traefik() is None:
+        parser.error("Traefik is not installed")
     first = secrets.randbelow(10**9) if given.seed is None else given.seed
     tally = Tally()
     start_server()
     with world() as hosts:
+        hosts.add_entry()
         if given.postgres:
             hosts.add_postgres()
         for seed in range(first, first + (1 if given.lines else given.lives)):
             project, steps = drawn(seed, given.steps)
+            project = evolve(project, has_route=True)
             if given.postgres:
                 project = evolve(
                     project, runs_postgres=True, has_standby=True, has_named_volume=True

@@ -20,6 +20,7 @@ from tools.walk.project import BAD, Project
 from tools.walk.sides import HUNG, Container, Done, Ours, Side
 from tools.walk.steps import RELEASE, Step
 from tools.walk.verdicts import is_reading
+from tools.walk.visitor import visiting
 from tools.walk.watch import Watch, lasting
 from tools.walk.world import AILMENTS, World
 
@@ -91,8 +92,10 @@ class Life:
             return faults
         is_planned = step.kind == "up" and {*step.words[2:]} <= {"--wait", "--remove-orphans"}
         plan = self.ours.run("plan", "-o", "json") if is_planned else None
-        with self._following(step):
+        entries = [*map(self.world.rig.address, self.world.hosts.names)] * self.project.has_route
+        with self._following(step), visiting(entries, step) as failed_requests:
             outcome = self._watched(self.ours, step, self._act)
+        faults += [] if outcome.done.returncode else failed_requests()
         self.last = outcome.done
         self._starts |= {one.facts["token"]: one.role for one in outcome.after}
         faults += promises.unkept(step, self.project, outcome, self.ours.rows)

@@ -12,6 +12,9 @@ from tools.walk.app import IMAGE, POSTGRES_IMAGE
 PORT = 8080
 """The published port of the web service."""
 
+HOST = "walk.test"
+"""The name under which the entry serves the web service."""
+
 BAD = "bad"
 """The version of the sources with which the app ends at once."""
 
@@ -42,6 +45,7 @@ class Project:
     runs_postgres: bool = False
     has_auto: bool = False
     """Whether the file has the line `standby: auto`."""
+    has_route: bool = False
     restart: str
     version: str = "1"
     variable: str = "1"
@@ -93,6 +97,7 @@ class Project:
                 "ports": [f"${{PUBLISHED-{PORT}:}}80"],
                 "volumes": ["./settings:/etc/settings:ro"],
                 "secrets": ["word"],
+                **({"x-meshswarm": {"http": {"host": HOST}}} if self.has_route else {}),
             },
             "migration": {"image": IMAGE, "command": ["facts"], "restart": "no"},
             "admin": {"image": IMAGE, "profiles": ["tools"]},

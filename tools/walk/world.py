@@ -8,6 +8,8 @@ from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
 
+from tests.support.dev import Dev
+from tests.support.http_entry import TRAEFIK, put_traefik
 from tools.rig.engine import Engine
 from tools.rig.fleet import CLIENTS, Fleet, fleet
 from tools.walk.app import saved_image, saved_postgres_image
@@ -42,6 +44,11 @@ class World:
         saved = saved_postgres_image()
         for engine in (self.twin, *self.hosts.engines.values()):
             engine.load(saved)
+
+    def add_entry(self) -> None:
+        """Run the HTTP entry on all hosts."""
+        put_traefik(self.hosts.folder, *(one.url for one in self.hosts.engines.values()))
+        Dev(self.hosts.folder).run("entry", "enable", f"--image={TRAEFIK}", timeout_s=180)
 
     def commit(self, folder: Path) -> str:
         """Commit all files of the folder, and return the URL of its repository."""

@@ -1,0 +1,149 @@
+"""Requests wait while their service or its database is replaced on purpose, and only then."""
+
+import pytest
+from attrs import evolve
+
+from meshswarm.cluster.agents.node_method import NodeCall
+from meshswarm.entry.traffic import ANSWERING
+from meshswarm.errors import Denied
+from meshswarm.features.entry.access import METHODS
+from meshswarm.features.entry.agent.holds import FOR_OTHERS_S, Holds
+from meshswarm.model.dependency import Dependency
+from meshswarm.model.standby import StandbyPolicy
+from meshswarm.model.task import Health, Reason, TaskState
+from meshswarm.network.routes import held_by, routes_of
+from meshswarm.store.commands import PutService, RestartService
+from meshswarm.store.lookups.replacements import clients_of
+from meshswarm.store.lookups.stopped import stopped
+from meshswarm.store.topics.nodes import AnnounceShutdown
+from meshswarm.store.topics.standby import MoveSet
+from tests.support.set_world import SetWorld, stateful
+
+JOINT = StandbyPolicy(is_joint=True)
+ROUTE = {"traefik.http.routers.r.rule": "Host(`shop.test`)"}
+
+
+def member(name, *needs, **fields):
+    needed = tuple(Dependency(service=one) for one in needs)
+    return stateful(name, f"{name}_data", standby=JOINT, stack="s", depends_on=needed, **fields)
+
+
+WEB = evolve(member("web"), labels=ROUTE)
+
+
+class World(SetWorld):
+    """Records whose requests wait at each step, and the order in which tasks end and start."""
+
+    def __init__(self, *specs):
+        super().__init__()
+        self.order, self.unheld = [], []
+        self.deploy(*(specs or (WEB, member("mariadb"))))
+        self.wait(60_000)
+        self.order, self.unheld = [], []
+
+    def step(self, task):
+        super().step(task)
+        state = self.view.tasks[task.id].status.state
+        if state in (TaskState.RUNNING, TaskState.SHUTDOWN):
+            self.order.append(f"{task.service_name} {state.label}")
+        live = (one for one in self.view.tasks.values() if one.is_live and one.is_healthy)
+        if {one.service_name for one in live} != {*self.view.service_ids} and not self.held():
+            self.unheld.append(task.name)
+
+    def held(self):
+        ids = {key for one in self.view.services.values() for key in held_by(self.view, one)}
+        return sorted(self.view.services[one].spec.name for one in ids)
+
+    def restart(self, name):
+        assert self.propose(RestartService(service_id=self.view.service_ids[name])).error is None
+
+    def live(self, name):
+        return next(x for x in self.view.tasks_of(self.view.service_ids[name])[::-1] if x.is_live)
+
+    def until_held(self):
+        self.control()
+        while not self.held():
+            self.step(self.movable()[0])
+            self.control()
+
+
+@pytest.mark.parametrize("name", ["web", "mariadb"])
+def test_requests_wait_from_the_stop_until_the_successor_is_ready(name):
+    world = World()
+    world.restart(name)
+    world.wait(60_000)
+    assert [f"{name} shutdown", f"{name} running"] == world.order
+    assert ([], []) == (world.unheld, world.held())
+
+
+def test_a_move_stops_the_app_first_and_starts_it_last():
+    world = World(WEB, member("mariadb"), member("worker", "web"))
+    world.do(MoveSet(id=world.row.id, node_id=(target := world.row.standbys[0].node_id)))
+    world.take_last_snapshot()
+    world.offer(world.view.nodes[target])
+    world.wait(10_000)
+    stops = ["worker shutdown", "web shutdown", "mariadb shutdown"]
+    assert [*stops, "mariadb running", "web running", "worker running"] == world.order
+    assert not [one for one in world.unheld if not one.startswith("worker")][1:]
+    assert [] == world.held()
+
+
+def test_a_crash_a_stop_and_a_failing_probe_hold_nothing():
+    world = World()
+    world.restart("web")
+    world.wait(60_000)
+    world.report(world.live("web"), TaskState.RUNNING, health=Health.NOT_READY)
+    assert [] == world.held()
+    world.report(world.live("web"), TaskState.FAILED, Reason.EXITED)
+    world.control()
+    assert [] == world.held()
+    world.wait(60_000)
+    world.propose(PutService(spec=stopped(WEB)))
+    world.control()
+    assert [] == world.held()
+
+
+def test_requests_wait_for_a_host_that_reboots_with_the_data():
+    world = World(evolve(WEB, standby=None))
+    task = world.live("web")
+    node = world.view.nodes[task.node_id]
+    world.propose(AnnounceShutdown(node_id=node.id, incarnation=node.incarnation))
+    assert ["web"] == world.held()
+    world.report(task, TaskState.FAILED, Reason.VANISHED)
+    world.control()
+    assert ["web"] == world.held()
+
+
+def test_a_database_is_not_needed_by_its_own_dependencies():
+    world = World(WEB, member("setup"), member("mariadb", "setup"), member("redis"))
+    for name in ("mariadb", "redis"):
+        clients = clients_of(world.view, world.view.service_named(name))
+        assert {world.view.service_ids["web"]} == clients
+
+
+def test_a_database_that_stays_away_does_not_block_its_app_for_ever():
+    world, holds = World(WEB, member("mariadb")), Holds()
+    web = world.view.service_ids["web"]
+    routes = routes_of(world.view)
+    route = evolve(routes.services[web], id="db", holds=(web,))
+    routes = evolve(routes, services=routes.services.set("db", route))
+    assert (web,) == holds.limited(routes, 5).services["db"].holds
+    assert () == holds.limited(routes, 5 + FOR_OTHERS_S).services["db"].holds
+
+
+def test_a_worker_may_ask_only_about_the_services_that_wait_for_its_task():
+    world = World()
+    peer, ids = world.view.nodes[world.live("mariadb").node_id], world.view.service_ids
+
+    def ask(*names):
+        body = [ids[one] for one in names]
+        call = NodeCall(peer=peer, node_id=peer.id, method=ANSWERING, body=body)
+        METHODS[ANSWERING].check_worker(world.view, call)
+
+    with pytest.raises(Denied):
+        ask("web")
+    world.restart("mariadb")
+    world.until_held()
+    ask("web")
+    with pytest.raises(Denied):
+        ask("web", "mariadb")
