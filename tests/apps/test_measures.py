@@ -171,6 +171,12 @@ def test_a_cut_breaks_the_promise_in_each_of_these_ways(changes, expected):
     assert [f"cut a: wp {one}" for one in expected] == breaches(measures)
 
 
+def test_a_planned_step_may_take_time_but_no_request():
+    step = Measure(step="restart", app="wp", back_s=40, writes=Writes(confirmed=9), is_planned=True)
+    assert [] == breaches([step])
+    assert ["restart: wp failed requests: 2"] == breaches([evolve(step, failed={"502": 2})])
+
+
 def test_the_table_has_a_line_for_each_app_and_step():
     cut = Measure(
         step="cut a",

@@ -174,11 +174,16 @@ class Life:
         watch(judged(title=f"{host} returns{suffix}", happen=switch_on))
 
     def _drain(self) -> None:
-        """Drain the host that has data of the most apps."""
+        """Drain the host that has data of the most apps.
+
+        The holder of the floating address is the last choice, since open connections break when
+        that address moves.
+        """
         bench = self._bench
         places = {(one["node"], one["name"].split("_")[0]) for one in bench.rows("volume", "ls")}
         apps_on = Counter(node for node, _ in places)
-        host = max(RELEASES, key=lambda name: apps_on[name])
+        holders = bench.rows("entry", "ls")["floating"][0]["holders"]
+        host = max(apps_on, key=lambda name: (name not in holders, apps_on[name], name))
 
         def drain() -> dict[App, Outcome]:
             return self._for_all(Outcome.of(bench.try_("node", "drain", host)))
