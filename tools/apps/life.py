@@ -183,7 +183,7 @@ class Life:
         places = {(one["node"], one["name"].split("_")[0]) for one in bench.rows("volume", "ls")}
         apps_on = Counter(node for node, _ in places)
         holders = bench.rows("entry", "ls")["floating"][0]["holders"]
-        host = max(apps_on, key=lambda name: (name not in holders, apps_on[name], name))
+        host = max(RELEASES, key=lambda x: (apps_on[x] > 0, x not in holders, apps_on[x]))
 
         def drain() -> dict[App, Outcome]:
             return self._for_all(Outcome.of(bench.try_("node", "drain", host)))
