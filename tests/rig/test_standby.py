@@ -157,6 +157,7 @@ def test_the_volume_of_an_image_is_carried_over_and_survives_a_power_cut(scene: 
 
     cli.deploy(f"x-meshswarm: {{standby: auto}}\n{text}")
     first, second = scene.protected()
+    assert "" == cli.run("run", "t_db", "ls", "/rows").strip()
     scene.shell("echo after >> /rows/file")
     eventually(lambda: "after" in scene.in_pool(second, "sets/*/snapshots/*/*/*/t_db_rows_1/file"))
     hosts.crash(first)

@@ -253,7 +253,7 @@ def faults_of_member(spec: ServiceSpec) -> Iterator[tuple[str, str]]:
     if most_replicas(spec) > 1 and (common := sorted({*own} & {*volumes_in(spec, 2)})):
         yield (
             f"would have several replicas on {common[0]}, which has a standby",
-            ("run one replica, or put {{.Task.Slot}} in the volume's name"),
+            "run one replica, or deploy it with `x-meshswarm: {volumes: {standby: false}}`",
         )
 
 
@@ -389,8 +389,8 @@ def _tell_of_joining(old: _Layout, new: _Layout, tell: Tell) -> None:
             tell(warning(f"{said}, which is empty if another node takes over; name the volume"))
 
 
-def warn_of_shared_storage(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> None:
-    """Warn of the services whose old writes can arrive after another host has taken over."""
+def tell_of_protection(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> None:
+    """Warn of what no verdict covers: old writes that can arrive after a takeover."""
     covered = {name for row in view.volume_sets.values() for name in row.services}
     for spec in specs:
         is_replaced = spec.name in covered or fenced(spec, spec.task).stop_after_s is not None

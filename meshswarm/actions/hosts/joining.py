@@ -288,9 +288,9 @@ def context_line(entry: Entry) -> str:
     )
 
 
-def end_beginning(entry: Entry, ask: Ask) -> None:
+def end_beginning(entry: Entry, ask: Ask | None = None) -> None:
     """Set the defaults. Then let nobody take the cluster for one whose creation was interrupted."""
-    if entry.sets_standby:
+    if ask and entry.sets_standby:
         ask(partial(set_default, is_on=True))
     next(iter(entry.members)).shell.run(f"rm -f {CREATING}", f"remove {CREATING}")
 

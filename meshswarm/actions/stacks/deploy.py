@@ -10,7 +10,7 @@ from meshswarm.actions.checks.after import warn_of_names, warn_of_ports, warn_of
 from meshswarm.actions.checks.crowding import warn_of_crowding
 from meshswarm.actions.checks.effect import effect_of
 from meshswarm.actions.checks.routes import confirm_routes
-from meshswarm.actions.checks.standby import warn_of_shared_storage
+from meshswarm.actions.checks.standby import tell_of_protection
 from meshswarm.actions.events import (
     Accepted,
     Applied,
@@ -273,7 +273,7 @@ async def _await_stack(client: Client, stack: Submitted, wait_s: float, tell: Te
         tell(info(line))
     warn_of_names(view, spec.name, known, tell=tell)
     warn_of_running(view, goal.whole, tell)
-    warn_of_shared_storage(view, spec.services, tell)
+    tell_of_protection(view, spec.services, tell)
     await confirm_routes(client, view, spec, tell)
     verdicts = []
     with suppress(Unavailable):  # the deploy has succeeded, whatever becomes of the managers now

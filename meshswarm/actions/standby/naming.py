@@ -47,9 +47,16 @@ def named(
         paths = []
     for path, name in dict(_outdated(view, spec, paths)).items():
         said = f"the unnamed volume of {spec.name} at {path} gets no standby, since {name} has"
-        tell(warning(f"{said} older data; remove that with `meshswarm volume rm {name}`"))
+        way = f"`down` and `up` return to that data, and `meshswarm volume rm {name}` deletes it"
+        tell(warning(f"{said} older data; {way}"))
         paths.remove(path)
     return with_given_names(spec, paths)
+
+
+def with_former_names(view: View, spec: ServiceSpec, image: Declared) -> ServiceSpec:
+    """Return the spec with the volumes that had a given name before `down`, standby or not."""
+    left, targets = left_by_down(view, spec), (x.target for x in unnamed(spec.task, image.paths))
+    return with_given_names(spec, (x for x in targets if given_name(spec.name, x, 1) in left))
 
 
 def left_by_down(view: View, spec: ServiceSpec) -> list[str]:

@@ -4,6 +4,7 @@ The choice becomes a part of each service's spec, so the revision records it. A 
 from that record, and never changes the kind of a standby by itself.
 """
 
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from attrs import evolve
@@ -17,7 +18,7 @@ from meshswarm.actions.registries.resolving import resolve_digests
 from meshswarm.actions.stacks.changes import with_kept_replicas
 from meshswarm.actions.stacks.prefetch import declared_volumes
 from meshswarm.actions.standby.examination import examine_databases
-from meshswarm.actions.standby.naming import can_get_names, left_by_down, named
+from meshswarm.actions.standby.naming import can_get_names, left_by_down, named, with_former_names
 from meshswarm.client import Client
 from meshswarm.compose.convert.shared_folders import with_services
 from meshswarm.compose.load import Loaded
@@ -73,7 +74,8 @@ async def with_declared(
     if loaded.is_settled:
         return loaded
     view = await client.read(*before.TABLES)
-    specs = [x for x in _to_protect(view, loaded) if can_get_names(view, x)]
+    names = {one.name for one in _to_protect(view, loaded) if can_get_names(view, one)}
+    specs = [one for one in loaded.spec.services if one.name in names or left_by_down(view, one)]
     if not (specs := [one for one in specs if one.name in (only or [one.name])]):
         return loaded
     digests, _ = await resolve_digests(client, specs, resolve)
@@ -113,11 +115,12 @@ def protected(view: View, loaded: Loaded, tell: Tell, *, may_stream: bool = True
     """
     if loaded.is_settled:
         return loaded
-    stack, names = loaded.spec, {one.name for one in _to_protect(view, loaded)}
+    images = defaultdict(Declared, loaded.declared)
+    stack = with_services(loaded.spec, lambda x: with_former_names(view, x, images[x.name]))
+    names = {one.name for one in _to_protect(view, loaded)}
 
     def with_names(spec: ServiceSpec, standby: StandbyPolicy | None, tell: Tell) -> ServiceSpec:
-        image = loaded.declared.get(spec.name, Declared())
-        return named(view, spec, image, standby, tell) if spec.name in names else spec
+        return named(view, spec, images[spec.name], standby, tell) if spec.name in names else spec
 
     # Any unnamed volume is a reason for a standby, but only a standby is a reason for a name.
     trial = with_services(stack, lambda x: with_names(x, x.standby or _recorded(view, x), tell))
@@ -200,13 +203,15 @@ def _recorded(view: View, spec: ServiceSpec) -> StandbyPolicy | None:
 def _is_firm(view: View, spec: ServiceSpec, origin: Protection) -> bool:
     """Return whether the service keeps its standby, even if the checks then refuse the deploy.
 
-    The default gives way to a change of the file. But if no node can run the service, an engine
-    may just be down, and ending the standby would delete its snapshots for nothing.
+    The default gives way to a change of the file, unless that deletes a snapshot which a user has
+    taken. And if no node can run the service, an engine may just be down.
     """
     if (recorded := _recorded(view, spec)) is None:
         return False
     is_able = can_run([evolve(spec, standby=recorded)])
-    return origin is Protection.AUTO or not any(map(is_able, view.nodes.values()))
+    rows = (one for one in view.volume_sets.values() if spec.name in one.services)
+    has_own = any(not one.stack_revision for row in rows for one in row.kept)
+    return origin is Protection.AUTO or has_own or not any(map(is_able, view.nodes.values()))
 
 
 def _kind_for(view: View, spec: ServiceSpec, is_only_data: bool) -> StandbyPolicy:

@@ -101,8 +101,19 @@ def awaits_carrying(view: View, spec: ServiceSpec, slot: int | str) -> bool:
 
 
 def moves_with_set(view: View, held: HeldVolumes) -> bool:
-    """Return whether one of the slot's volumes is in a set."""
-    return not sets_by_volume(view).keys().isdisjoint(places_of(held))
+    """Return whether one of the slot's volumes is in a set, or a takeover may take it along."""
+    if not sets_by_volume(view).keys().isdisjoint(places_of(held)):
+        return True
+    if not view.volume_sets or (service := view.service_named(held.service)) is None:
+        return False
+    own, members = service.spec, view.services_by_stack.get(service.spec.stack or "", ())
+    askers = (view.services[one].spec for one in members if view.services[one].spec.standby)
+    return any(_follows(own, one) or _follows(one, own) for one in askers)
+
+
+def _follows(spec: ServiceSpec, other: ServiceSpec) -> bool:
+    near = (one for one in spec.task.placement.affinities if one.is_required and not one.is_apart)
+    return other.name in (spec.task.anchor_service, *(one.service for one in near))
 
 
 def refuse_slot(view: View, name: str) -> None:

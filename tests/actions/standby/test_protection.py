@@ -14,6 +14,7 @@ from meshswarm.model.pipe import PipeKind, PipeRequest
 from meshswarm.model.standby import PoolFacts
 from meshswarm.store.commands import PutService, PutStack, RemoveStack
 from meshswarm.store.topics.cluster_defaults import SetDefaults
+from meshswarm.store.topics.standby import KeepSnapshot
 from tests.control.standby.test_findings import describe
 from tests.control.standby.test_joins import World
 from tests.support.set_world import A, B, C
@@ -205,6 +206,14 @@ def test_the_default_refuses_no_deploy():
         describe(bare, node, volume_pool=PoolFacts(obstacle="no btrfs"))
     bare.up("", web=WEB, cache=CACHE)
     assert (set(), 2, True) == (bare.sets(), len(bare.running()), bare.has_told("no btrfs"))
+
+
+def test_the_default_deletes_no_snapshot_that_a_user_has_taken():
+    shop = new_cluster().up("", web=WEB)
+    shop.do(KeepSnapshot(id=shop.row.id, label="mine"))
+    with pytest.raises(Conflict, match="several replicas") as refused:
+        shop.up("", web=f"{WEB}, deploy: {{replicas: 2}}")
+    assert "standby: false" in refused.value.hint
 
 
 def without_engines(shop):

@@ -188,10 +188,19 @@ def test_a_rollback_of_the_stack_keeps_the_name():
     assert ([GIVEN], set(), 1) == (shop.sources(), shop.sets() - {()}, len(shop.running()))
 
 
+@pytest.mark.parametrize("db", [MARIA, keyed(MARIA, "false"), f"{MARIA}, deploy: {{replicas: 2}}"])
+@pytest.mark.parametrize("top", ["", AUTO, "x-meshswarm: {standby: false}"])
+def test_up_finds_the_volume_after_down_with_or_without_a_standby(top, db):
+    shop = Images().up(db=MARIA)
+    shop.do(RemoveStack(name="shop"))
+    shop.up(top, db=db)
+    assert ([GIVEN], True) == (shop.sources(), "shop_db.1" in shop.running())
+
+
 def test_the_data_of_an_earlier_stack_never_replaces_newer_unnamed_data():
     shop = Images().up(db=MARIA)
     shop.do(RemoveStack(name="shop"))
-    shop.up("", db=MARIA).up(db=MARIA)
+    shop.up("", known={}, db=MARIA).up(db=MARIA)
     assert ([], True) == (shop.sources(), shop.has_told(f"{ROWS} has older data"))
 
 
@@ -204,13 +213,14 @@ def test_a_stack_is_not_gathered_without_its_unnamed_volumes():
     assert (before["shop_db.1"], 1) == (shop.first_place(ROWS), len(shop.sets()))
 
 
-async def test_a_failed_inspection_after_down_does_not_start_the_service_empty(monkeypatch):
+@pytest.mark.parametrize("top", [AUTO, ""])
+async def test_a_failed_inspection_after_down_does_not_start_the_service_empty(monkeypatch, top):
     monkeypatch.setattr(protection, "declared_volumes", AsyncMock(return_value={}))
     digests = AsyncMock(return_value=({"shop_db": ""}, None))
     monkeypatch.setattr(protection, "resolve_digests", digests)
 
     async def inspect():
-        client, loaded = Mock(read=AsyncMock(return_value=shop.view)), project(AUTO, db=MARIA)
+        client, loaded = Mock(read=AsyncMock(return_value=shop.view)), project(top, db=MARIA)
         await protection.with_declared(client, loaded, USUAL.resolve, (), ignore, pull_s=1)
 
     shop = Images().up(db=MARIA)
@@ -267,6 +277,16 @@ def test_the_former_primary_retains_unnamed_volumes(is_planned):
     assert (["unnamed_left"], place) == ([*shop.codes()], shop.retained_on("a"))
     shop.do(ForgetVolumes(node_id=A.id, names=("shop_db.1",)))
     assert ({}, None) == (shop.codes(), shop.retained_on("a"))
+
+
+def test_the_former_primary_retains_those_of_a_service_that_follows_the_set():
+    follower = f"{MARIA}, x-meshswarm: {{placement: {{affinity: [web]}}}}"
+    shop = Images().up("", web=keyed(WEB, "true"), db=follower)
+    shop.kill(A)
+    shop.wait(600_000)
+    assert "a" != shop.running()["shop_db.1"]
+    assert ((shop.view.service_ids["shop_db"], 1),) == shop.retained_on("a")
+    assert "a retains" in shop.codes()["unnamed_left"]
 
 
 def test_retained_volumes_go_with_their_service():

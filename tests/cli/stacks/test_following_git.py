@@ -68,7 +68,7 @@ def test_why_names_the_bad_commit_the_running_one_and_drift(run, words):
     world.scale(4)
     world.poll(trouble="no answer")
     said = run(world, words)
-    assert said.startswith("1 of 4 tasks of shop_web")
+    assert said.startswith("shop_web is 3 replicas short\n1 of 4 tasks of shop_web")
     assert said.count("commit bad by Ada (Change) was rolled back\n  | ") == 1
     assert "runs commit a by Ada (Change), with changes by hand\ncommit bad " in said
     assert "\neve changed replicas " in said

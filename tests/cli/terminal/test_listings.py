@@ -312,7 +312,10 @@ def test_why_names_each_broken_slot_and_what_ended_before(
 ) -> None:
     assert main(["why", "shop_web"], client.connect) == 0
     lines = capsys.readouterr().out.splitlines()
-    assert lines[0] == "1 of 2 tasks of shop_web run and are healthy"
+    assert lines[:2] == [
+        "shop_web is 1 replica short",
+        "1 of 2 tasks of shop_web run and are healthy",
+    ]
     assert [line for line in lines if line.startswith("shop_web.2 failed on n2")]
     assert lines[-1].endswith("with exit code 3: it ended with code 3")
     report = as_json(client, capsys, "why", "shop_web")

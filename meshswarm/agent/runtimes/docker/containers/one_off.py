@@ -19,6 +19,7 @@ from meshswarm.agent.runtimes.docker.engine.calls import Engine
 from meshswarm.agent.runtimes.interface import Board, Pipe, RuntimeFailure
 from meshswarm.agent.task_record import Held
 from meshswarm.ids import ClusterId, NodeId
+from meshswarm.model.given_names import given_name
 from meshswarm.model.pipe import PipeRequest, WindowSize
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason
@@ -131,6 +132,7 @@ def config_of(
     """
     given = task["Config"]
     host = task["HostConfig"] | {
+        "Mounts": _mounts_of(task),
         "PortBindings": {},
         "PublishAllPorts": False,
         "LogConfig": {"Type": "none"},
@@ -160,6 +162,18 @@ def config_of(
         **dict.fromkeys(("OpenStdin", "StdinOnce", "AttachStdin"), request.has_input),
         "HostConfig": host,
     }
+
+
+def _mounts_of(task: Json) -> list[Json]:
+    """Return the task's mounts. As in Compose, the command gets its own unnamed volumes."""
+    labels = task["Config"].get("Labels") or {}
+    service, slot = (labels.get(PREFIX + key, "") for key in ("service", "slot"))
+    return [
+        {"Type": "volume", "Target": one["Target"]}
+        if one.get("Source") == given_name(service, one["Target"], slot)
+        else one
+        for one in task["HostConfig"].get("Mounts") or ()
+    ]
 
 
 def further_networks(task: Json, config: Json) -> list[str]:
