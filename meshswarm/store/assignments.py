@@ -13,7 +13,7 @@ from meshswarm.model.task import DesiredState, Task, TaskState
 from meshswarm.model.volume import LostNode
 from meshswarm.store.commands import RegisterNode
 from meshswarm.store.lookups.standby import has_moved, set_of
-from meshswarm.store.lookups.volumes import kept_for, moves_with_set, running_spec
+from meshswarm.store.lookups.volumes import kept_for, retains_unnamed, running_spec
 from meshswarm.store.set_assignments import SetAssignment as SetAssignment
 from meshswarm.store.set_assignments import set_assignments_of
 from meshswarm.store.view import Key, Table, View, task_order
@@ -159,7 +159,7 @@ def _retained_in(view: View) -> dict[NodeId, _Slots]:
         found: dict[NodeId, set[tuple[ServiceId, int]]] = {}
         for held in view.held_volumes.values():
             services = dict(held.unnamed_left)
-            if held.unnamed_of and held.node_id and moves_with_set(view, held):
+            if held.unnamed_of and held.node_id and retains_unnamed(view, held):
                 services[held.node_id] = held.unnamed_of
             for node_id, service_id in services.items():
                 if service_id in view.services and held.slot.isdecimal():

@@ -150,7 +150,7 @@ def test_the_volume_of_an_image_is_carried_over_and_survives_a_power_cut(scene: 
         made = engine.docker("create", IMAGE, "true")
         engine.docker("commit", "--change", "VOLUME /rows", made, "declaring:1")
         engine.docker("rm", made)
-    db = "image: 'declaring:1', command: sleep 1000, network_mode: none, stop_signal: SIGKILL"
+    db = "image: 'declaring:1', command: sleep 1000, network_mode: none, stop_grace_period: 2s"
     text = f"services: {{db: {{{db}}}}}"
     cli.deploy(text)
     scene.shell("echo before > /rows/file; chown -R 7:8 /rows; chmod 700 /rows")

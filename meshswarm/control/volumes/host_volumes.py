@@ -17,11 +17,11 @@ from meshswarm.model.volume import OF_COMPOSE, HeldVolumes, LostNode, MountKind
 from meshswarm.store.commands import SetDesired
 from meshswarm.store.lookups.restored import awaits_restore
 from meshswarm.store.lookups.volumes import (
-    moves_with_set,
     name_for,
     names_on,
     owner_of,
     places_of,
+    retains_unnamed,
     slot_of,
 )
 from meshswarm.store.topics.volumes import HoldVolumes
@@ -170,7 +170,7 @@ def _news(view: View, task: Task) -> HoldVolumes | None:
 def _unnamed_left(view: View, held: HeldVolumes, task: Task) -> dict[NodeId, ServiceId]:
     """Return the nodes that retain unnamed volumes of the slot, now that this task has run."""
     found = {on: of for on, of in held.unnamed_left.items() if of == task.service_id}
-    has_moved = held.node_id != task.node_id and moves_with_set(view, held)
+    has_moved = held.node_id != task.node_id and retains_unnamed(view, held)
     is_known = has_moved and managers_know(view, WITH_PROTECTION)
     if is_known and held.node_id and held.unnamed_of == task.service_id:
         found[held.node_id] = task.service_id

@@ -269,11 +269,12 @@ class Code(Enum):
 
     `backup ls` lists the old data that the former primary retains, and `backup open` opens it."""
     UNNAMED_LEFT = "unnamed_left", WARNING, "standby", _STANDBY
-    """A service has moved to its standby without the data of its unnamed volumes. The former
-    primary retains that data. With `standby: postgres` this is a note: the database has moved.
+    """A database, or a service with a standby, has started on another node with empty unnamed
+    volumes. Its former node retains their data. With `standby: postgres` this is a note.
 
-    To use the data again, `volume move --force` the service back before the next deploy. To
-    delete it, run `volume forget SERVICE.SLOT --node NODE`."""
+    To use the data again, bring the service back: with `volume move --force` before the next deploy
+    if it has a named volume, and otherwise with a constraint. To delete the data, run
+    `volume forget SERVICE.SLOT --node NODE`."""
     UNNAMED_VOLUMES = "unnamed_volumes", WARNING, "standby", _STANDBY
     """A service that moves with a standby has unnamed volumes, which are not copied. With
     `standby: postgres` this is a note, since the database is in a named volume.

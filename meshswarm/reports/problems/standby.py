@@ -126,8 +126,8 @@ def _of_unnamed(view: View, held: HeldVolumes) -> Iterator[SetFinding]:
     if left := sorted(
         name_of(view, on) for on, of in held.unnamed_left.items() if of in view.services
     ):
-        said = f"{held.key} has moved without the data of its unnamed volumes"
-        yield found(Code.UNNAMED_LEFT, headline=said, reason=f"{listed(left)} retains that data")
+        said = f"{held.key} has started on another node with empty unnamed volumes"
+        yield found(Code.UNNAMED_LEFT, headline=said, reason=f"{listed(left)} retains their data")
 
 
 def _of_set(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:

@@ -5,6 +5,7 @@ from attrs import evolve
 from meshswarm.errors import Invalid, NotFound
 from meshswarm.formats.placeholders import partly_filled
 from meshswarm.ids import NodeId
+from meshswarm.model.databases import database_of
 from meshswarm.model.given_names import given_name, has_given_name
 from meshswarm.model.host_data import fenced, is_path, is_shared, path_of
 from meshswarm.model.node import NodeState
@@ -100,12 +101,17 @@ def awaits_carrying(view: View, spec: ServiceSpec, slot: int | str) -> bool:
     return any(given_name(spec.name, one, slot) not in places_of(held) for one in given)
 
 
-def moves_with_set(view: View, held: HeldVolumes) -> bool:
-    """Return whether one of the slot's volumes is in a set, or a takeover may take it along."""
+def retains_unnamed(view: View, held: HeldVolumes) -> bool:
+    """Return whether a node keeps the slot's unnamed volumes after the slot has left.
+
+    It does for a database, and for a service that a takeover may take along.
+    """
     if not sets_by_volume(view).keys().isdisjoint(places_of(held)):
         return True
-    if not view.volume_sets or (service := view.service_named(held.service)) is None:
+    if (service := view.service_named(held.service)) is None:
         return False
+    if database_of(service.spec.task):
+        return service.spec.on_lost_node is not LostNode.EMPTY
     own, members = service.spec, view.services_by_stack.get(service.spec.stack or "", ())
     askers = (view.services[one].spec for one in members if view.services[one].spec.standby)
     return any(_follows(own, one) or _follows(one, own) for one in askers)

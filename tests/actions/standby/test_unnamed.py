@@ -289,6 +289,17 @@ def test_the_former_primary_retains_those_of_a_service_that_follows_the_set():
     assert "a retains" in shop.codes()["unnamed_left"]
 
 
+def test_a_database_without_a_standby_that_starts_empty_is_a_problem_and_can_return():
+    shop = Images().up("", db=MARIA)
+    shop.kill(A)
+    shop.wait(600_000)
+    assert ((shop.view.service_ids["shop_db"], 1),) == shop.retained_on("a")
+    assert "with empty unnamed volumes" in shop.codes()["unnamed_left"]
+    shop.revive(A)
+    shop.up("", db=f"{MARIA}, deploy: {{placement: {{constraints: [node.hostname == a]}}}}")
+    assert ("a", "b retains" in shop.codes()["unnamed_left"]) == (shop.running()["shop_db.1"], True)
+
+
 def test_retained_volumes_go_with_their_service():
     shop = as_release_0_5()
     assert shop.survives_together()
