@@ -15,6 +15,7 @@ from meshswarm.forecast.forecast_result import ServiceForecast
 from meshswarm.forecast.narrowing import narrowed
 from meshswarm.forecast.outage_log import wanted
 from meshswarm.forecast.standby import USUAL_LAG_MS, Lags
+from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.model.service import Service
@@ -181,11 +182,16 @@ def _judge(
     stack, rows = services[0].spec.stack or "", _sets(rest, services)
     idle = [one.spec.name for one in services if _is_idle(rest, one)]
     said = f"no task of {caveats.WHO} works even now"
-    found = [Caveat(Gap.NOT_RUNNING, said, "see `meshswarm status`", (x,), True) for x in idle]
+    found = [Caveat(Gap.NOT_RUNNING, said, f"see `meshswarm why {x}`", (x,), True) for x in idle]
     working = [one for one in services if one.spec.name not in idle]
     harms = [(cut.node_id, one) for cut in cuts for one in _harms(cut, working)]
     harms += ((one, caveats.NO_MAJORITY) for one in _needed_voters(rest, rows))
-    found += (*(one for _, one in harms), *caveats.of_data(rest, services))
+    found += (*(_with_remedy(rest, one) for _, one in harms), *caveats.of_data(rest, services))
+    emptied = {
+        gap.services[0]: gap for gap in found if gap.code is Gap.STARTS_EMPTY and gap.is_fatal
+    }
+    for one in (one for one in services if one.spec.name in emptied):
+        harms += ((on, emptied[one.spec.name]) for on in caveats.unnamed_on(rest, one))
     verdict = Verdict(
         stack=stack,
         outcome=Outcome.FAILS,
@@ -199,12 +205,20 @@ def _judge(
     away_ms += (STALL_MS for row in rows if row.policy.streams)
     losses_ms = [lags.get((row.id, x.node_id)) or 0 for row in rows for x in row.standbys]
     is_ready = all(_is_ready(now, row) for row in rows)
+    outcome = Outcome.IN_PART if verdict.is_partial else Outcome.SURVIVES
     return evolve(
         verdict,
-        outcome=Outcome.SURVIVES if is_ready else Outcome.ONCE_IN_SYNC,
+        outcome=outcome if is_ready else Outcome.ONCE_IN_SYNC,
         back_s=math.ceil(max(away_ms, default=0) / 1_000),
         loss_s=math.ceil(max(losses_ms, default=0) / 1_000),
     )
+
+
+def _with_remedy(view: View, gap: Caveat) -> Caveat:
+    """Return the exception with the managers whose return would end it, if there are any."""
+    managers = (one for one in view.sorted_nodes() if one.role is NodeRole.MANAGER)
+    down = listed([one.name for one in managers if one.state is NodeState.DOWN])
+    return evolve(gap, help=f"bring {down} back") if down and gap is caveats.NO_MAJORITY else gap
 
 
 def _harms(cut: _Cut, services: Sequence[Service]) -> Iterator[Caveat]:

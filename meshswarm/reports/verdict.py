@@ -1,6 +1,6 @@
 """Define a stack's verdict: whether it survives the loss of any one server, and at what cost."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import Enum
 
 from attrs import frozen
@@ -8,18 +8,20 @@ from attrs import frozen
 from meshswarm.formats.plain_text import plain_line
 from meshswarm.formats.wording import listed, seconds
 
-MOST_NAMED = 3
+MOST_NAMED, MOST_STACKS = 3, 10
 
 
 class Outcome(Enum):
-    """The answer of a verdict."""
+    """The answer of a verdict, from the best to the worst."""
 
     SURVIVES = "survives"
     ONCE_IN_SYNC = "once_in_sync"
     """The stack will survive once the copies that are under way are in sync."""
-    FAILS = "fails"
     UNKNOWN = "unknown"
     """The forecasts did not finish, as in a very large cluster."""
+    IN_PART = "in_part"
+    """A service stays down or starts empty, and the others come back."""
+    FAILS = "fails"
 
 
 class Gap(Enum):
@@ -38,6 +40,10 @@ class Gap(Enum):
     STARTS_EMPTY = "starts_empty"
     DIFFERENT_MOMENTS = "different_moments"
     IN_MEMORY = "in_memory"
+
+
+_PARTIAL = (Gap.EXEMPT, Gap.STARTS_EMPTY)
+COSTS_DATA = (Gap.IN_MEMORY, Gap.DIFFERENT_MOMENTS, Gap.STARTS_EMPTY)
 
 
 @frozen
@@ -74,27 +80,61 @@ class Verdict:
         return self.outcome is Outcome.SURVIVES
 
     @property
+    def is_partial(self) -> bool:
+        """Return whether a service would stay down, or would start without its data."""
+        return any(one.code in _PARTIAL for one in self.exceptions)
+
+    @property
     def sentence(self) -> str:
         """Return the verdict without its exceptions."""
+        return self._about([self.stack])
+
+    def _about(self, stacks: Sequence[str]) -> str:
+        who = listed(stacks, most=MOST_STACKS)
+        has, does, s = ("have", "do", "") if stacks[1:] else ("has", "does", "s")
         if self.outcome is Outcome.UNKNOWN:
             instead = "try `meshswarm simulate --kill NODE`"
-            return f"{self.stack} has no verdict, since its forecasts did not finish; {instead}"
+            return f"{who} {has} no verdict, since the forecasts did not finish; {instead}"
         if self.outcome is Outcome.FAILS:
             where = listed(self.fatal_nodes, " or ", most=MOST_NAMED) or "a server"
-            return f"{self.stack} does not survive the loss of {where}"
-        back = f"back in about {seconds(self.back_s)}" if self.back_s else "it keeps running"
-        loss = f"up to {seconds(self.loss_s)} of writes are" if self.loss_s else "no writes are"
-        said = f"the loss of any one server: {back}, and {loss} lost"
+            return f"{who} {does} not survive the loss of {where}"
+        if self.is_partial:
+            return f"{who} {does} not fully survive the loss of a server"
+        said = f"the loss of any one server: {self._cost}"
         if self.survives:
-            return f"{self.stack} survives {said}"
-        return f"once its standby copy is in sync, {self.stack} will survive {said}"
+            return f"{who} survive{s} {said}"
+        whose = "their standby copies are" if stacks[1:] else "its standby copy is"
+        return f"once {whose} in sync, {who} will survive {said}"
 
-    def lines(self) -> Iterator[str]:
-        """Yield the sentence, and a line for each exception."""
-        yield self.sentence
+    @property
+    def _cost(self) -> str:
+        back = f"back in about {seconds(self.back_s)}" if self.back_s else "it keeps running"
+        if self.loss_s:
+            return f"{back}, and up to {seconds(self.loss_s)} of writes are lost"
+        may_lose = any(one.code in COSTS_DATA for one in self.exceptions)
+        return back if may_lose else f"{back}, and no writes are lost"
+
+    def lines(self, stacks: Sequence[str] = ()) -> Iterator[str]:
+        """Yield the sentence, and a line for each exception. `stacks` share this verdict."""
+        yield self._about(stacks or [self.stack])
+        is_back = self.back_s is not None
         for one in self.exceptions:
-            word = "because" if one.is_fatal else "also" if self.back_s is None else "except"
+            is_reason = one.is_fatal or (is_back and one.code in _PARTIAL)
+            word = (
+                "because" if is_reason else "except" if is_back and not self.is_partial else "also"
+            )
             yield f"  {word}: {plain_line(str(one))}"
+        if self.outcome is Outcome.IN_PART and self.back_s:
+            yield f"  otherwise: {self._cost}"
+
+
+def verdict_lines(verdicts: Iterable[Verdict]) -> Iterator[str]:
+    """Yield each verdict once, for all stacks that have it. The worst comes first."""
+    alike: dict[tuple[str, ...], list[Verdict]] = {}
+    for one in sorted(verdicts, key=lambda x: -list(Outcome).index(x.outcome)):
+        alike.setdefault(tuple(one.lines(["?"])), []).append(one)
+    for some in alike.values():
+        yield from some[0].lines([one.stack for one in some])
 
 
 Verdicts = Mapping[str, Verdict | None]

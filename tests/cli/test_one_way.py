@@ -214,7 +214,8 @@ def test_status_tells_people_what_is_wrong_and_keeps_its_table_for_programs(clus
         "all is well",
         "3 of 3 nodes ready, 1 service",
         "t does not survive the loss of n1",
-        "  because: the data of db has no standby; add `x-meshswarm: {standby: auto}` to the file",
+        "  because: the data of db has no standby; put `x-meshswarm: {standby: auto}` at the top, "
+        "in place of any `standby: false`",
     ] == cluster.out.splitlines()
 
     cluster.down = {"n1"}

@@ -9,7 +9,7 @@ from meshswarm.forecast import verdicts as judging
 from meshswarm.forecast.narrowing import narrowed
 from meshswarm.model.node import NodeRole
 from meshswarm.model.resources import Resources
-from meshswarm.reports.verdict import verdict_row
+from meshswarm.reports.verdict import Outcome, Verdict, verdict_lines, verdict_row
 from meshswarm.store.commands import PutStack
 from tests.actions.standby.test_protection import AUTO, CACHE, DB, WEB, Shop, keyed, project
 from tests.support.set_world import A, B, C, SetWorld, pooled, stateful
@@ -64,8 +64,8 @@ EMPTY = f"{WEB}, x-meshswarm: {{volumes: {{on_lost_node: empty}}}}"
     ("top", "services", "expected"),
     [
         ("", {"web": WEB}, ("fails", "no_standby")),
-        ("", {"web": EMPTY}, ("survives", "starts_empty")),
-        (AUTO, {"web": WEB, "cache": keyed(CACHE, "false")}, ("survives", "exempt")),
+        ("", {"web": EMPTY}, ("in_part", "starts_empty")),
+        (AUTO, {"web": WEB, "cache": keyed(CACHE, "false")}, ("in_part", "exempt")),
         (AUTO, {"web": WEB, "db": keyed(DB, "postgres")}, ("survives", "different_moments")),
         (AUTO, {"web": WEB, "x": PINNED % "c"}, ("fails", "stays_down")),
         (AUTO, {"x": PINNED % "nowhere"}, ("fails", "not_running")),
@@ -162,3 +162,44 @@ def test_a_migration_that_has_yet_to_run_is_no_reason_to_fail():
     loaded = project(AUTO, migrate="image: web, restart: 'no'", web=f"{WEB}, {after}")
     stack = checked_stack(shop.view, loaded, USUAL, lambda _: None)
     assert ("once_in_sync",) == brief(shop, commands=(PutStack(spec=stack),))
+
+
+def test_a_database_in_an_unnamed_volume_does_not_survive():
+    shop = Shop().up("", db="image: postgres:17")
+    (verdict,) = judged(shop)
+    assert [
+        f"shop does not survive the loss of {shop.running()['shop_db.1']}",
+        "  because: the unnamed volumes of db start empty on another server; "
+        "a deploy with a standby copies them",
+    ] == [*verdict.lines()]
+
+
+def test_a_service_that_stays_down_is_named_and_the_stack_does_not_survive():
+    (verdict,) = judged(Shop().up(db=DB, web=keyed(WEB, "false")))
+    first, reason, rest = verdict.lines()
+    assert "shop does not fully survive the loss of a server" == first
+    assert reason.startswith("  because: `standby: false` keeps web down until the lost server")
+    assert (False, True) == (verdict.survives, rest.startswith("  otherwise: back in about"))
+
+
+def test_no_verdict_denies_a_loss_that_an_exception_admits():
+    (verdict,) = judged(Shop().up("", web=EMPTY))
+    assert (0, False) == (verdict.loss_s, "no writes" in " ".join(verdict.lines()))
+
+
+def test_the_advice_fits_a_file_that_has_turned_the_standby_off():
+    (verdict,) = judged(Shop().up("x-meshswarm: {standby: false}", web=WEB))
+    assert verdict.exceptions[0].help.endswith("in place of any `standby: false`")
+
+
+def test_equal_verdicts_share_their_lines_and_the_worst_comes_first():
+    world = with_db()
+    world.kill(C)
+    world.wait(20_000)
+    (bad,), good = judged(world), Verdict(stack="app", outcome=Outcome.SURVIVES, back_s=6, loss_s=0)
+    assert [
+        "shop and wiki do not survive the loss of a or b",
+        "  because: the other managers are no majority, so nothing takes over; bring c back",
+        "app and blog survive the loss of any one server: back in about 6 s, and no writes "
+        "are lost",
+    ] == [*verdict_lines([good, evolve(good, stack="blog"), bad, evolve(bad, stack="wiki")])]

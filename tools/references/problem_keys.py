@@ -19,7 +19,7 @@ SECTIONS = (
             "subject": "Name of the node, service, job, volume, certificate, stack or git source",
             "severity": ", ".join(f"`{one.value}`" for one in Severity),
             "since_ms": "When it began",
-            "sentence": "What is wrong, in at most 100 characters",
+            "sentence": "What is wrong, in at most 100 characters unless names are long",
             "cause": _CAUSE,
             "details": "Further clauses",
             "remedies": "Each with `step`, `harm`, `command`, and the `node` on which to run it; "

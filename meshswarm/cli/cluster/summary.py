@@ -29,7 +29,7 @@ from meshswarm.reports.problems.folding import Fold, folded
 from meshswarm.reports.problems.listing import problems_in
 from meshswarm.reports.problems.measures import Measures
 from meshswarm.reports.problems.problem import Problem, problem_row
-from meshswarm.reports.verdict import Outcome, Verdict, verdict_row
+from meshswarm.reports.verdict import Verdict, verdict_lines, verdict_row
 from meshswarm.reports.wording import state_in_words
 from meshswarm.store.lookups.backups import is_trial
 from meshswarm.store.view import View
@@ -136,13 +136,7 @@ def summary(
     busy = (pair for pair in (requests or {}).items() if pair[1].per_s)
     for key, one in sorted(busy, key=lambda x: (-x[1].error_share, -x[1].per_s))[:MOST_TOLD]:
         lines += [f"{view.services[key].spec.name}: {one}"] if key in view.services else []
-    unjudged = [one for one in verdicts if one.outcome is Outcome.UNKNOWN]
-    lines += (line for one in verdicts if one not in unjudged[1:] for line in one.lines())
-    lines += (
-        [f"  the same holds for {count(len(unjudged) - 1, 'further stack')}"]
-        if unjudged[1:]
-        else []
-    )
+    lines += verdict_lines(verdicts)
     notes = [one.cause for one in folds if one.cause.severity is NOTE]
     lines += (f"note: {one.sentence}" for one in notes[:MOST_TOLD])
     lines += ["for more: meshswarm why NAME, or meshswarm doctor"] if found else []

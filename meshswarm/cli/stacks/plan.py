@@ -1,5 +1,6 @@
 """`meshswarm plan`: show what a deploy would create, change and remove."""
 
+import sys
 from functools import partial
 from typing import Annotated, cast
 
@@ -81,6 +82,7 @@ def plan(
             print("nothing would change")
         elif found.unchanged:
             print(f"{count(found.unchanged, 'service')} unchanged")
+        sys.stdout.flush()  # the verdict goes to stderr, and must come last in a shared pipe
         for line in verdict.lines() if verdict else ():
             say(line)
     if exit_code and found.services:

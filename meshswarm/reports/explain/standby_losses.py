@@ -1,13 +1,14 @@
 """Say what each takeover has lost. `why`, `doctor`, alerts and the dashboard share these words."""
 
 import math
+from collections.abc import Sequence
 from datetime import UTC, datetime
 
 from meshswarm.control.standby.leaving import is_failing, users_of, working_since_ms
 from meshswarm.formats.text_codes import WAY_BACK, in_words
 from meshswarm.formats.wording import listed, span
 from meshswarm.model.standby import LEASE_S, Offer, Switch, TakeoverKind, VolumeSet
-from meshswarm.store.lookups.standby import copied_ms, way_back_of
+from meshswarm.store.lookups.standby import copied_ms, sets_of, way_back_of
 from meshswarm.store.lookups.standby_prospects import Prospect
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
@@ -95,14 +96,27 @@ def short_title(row: VolumeSet) -> str:
     return row.title if is_short else f"{min(row.volumes)} (with {len(row.volumes) - 1} more)"
 
 
-def loss_sentence(view: View, row: VolumeSet, now_ms: int) -> str:
-    """Return what the last takeover has lost; "" without a recent loss."""
-    for last in recent_losses(row, now_ms)[-1:]:
-        lost = writes_in_words(lost_ms_of(last), last.copied_ms)
-        source = last.source_name or name_of(view, last.source)
-        target = name_of(view, last.target)
-        return f"{short_title(row)} lost {lost} in a takeover from {source} to {target}"
-    return ""
+def app_title(view: View, row: VolumeSet) -> str:
+    """Return the name of the set's stack if the stack has no other set; else `short_title`."""
+    stacks = {one.spec.stack for one in filter(None, map(view.service_named, row.services))}
+    own = (one.spec.name for one in view.services.values() if one.spec.stack in stacks)
+    is_only = len(stacks) == 1 and all(x.id == row.id for one in own for x in sets_of(view, one))
+    return (is_only and stacks.pop()) or short_title(row)
+
+
+def total_ms(lost: Sequence[Switch]) -> int | None:
+    """Return the upper bound of what these takeovers have lost together; None if it is unknown."""
+    bounds = [lost_ms_of(one) for one in lost]
+    return None if None in bounds else sum(filter(None, bounds))
+
+
+def loss_sentence(view: View, row: VolumeSet, lost: Sequence[Switch]) -> str:
+    """Return what these takeovers have lost."""
+    last = lost[-1]
+    writes = writes_in_words(total_ms(lost), 0 if lost[1:] else last.copied_ms)
+    when = f"{len(lost)} takeovers, the last" if lost[1:] else "a takeover"
+    source, target = last.source_name or name_of(view, last.source), name_of(view, last.target)
+    return f"{app_title(view, row)} lost {writes} in {when} from {source} to {target}"
 
 
 def way_back(view: View, row: VolumeSet) -> Prospect | None:

@@ -86,9 +86,8 @@ class Problem:
 
     @property
     def sentence(self) -> str:
-        """Return the problem in at most `MAX_SENTENCE` characters. Only long names are cut."""
-        said = self._whole if self.is_brief else self.headline
-        return said if len(said) <= MAX_SENTENCE else said[: MAX_SENTENCE - 1] + "…"
+        """Return the problem in `MAX_SENTENCE` characters, unless long names need more."""
+        return self._whole if self.is_brief else self.headline
 
     @property
     def details(self) -> tuple[str, ...]:

@@ -14,7 +14,7 @@ from meshswarm.control.standby.takeovers import Wait, best_offer, patience_ms, w
 from meshswarm.control.standby.wanted import Wanted, slots_to_carry, wishes_in
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.text_codes import DATA_GONE, WAY_BACK, in_words
-from meshswarm.formats.wording import count, listed, seconds, span
+from meshswarm.formats.wording import listed, seconds, span
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import Availability, NodeRole
 from meshswarm.model.service import Service
@@ -192,10 +192,9 @@ def _of_history(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]
         found = _of_loss(view, row, back, said, losses.switched(view, row, back), now_ms)
         yield evolve(found, lost_ms=None, is_due=False)  # there may have been no writes
     if lost := losses.recent_losses(row, now_ms):
-        said = losses.loss_sentence(view, row, now_ms)
+        said = losses.loss_sentence(view, row, lost)
         found = _of_loss(view, row, lost[-1], said, in_words(lost[-1].cause), now_ms)
-        more = f"{count(len(lost) - 1, 'earlier takeover')} of the last day lost writes too"
-        yield evolve(found, more=(more, *found.more)) if len(lost) > 1 else found
+        yield evolve(found, lost_ms=losses.total_ms(lost))
     if last and last in recent and last.kind is TakeoverKind.LOST and losses.lost_ms_of(last) == 0:
         said, source = f"{name} has failed over", name_of(view, last.source)
         how = losses.switched(view, row, last)
@@ -392,7 +391,7 @@ def _of_copy(view: View, row: VolumeSet, one: Standby, now_ms: int) -> Iterator[
     copy, away = f"the copy of {short_title(row)} on {node.name}", Code.STANDBY_AWAY
     if is_lost(view, node.id) or node.sickness:
         state = "unhealthy" if node.sickness else "down"
-        said = f"the standby of {short_title(row)} on {node.name} is {state}"
+        said = f"the standby of {losses.app_title(view, row)} on {node.name} is {state}"
         yield found(away, headline=said, since_ms=node.since_ms)
     elif one.obstacle or one.state is CopyState.BEHIND:
         yield found(

@@ -33,7 +33,7 @@ from tests.support.shop_shown import CRASH, PART, SURVIVES, after_bad_release, a
 
 ADMIN = Access()
 SAFE, RISK, NOT_YET = (f"Your data is {x}." for x in ("safe", "at risk", "not fully protected yet"))
-LOSS = "shop_data lost at most 12 s of writes in a takeover from garage to cellar."
+LOSS = "shop lost at most 12 s of writes in a takeover from garage to cellar."
 
 
 def scene(home, later_s=0, **usage):
@@ -235,7 +235,9 @@ def test_time_lost_nodes_and_lost_writes_end_the_safety():
         home = shop()
         home.lose(node, 30)
         assert first == verdict(home)[0]
-    assert ["Some writes were lost.", LOSS] == verdict(after_power_cut(), later_s=7_200)[:2]
+    assert ["Some writes may have been lost.", LOSS] == verdict(after_power_cut(), later_s=7_200)[
+        :2
+    ]
     assert SAFE == verdict(after_power_cut(lost_ms=0))[0]
     without_leader = evolve(scene(shop()), quorum=LOST)
     assert "safe" not in repr(list_page(without_leader, "volumes", ADMIN).says)

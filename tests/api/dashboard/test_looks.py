@@ -69,8 +69,8 @@ STATES = (
         LED,
         {
             "cut": ("/ui/", "Node garage is down"),
-            "data": ("/ui/volumes", "Some writes were lost."),
-            "cut-service": ("/ui/services/shop_db", "shop_data lost at most 12 s of writes"),
+            "data": ("/ui/volumes", "Some writes may have been lost."),
+            "cut-service": ("/ui/services/shop_db", "shop lost at most 12 s of writes"),
             "cut-stacks": ("/ui/stacks", "There is trouble in shop."),
         },
     ),

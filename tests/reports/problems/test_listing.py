@@ -221,3 +221,30 @@ def test_a_crash_loop_is_named_by_what_fails(state, reason, does, command):
 def test_a_stopped_service_is_a_note():
     halted = evolve(WEB, spec=stopped(WEB.spec))
     assert "note: web is stopped" == summary(view([UP], [halted]), (), NOW_MS)[-1]
+
+
+def test_long_names_do_not_cut_a_sentence():
+    said = f"{'web' * 40} is down"
+    assert said == Problem(Code.SERVICE_DOWN, "web", said).sentence
+
+
+def test_the_losses_of_a_day_add_up_under_the_name_of_the_app():
+    world = SetWorld()
+    world.deploy(evolve(stateful("db", "data"), stack="shop"))
+    for _ in range(2):
+        primary, standby = (
+            world.view.nodes[one] for one in (world.row.owner, world.row.standbys[0].node_id)
+        )
+        world.kill(primary)
+        world.wait(15_000)
+        world.offer(standby, age_ms=2_000)
+        world.revive(primary)
+        world.wait(120_000)
+    (loss,) = (one for one in problems_in(world.view, world.now_ms) if one.is_loss)
+    assert loss.sentence.startswith(
+        "shop lost at most 30 s of writes in 2 takeovers, the last from"
+    )
+    assert loss.lost_ms > 29_000
+    world.kill(world.view.nodes[world.row.standbys[0].node_id])
+    world.wait(6_000)
+    assert "the standby of shop on" in str(problems_in(world.view, world.now_ms))

@@ -88,7 +88,9 @@ def _survives(verdict: Verdict | None) -> str:
     if verdict is None or verdict.outcome is Outcome.UNKNOWN:
         return ""
     if not verdict.survives:
-        return "No" if verdict.outcome is Outcome.FAILS else "Once in sync"
+        return {Outcome.FAILS: "No", Outcome.IN_PART: "In part"}.get(
+            verdict.outcome, "Once in sync"
+        )
     return (
         f"Yes, with {counted(len(verdict.exceptions), 'exception')}"
         if verdict.exceptions

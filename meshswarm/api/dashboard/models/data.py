@@ -22,7 +22,7 @@ from meshswarm.reports.problems.codes import ADVICE, Code
 from meshswarm.reports.problems.listing import problems_in
 from meshswarm.reports.problems.problem import Problem
 from meshswarm.reports.problems.standby import findings
-from meshswarm.reports.verdict import Gap, Verdict, Verdicts
+from meshswarm.reports.verdict import COSTS_DATA, Verdict, Verdicts
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.standby import sets_by_volume
 from meshswarm.store.lookups.volume_backups import is_lost
@@ -31,8 +31,6 @@ from meshswarm.store.view import View
 DATA_PAGE = problems.DATA_PAGE
 
 MAX_RISKS = 20
-
-_COSTS_DATA = (Gap.IN_MEMORY, Gap.DIFFERENT_MOMENTS, Gap.STARTS_EMPTY)
 
 
 def about_losses(
@@ -76,7 +74,11 @@ def about_data(
         lead = (f"The data in {in_words(lost)} is ", Stress("out of reach"), ".")
         return [Sentence(Tone.DOWN, lead), *risks, *proofs]
     if any(one.is_loss for one in found):
-        return [Sentence(Tone.WARN, ("Some writes were ", Stress("lost"), ".")), *risks, *proofs]
+        return [
+            Sentence(Tone.WARN, ("Some writes may have been ", Stress("lost"), ".")),
+            *risks,
+            *proofs,
+        ]
     if any(one.tone is not Tone.OK for one in risks):
         return [Sentence(Tone.WARN, ("Your data is ", Stress("at risk"), ".")), *risks, *proofs]
     if not wanted:
@@ -109,7 +111,7 @@ def _unsurvived(view: View, wanted: Sequence[backups.Data], known: Verdicts) -> 
     if unknown := in_words(one for one in stacks if one not in known):
         yield Sentence(Tone.OK, (), f"The verdict on {unknown} is not known yet.")
     for one in [*filter(None, map(known.get, stacks))][:MAX_RISKS]:
-        if not one.survives or any(x.code in _COSTS_DATA for x in one.exceptions):
+        if not one.survives or any(x.code in COSTS_DATA for x in one.exceptions):
             yield about_verdict(one)
 
 
