@@ -31,7 +31,7 @@ ONE_SERVER = Caveat(
 NO_MAJORITY = Caveat(
     Gap.NO_MAJORITY,
     "the other managers are no majority, so nothing takes over",
-    "keep three managers running",
+    "keep three managers running, and bring a lost one back",
     is_fatal=True,
 )
 
@@ -40,7 +40,7 @@ def why_down(end: View, spec: ServiceSpec, fate: ServiceForecast, lost: NodeId) 
     """Return why the service lacks tasks in the view `end`, long after the loss of a node."""
     rows, look = sets_of(end, spec.name), f"see `meshswarm simulate --kill {end.nodes[lost].name}`"
     if not rows and writes_data(spec) and spec.on_lost_node is LostNode.WAIT:
-        if _is_exempt(spec):
+        if spec.labels.get(PROTECTION) == Protection.EXEMPT.value:
             said = f"`standby: false` keeps {WHO} down until the lost server is back"
             return Caveat(Gap.EXEMPT, said, "a cache can set `on_lost_node: empty`", (spec.name,))
         line = "put `x-meshswarm: {standby: auto}` at the top, in place of any `standby: false`"
@@ -77,18 +77,6 @@ def writes_data(spec: ServiceSpec) -> bool:
     return bool(has_data) and not spec.mode.is_global
 
 
-def _is_exempt(spec: ServiceSpec) -> bool:
-    return spec.labels.get(PROTECTION) == Protection.EXEMPT.value
-
-
-def unnamed_on(view: View, service: Service) -> set[NodeId]:
-    """Return the nodes with unnamed volumes of the service. Before a node has reported them, as in
-    a plan, a database without any mount is taken to have one."""
-    is_bare = not service.spec.task.mounts and database_of(service.spec.task)
-    tasks = (one for one in view.tasks_of(service.id) if one.is_live)
-    return {x.node_id for x in tasks if x.node_id and (is_bare or x.status.has_unnamed_volumes)}
-
-
 def of_data(view: View, services: Sequence[Service]) -> Iterator[Caveat]:
     """Yield the ways in which these services come back with less data than their copies promise."""
     sets: dict[str, tuple[str, ...]] = {}
@@ -96,14 +84,14 @@ def of_data(view: View, services: Sequence[Service]) -> Iterator[Caveat]:
         spec, name = service.spec, (service.spec.name,)
         rows = sets_of(view, spec.name)
         sets |= {row.id: name for row in rows[:1] if row.id not in sets}
-        is_asked = spec.on_lost_node is LostNode.EMPTY or _is_exempt(spec)
+        tasks = (one for one in view.tasks_of(service.id) if one.is_live)
+        is_bare = database_of(spec.task) and not spec.task.mounts  # a plan knows no image's volumes
         if not rows and writes_data(spec) and spec.on_lost_node is LostNode.EMPTY:
             said = f"the data of {WHO} starts empty on another server"
             yield Caveat(Gap.STARTS_EMPTY, said, "`on_lost_node: empty` asks for that", name)
-        elif unnamed_on(view, service):
+        elif any(is_bare or one.status.has_unnamed_volumes for one in tasks):
             said = f"the unnamed volumes of {WHO} start empty on another server"
-            way = "a deploy with a standby copies them"
-            yield Caveat(Gap.STARTS_EMPTY, said, way, name, is_fatal=not (rows or is_asked))
+            yield Caveat(Gap.STARTS_EMPTY, said, "a deploy with a standby copies them", name)
         if rows and (rule := buffering_of(spec.task, _configs(view, spec))):
             yield Caveat(
                 Gap.IN_MEMORY, f"{_short(spec.name, spec.stack)} {rule.effect}", rule.help, name
@@ -123,9 +111,9 @@ def _configs(view: View, spec: ServiceSpec) -> Iterator[str]:
 
 def merged(stack: str, caveats: Iterable[Caveat]) -> tuple[Caveat, ...]:
     """Return each exception once, with all of its services. The fatal ones come first."""
-    found: dict[tuple[Gap, str, bool], Caveat] = {}
+    found: dict[tuple[Gap, str], Caveat] = {}
     for one in caveats:
-        known = found.setdefault(key := (one.code, one.sentence, one.is_fatal), one)
+        known = found.setdefault(key := (one.code, one.sentence), one)
         found[key] = evolve(known, services=tuple(sorted({*known.services, *one.services})))
 
     def named(one: Caveat) -> Caveat:

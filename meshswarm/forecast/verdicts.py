@@ -15,7 +15,6 @@ from meshswarm.forecast.forecast_result import ServiceForecast
 from meshswarm.forecast.narrowing import narrowed
 from meshswarm.forecast.outage_log import wanted
 from meshswarm.forecast.standby import USUAL_LAG_MS, Lags
-from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.model.service import Service
@@ -186,12 +185,7 @@ def _judge(
     working = [one for one in services if one.spec.name not in idle]
     harms = [(cut.node_id, one) for cut in cuts for one in _harms(cut, working)]
     harms += ((one, caveats.NO_MAJORITY) for one in _needed_voters(rest, rows))
-    found += (*(_with_remedy(rest, one) for _, one in harms), *caveats.of_data(rest, services))
-    emptied = {
-        gap.services[0]: gap for gap in found if gap.code is Gap.STARTS_EMPTY and gap.is_fatal
-    }
-    for one in (one for one in services if one.spec.name in emptied):
-        harms += ((on, emptied[one.spec.name]) for on in caveats.unnamed_on(rest, one))
+    found += (*(one for _, one in harms), *caveats.of_data(rest, services))
     verdict = Verdict(
         stack=stack,
         outcome=Outcome.FAILS,
@@ -212,13 +206,6 @@ def _judge(
         back_s=math.ceil(max(away_ms, default=0) / 1_000),
         loss_s=math.ceil(max(losses_ms, default=0) / 1_000),
     )
-
-
-def _with_remedy(view: View, gap: Caveat) -> Caveat:
-    """Return the exception with the managers whose return would end it, if there are any."""
-    managers = (one for one in view.sorted_nodes() if one.role is NodeRole.MANAGER)
-    down = listed([one.name for one in managers if one.state is NodeState.DOWN])
-    return evolve(gap, help=f"bring {down} back") if down and gap is caveats.NO_MAJORITY else gap
 
 
 def _harms(cut: _Cut, services: Sequence[Service]) -> Iterator[Caveat]:

@@ -165,12 +165,13 @@ def test_a_migration_that_has_yet_to_run_is_no_reason_to_fail():
 
 
 def test_a_database_in_an_unnamed_volume_does_not_survive():
-    shop = Shop().up("", db="image: postgres:17")
-    (verdict,) = judged(shop)
+    (verdict,) = judged(Shop().up("", db="image: postgres:17"))
+    assert not verdict.survives
     assert [
-        f"shop does not survive the loss of {shop.running()['shop_db.1']}",
+        "shop does not fully survive the loss of a server",
         "  because: the unnamed volumes of db start empty on another server; "
         "a deploy with a standby copies them",
+        "  otherwise: back in about 6 s",
     ] == [*verdict.lines()]
 
 
@@ -199,7 +200,8 @@ def test_equal_verdicts_share_their_lines_and_the_worst_comes_first():
     (bad,), good = judged(world), Verdict(stack="app", outcome=Outcome.SURVIVES, back_s=6, loss_s=0)
     assert [
         "shop and wiki do not survive the loss of a or b",
-        "  because: the other managers are no majority, so nothing takes over; bring c back",
+        "  because: the other managers are no majority, so nothing takes over; "
+        "keep three managers running, and bring a lost one back",
         "app and blog survive the loss of any one server: back in about 6 s, and no writes "
         "are lost",
     ] == [*verdict_lines([good, evolve(good, stack="blog"), bad, evolve(bad, stack="wiki")])]

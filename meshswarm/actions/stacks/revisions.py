@@ -189,7 +189,7 @@ async def add_way_back(client: Client, error: MeshswarmError, stack: str, number
     """Add `stack rollback` to the hint of a deploy that failed or timed out, if it would work."""
     if number < 2 or isinstance(error, Conflict | Unavailable):
         return
-    view = await client.read(*HISTORY)
+    view = await client.read(*HISTORY, Table.VOLUME_SETS)
     if number_of(view, stack) != number:  # a rollback or another deploy has come since
         return
     try:
@@ -200,6 +200,9 @@ async def add_way_back(client: Client, error: MeshswarmError, stack: str, number
         f"to return all services from stack revision {number} to {good.number}: "
         f"meshswarm rollback -p {stack}"
     )
+    kept = (one for row in view.volume_sets.values() for one in row.kept if one.is_taken)
+    if any((one.stack, one.stack_revision) == (stack, good.number) for one in kept):
+        way += "; with --with-data, the data returns too, without all later writes"
     look = error.look if isinstance(error, RolloutFailed) else error.hint  # one rollback is enough
     error.hint = f"{look}; {way}" if look else way
 

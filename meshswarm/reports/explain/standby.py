@@ -86,8 +86,10 @@ def _line(view: View, row: VolumeSet, one: Standby, status: CopyStatus | None) -
         return f"{name_of(view, one.node_id)} unhealthy: {sickness}"
     if one.state is CopyState.COPYING and _awaits_database(view, row):
         return f"{name_of(view, one.node_id)} waits until PostgreSQL runs"
+    if status is None and is_lost(view, one.node_id):
+        return f"{name_of(view, one.node_id)} gets no writes, node is down"
     if status is None:
-        more = "node is down" if is_lost(view, one.node_id) else "no answer"
+        more = "no answer"
     elif one.state is CopyState.COPYING:
         more = f"{size(status.received_bytes)} received"
     elif status.lag_ms is not None:

@@ -46,7 +46,8 @@ def of_backups(view: View, now_ms: int) -> Iterator[Problem]:
                 bare = [one for one in bare if one not in saved]
     if names := sorted({one.name for one in bare}):
         said = f"{listed(names, most=2)} {'has' if len(names) == 1 else 'have'} no backup"
-        yield _advice("backup", said, listed(names, most=20) if len(names) > 2 else "", command)
+        rest = f"among them {listed(names[2:], most=20)}" if names[2:] else ""
+        yield _advice("backup", said, rest, command)
 
 
 def _advice(subject: str, headline: str, reason: str, command: str) -> Problem:

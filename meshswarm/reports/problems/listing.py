@@ -90,6 +90,7 @@ def _recovered(view: View, found: Sequence[Problem]) -> Iterator[Problem]:
     ailing = {one.app for one in found if one.is_trouble and one.code.check in ("services", "data")}
     for node in (one for one in view.sorted_nodes() if one.state is NodeState.DOWN):
         lost = (one for one in view.tasks_on(node.id) if one.status.state is TaskState.LOST)
+        lost = (one for one in lost if one.status.since_ms >= node.since_ms)  # in this outage
         hit = (one for one in lost if one.slot and one.service_id not in view.runs)
         for app in sorted({one.stack or one.service_name for one in hit} - ailing - {ENTRY}):
             yield Problem(Code.RECOVERED, app, f"{app} works again", node=node.name, app=app)

@@ -187,6 +187,12 @@ def test_an_app_has_its_address_requests_and_errors(requests, figures, tone):
     assert tone == row.tone
 
 
+def test_the_overview_explains_lost_writes_by_the_loss_and_calls_no_service_an_app():
+    page = overview(scene(after_power_cut()), Filter())
+    assert ["Some writes may have been lost.", LOSS] == [*map(str, page.data[:2])]
+    assert "Addresses" == page.apps.title
+
+
 def test_autoscaling_does_not_hide_the_events_of_others():
     home, load = calm(), {"before": 1, "after": 2, "reason": StepReason.LOAD, "message": "cpu"}
     steps = tuple(Step(number=n, at_ms=NOW_MS - 10 + n, **load) for n in range(10))

@@ -272,3 +272,11 @@ def test_a_plan_names_the_order_that_the_rollout_will_take(project, capsys, plac
     text = f"services: {{web: {{image: web, command: 'serve %s', ports: ['80:80'], {deploy}}}}}"
     project.deploy(text % "a")
     assert project.plan(text % "b", capsys)["services"][0]["order"] == order
+
+
+def test_the_verdict_comes_last_in_a_shared_pipe(project, monkeypatch, tmp_path):
+    with (tmp_path / "both").open("a") as out, (tmp_path / "both").open("a", buffering=1) as err:
+        monkeypatch.setattr("sys.stdout", out)
+        monkeypatch.setattr("sys.stderr", err)
+        assert project.run("plan", WEB % ("a", 2)) == 0
+    assert "survive" in (tmp_path / "both").read_text().splitlines()[-1]

@@ -1,13 +1,16 @@
 """Test the refusals and notes of a deploy about standbys, and the snapshots of releases."""
 
+import asyncio
 import re
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from attrs import evolve
 
 from meshswarm.actions.checks import standby as checks
+from meshswarm.actions.stacks.revisions import add_way_back
 from meshswarm.actions.standby import snapshots
-from meshswarm.errors import Denied
+from meshswarm.errors import Denied, MeshswarmError
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.placement import Affinity, Placement
 from meshswarm.model.standby import CopyState, PoolFacts, StandbyPolicy
@@ -312,3 +315,12 @@ def test_a_rollback_of_one_stack_cannot_restore_the_data_of_another(guarded):
         check_command(
             command, "ci", Access(role=AccessRole.DEPLOY, stacks=("other",)), guarded.view
         )
+
+
+@pytest.mark.parametrize("flag", ["", "--no-snapshot"])
+def test_a_failed_release_names_the_rollback_with_data_if_it_has_a_snapshot(guarded, flag):
+    guarded.settle(20)
+    assert 0 == guarded.deploy(f"deploy {flag}", db=NEW_DB)
+    error, client = MeshswarmError("it failed"), Mock(read=AsyncMock(return_value=guarded.view))
+    asyncio.run(add_way_back(client, error, "t", 2))
+    assert (not flag) == ("rollback -p t; with --with-data, the data returns too" in error.hint)

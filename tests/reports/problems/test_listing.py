@@ -17,6 +17,7 @@ from meshswarm.model.rollout import RolloutPhase
 from meshswarm.model.service import Mode
 from meshswarm.model.task import Reason, TaskState
 from meshswarm.model.vitals import Requests
+from meshswarm.reports.explain.standby import copies_in_lines
 from meshswarm.reports.problems.codes import NOTE, Code
 from meshswarm.reports.problems.listing import problems_in
 from meshswarm.reports.problems.measures import Measures
@@ -248,3 +249,27 @@ def test_the_losses_of_a_day_add_up_under_the_name_of_the_app():
     world.kill(world.view.nodes[world.row.standbys[0].node_id])
     world.wait(6_000)
     assert "the standby of shop on" in str(problems_in(world.view, world.now_ms))
+
+
+def test_a_second_outage_of_a_node_does_not_hit_the_app_that_left_it_in_the_first():
+    world = lost()
+    world.offer(B, age_ms=2_000)
+    world.revive(A)
+    world.wait(120_000)
+    world.kill(A)
+    world.wait(35_000)
+    assert "works again" not in str(status(world))
+
+
+def test_a_copy_on_a_lost_node_is_not_called_in_sync():
+    world = SetWorld.with_db()
+    world.kill(B)
+    world.wait(6_000)
+    assert ["b gets no writes, node is down"] == copies_in_lines(world.view, world.row, {})
+
+
+def test_the_volumes_without_a_backup_are_named_once():
+    world = SetWorld()
+    world.deploy(*(stateful(f"db{n}", f"data{n}") for n in range(4)))
+    (said,) = (x.text for x in problems_in(world.view, world.now_ms) if "no backup" in x.text)
+    assert "data0, data1 and 2 more have no backup: among them data2 and data3" == said

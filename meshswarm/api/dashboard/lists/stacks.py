@@ -88,9 +88,8 @@ def _survives(verdict: Verdict | None) -> str:
     if verdict is None or verdict.outcome is Outcome.UNKNOWN:
         return ""
     if not verdict.survives:
-        return {Outcome.FAILS: "No", Outcome.IN_PART: "In part"}.get(
-            verdict.outcome, "Once in sync"
-        )
+        words = {Outcome.FAILS: "No", Outcome.IN_PART: "In part"}
+        return words.get(verdict.outcome, "Once in sync")
     return (
         f"Yes, with {counted(len(verdict.exceptions), 'exception')}"
         if verdict.exceptions

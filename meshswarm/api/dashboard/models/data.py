@@ -74,11 +74,8 @@ def about_data(
         lead = (f"The data in {in_words(lost)} is ", Stress("out of reach"), ".")
         return [Sentence(Tone.DOWN, lead), *risks, *proofs]
     if any(one.is_loss for one in found):
-        return [
-            Sentence(Tone.WARN, ("Some writes may have been ", Stress("lost"), ".")),
-            *risks,
-            *proofs,
-        ]
+        lead = ("Some writes may have been ", Stress("lost"), ".")
+        return [Sentence(Tone.WARN, lead), *risks, *proofs]
     if any(one.tone is not Tone.OK for one in risks):
         return [Sentence(Tone.WARN, ("Your data is ", Stress("at risk"), ".")), *risks, *proofs]
     if not wanted:

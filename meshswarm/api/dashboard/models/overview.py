@@ -156,7 +156,7 @@ class Overview:
     memory: Sequence[float]
     """In a large cluster, the share of memory in use of evenly chosen hosts, the fullest first."""
     events: Sequence[Event]
-    apps: Section = Section("Apps")
+    apps: Section = Section("Addresses")
     data: Sequence[Sentence] = ()
     """Whether the data is safe, a risk that `says` lacks, and the last backup."""
 
@@ -216,6 +216,7 @@ def _about_data(scene: Scene) -> list[Sentence]:
     verdict, *reasons = about_data(view, scene.survey.at_ms, scene.problems, scene.verdicts)
     advice = [one for one in reasons if one.problem and not one.problem.is_trouble]
     risks = [one for one in advice if one.tone is Tone.WARN]
+    risks = [one for one in reasons if one.problem and one.problem.is_loss] or risks
     return [verdict, *risks[:1], *about_last_backup(view)]
 
 
@@ -238,8 +239,8 @@ def _apps(scene: Scene, states: Sequence[ServiceState]) -> Section:
         row = Row((service_link(name), address_links(places), *figures), tone)
         ranked.append(((list(Tone).index(tone), -per_s, name), row))
     rows = [row for _, row in sorted(ranked)[:MAX_ON_TOP]]
-    heads = ("App", "Answers at", "Requests", "Errors", "95 % within")
-    return Section("Apps", heads, rows, total=len(ranked))
+    heads = ("Service", "Answers at", "Requests", "Errors", "95 % within")
+    return Section("Addresses", heads, rows, total=len(ranked))
 
 
 def flag(scene: Scene) -> tuple[Tone, str]:
