@@ -98,7 +98,9 @@ def of_data(view: View, services: Sequence[Service]) -> Iterator[Caveat]:
             )
     if len(sets) > 1 and not all(view.volume_sets[key].policy.streams for key in sets):
         said = f"the data of {WHO} comes back from different moments"
-        way = "`standby: auto` copies it together, if no service has a `standby` of its own"
+        way = "`standby: auto` copies it together, if the services can share a node"
+        if any(view.volume_sets[key].policy.streams for key in sets):
+            way = "give PostgreSQL `standby: true`, so that `standby: auto` copies it together"
         yield from (Caveat(Gap.DIFFERENT_MOMENTS, said, way, name) for name in sets.values())
 
 

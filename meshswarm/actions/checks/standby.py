@@ -252,7 +252,7 @@ def faults_of_member(spec: ServiceSpec) -> Iterator[tuple[str, str]]:
         yield "sets `stop_after`, but a standby has its own lease", "remove `stop_after`"
     if most_replicas(spec) > 1 and (common := sorted({*own} & {*volumes_in(spec, 2)})):
         yield (
-            f"would have several replicas on {common[0]}, which has a standby",
+            f"would have several replicas on {common[0]}, and a standby allows only one",
             "run one replica, or deploy it with `x-meshswarm: {volumes: {standby: false}}`",
         )
 

@@ -110,12 +110,7 @@ async def remove(
         with suppress(Conflict, NotFound):
             await client.propose(ForgetVolumes(node_id=node.id, names=names, if_unused=True))
     if row is not None and row.names != (item.id,):
-        tell(
-            info(
-                f"{item.id} leaves its standby too; snapshots have it "
-                "until its volume group is removed"
-            )
-        )
+        tell(info(f"snapshots keep {item.id} until the other volumes of its group are removed"))
     elif row is not None and (lost := copies_in_words(view, row)):
         tell(info(f"with {item.id}, this deletes {lost}"))
 

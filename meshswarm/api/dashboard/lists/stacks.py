@@ -79,7 +79,7 @@ def stacks_page(reading: Reading) -> ListPage:
     if ill := [str(row.cells[0]) for row in rows if row.tone in (Tone.DOWN, Tone.WARN)]:
         lead = ("There is ", Stress("trouble"), f" in {in_words(ill)}.")
         says = Sentence(rows[0].tone, lead, has)
-    heads = ("Stack", "State", "Survives a lost server", "Services", "Revision", "Deployed")
+    heads = ("Stack", "State", "Fault tolerant", "Services", "Revision", "Deployed")
     note = "" if rows else "`meshswarm up` makes a stack from a Compose file."
     return ListPage([says], [Section("Stacks", heads, rows, note)])
 
