@@ -9,7 +9,7 @@ from meshswarm.forecast.forecast_result import ServiceForecast
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
 from meshswarm.model.config import Config
-from meshswarm.model.databases import buffering_of
+from meshswarm.model.databases import buffering_of, database_of
 from meshswarm.model.file import FileKind
 from meshswarm.model.host_data import data_paths
 from meshswarm.model.service import Service, ServiceSpec
@@ -31,7 +31,7 @@ ONE_SERVER = Caveat(
 NO_MAJORITY = Caveat(
     Gap.NO_MAJORITY,
     "the other managers are no majority, so nothing takes over",
-    "keep three managers running",
+    "keep three managers running, and bring a lost one back",
     is_fatal=True,
 )
 
@@ -41,9 +41,9 @@ def why_down(end: View, spec: ServiceSpec, fate: ServiceForecast, lost: NodeId) 
     rows, look = sets_of(end, spec.name), f"see `meshswarm simulate --kill {end.nodes[lost].name}`"
     if not rows and writes_data(spec) and spec.on_lost_node is LostNode.WAIT:
         if spec.labels.get(PROTECTION) == Protection.EXEMPT.value:
-            said = f"with `standby: false`, the data of {WHO} waits for its server"
+            said = f"`standby: false` keeps {WHO} down until the lost server is back"
             return Caveat(Gap.EXEMPT, said, "a cache can set `on_lost_node: empty`", (spec.name,))
-        line = "add `x-meshswarm: {standby: auto}` to the file"
+        line = "put `x-meshswarm: {standby: auto}` at the top, in place of any `standby: false`"
         way = "`meshswarm plan` says why" if protection_of([spec]) else line
         found = Caveat(Gap.NO_STANDBY, f"the data of {WHO} has no standby", way)
     elif stuck := next(filter(None, (_why_stuck(end, row, lost) for row in rows)), None):
@@ -85,10 +85,11 @@ def of_data(view: View, services: Sequence[Service]) -> Iterator[Caveat]:
         rows = sets_of(view, spec.name)
         sets |= {row.id: name for row in rows[:1] if row.id not in sets}
         tasks = (one for one in view.tasks_of(service.id) if one.is_live)
+        is_bare = database_of(spec.task) and not spec.task.mounts  # a plan knows no image's volumes
         if not rows and writes_data(spec) and spec.on_lost_node is LostNode.EMPTY:
             said = f"the data of {WHO} starts empty on another server"
             yield Caveat(Gap.STARTS_EMPTY, said, "`on_lost_node: empty` asks for that", name)
-        elif any(one.status.has_unnamed_volumes for one in tasks):
+        elif any(is_bare or one.status.has_unnamed_volumes for one in tasks):
             said = f"the unnamed volumes of {WHO} start empty on another server"
             yield Caveat(Gap.STARTS_EMPTY, said, "a deploy with a standby copies them", name)
         if rows and (rule := buffering_of(spec.task, _configs(view, spec))):
@@ -97,7 +98,9 @@ def of_data(view: View, services: Sequence[Service]) -> Iterator[Caveat]:
             )
     if len(sets) > 1 and not all(view.volume_sets[key].policy.streams for key in sets):
         said = f"the data of {WHO} comes back from different moments"
-        way = "`standby: auto` copies it together, if no service has a `standby` of its own"
+        way = "`standby: auto` copies it together, if the services can share a node"
+        if any(view.volume_sets[key].policy.streams for key in sets):
+            way = "give PostgreSQL `standby: true`, so that `standby: auto` copies it together"
         yield from (Caveat(Gap.DIFFERENT_MOMENTS, said, way, name) for name in sets.values())
 
 

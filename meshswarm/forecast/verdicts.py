@@ -181,7 +181,7 @@ def _judge(
     stack, rows = services[0].spec.stack or "", _sets(rest, services)
     idle = [one.spec.name for one in services if _is_idle(rest, one)]
     said = f"no task of {caveats.WHO} works even now"
-    found = [Caveat(Gap.NOT_RUNNING, said, "see `meshswarm status`", (x,), True) for x in idle]
+    found = [Caveat(Gap.NOT_RUNNING, said, f"see `meshswarm why {x}`", (x,), True) for x in idle]
     working = [one for one in services if one.spec.name not in idle]
     harms = [(cut.node_id, one) for cut in cuts for one in _harms(cut, working)]
     harms += ((one, caveats.NO_MAJORITY) for one in _needed_voters(rest, rows))
@@ -199,9 +199,10 @@ def _judge(
     away_ms += (STALL_MS for row in rows if row.policy.streams)
     losses_ms = [lags.get((row.id, x.node_id)) or 0 for row in rows for x in row.standbys]
     is_ready = all(_is_ready(now, row) for row in rows)
+    outcome = Outcome.IN_PART if verdict.is_partial else Outcome.SURVIVES
     return evolve(
         verdict,
-        outcome=Outcome.SURVIVES if is_ready else Outcome.ONCE_IN_SYNC,
+        outcome=outcome if is_ready else Outcome.ONCE_IN_SYNC,
         back_s=math.ceil(max(away_ms, default=0) / 1_000),
         loss_s=math.ceil(max(losses_ms, default=0) / 1_000),
     )

@@ -33,7 +33,7 @@ from tests.support.shop_shown import CRASH, PART, SURVIVES, after_bad_release, a
 
 ADMIN = Access()
 SAFE, RISK, NOT_YET = (f"Your data is {x}." for x in ("safe", "at risk", "not fully protected yet"))
-LOSS = "shop_data lost at most 12 s of writes in a takeover from garage to cellar."
+LOSS = "shop lost at most 12 s of writes in a takeover from garage to cellar."
 
 
 def scene(home, later_s=0, **usage):
@@ -187,6 +187,12 @@ def test_an_app_has_its_address_requests_and_errors(requests, figures, tone):
     assert tone == row.tone
 
 
+def test_the_overview_explains_lost_writes_by_the_loss_and_calls_no_service_an_app():
+    page = overview(scene(after_power_cut()), Filter())
+    assert ["Some writes may have been lost.", LOSS] == [*map(str, page.data[:2])]
+    assert "Addresses" == page.apps.title
+
+
 def test_autoscaling_does_not_hide_the_events_of_others():
     home, load = calm(), {"before": 1, "after": 2, "reason": StepReason.LOAD, "message": "cpu"}
     steps = tuple(Step(number=n, at_ms=NOW_MS - 10 + n, **load) for n in range(10))
@@ -235,7 +241,9 @@ def test_time_lost_nodes_and_lost_writes_end_the_safety():
         home = shop()
         home.lose(node, 30)
         assert first == verdict(home)[0]
-    assert ["Some writes were lost.", LOSS] == verdict(after_power_cut(), later_s=7_200)[:2]
+    assert ["Some writes may have been lost.", LOSS] == verdict(after_power_cut(), later_s=7_200)[
+        :2
+    ]
     assert SAFE == verdict(after_power_cut(lost_ms=0))[0]
     without_leader = evolve(scene(shop()), quorum=LOST)
     assert "safe" not in repr(list_page(without_leader, "volumes", ADMIN).says)

@@ -17,6 +17,7 @@ from meshswarm.model.rollout import RolloutPhase
 from meshswarm.model.service import Mode
 from meshswarm.model.task import Reason, TaskState
 from meshswarm.model.vitals import Requests
+from meshswarm.reports.explain.standby import copies_in_lines
 from meshswarm.reports.problems.codes import NOTE, Code
 from meshswarm.reports.problems.listing import problems_in
 from meshswarm.reports.problems.measures import Measures
@@ -221,3 +222,54 @@ def test_a_crash_loop_is_named_by_what_fails(state, reason, does, command):
 def test_a_stopped_service_is_a_note():
     halted = evolve(WEB, spec=stopped(WEB.spec))
     assert "note: web is stopped" == summary(view([UP], [halted]), (), NOW_MS)[-1]
+
+
+def test_long_names_do_not_cut_a_sentence():
+    said = f"{'web' * 40} is down"
+    assert said == Problem(Code.SERVICE_DOWN, "web", said).sentence
+
+
+def test_the_losses_of_a_day_add_up_under_the_name_of_the_app():
+    world = SetWorld()
+    world.deploy(evolve(stateful("db", "data"), stack="shop"))
+    for _ in range(2):
+        primary, standby = (
+            world.view.nodes[one] for one in (world.row.owner, world.row.standbys[0].node_id)
+        )
+        world.kill(primary)
+        world.wait(15_000)
+        world.offer(standby, age_ms=2_000)
+        world.revive(primary)
+        world.wait(120_000)
+    (loss,) = (one for one in problems_in(world.view, world.now_ms) if one.is_loss)
+    assert loss.sentence.startswith(
+        "shop lost at most 30 s of writes in 2 takeovers, the last from"
+    )
+    assert loss.lost_ms > 29_000
+    world.kill(world.view.nodes[world.row.standbys[0].node_id])
+    world.wait(6_000)
+    assert "the standby of shop on" in str(problems_in(world.view, world.now_ms))
+
+
+def test_a_second_outage_of_a_node_does_not_hit_the_app_that_left_it_in_the_first():
+    world = lost()
+    world.offer(B, age_ms=2_000)
+    world.revive(A)
+    world.wait(120_000)
+    world.kill(A)
+    world.wait(35_000)
+    assert "works again" not in str(status(world))
+
+
+def test_a_copy_on_a_lost_node_is_not_called_in_sync():
+    world = SetWorld.with_db()
+    world.kill(B)
+    world.wait(6_000)
+    assert ["b gets no writes, node is down"] == copies_in_lines(world.view, world.row, {})
+
+
+def test_the_volumes_without_a_backup_are_named_once():
+    world = SetWorld()
+    world.deploy(*(stateful(f"db{n}", f"data{n}") for n in range(4)))
+    (said,) = (x.text for x in problems_in(world.view, world.now_ms) if "no backup" in x.text)
+    assert "data0, data1 and 2 more have no backup: among them data2 and data3" == said

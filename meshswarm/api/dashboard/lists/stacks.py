@@ -79,7 +79,7 @@ def stacks_page(reading: Reading) -> ListPage:
     if ill := [str(row.cells[0]) for row in rows if row.tone in (Tone.DOWN, Tone.WARN)]:
         lead = ("There is ", Stress("trouble"), f" in {in_words(ill)}.")
         says = Sentence(rows[0].tone, lead, has)
-    heads = ("Stack", "State", "Survives a lost server", "Services", "Revision", "Deployed")
+    heads = ("Stack", "State", "Fault tolerant", "Services", "Revision", "Deployed")
     note = "" if rows else "`meshswarm up` makes a stack from a Compose file."
     return ListPage([says], [Section("Stacks", heads, rows, note)])
 
@@ -88,7 +88,8 @@ def _survives(verdict: Verdict | None) -> str:
     if verdict is None or verdict.outcome is Outcome.UNKNOWN:
         return ""
     if not verdict.survives:
-        return "No" if verdict.outcome is Outcome.FAILS else "Once in sync"
+        words = {Outcome.FAILS: "No", Outcome.IN_PART: "In part"}
+        return words.get(verdict.outcome, "Once in sync")
     return (
         f"Yes, with {counted(len(verdict.exceptions), 'exception')}"
         if verdict.exceptions
