@@ -242,11 +242,10 @@ def _elsewhere(message: str, context: typer.Context | None, arguments: Sequence[
         and context.parent is None
     ):
         return "these options of Compose come after `compose`: meshswarm compose -f FILE up"
-    verb = context and context.info_name
-    if re.match(r"No such option: -t\b", message) and verb == "up":
-        return "`stop_grace_period` in the Compose file sets the time that tasks get to stop"
+    path = context.command_path.split()[1:] if context else []
+    verb = " ".join(path[1:] if path[1:] and path[0] == "compose" else path)
     if context is None or not message.startswith("No such command "):
-        return instead_of_option(message)
+        return instead_of_option(message, verb)
     group = context.command_path.partition(" ")[2]
     tree = getattr(context.find_root().command, "commands", {})
     name = message.split("'")[1]

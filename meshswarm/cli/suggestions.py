@@ -70,12 +70,17 @@ OF_OTHERS: Mapping[str, str] = {
     "system info": "meshswarm status",
     "system events": "meshswarm events",
     "service top": "meshswarm top",
+    "volumes": "meshswarm volume ls",
     "images": "meshswarm image ls",
     "push": "meshswarm image push IMAGE",
 }
 """Commands of other tools, with the meshswarm command that does the same."""
 
 _ADD_NODE = "`meshswarm node add USER@HOST`, or `meshswarm cluster token create` without SSH"
+_AN_IMAGE = "build the image with `docker build`, and send it with `meshswarm image push IMAGE`"
+_AFTER_EDITS = "run `meshswarm up -d --build` after each change"
+_OF_FILES = "use `docker compose` for this, which needs only the files"
+_NEEDLESS = "leave it out, since it would change nothing here"
 
 ADVICE: Mapping[str, str] = {
     "inspect": "meshswarm service inspect SERVICE; meshswarm node inspect NODE",
@@ -89,6 +94,12 @@ ADVICE: Mapping[str, str] = {
     "rm": "meshswarm service rm SERVICE; meshswarm down",
     "system df": "meshswarm volume ls; meshswarm image ls; meshswarm prune --dry-run",
     "system": "meshswarm prune",
+    "commit": _AN_IMAGE,
+    "export": "`meshswarm cp SERVICE:PATH FOLDER` copies files out of a task",
+    "wait": "`meshswarm run SERVICE` waits for a command, and returns its exit code",
+    "watch": _AFTER_EDITS,
+    "publish": _OF_FILES,
+    "bridge": _OF_FILES,
     "join": _ADD_NODE,
     "cluster join": _ADD_NODE,
 }
@@ -107,6 +118,83 @@ OPTIONS: Mapping[str, str] = {
 }
 """Options of Docker's listings, with what to use instead."""
 
+OF_COMPOSE: Mapping[str, Mapping[str, str]] = {
+    "": {
+        "--dry-run": "`meshswarm up --dry-run` and `meshswarm plan` show what a deploy changes",
+        "--index": "name the replica, as in `web.2`",
+        "--wait-timeout": "`--timeout` limits how long the command waits",
+        "--quiet-pull --quiet-build": "leave it out; progress goes to stderr",
+    },
+    "compose": {
+        "--project-directory": "run the command in that folder, or name its file with -f",
+        "--ansi": "meshswarm --color never COMMAND",
+        "--progress": "leave it out; progress goes to stderr, as plain lines in a pipe",
+        "--all-resources --compatibility --parallel": _NEEDLESS,
+    },
+    "up": {
+        "-V --renew-anon-volumes": "`up` deletes no data. Run `meshswarm down SERVICE`, which "
+        "deletes its unnamed volumes, and then `up`. With a standby they have names, which "
+        "`meshswarm volume ls` shows: remove those with `meshswarm volume rm` before `up`",
+        "-t": "`stop_grace_period` in the Compose file sets the time that tasks get to stop",
+        "--abort-on-container-exit --abort-on-container-failure --exit-code-from": "`meshswarm run "
+        "SERVICE` returns the service's exit code; `meshswarm down` then ends the others",
+        "--attach --no-attach --attach-dependencies --timestamps --menu": "run `meshswarm up -d`, "
+        "and then `meshswarm logs -f [--timestamps] SERVICE...`",
+        "--always-recreate-deps": "name the dependencies too, and add --force-recreate",
+        "--no-recreate": "`meshswarm start` starts services as they are; `up -d --no-deps SERVICE` "
+        "adds a new one",
+        "--no-start": "`meshswarm pull` and `meshswarm build` get the images, and start nothing",
+        "-w --watch": _AFTER_EDITS,
+    },
+    "down": {"--rmi": "`meshswarm prune` removes unused images afterwards"},
+    "start": {"--wait": _NEEDLESS},
+    "restart": {"--no-deps": "remove `restart: true` from the `depends_on` of the other services"},
+    "scale": {"--no-deps": _NEEDLESS},
+    "build": {
+        "--builder --check -m --memory --print --provenance --sbom --ssh": _AN_IMAGE,
+        "--push": "leave it out; the cluster gets each image. For a registry, use `docker push`",
+        "--with-dependencies": "name the dependencies too, or name no service",
+    },
+    "pull": {
+        "--ignore-buildable": _NEEDLESS,
+        "--ignore-pull-failures": "name the services whose images can be pulled",
+        "--include-deps": "name the dependencies too, or name no service",
+        "--policy": "`meshswarm up --pull missing` keeps the images that services have",
+    },
+    "config": {
+        "--environment --hash --lock-image-digests --models --networks --no-consistency "
+        "--no-env-resolution --no-interpolate --no-normalize --no-path-resolution "
+        "--resolve-image-digests --variables": _OF_FILES
+    },
+    "run": {
+        "-d --detach": "make it a job in the file, and use `meshswarm job run JOB --detach`",
+        "--cap-add --cap-drop -l --label -v --volume --env-from-file": "set this for the service "
+        "in a second Compose file: meshswarm compose -f compose.yaml -f FILE run SERVICE",
+        "-p --publish -P --service-ports --use-aliases --name": "a single command has no name and "
+        "no ports; for those, add a service to the file, and run `meshswarm up -d SERVICE`",
+        "--pull": "run `meshswarm pull SERVICE` first",
+        "-q --quiet": "add `> /dev/null` to the command line",
+        "--remove-orphans": "meshswarm up -d --remove-orphans",
+    },
+    "exec": {
+        "-d --detach": "meshswarm exec -T SERVICE sh -c 'COMMAND > /dev/null 2>&1 &'",
+        "--privileged": "`-u root` runs it as root; `cap_add` in the file gives a service more",
+    },
+    "cp": {
+        "--all": "name one task, such as `web.2`",
+        "-a --archive -L --follow-link": "use tar, which keeps owners and follows links with -h: "
+        "meshswarm exec -T SERVICE tar -cf - PATH",
+    },
+    "events": {"--json": "`-o json`", "--until": "`-o json` gives each event's time to filter by"},
+    "port": {"--protocol": "add it to the port, as in `53/udp`", "--index": _NEEDLESS},
+    "ps": {"--orphans": _NEEDLESS},
+    "ls": {"-a --all": _NEEDLESS},
+    "stats": {"-a --all": "`meshswarm ps --all` lists the tasks that have ended"},
+    "version": {"--short": _NEEDLESS, "-f": "`-o json`"},
+}
+"""Options of Compose that we lack, with the way to do it. They are listed by their command, or
+under "" for all commands."""
+
 
 def instead_of(
     group: str, name: str, tree: Mapping[str, object], following: str = ""
@@ -123,10 +211,14 @@ def instead_of(
     return "; ".join(alike[:MAX_TOLD]) or None
 
 
-def instead_of_option(message: str) -> str | None:
-    """Return what to use instead of the unknown option that this usage error names."""
+def instead_of_option(message: str, verb: str = "") -> str | None:
+    """Return what to use instead of the unknown option that this usage error of `verb` names."""
     begin, _, rest = message.partition("No such option: ")
-    return OPTIONS.get(rest.partition(" ")[0]) if not begin else None
+    name = rest.partition(" ")[0]
+    for options in () if begin else (OF_COMPOSE.get(verb, {}), OF_COMPOSE[""]):
+        if found := next((way for names, way in options.items() if name in names.split()), None):
+            return found
+    return OPTIONS.get(name) if not begin else None
 
 
 def _paths(path: str, tree: Mapping[str, object]) -> Iterator[str]:
