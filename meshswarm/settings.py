@@ -218,6 +218,7 @@ class AgentSection:
     log_bytes_max: int = field(default=10 << 20, validator=ge(64 << 10))
     """The size of each of a container's two log files, and of each stream of a plain process."""
     image_cache_bytes: int = field(default=10 << 30, validator=ge(0))
+    build_cache_bytes: int = field(default=5 << 30, validator=ge(0))
     low_disk_bytes: int = field(default=2 << 30, validator=ge(0))
     low_disk_percent: int = field(default=10, validator=and_(ge(0), le(75)))
     """A disk is low if its free space is below both `low_disk_bytes` and this share of its size."""

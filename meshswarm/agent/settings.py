@@ -30,6 +30,8 @@ class AgentSettings:
     """How many bytes are kept of each output stream of a task; older output is dropped."""
     image_cache_bytes: int = field(default=10 << 30, validator=ge(0))
     """How many bytes of layers are kept for other nodes. Those of deployed images always stay."""
+    build_cache_bytes: int = field(default=5 << 30, validator=ge(0))
+    """The size to which the engine's build cache is reduced before each build on this node."""
     low_disk_bytes: int = field(default=2 << 30, validator=ge(0))
     low_disk_percent: int = field(default=10, validator=[ge(0), le(75)])
     """A disk is low if its free space is below both `low_disk_bytes` and this share of its size."""

@@ -10,6 +10,9 @@ from meshswarm.model.service import RuntimeKind, TaskSpec
 
 LIST_METHOD, REMOVE_METHOD = "disk.list", "disk.remove"
 
+BUILD_CACHE_METHOD = "disk.build_cache"
+"""Empties the engine's build cache, unless the body is True for a dry run. Answers the bytes."""
+
 DISK_LOW, DISK_OK = "disk low", "disk ok"
 """The events of a node that became low on disk space, and that recovered."""
 

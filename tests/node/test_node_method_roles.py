@@ -25,7 +25,7 @@ LOWEST_ROLE = {
         "registry.check copy.read_opened copy.remove_replaced standby.examine "
         "restore.discard restore.put restore.stage standby.read_aside standby.remove_aside"
     ),
-    AccessRole.ADMIN: "image.tidy overlay.try repository.check repository.open",
+    AccessRole.ADMIN: "disk.build_cache image.tidy overlay.try repository.check repository.open",
     None: (
         "backup.keep entry.answering entry.counts image.offer image.read load.command load.usage "
         "repository.discard repository.execute repository.fetch repository.save repository.unlock "

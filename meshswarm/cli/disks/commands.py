@@ -176,8 +176,8 @@ def prune(
 ) -> None:
     """Free the disk space that nobody uses, on all nodes.
 
-    Shows ended containers of the cluster, unused images and spare layers, and asks before it
-    removes them. Whatever a service, a job or a rollback needs stays.
+    Shows ended containers of the cluster, unused images, spare layers and build caches, and asks
+    before it removes them. Whatever a service, a job or a rollback needs stays.
 
     Example: `meshswarm prune --dry-run`
     """

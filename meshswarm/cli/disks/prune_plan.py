@@ -22,17 +22,19 @@ class Finding:
 
     node: Node
     item: Item | None
-    """None for the node's spare layers and outdated images of the cluster, which go together."""
+    """None for the build cache, and for the spare layers with the cluster's outdated images."""
     size_bytes: int | None
     effect: str = UNUSED
     message: str = ""
+    cache: str = "images of the cluster"
+    """The name of a finding without an item."""
 
     def row(self) -> Row:
         """Return the finding as JSON has it."""
         return {
             "node": self.node.name,
             "kind": self.item.kind.value if self.item else "cache",
-            "name": self.item.title if self.item else "images of the cluster",
+            "name": self.item.title if self.item else self.cache,
             "size_bytes": self.size_bytes,
             "effect": self.effect,
             "message": self.message,

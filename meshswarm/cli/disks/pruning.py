@@ -14,10 +14,12 @@ from meshswarm.cli.terminal.options import Options
 from meshswarm.cli.terminal.output import cells, plain_table, show
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, Denied, Invalid, MeshswarmError, Unavailable
+from meshswarm.formats import codec
 from meshswarm.formats.wording import count, listed, size
-from meshswarm.model.disk_use import ItemKind
+from meshswarm.model.disk_use import BUILD_CACHE, BUILD_CACHE_METHOD, ItemKind
 from meshswarm.model.node import Node
 from meshswarm.store.lookups.disks import TABLES, Needs
+from meshswarm.store.versions import WITH_PROTECTION, is_earlier
 
 TIDY_METHOD = "image.tidy"
 
@@ -72,16 +74,18 @@ async def find(client: Client, scope: Scope) -> tuple[list[Finding], Survey]:
         findings.extend(unused(view, needs, node, items, local_images=scope.local_images))
         if ItemKind.IMAGE not in scope.kinds:
             return
-        try:
-            cache = await _tidy(client, node, dry_run=True)
-        except Denied:
-            raise
-        except MeshswarmError as error:
-            cache = Finding(
-                node=node, item=None, size_bytes=0, effect=FAILED, message=error.message
-            )
-        if cache.size_bytes or cache.message:
-            findings.append(cache)
+        caches = [Finding(node=node, item=None, size_bytes=0)]
+        if node.description.engine_version and not is_earlier(node, WITH_PROTECTION):
+            caches.append(evolve(caches[0], cache=BUILD_CACHE))
+        for cache in caches:
+            try:
+                found = await _tidy(client, cache, dry_run=True)
+            except Denied:
+                raise
+            except MeshswarmError as error:
+                found = evolve(cache, effect=FAILED, message=error.message)
+            if found.size_bytes or found.message:
+                findings.append(found)
 
     await on_each((node for node in nodes if node.id in answers.items), judge)
     return findings, answers
@@ -97,7 +101,7 @@ async def carry_out(
     async def removed(one: Finding) -> Finding:
         try:
             if one.item is None:
-                return evolve(await _tidy(client, one.node, dry_run=False), effect=REMOVED)
+                return evolve(await _tidy(client, one, dry_run=False), effect=REMOVED)
             await remove(client, view, one.node, one.item, tell=say_notice)
         except MeshswarmError as error:
             if isinstance(error, Denied):
@@ -121,9 +125,13 @@ async def carry_out(
     return done
 
 
-async def _tidy(client: Client, node: Node, *, dry_run: bool) -> Finding:
-    """Find or remove the node's spare layers, and the images that the cluster has forgotten."""
+async def _tidy(client: Client, cache: Finding, *, dry_run: bool) -> Finding:
+    """Measure or empty one of a node's caches."""
+    node = cache.node
     link, limit_s = await client.reach(node.id), LOOK_S if dry_run else REMOVE_S
+    if cache.cache == BUILD_CACHE:
+        reply = await link.call(BUILD_CACHE_METHOD, dry_run, timeout_s=limit_s)
+        return evolve(cache, size_bytes=codec.structure(reply.body, int))
     reply = await link.call(TIDY_METHOD, {"dry_run": dry_run}, timeout_s=limit_s)
     match reply.body:
         case {"bytes": int() as freed, "images": [*names]}:

@@ -4,7 +4,13 @@ from meshswarm.cluster.agents.node_method import NodeCall, NodeMethod
 from meshswarm.errors import Denied
 from meshswarm.formats import codec
 from meshswarm.model.access import AccessRole, Need, check_role
-from meshswarm.model.disk_use import LIST_METHOD, REMOVE_METHOD, ItemKind, RemoveRequest
+from meshswarm.model.disk_use import (
+    BUILD_CACHE_METHOD,
+    LIST_METHOD,
+    REMOVE_METHOD,
+    ItemKind,
+    RemoveRequest,
+)
 from meshswarm.store.command_access import Touched, check_stacks
 from meshswarm.store.lookups.disks import Needs, held_on
 from meshswarm.store.view import View
@@ -26,6 +32,7 @@ def _check_removal(view: View, call: NodeCall) -> None:
 
 METHODS = {
     LIST_METHOD: NodeMethod(need=Need(AccessRole.VIEW)),
+    BUILD_CACHE_METHOD: NodeMethod(need=Need(AccessRole.ADMIN, "pruning nodes")),
     REMOVE_METHOD: NodeMethod(
         need=Need(AccessRole.DEPLOY, "removing data from nodes"),
         check_client=_check_removal,

@@ -38,7 +38,7 @@ _CURES = {
 
 _FREEING = {
     disk_use.IMAGES: ("remove unused images", "meshswarm prune --node {}"),
-    disk_use.BUILD_CACHE: ("empty the build cache", "docker builder prune"),
+    disk_use.BUILD_CACHE: ("empty the build cache", "meshswarm prune --node {}"),
     disk_use.CONTAINERS: ("find the containers that write outside volumes", "docker ps -a --size"),
     disk_use.LOGS: ("find the containers with large logs", "du -sh /var/lib/docker/containers/*"),
     disk_use.VOLUMES: ("find large or unused volumes", "meshswarm volume ls"),

@@ -12,7 +12,7 @@ import tempfile
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing, closing
 from pathlib import Path
-from typing import IO
+from typing import IO, Any
 
 from attrs import Factory, define, evolve
 
@@ -89,6 +89,7 @@ class BuildServer:
             clients = await self._engine.run(node_engine, self._settings.docker_host, ENGINE_S)
             with closing(clients):
                 build = EngineBuild(clients.questions, recipe, upload.file, asked.logins)
+                await self._trim_cache(clients.questions)  # builds that fail leave cache too
                 async with aclosing(build.run()) as output:
                     async for lines in output:
                         self.on_output(lines)
@@ -98,6 +99,16 @@ class BuildServer:
             del self._uploads[token]
             if upload.file is not None:
                 await self._disk.finish(upload.file.close)
+
+    async def _trim_cache(self, api: Any) -> None:
+        from meshswarm.agent.runtimes.docker.engine.clients import trim_build_cache
+
+        try:
+            await self._engine.run(
+                trim_build_cache, api, self._settings.build_cache_bytes, ENGINE_S
+            )
+        except (OSError, ValueError) as error:  # the build may work all the same
+            log.warning("the build cache was not reduced: %s", error)
 
     async def put(self, request: Request) -> Reply:
         """Store a piece of a context. Pieces may come in any order, each of them once."""

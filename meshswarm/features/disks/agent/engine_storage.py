@@ -14,7 +14,7 @@ from docker.utils import version_lt
 from meshswarm.agent.runtimes.docker.containers import pre_start
 from meshswarm.agent.runtimes.docker.containers.spec import PREFIX, VOLUME_LABEL
 from meshswarm.agent.runtimes.docker.engine.calls import Json
-from meshswarm.agent.runtimes.docker.engine.clients import has_containerd_store
+from meshswarm.agent.runtimes.docker.engine.clients import has_containerd_store, trim_build_cache
 from meshswarm.agent.runtimes.docker.engine.connection import EngineConnection
 from meshswarm.agent.runtimes.docker.engine.descriptions import instant_ms
 from meshswarm.agent.runtimes.docker.labels import COMPOSE
@@ -103,19 +103,27 @@ class EngineStorage(EngineConnection):
     def totals(self) -> dict[str, int]:
         """Return the bytes of the engine by their kind. Volumes with a standby do not count."""
         usage = self._usage()
-        cache = (one for one in usage.get("BuildCache") or () if not one.get("Shared"))
         volumes = (one.get("UsageData") or {} for one in usage.get("Volumes") or ())
         return {
             IMAGES: usage.get("LayersSize", 0),
-            BUILD_CACHE: sum(one.get("Size", 0) for one in cache),
+            BUILD_CACHE: _cache_size(usage),
             CONTAINERS: sum(one.get("SizeRw", 0) for one in usage.get("Containers") or ()),
             VOLUMES: sum(max(0, one.get("Size", 0)) for one in volumes),
         }
 
-    def _usage(self) -> Json:
+    def build_cache(self) -> int:
+        """Return the bytes of the build cache that no image shares."""
+        return _cache_size(self._usage("?type=build-cache"))
+
+    def empty_cache(self) -> int:
+        """Empty the build cache, and return the bytes that were freed."""
+        with self._changes(Reason.RUNTIME_UNAVAILABLE) as client:
+            return trim_build_cache(client, 0, SLOW_S)
+
+    def _usage(self, query: str = "") -> Json:
         with self._changes(Reason.RUNTIME_UNAVAILABLE) as client:
             api = client.api_version if version_lt(client.api_version, USAGE_API) else USAGE_API
-            response = client.get(f"{client.base_url}/v{api}/system/df", timeout=SLOW_S)
+            response = client.get(f"{client.base_url}/v{api}/system/df{query}", timeout=SLOW_S)
             response.raise_for_status()
             return dict(response.json())
 
@@ -227,6 +235,10 @@ def containerd_root(info: Json) -> Path | None:
     used = (info.get("Containerd") or {}).get("Address") or own
     is_used = Path(used).resolve() == Path(own).resolve()
     return Path(settings.get("root") or CONTAINERD_ROOT) if is_used else None
+
+
+def _cache_size(usage: Json) -> int:
+    return sum(one.get("Size", 0) for one in usage.get("BuildCache") or () if not one.get("Shared"))
 
 
 def _names(image: Json) -> tuple[str, ...]:

@@ -88,6 +88,14 @@ class Inventory:
         self._look_soon()
         return Reply(None)
 
+    async def empty_build_cache(self, request: Request) -> Reply:
+        """Answer `BUILD_CACHE_METHOD`. The engine keeps what a running build uses."""
+        storage, is_dry = self._storage, codec.structure(request.body, bool)
+        with self._engine_errors():
+            size = await self._calls.run(storage.build_cache if is_dry else storage.empty_cache)
+        self._look_soon()
+        return Reply(size)
+
     async def _remove_container(self, item: Item) -> None:
         task_id = TaskId(item.id)
         if any(one.id == task_id for one in ended_containers(self._records())):

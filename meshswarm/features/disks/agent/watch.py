@@ -16,7 +16,7 @@ from meshswarm.agent.task_record import Records
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import serve_call, serve_stream
 from meshswarm.model.ailment import Ailment, AilmentKind
-from meshswarm.model.disk_use import LIST_METHOD, REMOVE_METHOD, images_of
+from meshswarm.model.disk_use import BUILD_CACHE_METHOD, LIST_METHOD, REMOVE_METHOD, images_of
 from meshswarm.model.node import NodeDescription
 from meshswarm.pacing.timeouts import time_limit
 
@@ -68,6 +68,7 @@ class DiskWatch:
         inventory = Inventory(storage, runtime, self._records, me.name, self._space.outdated.set)
         serve_stream(endpoint, LIST_METHOD, inventory.listed)
         serve_call(endpoint, REMOVE_METHOD, inventory.remove)
+        serve_call(endpoint, BUILD_CACHE_METHOD, inventory.empty_build_cache)
 
     async def run(self) -> None:
         """Report changes that are noticed between two descriptions, until cancelled."""

@@ -140,3 +140,12 @@ def _reuse_connections(client: APIClient, pool_size: int) -> None:
         client.trust_env = (
             False  # a socket needs no proxy, and the search for one costs time in each call
         )
+
+
+def trim_build_cache(api: APIClient, keep_bytes: int, timeout_s: float) -> int:
+    """Reduce the build cache to `keep_bytes`, the longest unused first. Return the freed bytes."""
+    limit = "keep-storage" if version_lt(api.api_version, "1.48") else "reserved-space"
+    url = f"{api.base_url}/v{api.api_version}/build/prune?all=true&{limit}={keep_bytes}"
+    response = api.post(url, timeout=timeout_s)
+    response.raise_for_status()
+    return int(response.json().get("SpaceReclaimed") or 0)
