@@ -171,6 +171,7 @@ def test_text_codes_keep_the_values_that_releases_have_stored():
         "PUSH_BRANCH": "push the branch, or name another with --branch; tags and commits "
         "cannot be followed",
         "LEAVES_DATA": "a service would start without its data",
+        "HARMS_DATABASE": "a database would ignore or refuse this change",
         "FIELDS_CHANGED": "changed ",
         "ENGINE_SILENT": "its Docker engine does not answer",
         "ENGINE_STOPPED": "the Docker engine stopped ",

@@ -5,6 +5,7 @@ from contextlib import suppress
 
 from attrs import evolve
 
+from meshswarm.actions.checks.databases import check_databases
 from meshswarm.actions.checks.git import check_by_hand
 from meshswarm.actions.events import Accepted, Effects, Tell
 from meshswarm.actions.services.names import in_project, refuse_undeployed
@@ -138,12 +139,21 @@ async def update_file(
     labels: dict[str, str],
     wait_s: float | None,
     tell: Tell,
+    *,
+    accepts_database_changes: bool = False,
 ) -> None:
     """Replace the labels, and the content unless it is None. New content is rolled out."""
     kind = FileKind.CONFIG if isinstance(present, Config) else FileKind.SECRET
     command = await put(client, kind, present.name, content, labels, present.version, present)
     if content is not None and OWNER_LABEL in labels:
         check_by_hand(await client.read(Table.STACKS, *git.TABLES), [command], tell)
+    if content is not None:
+        specs = [one.spec for one in (await client.read(Table.SERVICES)).services.values()]
+        users = (x for x in specs if any(use.source == present.name for use in x.task.files))
+        new = {(kind, present.name): content}
+        await check_databases(
+            client, users, tell, contents=new, is_accepted=accepts_database_changes
+        )
     effects = (await client.propose(command)).effects
     use = UseNewest(kind=kind, name=present.name)
     done = () if content is None else (await client.propose(use)).effects

@@ -35,6 +35,7 @@ OF_STACK = "stack {name}: "
 KEY_REFUSED = "refuses the cluster's deploy key"
 PUSH_BRANCH = "push the branch, or name another with --branch; tags and commits cannot be followed"
 LEAVES_DATA = "a service would start without its data"
+HARMS_DATABASE = "a database would ignore or refuse this change"
 FIELDS_CHANGED = "changed "
 
 # Parts of the errors of a build, a mesh call, a webhook and a pool's provider.

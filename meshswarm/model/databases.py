@@ -1,14 +1,20 @@
 """List what is known of popular images, and recognise them by their names or their data paths."""
 
+import posixpath
 import re
 from collections.abc import Iterable
 
 from attrs import frozen
 
+from meshswarm.model.given_names import Declared
 from meshswarm.model.host_data import is_within
 from meshswarm.model.service import TaskSpec
+from meshswarm.model.volume import DatabaseUse
 
-POSTGRES = "PostgreSQL"
+POSTGRES, MARIADB, MYSQL = "PostgreSQL", "MariaDB", "MySQL"
+
+POSTGRES_HOME = "/var/lib/postgresql"
+"""The folder in which PostgreSQL's images declare their volume."""
 
 
 @frozen
@@ -26,6 +32,51 @@ class Buffering:
     help: str
 
 
+Version = tuple[int, ...]
+
+
+@frozen
+class Login:
+    """A setting that an image reads only when it creates its database."""
+
+    name: str
+    variables: tuple[str, ...]
+    """The variables that set it, the strongest first. Each also has a form with `_FILE`."""
+    default: str = ""
+    """Its default value, or the name of the earlier setting whose value it gets."""
+
+
+@frozen
+class Series:
+    """The versions of a database, and which of them open the data of others."""
+
+    name: str
+    images: str
+    """A pattern for the end of the names of the images whose tags begin with the version."""
+    variable: str
+    """The variable in which the official image names its version."""
+    parts: int = 2
+    """How many numbers of a version decide on the format of the data."""
+    stops: tuple[Version, ...] = ()
+    """The versions that a change must not skip."""
+    upgrades: bool = True
+    downgrades: bool = False
+
+
+@frozen
+class Startup:
+    """How the official image of a database starts."""
+
+    path: str
+    """The default folder of the data, which the image declares as a volume."""
+    path_setting: str
+    """The variable or option that names another folder."""
+    logins: tuple[Login, ...]
+    series: tuple[Series, ...]
+    console: str
+    """The command that opens the database's own client."""
+
+
 @frozen
 class Program:
     """A program that keeps data."""
@@ -36,6 +87,7 @@ class Program:
     database_path: str = ""
     """Where it keeps its files, if it is a database whose files must be copied at one moment."""
     buffering: Buffering | None = None
+    startup: Startup | None = None
 
 
 _RARELY, _LATE = "saves only every few minutes", "confirms commits up to 1 s before it writes them"
@@ -43,20 +95,64 @@ _LOG = "add `--appendonly yes` to"
 _KEEP = " (to keep its data, first run `config set appendonly yes` in it)"
 """Without a log, a Redis that is started with that option ignores its dump."""
 
+_POSTGRES = Startup(
+    f"{POSTGRES_HOME}/data",
+    "PGDATA",
+    (
+        Login("password", ("POSTGRES_PASSWORD",)),
+        Login("user", ("POSTGRES_USER",), "postgres"),
+        Login("database name", ("POSTGRES_DB",), "user"),
+    ),
+    (Series(POSTGRES, "postgres|postgis", "PG_MAJOR", parts=1, upgrades=False),),
+    "sh -c 'psql -U ${POSTGRES_USER:-postgres} postgres'",
+)
+_MYSQL = Startup(
+    "/var/lib/mysql",
+    "--datadir",
+    (
+        Login("root password", ("MARIADB_ROOT_PASSWORD", "MYSQL_ROOT_PASSWORD")),
+        Login("password", ("MARIADB_PASSWORD", "MYSQL_PASSWORD")),
+        Login("user", ("MARIADB_USER", "MYSQL_USER")),
+        Login("database name", ("MARIADB_DATABASE", "MYSQL_DATABASE")),
+    ),
+    (
+        Series(MARIADB, "mariadb", "MARIADB_VERSION"),
+        Series(MYSQL, "mysql", "MYSQL_VERSION", stops=((5, 7), (8, 0), (8, 4))),
+    ),
+    "sh -c '$(command -v mariadb || echo mysql) -p'",
+)
+_MONGO_STOPS = (4, 0), (4, 2), (4, 4), (5, 0), (6, 0), (7, 0), (8, 0)
+_MONGO = Startup(
+    "/data/db",
+    "--dbpath",
+    (
+        Login("root password", ("MONGO_INITDB_ROOT_PASSWORD",)),
+        Login("root user", ("MONGO_INITDB_ROOT_USERNAME",)),
+    ),
+    # A downgrade works as long as nobody has raised the data's `featureCompatibilityVersion`.
+    (Series("MongoDB", "mongo", "MONGO_VERSION", stops=_MONGO_STOPS, downgrades=True),),
+    "mongosh admin",
+)
+
+_OWN_STARTS = re.compile("bitnami|upgrade|timescaledb-ha|spilo|percona-server-mongodb")
+"""Images of these databases with other variables or paths, or that convert older data."""
+
 PROGRAMS = (
     Program(
         POSTGRES,
         "postgres(ql)?|postgis|pgvector|timescaledb(-ha)?",
-        "/var/lib/postgresql",
+        POSTGRES_HOME,
         Buffering("synchronous.commit", "off|false|no|0", _LATE, "set `synchronous_commit=on`"),
+        _POSTGRES,
     ),
     Program(
         "MariaDB or MySQL",
         "mariadb|mysql|percona(-server)?",
         "/var/lib/mysql",
         Buffering("flush.log.at.trx.commit", "0", _LATE, "set `innodb_flush_log_at_trx_commit=1`"),
+        _MYSQL,
     ),
-    Program("MongoDB", "mongo(db)?", "/data/configdb"),
+    Program("MongoDB", "mongo(db)?", "/data/configdb", startup=_MONGO),
     Program(
         "Bitnami's Redis or Valkey",
         "bitnami(legacy)?/(redis|valkey)",
@@ -86,10 +182,79 @@ PROGRAMS = (
     ),
 )
 
+SERIES = tuple(series for one in PROGRAMS if one.startup for series in one.startup.series)
+
+
+@frozen
+class Release:
+    """The version of a database's image, and where a task with that image keeps its data."""
+
+    series: Series | None
+    version: Version
+    """As many numbers as are known, perhaps none."""
+    path: str
+    volumes: tuple[str, ...]
+    """The paths at which the image declares volumes."""
+
+    def __str__(self) -> str:
+        return f"{self.series.name if self.series else ''} {_dotted(self.version)}".strip()
+
+    def obstacle_to(self, new: "Release") -> str:
+        """Return the way to the new release, if that cannot open this one's data; otherwise ""."""
+        if (series := self.series) is None or new.series is None:
+            return ""
+        page = "postgres" if series.name == POSTGRES else "release"
+        dump = f"move the data with a dump, as `meshswarm help {page}` shows"
+        if series != new.series:  # MariaDB opens the data of MySQL before 8
+            return "" if series.name == MYSQL and not _is_before((7,), self.version) else dump
+        goes_back = _is_before(new.version, self.version)
+        low, high = (new.version, self.version) if goes_back else (self.version, new.version)
+        if _is_before(low, high) and not (series.downgrades if goes_back else series.upgrades):
+            return dump
+        if stops := [x for x in series.stops if _is_before(low, x) and _is_before(x, high)]:
+            return dump if goes_back else f"upgrade to {_dotted(stops[0])} first"
+        return ""
+
+
+def _is_before(one: Version, other: Version) -> bool:
+    return one[: len(other)] < other[: len(one)]
+
+
+def _dotted(version: Version) -> str:
+    return ".".join(map(str, version))
+
+
+def release_of(startup: Startup, use: DatabaseUse, declared: Declared) -> Release:
+    """Return what the image declares about its database, or else what its name suggests."""
+    name, tag = _name_and_tag(use.image)
+    texts = [(x, declared.versions[x.variable]) for x in SERIES if x.variable in declared.versions]
+    texts += ((x, tag) for x in startup.series if re.fullmatch(f"(.*/)?({x.images})", name))
+    texts += ((x, text) for x in _POSTGRES.series for text in re.findall(r"\bpg(\d+)", tag))
+    series, text = next((one for one in texts if one[0] in startup.series), (None, ""))
+    numbers = re.match(r"(?:\d+:)?(\d+)(?:\.(\d+))?", text)  # Debian's versions have an epoch
+    version = tuple(int(one) for one in numbers.groups() if one) if numbers else ()
+    version = version[: series.parts] if series else ()
+    path = volume = startup.path
+    if startup is _POSTGRES and (version >= (18,) if version else POSTGRES_HOME in use.mounts):
+        path, volume = f"{POSTGRES_HOME}/{_dotted(version or (18,))}/docker", POSTGRES_HOME
+    path = posixpath.normpath(use.path or declared.pgdata or path)
+    return Release(series, version, path, declared.paths or (volume,))
+
+
+def startup_of(task: TaskSpec) -> Startup | None:
+    """Return how the task's database starts, if it does so as an official image does."""
+    program = program_of(task)
+    return program.startup if program and not _OWN_STARTS.search(task.image or "") else None
+
+
+def _name_and_tag(image: str) -> tuple[str, str]:
+    name = re.sub(r":[^/]*$", "", tagged := image.partition("@")[0])
+    return name, tagged[len(name) + 1 :]
+
 
 def program_of(task: TaskSpec) -> Program | None:
     """Return the known program that the task runs, if any."""
-    image = re.sub(r":[^/]*$", "", (task.image or "").partition("@")[0])
+    image = _name_and_tag(task.image or "")[0]
     written = [one.target for one in task.mounts if not one.read_only]
     for one in PROGRAMS:
         has_path = one.database_path and any(is_within(x, one.database_path) for x in written)

@@ -6,7 +6,7 @@ from enum import Enum
 from attrs import Factory, field, frozen
 
 from meshswarm.errors import MeshswarmError
-from meshswarm.formats.text_codes import LEAVES_DATA, OF_STACK
+from meshswarm.formats.text_codes import HARMS_DATABASE, LEAVES_DATA, OF_STACK
 from meshswarm.ids import Version
 from meshswarm.model.access import Access, AccessRole
 
@@ -261,8 +261,9 @@ class GitStack:
 
     @property
     def needs_consent(self) -> bool:
-        """Return whether the commit was refused because it would leave data behind."""
-        return self.outcome is SyncOutcome.REFUSED and summary_of(self.reason) == LEAVES_DATA
+        """Return whether the commit was refused because it would leave data behind or unusable."""
+        is_for_data = summary_of(self.reason) in (LEAVES_DATA, HARMS_DATABASE)
+        return self.outcome is SyncOutcome.REFUSED and is_for_data
 
 
 @frozen(kw_only=True)

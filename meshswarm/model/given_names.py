@@ -7,9 +7,9 @@ volume. The slot's first task with the name gets the data of its unnamed volume.
 import hashlib
 import posixpath
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
-from attrs import evolve, frozen
+from attrs import Factory, evolve, frozen
 
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.volume import Mount, MountKind
@@ -30,6 +30,8 @@ class Declared:
     """The paths of its `VOLUME` instructions."""
     pgdata: str = ""
     """Its variable `PGDATA`."""
+    versions: Mapping[str, str] = Factory(dict)
+    """Its variables that name the version of a well-known database."""
 
 
 def given_name(service: str, target: str, slot: int | str = ANY_SLOT) -> str:

@@ -106,6 +106,20 @@ class LostNode(Enum):
 
 
 @frozen(kw_only=True)
+class DatabaseUse:
+    """How a task has started a well-known database."""
+
+    image: str
+    image_digest: str = ""
+    path: str = ""
+    """The folder of the data, if the task's variables or its command name one."""
+    mounts: Mapping[str, str] = Factory(dict)
+    """The volumes and host paths that the task writes, by target; "" for an unnamed volume."""
+    marks: Mapping[str, str] = Factory(dict)
+    """A checksum of 16 bits for each password, user and database name; "" if it was not set."""
+
+
+@frozen(kw_only=True)
 class HeldVolumes:
     """The volumes of its host that a slot's task used last, as kept in the store.
 
@@ -126,6 +140,8 @@ class HeldVolumes:
     """The service whose task had unnamed volumes too. These are removed with the service."""
     unnamed_left: Mapping[NodeId, ServiceId] = Factory(dict)
     """The former primaries that retain unnamed volumes of the slot, while that service exists."""
+    database: DatabaseUse | None = None
+    """How the last healthy task started its database; None if that is unknown."""
     placed_at: Index = Index(0)
     """The log index at which the task that used the volumes was placed. Reports of earlier tasks
     are ignored."""

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from attrs import evolve, frozen
 
 from meshswarm.formats.plain_text import plain_line, plain_text
-from meshswarm.formats.text_codes import ON_NO_NODE
+from meshswarm.formats.text_codes import HARMS_DATABASE, ON_NO_NODE
 from meshswarm.formats.wording import age, listed
 from meshswarm.model.git import Commit, Drift, GitSource, GitStack, SyncOutcome, summary_of
 from meshswarm.model.task import TaskState
@@ -133,7 +133,9 @@ def correction(source: GitSource, stack: GitStack) -> str:
     """Return the hint for a commit that has not succeeded."""
     if stack.outcome is not SyncOutcome.MISSING:
         ways = "push a correction, or try this commit again"
-        if stack.needs_consent:
+        if summary_of(stack.reason) == HARMS_DATABASE:
+            ways = "undo the change, or make it in the database and then deploy it"
+        elif stack.needs_consent:
             ways = "keep the volume's present name or path, or deploy without its data"
         return f"{ways}:\n       {force_command(stack)}"
     only = f" --stack {stack.name}" if len(source.spec.folders) > 1 else ""

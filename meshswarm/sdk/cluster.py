@@ -62,6 +62,7 @@ class AsyncCluster:
         message: str = "",
         rollback_on_failure: bool | None = None,
         replace: bool = False,
+        accept_database_changes: bool = False,
         wait_s: float | None = WAIT_S,
     ) -> DeployReport:
         """Deploy Compose files or a folder as one stack, by default the working directory."""
@@ -72,6 +73,7 @@ class AsyncCluster:
             project=project,
             replace=replace,
             rebuild=build,
+            accepts_database_changes=accept_database_changes,
             message=message,
             rollback_on_failure=rollback_on_failure,
         )
@@ -117,14 +119,26 @@ class AsyncCluster:
         return await verbs.restart(self.client, [name], wait_s=wait_s, tell=self._tell)
 
     async def update(
-        self, service: str, edit: verbs.Edit, *, wait_s: float | None = WAIT_S
+        self,
+        service: str,
+        edit: verbs.Edit,
+        *,
+        accept_database_changes: bool = False,
+        wait_s: float | None = WAIT_S,
     ) -> Result:
         """Give a service the spec that `edit` makes of its present one. `edit` may run repeatedly.
 
         :raises Conflict: if somebody else changes the service meanwhile.
         """
         name = await self._service(service)
-        return await verbs.update(self.client, name, edit, wait_s=wait_s, tell=self._tell)
+        return await verbs.update(
+            self.client,
+            name,
+            edit,
+            accepts_database_changes=accept_database_changes,
+            wait_s=wait_s,
+            tell=self._tell,
+        )
 
     async def exec(
         self,

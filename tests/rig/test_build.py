@@ -6,6 +6,7 @@ import json
 import signal
 import subprocess
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -13,8 +14,10 @@ import pytest
 from meshswarm.actions.git.builds import with_current_images
 from meshswarm.actions.stacks import deploy as deploying
 from meshswarm.actions.stacks.prepare import Choices
+from meshswarm.agent.runtimes.docker.engine.clients import trim_build_cache
 from meshswarm.cli.contexts.connection import connect
 from meshswarm.errors import MeshswarmError, Unavailable
+from meshswarm.features.builds.agent.engine_build import node_engine
 from meshswarm.model.resolve import Resolve
 from tests.actions.git.checkouts import checkout, load
 from tests.rig.test_services import are_ready
@@ -100,6 +103,32 @@ def test_only_a_changed_and_successful_build_replaces_tasks(
     assert hosts.running(f"{stack}_base") == base
 
 
+def test_a_built_database_is_judged_by_its_image_also_after_down(hosts, tmp_path, monkeypatch):
+    def files(major, password):
+        return {
+            "Dockerfile": f"FROM {IMAGE}\nENV PG_MAJOR={major} PGDATA=/var/lib/postgresql/data",
+            "pw": password,
+            "compose.yml": """
+services:
+  db: {build: ., command: [sleep, "1000"], stop_signal: SIGKILL, network_mode: none,
+    environment: [POSTGRES_PASSWORD_FILE=/run/secrets/pw], secrets: [pw],
+    volumes: ["rows:/var/lib/postgresql/data"]}
+volumes: {rows: {}}
+secrets: {pw: {file: pw}}""",
+        }
+
+    monkeypatch.setenv("DOCKER_HOST", hosts.engines["a"].url)
+    write(folder := tmp_path / "rows", files(16, "first"))
+    deploy(hosts, folder, "--build")
+    write(folder, files(17, "first"))
+    assert "PostgreSQL 16, which PostgreSQL 17" in deploy(hosts, folder, "--build", code=6)
+    assert 0 == Dev(hosts.folder).try_("stack", "rm", "rows").returncode
+    write(folder, files(16, "second"))
+    assert "would ignore its new password" in deploy(hosts, folder, "--build", code=6)
+    write(folder, files(16, "first"))
+    deploy(hosts, folder, "--build")
+
+
 def test_a_build_for_staging_does_not_reach_production(hosts, tmp_path, monkeypatch):
     engine = hosts.engines["a"]
     monkeypatch.setenv("DOCKER_HOST", engine.url)
@@ -176,6 +205,22 @@ def test_a_present_base_is_used_unless_the_build_pulls(hosts, tmp_path, monkeypa
         assert "the moved tag" in deploy(hosts, tmp_path, "--build", code=1)
     finally:
         registry.stop()
+
+
+def test_prune_empties_the_build_cache_that_a_limit_would_reduce(hosts, tmp_path, monkeypatch):
+    def cached():
+        done = Dev(hosts.folder).try_("prune", "--node", "b", "--dry-run", "-o", "json")
+        return sum(x["size_bytes"] for x in json.loads(done.stdout) if x["name"] == "build cache")
+
+    monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/none")
+    step = "dd if=/dev/urandom of=/cache/file bs=1M count=8"
+    write(tmp_path / "cached", FILES | {"app/step": step})
+    deploy(hosts, tmp_path / "cached", "--build-on=b")
+    with closing(node_engine(hosts.engines["b"].url, BUILD_S)) as clients:
+        assert 0 == trim_build_cache(clients.questions, 1 << 30, BUILD_S)
+    assert cached() > 8_000_000
+    assert 0 == Dev(hosts.folder).try_("prune", "--node", "b", "--yes").returncode
+    assert 0 == cached()
 
 
 def test_commits_are_built_with_a_limited_key_until_the_node_dies(hosts, tmp_path, monkeypatch):

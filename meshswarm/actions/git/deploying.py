@@ -70,6 +70,7 @@ async def deploy_folder(
         git_attempt=attempt,
         foresee=partial(_warn_ahead, client, row, tell),
         rollback_on_failure=True,
+        accepts_database_changes=is_confirmed,
         rebuild=False,
         resolve=Resolve.CHANGED,
         # Once the stack is known to be this folder's, a commit may rename all its services.

@@ -14,11 +14,10 @@ from meshswarm.errors import Invalid, NotFound, Unavailable
 from meshswarm.features.git.decide.addresses import parsed
 from meshswarm.features.git.decide.logins import is_same_server
 from meshswarm.formats import codec
-from meshswarm.formats.text_codes import LEAVES_DATA
 from meshswarm.formats.wording import listed
 from meshswarm.mesh.links import Link
 from meshswarm.mesh.peers import Lane
-from meshswarm.model.git import GitSource, GitStack, SealedLogin, SourceSpec
+from meshswarm.model.git import GitSource, GitStack, SealedLogin, SourceSpec, summary_of
 from meshswarm.model.git_messages import (
     HOOKS,
     KEYS,
@@ -169,7 +168,7 @@ def _worth_forcing(rows: Sequence[GitStack], tell: Tell) -> Iterator[str]:
         tell(note("no stack has failed or drifted; --stack NAME deploys one again anyway"))
     for row in troubled:
         if row.held_by or row.needs_consent:
-            why = LEAVES_DATA if row.needs_consent else f"{row.held_by} rolled it back"
+            why = summary_of(row.reason) if row.needs_consent else f"{row.held_by} rolled it back"
             anyway = f"`{force_command(row)}` deploys it anyway"
             tell(note(f"stack {row.name} is skipped, because {why}; {anyway}"))
         else:

@@ -8,6 +8,7 @@ from typing import Any
 
 from attrs import evolve
 
+from meshswarm.actions.checks.databases import check_databases
 from meshswarm.actions.events import Tell, ignore, warning
 from meshswarm.actions.registries import pins
 from meshswarm.actions.registries.resolving import resolve_digests
@@ -127,6 +128,7 @@ async def _release(client: Client, stack: str, now_ms: int, tell: Tell) -> None:
     for one in tuple(due):
         try:
             new = pins.pinned(one.spec, new_digest(view, one))
+            await check_databases(client, [new])
             if held := await examine_databases(client, view, [new]):
                 raise Conflict(held[new.name])
         except MeshswarmError as error:

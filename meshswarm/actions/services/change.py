@@ -12,6 +12,7 @@ from meshswarm.actions.checks.after import (
     warn_of_running,
 )
 from meshswarm.actions.checks.before import rights_first
+from meshswarm.actions.checks.databases import check_databases
 from meshswarm.actions.checks.effect import unnamed_deleted
 from meshswarm.actions.checks.git import check_by_hand
 from meshswarm.actions.events import Accepted, Proposing, Recorder, Result, Tell, ignore, info, warn
@@ -52,6 +53,7 @@ async def change(
     goal: Goal = ANY,
     amend: Amend | None = None,
     tables: Sequence[Table] = (),
+    accepts_database_changes: bool = False,
     wait_s: float | None = WAIT_S,
     tell: Tell = ignore,
 ) -> Result:
@@ -64,7 +66,9 @@ async def change(
     view = await client.read(*dict.fromkeys((*TABLES, *before.TABLES, *tables)))
     made = [make(view) for make in makes]  # all of them, before the first is proposed
     wanted = [command for command in made if command is not None]
-    commands, of_ports = await _submit(client, view, wanted, amend, record)
+    commands, of_ports = await _submit(
+        client, view, wanted, amend, record, is_accepted=accepts_database_changes
+    )
     if wait_s is None:
         return record.result
     done, moves = record.result.effects, goal.empty or goal.moved
@@ -95,7 +99,13 @@ async def submit(
 
 
 async def _submit(
-    client: Client, view: View, commands: list[Command], amend: Amend | None, tell: Tell
+    client: Client,
+    view: View,
+    commands: list[Command],
+    amend: Amend | None,
+    tell: Tell,
+    *,
+    is_accepted: bool = False,
 ) -> tuple[list[Command], list[str]]:
     """Return the proposed commands, and the warnings about ports."""
     async with rights_first(client, *commands):
@@ -110,6 +120,7 @@ async def _submit(
     updates = [one.spec for one in commands if isinstance(one, PutService | PostService)]
     goes_back = any(isinstance(one, RollBackService) for one in commands)
     specs = _new_specs(view, commands)
+    await check_databases(client, specs, tell, is_accepted=is_accepted or goes_back, pull_s=WAIT_S)
     if held := await examine_databases(client, view, specs, tell, is_rollback=goes_back):
         raise Conflict("; ".join(held.values()), details=["nothing was changed"])
     await before_update(client, view, updates, tell)

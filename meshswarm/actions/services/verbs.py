@@ -69,6 +69,7 @@ async def update(
     *,
     force: bool = False,
     image: ImageUpdate | None = None,
+    accepts_database_changes: bool = False,
     wait_s: float | None = WAIT_S,
     tell: Tell = ignore,
 ) -> Result:
@@ -98,7 +99,15 @@ async def update(
         *([partial(forced, name, edit)] if force else []),
     ]
     goal = Goal(is_step=True, is_restart=force)
-    await change(client, *makes, goal=goal, amend=amend, wait_s=wait_s, tell=record)
+    await change(
+        client,
+        *makes,
+        goal=goal,
+        amend=amend,
+        accepts_database_changes=accepts_database_changes,
+        wait_s=wait_s,
+        tell=record,
+    )
     return record.result
 
 

@@ -39,7 +39,7 @@ from meshswarm.actions.stacks.deployed_files import check_project, note_project
 from meshswarm.actions.stacks.folder_sending import with_contents
 from meshswarm.actions.stacks.folder_volumes import new_volumes, nodes_running_on, whereabouts
 from meshswarm.actions.stacks.prefetch import fetch_images, prefetch_images
-from meshswarm.actions.stacks.prepare import USUAL, Choices, in_part, prepare, state_for
+from meshswarm.actions.stacks.prepare import USUAL, Choices, check_data, in_part, prepare, state_for
 from meshswarm.actions.stacks.report import APPLIED_TABLES, DeployRecorder, DeployReport
 from meshswarm.actions.stacks.same_images import with_kept_digests
 from meshswarm.actions.stacks.selection import builds_for, part_of, with_rest
@@ -153,12 +153,8 @@ async def submit(
     part = await with_contents(client, before, loaded, part, tell, sends=True)
     await prefetch_images(client, before, with_rest(before, part, choices.only), fetch_s, tell)
     part = await with_kept_digests(client, before, part, fetch_s, tell)
-    spec = with_rest(before, part, choices.only)
-    held = await examine_databases(client, before, spec.services, tell)
-    warn(tell, held.values())
-    spec = with_digests(
-        spec, lambda one: present_digest(before, one) if one.name in held else one.task.image_digest
-    )
+    await check_data(client, loaded, part, choices, tell, pull_s=fetch_s)
+    spec = await _examined(client, before, with_rest(before, part, choices.only), tell)
     for line in _removals(effect_of(before, specs_of(spec), spec.name).removed, loaded.left_out):
         tell(info(line))
     put = await revisions.put_command(client, before, loaded, spec, choices, tell)
@@ -202,6 +198,15 @@ async def submit(
         folders=new_volumes(before, loaded, spec),
         guarded=guarded,
         revision=revisions.number_of(after, spec.name),
+    )
+
+
+async def _examined(client: Client, before: View, stack: StackSpec, tell: Tell) -> StackSpec:
+    """Return the stack with the present digests of the databases that must keep their images."""
+    held = await examine_databases(client, before, stack.services, tell)
+    warn(tell, held.values())
+    return with_digests(
+        stack, lambda x: present_digest(before, x) if x.name in held else x.task.image_digest
     )
 
 
@@ -264,7 +269,7 @@ async def _await_stack(client: Client, stack: Submitted, wait_s: float, tell: Te
             await wait(client, goal, wait_s, tell)
     except MeshswarmError as error:
         await revisions.name_successor(client, error, spec.name, stack.revision)
-        await revisions.add_way_back(client, error, spec.name, stack.revision)
+        await revisions.add_way_back(client, error, spec.name, stack.revision, goal)
         view = await client.read(*TABLES)
         warn_of_names(view, spec.name, known, tell=tell)  # this may be the cause
         raise

@@ -15,7 +15,7 @@ from meshswarm.actions.stacks.deployed_files import check_project
 from meshswarm.actions.stacks.folder_sending import with_contents
 from meshswarm.actions.stacks.moving_in import find_old
 from meshswarm.actions.stacks.prefetch import changed_specs, refuse_missing_images
-from meshswarm.actions.stacks.prepare import USUAL, Choices, in_part, prepare
+from meshswarm.actions.stacks.prepare import USUAL, Choices, check_data, in_part, prepare
 from meshswarm.actions.stacks.same_images import with_kept_digests
 from meshswarm.actions.stacks.selection import part_of, with_rest
 from meshswarm.actions.stacks.stack_plan import SOURCES, StackPlan, plan_of
@@ -95,6 +95,7 @@ async def dry_run(
         part = part_of(stack, choices.only)
         part = await with_contents(client, view, loaded, part, tell, sends=False)
         part = await with_kept_digests(client, view, part, None, ignore)
+        await check_data(client, loaded, part, choices, tell)
         stack = with_rest(view, part, choices.only)
         files = [*trial_commands(view, loaded), *await sealed_again(client, view, loaded)]
     except (Conflict, Invalid) as error:

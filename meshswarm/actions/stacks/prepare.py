@@ -9,6 +9,7 @@ from attrs import evolve, frozen
 
 from meshswarm.actions.checks import before
 from meshswarm.actions.checks.before import rights_first
+from meshswarm.actions.checks.databases import ANYWAY, check_databases
 from meshswarm.actions.checks.git import check_by_hand
 from meshswarm.actions.checks.network_specs import upgrade_notes
 from meshswarm.actions.checks.routes import check_certificates
@@ -66,6 +67,8 @@ class Choices:
     """The revision that the stack must still have; None for the one at the start of the deploy."""
     with_snapshots: bool = True
     """Whether the stack's volumes with a standby get a snapshot before its tasks change."""
+    accepts_database_changes: bool = False
+    """Whether a change that a database would ignore or refuse causes only a warning."""
     only: Collection[str] = ()
     """The full names of the only services and jobs that `deploy` changes; empty for all."""
     keeps_orphans: bool = False
@@ -149,6 +152,27 @@ async def prepare(
         client, stack, loaded, choices.rebuild, tell, asks_own=choices.project is not None
     )
     return stack, (*inherited, *located.commands)
+
+
+async def check_data(
+    client: Client,
+    loaded: Loaded,
+    part: StackSpec,
+    choices: Choices,
+    tell: Tell,
+    *,
+    pull_s: float = 0,
+) -> None:
+    """Call `check_databases` for the services that a deploy changes, with the project's files."""
+    await check_databases(
+        client,
+        part.services,
+        tell,
+        contents={(one.kind, one.name): one.data for one in loaded.files},
+        is_accepted=choices.accepts_database_changes,
+        pull_s=pull_s,
+        hint=None if choices.git_attempt else ANYWAY,
+    )
 
 
 async def in_part(

@@ -11,8 +11,8 @@ from attrs import evolve
 from meshswarm.actions.events import Tell, info, note, warning
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.waiting.crash_output import last_lines
-from meshswarm.actions.waiting.slots import Goal, slot_name
-from meshswarm.actions.waiting.wait import TABLES, RolloutFailed, wait
+from meshswarm.actions.waiting.slots import OUTDATED, Goal, progress, slot_name
+from meshswarm.actions.waiting.wait import TABLES, RolloutFailed, causes_in, wait
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import (
@@ -35,7 +35,7 @@ from meshswarm.model.stack_revision import (
     StackRevision,
     stack_revision_key,
 )
-from meshswarm.model.task import TaskState
+from meshswarm.model.task import Reason, TaskState
 from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.commands import PutStack
 from meshswarm.store.handlers.jobs import jobs_of
@@ -185,8 +185,10 @@ def _returned_secrets(left: StackRevision, back: StackRevision) -> tuple[str, ..
     return tuple(sorted({name for name, _ in has - had} & {name for name, _ in had}))
 
 
-async def add_way_back(client: Client, error: MeshswarmError, stack: str, number: int) -> None:
-    """Add `stack rollback` to the hint of a deploy that failed or timed out, if it would work."""
+async def add_way_back(
+    client: Client, error: MeshswarmError, stack: str, number: int, goal: Goal
+) -> None:
+    """Add `rollback` to the hint of a deploy that failed or timed out, if it could help."""
     if number < 2 or isinstance(error, Conflict | Unavailable):
         return
     view = await client.read(*HISTORY, Table.VOLUME_SETS)
@@ -195,6 +197,9 @@ async def add_way_back(client: Client, error: MeshswarmError, stack: str, number
     try:
         good = revision_before(view, stack)
     except (Conflict, NotFound):
+        return
+    is_late = isinstance(error, WaitTimedOut)
+    if is_late and not _may_be_cause(await client.read(*TABLES), goal, good):
         return
     way = (
         f"to return all services from stack revision {number} to {good.number}: "
@@ -205,6 +210,24 @@ async def add_way_back(client: Client, error: MeshswarmError, stack: str, number
         way += "; with --with-data, the data returns too, without all later writes"
     look = error.look if isinstance(error, RolloutFailed) else error.hint  # one rollback is enough
     error.hint = f"{look}; {way}" if look else way
+
+
+def _may_be_cause(view: View, goal: Goal, good: StackRevision) -> bool:
+    """Return whether the changes since the good revision may be what keeps a slot from running."""
+    former = {one.name: one for one in good.spec.services}
+    unscaled = good.note.without_replicas
+    for slot in progress(view, goal):
+        service = view.service_named(slot.service)
+        is_pulling = slot.task is not None and slot.task.status.reason is Reason.PULLING_IMAGE
+        is_on_its_way = is_pulling or slot.is_watched or slot.needs or slot.state == OUTDATED
+        if service is None or slot.is_done or (is_on_its_way and not slot.failures):
+            continue
+        old, new = former.get(slot.service), service.spec
+        is_scaled = old and old.replicas != new.replicas and old.name not in unscaled
+        is_changed = old is None or old.task != new.task or is_scaled
+        if is_changed and not any(causes_in(view, {slot.service}, view.clock_ms)):
+            return True
+    return False
 
 
 def migration_notes(

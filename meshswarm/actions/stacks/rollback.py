@@ -4,6 +4,7 @@ from attrs import evolve, frozen
 
 from meshswarm.actions.checks import before
 from meshswarm.actions.checks.before import rights_first
+from meshswarm.actions.checks.databases import check_databases
 from meshswarm.actions.checks.git import check_by_hand
 from meshswarm.actions.events import (
     Accepted,
@@ -136,6 +137,7 @@ async def plan_rollback(
     said = f" ({target.note.message})" if target.note.message and not target.restores else ""
     tell(info(f"rolling {stack} back from stack revision {latest} to {target.number}{said}"))
     check_by_hand(view, [command], tell)
+    await check_databases(client, () if with_data else spec.services, tell, is_accepted=True)
     is_good = left is not None and left.outcome is RevisionOutcome.SUCCEEDED
     if to is None and left is not None and is_good and (names := _changed_by_hand(view, left)):
         tell(

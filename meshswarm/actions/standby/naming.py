@@ -5,6 +5,7 @@ from collections.abc import Iterator
 
 from meshswarm.actions.events import Tell, warning
 from meshswarm.control.standby.wanted import volumes_in
+from meshswarm.model.databases import POSTGRES_HOME
 from meshswarm.model.given_names import Declared, given_name, unnamed, with_given_names
 from meshswarm.model.host_data import is_within
 from meshswarm.model.service import RuntimeKind, ServiceSpec
@@ -13,9 +14,6 @@ from meshswarm.model.volume import MountKind
 from meshswarm.store.lookups.volumes import places_of, unnamed_home
 from meshswarm.store.versions import WITH_PROTECTION, is_earlier
 from meshswarm.store.view import View
-
-POSTGRES_HOME = "/var/lib/postgresql"
-"""The folder in which PostgreSQL's images declare their volume."""
 
 
 def can_get_names(view: View, spec: ServiceSpec) -> bool:

@@ -24,7 +24,15 @@ from meshswarm.cli.terminal.complete import complete_file
 from meshswarm.cli.terminal.key_value_options import split_pair
 from meshswarm.cli.terminal.listing import Filters, Watch, show_listings
 from meshswarm.cli.terminal.messages import say
-from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Stale, Timeout, options_of
+from meshswarm.cli.terminal.options import (
+    WAIT_S,
+    AcceptDatabase,
+    Detach,
+    Output,
+    Stale,
+    Timeout,
+    options_of,
+)
 from meshswarm.cli.terminal.output import Column, Listing, Row, show, show_document
 from meshswarm.cli.terminal.progress import act
 from meshswarm.cli.terminal.rows import effects as listed
@@ -160,6 +168,7 @@ def update(
     detach: Detach = False,
     timeout: Timeout = WAIT_S,
     output: Output = None,
+    accepts_database_changes: AcceptDatabase = False,
 ) -> None:
     """See `_UPDATE`."""
     options, kind = options_of(ctx, output), _kind(ctx)
@@ -176,7 +185,15 @@ def update(
         labels = {key: text for key, text in present.labels.items() if key not in removed} | added
         if content is not None:
             _warn_of_sops(kind, name, file, content)
-        await update_file(client, present, content, labels, None if detach else timeout, tell)
+        await update_file(
+            client,
+            present,
+            content,
+            labels,
+            None if detach else timeout,
+            tell,
+            accepts_database_changes=accepts_database_changes,
+        )
 
     act(options, work)
 

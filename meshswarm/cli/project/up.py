@@ -37,6 +37,7 @@ from meshswarm.cli.terminal.key_value_options import split_count
 from meshswarm.cli.terminal.messages import confirm, say
 from meshswarm.cli.terminal.options import (
     WAIT_S,
+    AcceptDatabase,
     Format,
     Options,
     Output,
@@ -120,6 +121,7 @@ def up(
     yes: MoveIn = False,
     no_color: NoColor = False,
     no_prefix: NoPrefix = False,
+    accepts_database_changes: AcceptDatabase = False,
 ) -> None:
     """Deploy this folder's project, and follow its logs.
 
@@ -151,6 +153,7 @@ def up(
         message=message,
         rollback_on_failure=rollback_on_failure,
         with_snapshots=not no_snapshot,
+        accepts_database_changes=accepts_database_changes,
     )
     if dry_run:
         return show_changes(options, loaded, choices)

@@ -26,7 +26,15 @@ from meshswarm.cli.stacks.project import (
     rebuild_of,
 )
 from meshswarm.cli.terminal.messages import say
-from meshswarm.cli.terminal.options import WAIT_S, Format, Options, Output, Timeout, options_of
+from meshswarm.cli.terminal.options import (
+    WAIT_S,
+    AcceptDatabase,
+    Format,
+    Options,
+    Output,
+    Timeout,
+    options_of,
+)
 from meshswarm.cli.terminal.output import show_document
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import NotFound, Unavailable
@@ -82,6 +90,7 @@ def deploy(
     message: Message = "",
     rollback_on_failure: RollbackOnFailure = None,
     no_snapshot: NoSnapshot = False,
+    accepts_database_changes: AcceptDatabase = False,
 ) -> None:
     """Deploy a Compose file, and wait until its services run.
 
@@ -107,6 +116,7 @@ def deploy(
         message=message,
         rollback_on_failure=rollback_on_failure,
         with_snapshots=not no_snapshot,
+        accepts_database_changes=accepts_database_changes,
     )
     if dry_run:
         show_changes(options, loaded, choices)

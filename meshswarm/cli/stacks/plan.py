@@ -20,7 +20,7 @@ from meshswarm.cli.stacks.project import (
     ResolveImage,
 )
 from meshswarm.cli.terminal.messages import say
-from meshswarm.cli.terminal.options import Format, Output, options_of
+from meshswarm.cli.terminal.options import AcceptDatabase, Format, Output, options_of
 from meshswarm.cli.terminal.output import show_document
 from meshswarm.formats.wording import count
 from meshswarm.model.resolve import Resolve
@@ -53,6 +53,7 @@ def plan(
         ),
     ] = False,
     output: Output = None,
+    accepts_database_changes: AcceptDatabase = False,
 ) -> None:
     """Show what the Compose file would change.
 
@@ -65,7 +66,13 @@ def plan(
     options = options_of(ctx, output)
     project = find_project(file, files, name, profiles, env_files)
     loaded = load(project, options.on_notice)
-    choices = Choices(project=project, replace=replace, resolve=resolve, rebuild=build)
+    choices = Choices(
+        project=project,
+        replace=replace,
+        resolve=resolve,
+        rebuild=build,
+        accepts_database_changes=accepts_database_changes,
+    )
     planning = partial(plan_stack, loaded=loaded, choices=choices, tell=options.on_notice)
     planned = ask(options, planning)
     found, verdict = planned.changes, planned.verdict

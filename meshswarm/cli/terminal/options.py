@@ -129,6 +129,14 @@ def seconds_of(text: str) -> float:
     return number
 
 
+AcceptDatabase = Annotated[
+    bool,
+    typer.Option(
+        "--accept-database-changes",
+        help="Go on although a database with data gets another password, user, name, major "
+        "version or data path. Make that change in the database first.",
+    ),
+]
 Timeout = Annotated[
     float,
     typer.Option(

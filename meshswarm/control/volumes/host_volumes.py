@@ -13,8 +13,9 @@ from meshswarm.model.host_data import data_paths, is_shared
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.model.service import Service, ServiceSpec, TaskSpec
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
-from meshswarm.model.volume import OF_COMPOSE, HeldVolumes, LostNode, MountKind
+from meshswarm.model.volume import OF_COMPOSE, DatabaseUse, HeldVolumes, LostNode, MountKind
 from meshswarm.store.commands import SetDesired
+from meshswarm.store.lookups.databases import database_use
 from meshswarm.store.lookups.restored import awaits_restore
 from meshswarm.store.lookups.volumes import (
     name_for,
@@ -30,6 +31,9 @@ from meshswarm.store.view import Key, Table, View
 
 MOST_NOTED = 1_000
 """How many slots' volumes are recorded in one pass; the next pass records the others."""
+
+REFUSAL_MS = 60_000
+"""A database that fails this soon after its start may have refused its data, or made none."""
 
 
 def volumes_of(spec: TaskSpec) -> dict[str, bool]:
@@ -143,6 +147,7 @@ def _news(view: View, task: Task) -> HoldVolumes | None:
     owner = owner_of(view, service) if service else _former_owner(view, task)
     held = view.held_volumes.get(f"{owner}.{slot}")
     elsewhere: dict[str, NodeId] = {}
+    database = _database(view, task, held.database if held else None)
     if held is not None:
         if task.fencing.index < held.placed_at:
             return None
@@ -153,7 +158,7 @@ def _news(view: View, task: Task) -> HoldVolumes | None:
         # Volumes that the slot no longer uses keep their data, and a user may return to them.
         elsewhere = {name: on for name, on in places_of(held).items() if name not in names}
         known = (held.node_id, frozenset(held.names), held.unnamed_of, held.elsewhere)
-        if known == (task.node_id, names, unnamed_of, elsewhere):
+        if known == (task.node_id, names, unnamed_of, elsewhere) and database == held.database:
             return None
     return HoldVolumes(
         service=owner,
@@ -163,8 +168,21 @@ def _news(view: View, task: Task) -> HoldVolumes | None:
         unnamed_of=unnamed_of,
         elsewhere=elsewhere,
         unnamed_left={} if held is None else _unnamed_left(view, held, task),
+        database=database,
         placed_at=task.fencing.index,
     )
+
+
+def _database(view: View, task: Task, known: DatabaseUse | None) -> DatabaseUse | None:
+    """Return how the slot's database is known to start, now that this task has run."""
+    spec, status = view.spec_of(task).task, task.status
+    if spec.is_one_off or task.service_id not in view.services:
+        return known
+    use = database_use(view, spec)
+    if task.is_healthy:
+        return use if use and managers_know(view, WITH_PROTECTION) else None
+    is_early = status.since_ms - (status.started_at_ms or 0) < REFUSAL_MS
+    return None if status.state is TaskState.FAILED and is_early and use == known else known
 
 
 def _unnamed_left(view: View, held: HeldVolumes, task: Task) -> dict[NodeId, ServiceId]:

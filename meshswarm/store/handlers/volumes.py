@@ -37,6 +37,7 @@ def hold_volumes(transaction: Transaction, command: HoldVolumes) -> Effects:
         unnamed_of=command.unnamed_of,
         elsewhere=command.elsewhere,
         unnamed_left=command.unnamed_left,
+        database=command.database,
         placed_at=command.placed_at,
         since_ms=view.clock_ms,
     )

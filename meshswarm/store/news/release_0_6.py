@@ -6,7 +6,7 @@ from meshswarm.model.cluster_defaults import ClusterDefaults
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.standby import StandbyPolicy, Switch, VolumeSet
 from meshswarm.model.task import TaskStatus
-from meshswarm.model.volume import HeldVolumes
+from meshswarm.model.volume import DatabaseUse, HeldVolumes
 from meshswarm.store.news.news import News
 from meshswarm.store.tables import Table
 from meshswarm.store.topics.clock import SetClockBack
@@ -52,3 +52,9 @@ NEWS |= News(
 
 # The unnamed volumes that a former primary retains.
 NEWS |= News(attributes=dict.fromkeys((HeldVolumes, HoldVolumes), frozenset({"unnamed_left"})))
+
+# How a database was started, for the check of later changes.
+NEWS |= News(
+    classes=frozenset({DatabaseUse}),
+    attributes=dict.fromkeys((HeldVolumes, HoldVolumes), frozenset({"database"})),
+)

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from attrs import Factory, frozen
 
 from meshswarm.ids import Index, NodeId, ServiceId
+from meshswarm.model.volume import DatabaseUse
 
 
 @frozen(kw_only=True)
@@ -23,6 +24,7 @@ class HoldVolumes:
     unnamed_of: ServiceId | None = None
     elsewhere: Mapping[str, NodeId] = Factory(dict)
     unnamed_left: Mapping[NodeId, ServiceId] = Factory(dict)
+    database: DatabaseUse | None = None
 
 
 @frozen(kw_only=True)

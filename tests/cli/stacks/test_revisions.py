@@ -165,6 +165,22 @@ def test_the_key_in_the_file_works_without_a_client_also_for_a_new_service(shop)
     assert shop.client.view.service_named("shop_mail") is None
 
 
+@pytest.mark.parametrize("is_cause", [False, True], ids=["another service", "the changed one"])
+def test_a_deploy_that_times_out_offers_a_rollback_only_if_it_may_be_the_cause(shop, is_cause):
+    def mail(constraint):
+        placement = f"deploy: {{placement: {{constraints: [{constraint}]}}}}"
+        return f"mail: {{{PROCESS}, command: [work], {placement}}}"
+
+    shop.released(1, more=mail("node.labels.off != yes"))
+    assert shop.run("node", "update", "n1", "--label-add", "off=yes") == 0, shop.err
+    if is_cause:
+        shop.released(1, more=mail("node.labels.off == yes"))
+    assert shop.run("scale", "-d", "shop_mail=2") == 0, shop.err
+    shop.rest()
+    assert shop.deploy(2, "--timeout", "2", more=mail("node.labels.off != yes")) == 8, shop.err
+    assert is_cause == ("meshswarm rollback" in shop.err), shop.err
+
+
 def test_without_the_option_a_failed_deploy_stays(shop):
     shop.released(1)
     assert shop.deploy(2, web="crash") == 1

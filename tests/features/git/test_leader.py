@@ -19,6 +19,7 @@ from meshswarm.model.access import Access
 from meshswarm.model.git import SyncOutcome
 from meshswarm.store.commands import PutStack
 from meshswarm.store.handlers.git import sources
+from meshswarm.store.lookups.databases import database_use
 from meshswarm.store.lookups.stack_revisions import latest_revision
 from meshswarm.store.topics.git import PauseSource, RemoveSource
 from meshswarm.store.topics.volumes import HoldVolumes
@@ -171,6 +172,36 @@ async def test_a_deploy_whose_warnings_were_not_recorded_is_tried_again(tmp_path
         await git.add("shop")
         assert (present, image(git), git.row().reason) == ([False, False], "app:1", "")
         assert "so the service gets an empty volume" in str(git.row().warnings)
+
+
+async def test_a_commit_changes_a_databases_password_only_if_a_user_names_its_stack(tmp_path):
+    def stack(password):
+        db = f"image: 'postgres:17', environment: [POSTGRES_PASSWORD={password}], scale: 0"
+        volume = "volumes: ['data:/var/lib/postgresql/data']"
+        return {SHOP: f"services: {{db: {{{db}, {volume}}}}}\nvolumes: {{data: {{}}}}"}
+
+    def task():
+        return git.view.service_named("shop_db").spec.task
+
+    async with following(tmp_path) as git:
+        git.server.commit(stack("first"))
+        await git.add("shop")
+        held = HoldVolumes(
+            service="shop_db",
+            slot="1",
+            node_id="n",
+            names=("shop_data",),
+            placed_at=1,
+            database=database_use(git.view, task()),
+        )
+        await git.manager.propose(held)
+        await git.push(stack("second"))
+        assert "shop_db would ignore its new password" in git.row().reason
+        assert "second" not in git.row().reason
+        for options, password in (((), "first"), (("--stack", "shop"), "second")):
+            assert await git.cluster.command("git", "sync", "-d", "--force", *options) == 0
+            await git.settled()
+            assert {"POSTGRES_PASSWORD": password} == task().environment
 
 
 async def test_a_commit_leaves_data_behind_only_if_a_user_names_its_stack(tmp_path):

@@ -16,7 +16,14 @@ from meshswarm.cli.project.choice import resolved
 from meshswarm.cli.services.update import flags, spec_edits
 from meshswarm.cli.stacks.project import Pull, ResolveImage, WithRegistryAuth, Yes, confirm
 from meshswarm.cli.terminal.arguments import Service, Services
-from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Timeout, options_of
+from meshswarm.cli.terminal.options import (
+    WAIT_S,
+    AcceptDatabase,
+    Detach,
+    Output,
+    Timeout,
+    options_of,
+)
 from meshswarm.cli.terminal.progress import act
 from meshswarm.model.resolve import Resolve
 
@@ -33,6 +40,7 @@ def update(
     detach: Detach = False,
     timeout: Timeout = WAIT_S,
     output: Output = None,
+    accepts_database_changes: AcceptDatabase = False,
     **given: Any,
 ) -> None:
     """Change a service, and wait until all its tasks are updated.
@@ -52,7 +60,15 @@ def update(
     wait_s = None if detach else timeout
     act(
         options_of(ctx, output),
-        partial(verbs.update, name=service, edit=edit, force=force, image=image, wait_s=wait_s),
+        partial(
+            verbs.update,
+            name=service,
+            edit=edit,
+            force=force,
+            image=image,
+            accepts_database_changes=accepts_database_changes,
+            wait_s=wait_s,
+        ),
     )
 
 

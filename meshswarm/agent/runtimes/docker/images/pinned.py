@@ -9,6 +9,7 @@ from meshswarm.agent.runtimes.docker.engine.calls import Engine
 from meshswarm.agent.runtimes.docker.engine.descriptions import content_of
 from meshswarm.agent.runtimes.docker.images.shared_pulls import MAX_KNOWN, Images, Report
 from meshswarm.agent.runtimes.interface import RuntimeFailure
+from meshswarm.model.databases import SERIES
 from meshswarm.model.given_names import Declared
 from meshswarm.model.image import repository_of
 from meshswarm.model.service import TaskSpec
@@ -115,7 +116,8 @@ class PinnedImages:
         config = found.get("Config") or {}
         variables = dict(one.partition("=")[::2] for one in config.get("Env") or ())
         paths = tuple(sorted(config.get("Volumes") or ()))
-        return Declared(paths=paths, pgdata=variables.get("PGDATA", ""))
+        versions = {x.variable: variables[x.variable] for x in SERIES if x.variable in variables}
+        return Declared(paths=paths, pgdata=variables.get("PGDATA", ""), versions=versions)
 
     async def check(self, container: str, name: str, image_id: str) -> None:
         """Remove a new container, and fail, if its image's name was moved just before."""

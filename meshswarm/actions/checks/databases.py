@@ -1,0 +1,156 @@
+"""Refuse a change that a well-known database would ignore or refuse, since its data exists.
+
+A new spec is compared with `HeldVolumes.database`, which outlasts its service.
+"""
+
+import posixpath
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+
+from attrs import evolve, frozen
+
+from meshswarm.actions.events import Tell, ignore, warn
+from meshswarm.actions.stacks.prefetch import declared_volumes
+from meshswarm.client import Client
+from meshswarm.errors import Conflict, Denied
+from meshswarm.formats.text_codes import HARMS_DATABASE
+from meshswarm.formats.wording import listed
+from meshswarm.model.databases import Release, Startup, release_of, startup_of
+from meshswarm.model.file import FileKind, FileUse
+from meshswarm.model.given_names import Declared, given_name
+from meshswarm.model.host_data import is_within
+from meshswarm.model.service import ServiceSpec
+from meshswarm.model.volume import DatabaseUse, HeldVolumes
+from meshswarm.store.lookups import databases
+from meshswarm.store.lookups.volumes import name_for, places_of, unnamed_home
+from meshswarm.store.view import Table, View
+
+Contents = Mapping[tuple[FileKind, str], bytes]
+"""The configs and secrets that are about to be stored, by kind and name."""
+
+ANYWAY = "nothing was changed; if the database is ready for this, add --accept-database-changes"
+
+
+async def check_databases(
+    client: Client,
+    specs: Iterable[ServiceSpec],
+    tell: Tell = ignore,
+    *,
+    contents: Contents | None = None,
+    is_accepted: bool = False,
+    pull_s: float = 0,
+    hint: str | None = ANYWAY,
+) -> None:
+    """Raise `Conflict` if the data of a database does not fit its new spec, or warn if accepted.
+
+    A node may pull an image for `pull_s` seconds. Without the image, its tag gives the version.
+    """
+    known = [(one, startup) for one in specs if (startup := startup_of(one.task))]
+    if not known:
+        return
+    has_files = any(name.endswith("_FILE") for one, _ in known for name in one.task.environment)
+    files = (Table.CONFIGS, Table.SECRETS, Table.KEPT_FILES) if has_files else ()
+    view = await client.read(Table.SERVICES, Table.HELD_VOLUMES, *files)
+    found: list[str] = []
+    for spec, startup in known:
+        present = view.service_named(spec.name)
+        accepted = present and databases.database_use(view, present.spec.task)
+        for held in (one for one in view.held_volumes.values() if one.service == spec.name):
+            change = _Change(client, view, spec, startup, held, contents or {}, pull_s)
+            if held.database and (not accepted or await change.harms(accepted)):
+                found += await change.harms(held.database)
+    if (found := list(dict.fromkeys(found))) and not is_accepted:
+        raise Conflict(HARMS_DATABASE, details=found, hint=hint)
+    warn(tell, found)
+
+
+@frozen
+class _Change:
+    """The new spec of a database, for one slot."""
+
+    client: Client
+    view: View
+    spec: ServiceSpec
+    startup: Startup
+    held: HeldVolumes
+    contents: Contents
+    pull_s: float
+
+    async def harms(self, old: DatabaseUse) -> list[str]:
+        """Return a sentence for each reason why the data of `old` does not fit the spec."""
+        new = databases.database_use(self.view, self.spec.task)
+        if new is None or new.marks.keys() != old.marks.keys():  # it is another program now
+            return []
+        ignored = [
+            one.name
+            for one in self.startup.logins
+            if (value := databases.value_of(self.spec.task, one.variables))
+            and await self._differs(value, old.marks[one.name])
+        ]
+        if not ignored and evolve(new, marks=old.marks) == old:
+            return []
+        is_same = (old.image, old.image_digest) == (new.image, new.image_digest)
+        declared = await self._declared(new, self.pull_s)
+        before = release_of(self.startup, old, declared if is_same else await self._declared(old))
+        after = release_of(self.startup, new, declared)
+        return list(self._sentences(old, before, new, after, ignored))
+
+    async def _differs(self, value: bytes | FileUse, old: str) -> bool:
+        """Return whether the value is known to differ from the one with this mark."""
+        text = value if isinstance(value, bytes) else self.contents.get((value.kind, value.source))
+        secret = old.rpartition(":")[0]
+        if text is not None and secret:
+            with suppress(Denied):  # the role `view` may plan, but not use the key of secrets
+                for form in dict.fromkeys((text, bare := text.rstrip(b"\n"), bare + b"\n")):
+                    sealed = await self.client.sealed(secret, form)
+                    if databases.digest_mark(secret, sealed.digest) == old:
+                        return False
+                return True
+        new = databases.stored_mark(self.view, value if text is None else text)
+        is_comparable = databases.UNKNOWN not in (old, new) and new.rpartition(":")[0] == secret
+        return not old or (is_comparable and new != old)
+
+    async def _declared(self, use: DatabaseUse, pull_s: float = 0) -> Declared:
+        task = evolve(self.spec.task, image=use.image).pinned(use.image_digest)
+        spec = evolve(self.spec, task=task)
+        found = await declared_volumes(self.client, spec.stack or "", [spec], pull_s, ignore)
+        return found.get(spec.name, Declared())
+
+    def _sentences(
+        self, old: DatabaseUse, before: Release, new: DatabaseUse, after: Release, names: list[str]
+    ) -> Iterator[str]:
+        name, startup = self.spec.name, self.startup
+        root, folder, unnamed = self._place(old, before)
+        new_root, new_folder, gets_unnamed = self._place(new, after)
+        kept = (one for one in places_of(self.held) if is_within(root, one))
+        if not any(kept) and not (unnamed and unnamed_home(self.view, self.held)):
+            return  # the data is gone
+        mounted = (name_for(one, name, self.held.slot) for one in new.mounts.values())
+        is_missed = gets_unnamed and (unnamed or root in mounted)
+        if folder != new_folder and root != new_root and not is_missed:
+            return  # the user has chosen another volume
+        if obstacle := before.obstacle_to(after):
+            yield (
+                f"{name} has data of {before}, which {after} cannot open; name the old version in "
+                f"the image's tag, or {obstacle}"
+            )
+        elif folder != new_folder:
+            yield (
+                f"{name} would not find its data, which is in {folder}, since {after.path} would "
+                f"be {new_folder}; keep its mounts and its {startup.path_setting} as they were"
+            )
+        elif names:
+            yield (
+                f"{name} would ignore its new {listed(names)}, since its data exists; make the "
+                f"change with `meshswarm exec {name} {startup.console}`, as "
+                "`meshswarm help password` shows"
+            )
+
+    def _place(self, use: DatabaseUse, release: Release) -> tuple[str, str, bool]:
+        """Return the volume or host path with the data, its folder, and whether it is unnamed."""
+        mounts = {**dict.fromkeys(release.volumes, ""), **use.mounts}
+        target = max((one for one in mounts if is_within(release.path, one)), key=len, default="/")
+        given = given_name(self.spec.name, target, self.held.slot)
+        root = name_for(mounts.get(target) or given, self.spec.name, self.held.slot)
+        folder = posixpath.normpath(f"{root}/{posixpath.relpath(release.path, target)}")
+        return root, folder, root == given
