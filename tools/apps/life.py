@@ -52,7 +52,7 @@ class Life:
             "release": lambda: self._release("release", lambda app: app.next_image),
             "restart": self._restart,
             "bad-release": lambda: self._release("bad release", lambda app: app.bad_image),
-            "drain": self._drain,
+            "drain": self._drain_each,
             "backup": self._back_up,
             "restore": self._restore,
         }
@@ -173,17 +173,21 @@ class Life:
         watch(judged(title=f"cut {host}{suffix}", host=host, foresee=foresee, happen=cut))
         watch(judged(title=f"{host} returns{suffix}", happen=switch_on))
 
-    def _drain(self) -> None:
-        """Drain the host that has data of the most apps.
+    def _drain_each(self) -> None:
+        """Drain hosts until each app has moved. The holder of the floating address goes first."""
+        unmoved = {app.name for app in self._observer.living}
+        hosts = self._bench.rows("entry", "ls")["floating"][0]["holders"]
+        while unmoved:
+            rows = self._bench.rows("volume", "ls")
+            places = {(one["node"], one["name"].split("_")[0]) for one in rows}
+            apps_on = Counter(node for node, name in places if name in unmoved)
+            host = hosts.pop() if hosts else max(RELEASES, key=lambda name: apps_on[name])
+            self._drain(host)
+            unmoved -= {name for node, name in places if node == host}
+            unmoved &= {name for _, name in places}
 
-        The holder of the floating address is the last choice, since open connections break when
-        that address moves.
-        """
+    def _drain(self, host: str) -> None:
         bench = self._bench
-        places = {(one["node"], one["name"].split("_")[0]) for one in bench.rows("volume", "ls")}
-        apps_on = Counter(node for node, _ in places)
-        holders = bench.rows("entry", "ls")["floating"][0]["holders"]
-        host = max(RELEASES, key=lambda x: (apps_on[x] > 0, x not in holders, apps_on[x]))
 
         def drain() -> dict[App, Outcome]:
             return self._for_all(Outcome.of(bench.try_("node", "drain", host)))
@@ -192,6 +196,7 @@ class Life:
         event = Event(title=f"drain {host}", host=host, foresee=foresee, happen=drain)
         self._observer.watch(evolve(event, is_planned=True))
         bench.run("node", "activate", host)
+        self._await_standbys()
 
     def _simulate(self, *event: str) -> dict[App, Promise]:
         forecast = self._bench.rows("simulate", *event)

@@ -2,6 +2,8 @@
 
 import asyncio
 import logging
+import math
+import time
 from collections.abc import Callable, Collection
 from contextlib import closing, suppress
 from pathlib import Path
@@ -15,6 +17,7 @@ from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.interface import Runtime
 from meshswarm.agent.settings import AgentIdentity
 from meshswarm.features.entry.agent.keepalived import TAKE_OVER_S, Keepalived, shell
+from meshswarm.features.entry.agent.relay import Relay, relay_rules
 from meshswarm.features.entry.decide import keepalived as decide
 from meshswarm.features.entry.decide.address import DRAINED
 from meshswarm.features.entry.decide.keepalived import Duty
@@ -58,6 +61,7 @@ class AddressKeeper:
         self._saved = self._loaded()
         self._duty, self._boot_id = self._saved
         self._routes = Routes()
+        self._relay, self._relayed = Relay(), ""
         self._devices: dict[str, str] = {}
         self._is_due = asyncio.Event()
         self._misses: int | None = None
@@ -76,6 +80,7 @@ class AddressKeeper:
         self._routes, self._boot_id = routes, procfs.boot_id()
         if me is not None:  # otherwise the node was removed, and `leave` follows
             self._duty = decide.duty_of(routes, me.id)
+            self._relayed = relay_rules(routes, me.id)
         if self._duty or self._saved[0]:
             self._is_due.set()
 
@@ -121,6 +126,8 @@ class AddressKeeper:
     async def _look(self) -> None:
         duty = self._duty
         obstacle = self._why_unfit(duty) if duty else ""
+        relayed = (self._relayed, time.monotonic()) if duty else ("", math.inf)
+        await self._thread.finish(self._relay.keep, *relayed)
         problem = await self._thread.finish(self._apply, duty, obstacle)
         address = duty.address if duty else ""
         held = address if address and address in addresses_towards([f"{address}:1"]) else ""
