@@ -9,6 +9,7 @@ from meshswarm.errors import Denied
 from meshswarm.features.entry.access import METHODS
 from meshswarm.features.entry.agent.holds import FOR_OTHERS_S, Holds
 from meshswarm.model.dependency import Dependency
+from meshswarm.model.rollout import FailureAction, UpdateOrder, UpdatePolicy
 from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.task import Health, Reason, TaskState
 from meshswarm.network.routes import held_by, routes_of
@@ -47,7 +48,8 @@ class World(SetWorld):
         if state in (TaskState.RUNNING, TaskState.SHUTDOWN):
             self.order.append(f"{task.service_name} {state.label}")
         live = (one for one in self.view.tasks.values() if one.is_live and one.is_healthy)
-        if {one.service_name for one in live} != {*self.view.service_ids} and not self.held():
+        missing = {*self.view.service_ids} - {"worker", *(one.service_name for one in live)}
+        if missing and not self.held():
             self.unheld.append(task.name)
 
     def held(self):
@@ -84,8 +86,23 @@ def test_a_move_stops_the_app_first_and_starts_it_last():
     world.wait(10_000)
     stops = ["worker shutdown", "web shutdown", "mariadb shutdown"]
     assert [*stops, "mariadb running", "web running", "worker running"] == world.order
-    assert not [one for one in world.unheld if not one.startswith("worker")][1:]
-    assert [] == world.held()
+    assert ([], []) == (world.unheld, world.held())
+
+
+def test_requests_wait_through_a_failing_probe_and_a_crash_of_a_release():
+    policy = UpdatePolicy(order=UpdateOrder.STOP_FIRST, failure_action=FailureAction.ROLLBACK)
+    world = World(spec := evolve(WEB, update=policy))
+    world.propose(PutService(spec=evolve(spec, task=evolve(spec.task, image="next"))))
+    world.until_held()
+    while (new := world.live("web")).status.state < TaskState.STARTING:
+        world.step(world.movable()[0])
+        world.control()
+    world.report(new, TaskState.RUNNING, health=Health.NOT_READY)
+    assert ["web"] == world.held()
+    world.report(world.live("web"), TaskState.FAILED, Reason.EXITED)
+    world.wait(60_000)
+    assert ([], []) == (world.unheld, world.held())
+    assert "web" == world.view.spec_of(world.live("web")).task.image
 
 
 def test_a_crash_a_stop_and_a_failing_probe_hold_nothing():

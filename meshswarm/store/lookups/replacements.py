@@ -45,26 +45,29 @@ def is_replaced(view: View, service: Service) -> bool:
     spec, ids = service.spec, view.tasks_by_service.get(service.id, ())
     if spec.mode.is_job or not (spec.replicas or spec.mode.is_global):
         return False
-    if any(_has_started(task := view.tasks[one]) and not _goes_off(view, task) for one in ids):
+    is_rolled_out = service.id in view.rollouts and view.rollouts[service.id].phase.is_active
+    # The state does not say whether a task that is not ready has been ready before.
+    early = (Health.STARTING, Health.NOT_READY) if is_rolled_out else (Health.STARTING,)
+
+    def has_started(task: Task) -> bool:
+        is_running = task.is_live and task.status.state is TaskState.RUNNING
+        return is_running and task.status.health not in early
+
+    if any(has_started(task := view.tasks[one]) and not _goes_off(view, task) for one in ids):
         return False
     tasks = view.tasks_of(service.id)
     may_end = spec.task.restart.condition is not RestartCondition.ANY
     if may_end and any(one.status.state is TaskState.COMPLETE for one in tasks):
         return False  # a migration
-    if any(map(_has_started, tasks)):
+    if any(map(has_started, tasks)):
         return True
     former = [one for one in tasks if not one.is_live]
-    if (rollout := view.rollouts.get(service.id)) and rollout.phase.is_active:
+    if is_rolled_out:
         return any(_was_stopped(view, one) for one in former)
     last = max(former, key=lambda one: one.created_at_ms, default=None)
     if last is None or not _was_stopped(view, last):
         return False
     return len(former) < len(tasks) or last.ending is Reason.VOLUME_TRANSFER
-
-
-def _has_started(task: Task) -> bool:
-    is_running = task.is_live and task.status.state is TaskState.RUNNING
-    return is_running and task.status.health is not Health.STARTING
 
 
 def _goes_off(view: View, task: Task) -> bool:
