@@ -12,6 +12,7 @@ from ipaddress import IPv4Address, IPv4Network
 
 from attrs import frozen
 
+from meshswarm.ids import ServiceId
 from meshswarm.model.addresses import (
     NODES,
     gateway_of,
@@ -77,8 +78,18 @@ def balancing_of(outlook: Outlook, networks: Iterable[str]) -> Balancing:
             if virtual:
                 tasks = chosen(outlook.in_network(service_id, network))
                 targets[virtual] = tuple(one.addresses[name] for one in tasks)
-                held += [virtual] if service_id in outlook.held else []
+                is_due = not tasks and _is_about_to_start(outlook, service_id)
+                held += [virtual] if is_due or service_id in outlook.held else []
     return Balancing(targets=targets, lost=tuple(lost), held=tuple(held))
+
+
+def _is_about_to_start(outlook: Outlook, service_id: ServiceId) -> bool:
+    """Return whether requests of other services wait for a task that has its node already. An entry
+    may pass them on before this node knows that the task runs."""
+    route = outlook.routes.services.get(service_id)
+    is_awaited = route is not None and any(one != service_id for one in route.holds)
+    tasks = outlook.endpoints.get(service_id, ())
+    return is_awaited and any(one.standing is Standing.WAITING for one in tasks)
 
 
 def container_rules(balancing: Balancing, *, has_outpost: bool = False) -> str:

@@ -12,12 +12,15 @@ from meshswarm.model.dependency import Dependency
 from meshswarm.model.rollout import FailureAction, UpdateOrder, UpdatePolicy
 from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.task import Health, Reason, TaskState
+from meshswarm.network.endpoints import Standing
 from meshswarm.network.routes import held_by, routes_of
+from meshswarm.network.rules import balancing_of
 from meshswarm.store.commands import PutService, RestartService
 from meshswarm.store.lookups.replacements import clients_of
 from meshswarm.store.lookups.stopped import stopped
 from meshswarm.store.topics.nodes import AnnounceShutdown
 from meshswarm.store.topics.standby import MoveSet
+from tests.support import outlooks
 from tests.support.set_world import SetWorld, stateful
 
 JOINT = StandbyPolicy(is_joint=True)
@@ -164,3 +167,17 @@ def test_a_worker_may_ask_only_about_the_services_that_wait_for_its_task():
     ask("web")
     with pytest.raises(Denied):
         ask("web", "mariadb")
+
+
+@pytest.mark.parametrize(
+    ("holds", "standing", "waits"),
+    [
+        (("app",), Standing.WAITING, True),
+        ((), Standing.WAITING, False),
+        (("app",), Standing.LEAVING, False),
+    ],
+)
+def test_connections_to_a_database_wait_while_its_successor_starts(holds, standing, waits):
+    services = [outlooks.service("web", holds=holds)]
+    seen = outlooks.outlook(outlooks.task(1, 1, standing), services=services)
+    assert waits == bool(balancing_of(seen, [outlooks.NET]).held)

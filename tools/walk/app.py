@@ -27,7 +27,7 @@ PROGRAMS = {
     """,
     "/www/cgi-bin/facts": "echo; facts; echo token=$(cat /tmp/token)",
     "/www/cgi-bin/write": "echo; printf $QUERY_STRING, >> /data/rows && echo is=written",
-    "/www/cgi-bin/db": "echo; timeout 2 wget -qO- http://$DB/cgi-bin/facts",
+    "/www/cgi-bin/db": "echo; timeout 4 wget -qO- http://$DB/cgi-bin/facts 2>&1",
 }
 
 POSTGRES_IMAGE = "walk-postgres:1"

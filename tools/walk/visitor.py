@@ -24,12 +24,12 @@ def failure_at(address: str, timeout_s: float = ANSWER_S) -> str:
         with closing(HTTPConnection(address, 80, timeout=timeout_s)) as connection:
             connection.request("GET", "/cgi-bin/db", headers={"Host": HOST})
             answer = connection.getresponse()
-            facts = facts_in(answer.read().decode())
+            text = answer.read().decode()
     except (OSError, HTTPException) as error:
         return type(error).__name__
     if answer.status != 200:
         return str(answer.status)
-    return "" if "token" in facts else "no answer of db"
+    return "" if "token" in facts_in(text) else f"no answer of db ({text.strip():.100})"
 
 
 @contextmanager
