@@ -88,6 +88,9 @@ class VolumeTransfer:
     """Whether a restore keeps the data that it replaces (`aside_name`)."""
     paths: Mapping[str, tuple[str, ...]] = field(default=Factory(dict), hash=False)
     """In a restore, the only files and folders of a volume that are replaced."""
+    keeps_running: bool = False
+    """Whether these are replaced while the tasks run. The leader offers that in its reminder of the
+    check, and the agent's report decides."""
     version: Version = field(default=Version(0))
 
     @property

@@ -71,6 +71,8 @@ def _report(view: View, endpoint: Endpoint, *, gets_traffic: bool) -> EndpointRe
     if endpoint.standing is Standing.UNHEALTHY and task.status.health is Health.NOT_READY:
         is_fenced = task.status.reason is Reason.FENCED
         reason = "its node is stopping it" if is_fenced else "the readiness probe fails"
+    if endpoint.standing is Standing.STARTING and endpoint.is_closed:
+        reason = "the port of its route is closed"
     if endpoint.standing is Standing.SILENT and _works(view, endpoint.node_id):
         reason = "the engine does not answer"
     if endpoint.is_shutting_down and endpoint.standing in (Standing.SERVING, Standing.SILENT):

@@ -8,12 +8,12 @@ from attrs import evolve, frozen
 from meshswarm.entry.services import route_ports
 from meshswarm.formats import codec
 from meshswarm.ids import Index, NodeId, ServiceId, TaskId
-from meshswarm.model.entry import ENTRY
 from meshswarm.model.host_data import fenced
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.task import DesiredState, Health, Task, TaskState
 from meshswarm.model.volume import LostNode
 from meshswarm.store.commands import RegisterNode
+from meshswarm.store.lookups.routes import route_ports_of
 from meshswarm.store.lookups.standby import has_moved, set_of
 from meshswarm.store.lookups.volumes import kept_for, retains_unnamed, running_spec
 from meshswarm.store.set_assignments import SetAssignment as SetAssignment
@@ -227,19 +227,8 @@ def _encoded(value: object) -> bytes:
 def _assignment_of(view: View, task: Task) -> Assignment:
     spec = running_spec(view, task)
     kept = kept_for(view, task) if spec.mounts and task.status.state < TaskState.STARTING else ()
-    return Assignment(
-        task=task,
-        spec=spec,
-        kept_volumes=kept,
-        volume_set=_set_id(view, task),
-        route_ports=_route_ports(view, task),
-    )
-
-
-def _route_ports(view: View, task: Task) -> tuple[int, ...]:
-    """Return the ports that the entry uses now. Labels can change them without a new revision."""
-    service = view.services.get(task.service_id) if ENTRY in view.service_ids else None
-    return () if service is None else route_ports(service.spec)
+    assignment = Assignment(task=task, spec=spec, kept_volumes=kept, volume_set=_set_id(view, task))
+    return evolve(assignment, route_ports=route_ports_of(view, task))
 
 
 def _set_id(view: View, task: Task) -> str:
@@ -291,7 +280,7 @@ def _sent_of(view: View, task: Task, before: _Sent | None) -> _Sent:
     if spec.mounts and task.status.state < TaskState.STARTING:
         kept = kept_for(view, task)
     is_starting = task.status.state < TaskState.RUNNING or task.status.health is Health.STARTING
-    ports = _route_ports(view, task) if is_starting or before is None else before[5]
+    ports = route_ports_of(view, task) if is_starting or before is None else before[5]
     return task.desired, task.revision, spec.stop_after_s, kept, _set_id(view, task), ports
 
 

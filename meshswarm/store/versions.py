@@ -101,6 +101,9 @@ WITH_PROBLEMS = (0, 6)
 WITH_SPARE_DATA = (0, 6)
 """The first release whose nodes delete old data without anything new when they need the space."""
 
+WITH_FILES_IN_USE = (0, 6)
+"""The first release that restores single files while their tasks run."""
+
 WITH_START_CHECKS = (0, 6)
 """The first release whose nodes check whether they could start a service that may move to them."""
 

@@ -165,6 +165,23 @@ def test_single_files_come_back_and_only_they_are_kept_aside(site):
     assert ["night", "day", "day", "day", "70"] == site.inside("t_files", look)
 
 
+def test_a_single_file_comes_back_under_the_running_task(site):
+    site.inside("t_files", "echo day | tee /data/other /path/note")
+    before = site.task("t_files")
+
+    site.must(
+        "restore",
+        "t_files",
+        "--path=/data/other",
+        "--path=/path/note",
+        "--yes",
+        "--at",
+        site.newest("t_files", "backup")["name"],
+    )
+    assert ["night", "night"] == site.inside("t_files", "cat /data/other /path/note")
+    assert before == site.task("t_files")
+
+
 def test_a_restore_names_only_the_data_that_it_has_replaced(site):
     restore = ("restore", "t_uploads", "--yes", "--at", site.newest("t_files", "backup")["name"])
 

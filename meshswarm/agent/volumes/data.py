@@ -242,11 +242,13 @@ class VolumeData:
         self._warn_readers(name)
         await self._call(host_folders.swap, folder, transfer_id)
 
-    async def graft(self, name: str, source: str, paths: Sequence[str]) -> None:
-        """Copy `paths` from `source` into an unused volume or path. Skip missing paths."""
+    async def graft(
+        self, name: str, source: str, paths: Sequence[str], in_use: bool = False
+    ) -> None:
+        """Copy `paths` from `source` into a volume or path. Skip missing paths."""
         self._warn_readers(name)
         places = await self.folder_of(name), await self.folder_of(source)
-        await self._call(folders.graft, *places, paths)
+        await self._call(folders.graft, *places, paths, in_use)
 
     @asynccontextmanager
     async def _stream(

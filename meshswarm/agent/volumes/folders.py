@@ -12,7 +12,7 @@ import shutil
 import socket
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -108,31 +108,62 @@ def mark(path: Path) -> None:
     sync(path.parent)
 
 
-def graft(folder: Path, source: Path, paths: Sequence[str]) -> None:
-    """Copy `paths` from `source` into the unused folder, idempotently. Skip missing paths."""
+def graft(folder: Path, source: Path, paths: Sequence[str], in_use: bool = False) -> None:
+    """Copy `paths` from `source` into the folder, idempotently. Skip missing paths.
+
+    In a set, or if the folder is `in_use`, each path is replaced in one step. So neither a snapshot
+    nor a task sees half of it.
+    """
+    scratch = folder.with_name(f".{folder.name}.meshswarm-restore") if in_use else None
+    if _IN_SET.fullmatch(str(folder)):
+        scratch = folder.parents[1] / "scratch" / folder.name
     with _locked(folder) as lock:
+        if not folder.exists():
+            make_like(folder, source)
         for path in existing(source, paths):
             existing(folder, [path])
-            for parent in reversed(Path(path).parents):
-                if not (folder / parent).exists():
-                    make_like(folder / parent, source / parent)
-            _graft_one(folder, folder / path, source / path, lock)
+            with parent_of(source, path) as new, parent_of(folder, path, source) as parent:
+                name = Path(path).name
+                _graft_one(parent / name, new / name, scratch, lock)
             sync(folder)
 
 
-def _graft_one(folder: Path, place: Path, new: Path, lock: int) -> None:
-    """Replace one file or folder. In a set that is one step, so no snapshot has half of it."""
-    is_in_set, scratch = _IN_SET.fullmatch(str(folder)), place.with_name(".meshswarm-restore")
-    if is_in_set:
-        scratch = folder.parents[1] / "scratch" / folder.name
+def _graft_one(place: Path, new: Path, outside: Path | None, lock: int) -> None:
+    """Replace one file or folder. Without a scratch path `outside`, no task may be running."""
+    scratch = outside or place.with_name(".meshswarm-restore")
     _run("rm", "-rf", str(scratch), stdin=lock)
     copy(new, scratch, lock)
-    if is_in_set and os.path.lexists(place):
+    if outside is None:
+        _run("rm", "-rf", "--one-file-system", str(place), stdin=lock)
+    if os.path.lexists(place) and (place.is_dir() or scratch.is_dir()):
         _exchange(scratch, place)
         _run("rm", "-rf", str(scratch), stdin=lock)
     else:
-        _run("rm", "-rf", "--one-file-system", str(place), stdin=lock)
         scratch.rename(place)
+
+
+@contextmanager
+def parent_of(folder: Path, path: str, model: Path | None = None) -> Iterator[Path]:
+    """Yield a name of the path's parent that a running task cannot redirect with a link.
+
+    With a `model`, missing parents are created with the owners and modes that they have there.
+    """
+    with ExitStack() as opened:
+
+        def pinned(place: Path, flags: int = 0) -> Path:
+            descriptor = os.open(place, os.O_RDONLY | os.O_DIRECTORY | flags)
+            opened.callback(os.close, descriptor)
+            return Path(f"/proc/{os.getpid()}/fd/{descriptor}")
+
+        parent = pinned(folder)
+        for part in reversed(Path(path).parents[:-1]):
+            is_new = model is not None and not os.path.lexists(parent / part.name)
+            if is_new:
+                (parent / part.name).mkdir(exist_ok=True)
+            parent = pinned(parent / part.name, os.O_NOFOLLOW)
+            if is_new and model is not None:
+                make_like(parent, model / part)
+        yield parent
 
 
 def make_like(folder: Path, model: Path) -> None:

@@ -35,6 +35,7 @@ from meshswarm.pacing import wall_clock
 from meshswarm.reports.wording import node_name
 from meshswarm.store.lookups.backups import part_for, time_of_copy
 from meshswarm.store.lookups.owners import Owners
+from meshswarm.store.lookups.volume_transfers import may_keep_running
 from meshswarm.store.topics.backups import BeginRestores
 from meshswarm.store.view import View
 
@@ -86,7 +87,10 @@ def _confirm(
     at_ms = min(time_of_copy(view, row) for row in rows)
     comment_on_choice(view, choice, rows)
     titles = listed(sorted({row.title for row in rows}))
-    if any(row.paths for row in rows):
+    if all(may_keep_running(view, row.node_id, row.paths) for row in rows):
+        restart = "a folder, an SQLite database or a file that is being written needs a restart"
+        danger = f"{titles} will get these files as the copy has them; only {restart}"
+    elif any(row.paths for row in rows):
         danger = f"{titles} will restart, with these files as the copy has them"
     elif into or not 0 < at_ms <= wall_clock.now_ms():
         danger = f"this replaces any present data of {titles}"

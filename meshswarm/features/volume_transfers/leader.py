@@ -7,6 +7,8 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
+from attrs import evolve
+
 from meshswarm.cluster.consensus.driver import Driver
 from meshswarm.errors import MeshswarmError
 from meshswarm.features.volume_transfers.decide import is_due
@@ -15,9 +17,14 @@ from meshswarm.ids import NodeId
 from meshswarm.mesh.node_links import NodeLink
 from meshswarm.model.registry import images_needed
 from meshswarm.model.service import TaskSpec
-from meshswarm.model.volume_transfer import WORK, VolumeTransfer
+from meshswarm.model.volume_transfer import WORK, TransferPhase, VolumeTransfer
 from meshswarm.pacing.waiting import wait_at_most
-from meshswarm.store.lookups.volume_transfers import specs_moved_by, tasks_moved_by, unfinished
+from meshswarm.store.lookups.volume_transfers import (
+    may_keep_running,
+    specs_moved_by,
+    tasks_moved_by,
+    unfinished,
+)
 from meshswarm.store.versions import WITH_START_CHECKS, is_earlier
 from meshswarm.store.view import Table
 
@@ -54,6 +61,8 @@ class TransferReminders:
         if images and node is not None and not is_earlier(node, WITH_START_CHECKS):
             named = {one.service_name: view.spec_of(one).task for one in tasks_moved_by(view, row)}
             payloads.append(codec.encode(named, dict[str, TaskSpec]))
+        if row.phase is TransferPhase.CHECKING and may_keep_running(view, row.target, row.paths):
+            row = evolve(row, keeps_running=row.paths.keys() == {*row.names})
         try:
             link = await self._reach(node_id)
             await link.call(WORK, codec.unstructure(row), tuple(payloads), timeout_s=ANSWER_S)

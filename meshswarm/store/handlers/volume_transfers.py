@@ -191,6 +191,8 @@ def report(transaction: Transaction, command: ReportTransfer) -> Effects:
         row = evolve(row, copied_bytes=command.size_bytes)
     if not command.is_done:
         return _put(transaction, evolve(row, advanced_at_ms=view.clock_ms, obstacle=""))
+    if row.phase is TransferPhase.CHECKING and command.keeps_running and row.paths:
+        return _enter(transaction, evolve(row, keeps_running=True), TransferPhase.COPYING)
     if row.phase is TransferPhase.COPYING and row.kind is TransferKind.MOVE:
         rebind(transaction, row.names, row.source, row.target)
     elif row.phase is TransferPhase.COPYING:

@@ -1,10 +1,11 @@
 """Find the transfers that concern a volume, and the tasks that a transfer concerns."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping, Sequence
 
 from meshswarm.formats.placeholders import partly_filled
 from meshswarm.ids import NodeId
-from meshswarm.model.host_data import path_of
+from meshswarm.model.databases import program_of
+from meshswarm.model.host_data import is_within, path_of
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.standby import VolumeSet
 from meshswarm.model.task import Task, TaskState
@@ -19,6 +20,7 @@ from meshswarm.model.volume_transfer import (
 )
 from meshswarm.store.lookups.standby import specs_standing_by
 from meshswarm.store.lookups.volumes import name_for, slot_of
+from meshswarm.store.versions import WITH_FILES_IN_USE, is_earlier, managers_know
 from meshswarm.store.view import View
 
 
@@ -64,6 +66,23 @@ def tasks_using(view: View, node_id: NodeId, names: Collection[str]) -> list[Tas
 def tasks_to_stop(view: View, row: VolumeTransfer) -> list[Task]:
     """Return the users of the volumes with their followers, and in a move their anchors too."""
     return tasks_beside(view, row.source, row.names, with_anchors=row.kind is TransferKind.MOVE)
+
+
+def may_keep_running(view: View, node_id: NodeId, paths: Mapping[str, Sequence[str]]) -> bool:
+    """Return whether the tasks' specs allow these files of volumes to be replaced while they run.
+
+    A database's files belong together, and a mount of the file itself would keep the old content.
+    """
+    node = view.nodes.get(node_id)
+    if not paths or node is None or is_earlier(node, WITH_FILES_IN_USE):
+        return False
+    specs = [view.spec_of(task).task for task in tasks_using(view, node_id, paths)]
+    all_specs = (view.spec_of(task).task for task in view.tasks_on(node_id) if task.is_live)
+    mounted = [f"{x.source}/{x.subpath}" for spec in all_specs for x in spec.mounts]
+    files = [f"{name}/{path}" for name, some in paths.items() for path in some]
+    is_mounted = any(is_within(one, file) for one in mounted for file in files)
+    is_plain = not (is_mounted or any(map(program_of, specs)))
+    return is_plain and managers_know(view, WITH_FILES_IN_USE)
 
 
 def tasks_beside(

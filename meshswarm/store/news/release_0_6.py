@@ -7,11 +7,13 @@ from meshswarm.model.node import NodeDescription
 from meshswarm.model.standby import StandbyPolicy, Switch, VolumeSet
 from meshswarm.model.task import TaskStatus
 from meshswarm.model.volume import DatabaseUse, HeldVolumes
+from meshswarm.model.volume_transfer import VolumeTransfer
 from meshswarm.store.news.news import News
 from meshswarm.store.tables import Table
 from meshswarm.store.topics.clock import SetClockBack
 from meshswarm.store.topics.cluster_defaults import SetDefaults
 from meshswarm.store.topics.standby import ReportStartCheck, ShapeSet, SwitchOwner
+from meshswarm.store.topics.volume_transfers import ReportTransfer
 from meshswarm.store.topics.volumes import HoldVolumes
 
 NEWS = News()
@@ -44,6 +46,11 @@ NEWS |= News(
 
 # One set for all data of a stack.
 NEWS |= News(attributes={StandbyPolicy: frozenset({"is_joint"})})
+
+# The restore of single files while their tasks run.
+NEWS |= News(
+    attributes=dict.fromkeys((VolumeTransfer, ReportTransfer), frozenset({"keeps_running"}))
+)
 
 # The defaults for new stacks.
 NEWS |= News(

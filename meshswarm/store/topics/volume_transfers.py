@@ -64,6 +64,8 @@ class ReportTransfer:
     obstacle: str = ""
     is_lasting: bool = False
     """Whether another attempt would meet the same obstacle."""
+    keeps_running: bool = False
+    """Whether the check has found that the restored files can be replaced while the tasks run."""
 
 
 TransferCommand = BeginTransfer | CancelTransfer | AdvanceTransfer | ClaimTransfer | ReportTransfer

@@ -20,7 +20,8 @@ from meshswarm.node.node_methods import METHODS
 from meshswarm.reports.why import why
 from meshswarm.store.command_access import check_command
 from meshswarm.store.commands import Command, ScaleService, SetNodeState
-from meshswarm.store.handlers.volume_transfers import MAX_ATTEMPTS
+from meshswarm.store.handlers.volume_transfers import MAX_ATTEMPTS, add
+from meshswarm.store.lookups.volume_transfers import may_keep_running
 from meshswarm.store.topics.volume_transfers import (
     BeginTransfer,
     CancelTransfer,
@@ -29,7 +30,7 @@ from meshswarm.store.topics.volume_transfers import (
 )
 from meshswarm.store.transaction import Transaction
 from tests.control.volumes.test_homes import DRAINED, N1, N2, N3, database, unnamed, volume
-from tests.support.builders import NOW_MS, commit, task, view
+from tests.support.builders import NOW_MS, commit, service, task, view
 from tests.support.deciding import carried_out, decided
 
 MOVE = BeginTransfer(id="m", kind=TransferKind.MOVE, names=("data",), source=N1.id, target=N2.id)
@@ -207,6 +208,40 @@ def test_a_half_done_restore_keeps_even_a_global_service_stopped() -> None:
     assert ["n2", "n3"] == world.places()
     world.step()
     assert ["n1", "n2", "n3"] == world.places()
+
+
+@pytest.mark.parametrize("keeps_running", [True, False])
+def test_the_check_decides_whether_a_restore_of_files_stops_the_tasks(keeps_running):
+    world = World()
+    begun = Transaction(world.view, world.view.index, 1, world.now_ms)
+    row = VolumeTransfer(
+        id="r",
+        kind=TransferKind.RESTORE,
+        names=("data",),
+        source=N1.id,
+        target=N1.id,
+        paths={"data": ("a",)},
+    )
+    add(begun, row)
+    world.view = begun.view
+    world.step(keeps_running=keeps_running)
+    assert world.row.phase is TransferPhase.COPYING
+    assert world.places() == (["n1"] if keeps_running else [])
+
+
+@pytest.mark.parametrize(
+    ("image", "mounts", "may"),
+    [
+        ("shop", [volume()], True),
+        ("mariadb:11", [volume()], False),
+        ("redis", [volume()], False),
+        ("shop", [evolve(volume(), subpath="a/b")], False),
+        ("shop", [evolve(volume(), subpath="a")], True),
+    ],
+)
+def test_only_a_database_or_a_mount_of_the_file_rules_out_a_running_task(image, mounts, may):
+    world = World(service("db", image=image, mounts=tuple(mounts)))
+    assert may_keep_running(world.view, N1.id, {"data": ("a/b",)}) is may
 
 
 def test_tasks_start_again_when_the_client_of_a_backup_is_gone() -> None:

@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from meshswarm.agent.runtimes.interface import RuntimeFailure
-from meshswarm.agent.volumes import folders, host_folders
+from meshswarm.agent.volumes import folders, host_folders, single_files
 from meshswarm.agent.volumes.data import VolumeData, translated
 from meshswarm.errors import Conflict, NotFound, Unavailable
 from meshswarm.features.volume_transfers.agent.sending import SILENCE_S, Description, verified
@@ -63,6 +63,8 @@ class Step:
         self._fetch, self._images = fetch, images
         self.find_obstacle: Callable[[], Awaitable[str]] | None = None
         """Returns which of the moving services could not start on this node, and why."""
+        self.keeps_running = row.keeps_running
+        """Whether the files can be replaced while the tasks run. The check may find otherwise."""
         self.is_fetching = False
         self.size_bytes = 0
         self.warning = ""
@@ -172,13 +174,17 @@ class Step:
             await (self._restore if is_volume else self._restore_folder)(name)
             return
         if is_volume:
-            await data.check_unused(name, may_run=row.phase is TransferPhase.CHECKING)
+            may_run = row.phase is TransferPhase.CHECKING or row.keeps_running
+            await data.check_unused(name, may_run=may_run)
         folder, source = await data.folder_of(live), await data.folder_of(staged)
         mark = source / f".{row.id}{BEGUN}"
         with translated(data.node_name):
             await asyncio.to_thread(folders.require_paths, source, paths)
-            present = await asyncio.to_thread(folders.existing, folder, paths)
+            journals = await asyncio.to_thread(single_files.journals_of, source, paths)
+            present = await asyncio.to_thread(folders.existing, folder, [*paths, *journals])
             if row.phase is TransferPhase.CHECKING:
+                is_idle = await asyncio.to_thread(single_files.are_idle, folder, paths)
+                self.keeps_running &= is_idle and not journals
                 needed = await asyncio.to_thread(folders.room_to_graft, folder, source, paths)
                 await self._require(f"the files of {name}", needed if is_volume else 0)
                 return
@@ -187,7 +193,9 @@ class Step:
                     await data.create_own(aside)
                 await data.graft(aside, live, present)
             await asyncio.to_thread(folders.mark, mark)
-        await data.graft(live, staged, paths)
+            for journal in journals:
+                await asyncio.to_thread((folder / journal).unlink, missing_ok=True)
+        await data.graft(live, staged, paths, row.keeps_running)
 
     async def _check(self, name: str) -> None:
         found = await _described(await self._reach(self._row.source), name)

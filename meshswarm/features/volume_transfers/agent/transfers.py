@@ -152,4 +152,5 @@ async def _result(report: ReportTransfer, step: Step) -> ReportTransfer:
         if isinstance(error, Unavailable | Denied):
             return evolve(report, obstacle=error.message)
         return evolve(report, obstacle=error.sentence, is_lasting=True)
+    report = evolve(report, keeps_running=step.keeps_running)
     return evolve(report, is_done=True, size_bytes=step.size_bytes, warning=step.warning)
