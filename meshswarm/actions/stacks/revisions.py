@@ -186,7 +186,7 @@ def _returned_secrets(left: StackRevision, back: StackRevision) -> tuple[str, ..
 
 
 async def add_way_back(
-    client: Client, error: MeshswarmError, stack: str, number: int, goal: Goal
+    client: Client, error: MeshswarmError, stack: str, number: int, goal: Goal | None = None
 ) -> None:
     """Add `rollback` to the hint of a deploy that failed or timed out, if it could help."""
     if number < 2 or isinstance(error, Conflict | Unavailable):
@@ -199,7 +199,7 @@ async def add_way_back(
     except (Conflict, NotFound):
         return
     is_late = isinstance(error, WaitTimedOut)
-    if is_late and not _may_be_cause(await client.read(*TABLES), goal, good):
+    if goal and is_late and not _may_be_cause(await client.read(*TABLES), goal, good):
         return
     way = (
         f"to return all services from stack revision {number} to {good.number}: "

@@ -54,7 +54,11 @@ def described(*ailments, **facts):
     ("use", "words", "command"),
     [
         ({}, "it is low", "meshswarm prune --node n1"),
-        ({"images": GIB, "build cache": 9 * GIB}, "9.0 GiB of build cache", "meshswarm prune"),
+        (
+            {"images": GIB, "build cache": 9 * GIB},
+            "9.0 GiB of build cache",
+            "meshswarm prune --node n1",
+        ),
         ({"images": 9 * GIB, "other files": 5}, "9.0 GiB of images", "meshswarm prune --node n1"),
         ({"volume pool": 9 * GIB}, "8.0 GiB of retained old data", "meshswarm backup ls"),
     ],
