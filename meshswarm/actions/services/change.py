@@ -120,9 +120,9 @@ async def _submit(
     updates = [one.spec for one in commands if isinstance(one, PutService | PostService)]
     goes_back = any(isinstance(one, RollBackService) for one in commands)
     specs = _new_specs(view, commands)
-    await check_databases(client, specs, tell, is_accepted=is_accepted or goes_back, pull_s=WAIT_S)
     if held := await examine_databases(client, view, specs, tell, is_rollback=goes_back):
         raise Conflict("; ".join(held.values()), details=["nothing was changed"])
+    await check_databases(client, specs, tell, is_accepted=is_accepted or goes_back, pull_s=WAIT_S)
     await before_update(client, view, updates, tell)
     tell(Proposing())
     outcomes = [await client.propose(command) for command in commands]

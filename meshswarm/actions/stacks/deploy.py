@@ -153,8 +153,8 @@ async def submit(
     part = await with_contents(client, before, loaded, part, tell, sends=True)
     await prefetch_images(client, before, with_rest(before, part, choices.only), fetch_s, tell)
     part = await with_kept_digests(client, before, part, fetch_s, tell)
-    await check_data(client, loaded, part, choices, tell, pull_s=fetch_s)
     spec = await _examined(client, before, with_rest(before, part, choices.only), tell)
+    await check_data(client, loaded, part_of(spec, choices.only), choices, tell, pull_s=fetch_s)
     for line in _removals(effect_of(before, specs_of(spec), spec.name).removed, loaded.left_out):
         tell(info(line))
     put = await revisions.put_command(client, before, loaded, spec, choices, tell)
