@@ -27,7 +27,8 @@ PROGRAMS = {
     """,
     "/www/cgi-bin/facts": "echo; facts; echo token=$(cat /tmp/token)",
     "/www/cgi-bin/write": "echo; printf $QUERY_STRING, >> /data/rows && echo is=written",
-    "/www/cgi-bin/db": "echo; timeout 4 wget -qO- http://$DB/cgi-bin/facts 2>&1",
+    # An answer that has begun and then pauses would count as complete when its task stops.
+    "/www/cgi-bin/db": 'x=$(timeout 4 wget -qO- http://$DB/cgi-bin/facts 2>&1); echo; echo $x',
 }
 
 POSTGRES_IMAGE = "walk-postgres:1"
