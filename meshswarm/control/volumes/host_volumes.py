@@ -179,8 +179,10 @@ def _database(view: View, task: Task, known: DatabaseUse | None) -> DatabaseUse 
     if spec.is_one_off or task.service_id not in view.services:
         return known
     use = database_use(view, spec)
+    if use and not managers_know(view, WITH_PROTECTION):
+        return known
     if task.is_healthy:
-        return use if use and managers_know(view, WITH_PROTECTION) else None
+        return use
     is_early = status.since_ms - (status.started_at_ms or 0) < REFUSAL_MS
     return None if status.state is TaskState.FAILED and is_early and use == known else known
 
