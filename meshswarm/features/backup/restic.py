@@ -321,12 +321,14 @@ def _message(line: str) -> str:
 async def _stop(process: asyncio.subprocess.Process) -> None:
     for number in (signal.SIGINT, signal.SIGKILL):
         if process.returncode is None:
-            with suppress(ProcessLookupError, TimeoutError):
+            with suppress(ProcessLookupError):
                 process.send_signal(number)
-                async with time_limit(STOP_S):
-                    async for _ in pieces_of(process):
-                        pass
-                    await process.wait()
+        with suppress(TimeoutError):
+            async with time_limit(STOP_S):
+                async for _ in pieces_of(process):
+                    pass  # the pipe of an ended program stays open until all of it is read
+                await process.wait()
+                return
 
 
 async def pieces_of(process: asyncio.subprocess.Process) -> AsyncIterator[bytes]:

@@ -14,6 +14,7 @@ from meshswarm.features.backup.decide.wal import DAY_MS, Batch
 from meshswarm.features.backup.restic import Restic
 from meshswarm.model.backup_messages import Repository
 from tests.features.backup.test_restic import PART, stand_in
+from tests.support.dev import eventually
 from tests.support.restic_keys import clean_up_recipes, use_cheap_key
 from tools.rig.packages import from_conda
 
@@ -77,6 +78,21 @@ async def test_a_broken_list_is_never_taken_for_a_short_one(
     stand_in(tmp_path, monkeypatch, answer)
     with pytest.raises(Conflict, match=words):
         await repository.snapshots(restic)
+
+
+async def test_unread_output_of_an_ended_restic_leaves_no_pipe_open(restic, tmp_path, monkeypatch):
+    stand_in(tmp_path, monkeypatch, "echo unread")
+    monkeypatch.setattr(program, "PIECE_BYTES", 1)
+
+    async def give_up_late(process):
+        await process.stdout.read(1)
+        await asyncio.to_thread(eventually, lambda: process.returncode is not None)
+        raise Conflict("too many")
+
+    with pytest.raises(Conflict, match="too many"):
+        async with restic.running("snapshots") as process:
+            await give_up_late(process)
+    assert process.stdout.at_eof()
 
 
 async def test_the_recipes_of_the_manual_delete_old_and_superseded_wal(restic, store):
