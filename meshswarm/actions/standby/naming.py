@@ -41,8 +41,8 @@ def named(
         used = max((one for one in (*paths, *volumes) if is_within(data, one)), default="")
         if standby is None:
             paths = [one for one in paths if one == used or not is_within(one, POSTGRES_HOME)]
-        elif standby.streams:
-            paths = [one for one in paths if one == used]
+        elif standby.streams:  # beside a named volume, a check refuses the mistaken mount
+            paths = [one for one in paths if one == used and not volumes_in(spec, 1)]
     elif standby and standby.streams:
         paths = []
     for path, name in dict(_outdated(view, spec, paths)).items():

@@ -258,6 +258,11 @@ def test_an_unused_volume_of_postgres_does_not_keep_it_from_streaming(db, kind, 
     assert ({"db": kind}, volumes) == (shop.kinds(), len(shop.sources()))
 
 
+def test_a_stream_gets_no_second_volume_for_a_mount_that_misses_the_data():
+    db = keyed("image: 'postgres:18', volumes: ['rows:/var/lib']", "postgres")
+    assert ["shop_rows"] == Images().up("", db=db).sources()
+
+
 def as_release_0_5():
     return Images().up("", db=keyed(LOGGING, "true"), known={})
 
