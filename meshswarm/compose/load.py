@@ -16,6 +16,7 @@ from meshswarm.compose.convert import profiles, volumes_from
 from meshswarm.compose.convert import stack as convert
 from meshswarm.compose.convert.build_specs import Build, builds_of
 from meshswarm.compose.convert.files import Content
+from meshswarm.compose.convert.image_updates import with_rehearsed_updates
 from meshswarm.compose.convert.project_files import (
     FilePacker,
     FolderUse,
@@ -24,7 +25,7 @@ from meshswarm.compose.convert.project_files import (
     Writable,
     with_files,
 )
-from meshswarm.compose.convert.shared_folders import with_shared_folders
+from meshswarm.compose.convert.shared_folders import with_services, with_shared_folders
 from meshswarm.compose.convert.standby import exempt_in
 from meshswarm.compose.convert.volume_backups import with_backups
 from meshswarm.compose.default_names import normalised
@@ -71,6 +72,8 @@ class Loaded:
     """The absolute path of the project's folder."""
     rollback_on_failure: bool = False
     """Whether the file asks for a rollback of the whole stack if its deploy fails."""
+    rehearses: bool = False
+    """Whether the file asks for a rehearsal of each release."""
     standby: bool | None = None
     """Whether the file asks for `standby: auto`, or refuses it; None if it says neither."""
     exempt: frozenset[str] = frozenset()
@@ -209,6 +212,8 @@ def _made(cursor: Cursor, name: str, read: Read, look: Look | None) -> Loaded | 
         taken, writable, folders = packer.taken, tuple(packer.writable), tuple(packer.folders)
         files += tuple(content for one in taken for content in one.contents)
     own = root.get("x-meshswarm")
+    if rehearses := own is not None and own.get("rehearse", False):
+        spec = with_services(spec, with_rehearsed_updates)
     silent = frozenset(
         f"{name}_{key}"
         for key, section in root.get("services", {}).items()
@@ -227,6 +232,7 @@ def _made(cursor: Cursor, name: str, read: Read, look: Look | None) -> Loaded | 
         folders=folders,
         directory=cursor.session.directory,
         rollback_on_failure=own is not None and own.get("rollback_on_failure", False),
+        rehearses=rehearses,
         standby=own.get("standby") if own else None,
         exempt=frozenset(f"{name}_{key}" for key in exempt_in(root)),
     )

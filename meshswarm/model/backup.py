@@ -12,6 +12,7 @@ from attrs.validators import and_, ge, le, matches_re
 
 from meshswarm.ids import NodeId, Version
 from meshswarm.model.postgres import Goal, Recovery
+from meshswarm.model.service import ServiceSpec
 
 PLAN = "plan"
 """The key of the only plan."""
@@ -28,6 +29,12 @@ DRILL = "meshswarm.backup.drill"
 
 TRIAL = "meshswarm.backup.trial"
 """The label of a temporary service that runs on restored data. Its value is the restore's id."""
+
+REHEARSE = "meshswarm.rehearse"
+"""The label of a service with `update: auto` whose new images are rehearsed first."""
+
+REHEARSAL = "meshswarm.rehearsal"
+"""The label of a snapshot that exists only for a rehearsal."""
 
 MAX_KEEP = 100
 """How many backups each rule of a `Keep` may ask for."""
@@ -209,6 +216,27 @@ class Origin:
 
 
 @frozen(kw_only=True)
+class TrialResult:
+    """How one service has fared in a rehearsal."""
+
+    service: str
+    took_ms: int = 0
+    """The time from its start until it had completed, or was ready."""
+    failure: str = ""
+
+
+@frozen(kw_only=True)
+class Rehearsal:
+    """A release that runs on the data of an opening."""
+
+    specs: tuple[ServiceSpec, ...]
+    migrations: tuple[str, ...] = ()
+    """The services that must complete."""
+    results: tuple[TrialResult, ...] = ()
+    """The services that have run, in their order. None starts after a failure."""
+
+
+@frozen(kw_only=True)
 class Opening:
     """The use of staged data by a client. The data is removed afterwards."""
 
@@ -221,6 +249,7 @@ class Opening:
     is_ready: bool = False
     remark: str = ""
     """The facts about the trial that the user must know."""
+    rehearsal: Rehearsal | None = None
 
 
 class RestorePhase(Enum):
@@ -304,8 +333,20 @@ class Restore:
         return self.phase.is_open and self.opening is not None and self.opening.is_ready
 
     @property
+    def rehearsal(self) -> Rehearsal | None:
+        """Return the release that runs on the data, if this is a rehearsal."""
+        return self.opening.rehearsal if self.opening else None
+
+    @property
+    def is_blank(self) -> bool:
+        """Return whether this is the rehearsal of a stack that has no data to copy."""
+        return self.rehearsal is not None and not self.parts
+
+    @property
     def work(self) -> str:
         """Return the noun for this kind of work."""
+        if self.rehearsal is not None:
+            return "rehearsal"
         return "drill" if self.is_drill else "opening" if self.opening else "restore"
 
     def source_of(self, name: str) -> str:
@@ -326,6 +367,15 @@ def backup_id(started_at_ms: int) -> str:
 def trial_name(slot: str, restore_id: str) -> str:
     """Return the name of the temporary service that stands in for a slot."""
     return f"{slot.rpartition('.')[0][-45:].lstrip('_.-')}-trial-{restore_id}"
+
+
+def trial_files(row: Restore) -> str:
+    """Return the start of the names of the configs and secrets that only this trial has."""
+    return (
+        f"{row.opening.stack}_trial-{row.id}-"
+        if row.rehearsal and row.opening
+        else f"trial-{row.id}-"
+    )
 
 
 def is_inner_path(path: str) -> bool:

@@ -61,6 +61,7 @@ class AsyncCluster:
         build: bool | None = None,
         message: str = "",
         rollback_on_failure: bool | None = None,
+        rehearse: bool | None = None,
         replace: bool = False,
         accept_database_changes: bool = False,
         wait_s: float | None = WAIT_S,
@@ -76,6 +77,7 @@ class AsyncCluster:
             accepts_database_changes=accept_database_changes,
             message=message,
             rollback_on_failure=rollback_on_failure,
+            rehearses=rehearse,
         )
         report = await deploy(self.client, loaded, choices, wait_s=wait_s, tell=self._tell)
         return evolve(report, warnings=of_files + report.warnings)

@@ -156,6 +156,8 @@ def _new_specs(command: Simple, view: View) -> Iterator[ServiceSpec]:
             yield spec
         case docker_commands.PostService():
             yield from _posted_specs(command, view)
+        case BeginRestores(restores=rows):
+            yield from (spec for row in rows if row.rehearsal for spec in row.rehearsal.specs)
         case commands.RollBackService(service_id=key) if task := task_after(view, command):
             yield evolve(view.services[key].spec, task=task)
 
@@ -219,7 +221,7 @@ def _owner(one: Touched, owners: Owners) -> str:
 
 def touched_by_restore(row: Restore, view: View) -> Iterator[Touched]:
     """Yield the objects that a restore touches."""
-    if row.is_drill or not row.names:
+    if row.is_drill or not (row.names or row.rehearsal):
         raise Denied("drills and restores of images need the role admin")
     for kind, name in used_by_restore(view, row):
         spec = spec_named(view, name) if kind == "service" else None

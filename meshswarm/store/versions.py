@@ -95,6 +95,9 @@ WITH_ARCHITECTURES = (0, 6)
 WITH_PROTECTION = (0, 6)
 """The first release that keeps all data of a stack in one set."""
 
+WITH_REHEARSALS = (0, 6)
+"""The first release that runs a release on a copy of the data."""
+
 WITH_PROBLEMS = (0, 6)
 """The first release whose alerts come from the list of problems."""
 

@@ -31,7 +31,7 @@ LOSS_S = 15.0
 """A standby may lack the rows of this many seconds before its owner fails."""
 
 ONLY_OURS = (
-    *("move-in", "bad-release", "rollback", "commit", "drain", "backup"),
+    *("move-in", "bad-release", "rehearse", "rollback", "commit", "drain", "backup"),
     *("search-logs", "read-as-neighbour", *AILMENTS),
 )
 REPEATABLE = ("up", "stop", "start", "down", "scale")
@@ -152,6 +152,7 @@ class Life:
         own = {
             "move-in": self._move_in,
             "bad-release": self._release_badly,
+            "rehearse": self._rehearse,
             "rollback": self._roll_back,
             "commit": self._commit,
             "backup": self._back_up,
@@ -186,6 +187,22 @@ class Life:
         if not (done := self._type("up", "-d", "--build")).returncode:
             self._faults.append("untrue success: the release ends at once")
         self._save(good)
+        return done
+
+    def _rehearse(self, step: Step) -> Done:
+        """Rehearse the folder, or deploy a bad release after a rehearsal. Nothing may restart."""
+        good, before, self._is_apart = self.project, self.ours.running(), True
+        if step.has("bad"):
+            self._save(evolve(good, version=BAD))
+        done = self._type(
+            *(("up", "-d") if step.has("bad") else ("plan",)), "--build", "--rehearse"
+        )
+        self._save(good)
+        if done.returncode not in promises.REFUSALS and bool(done.returncode) != step.has("bad"):
+            self._faults.append(f"rehearsal: it ended with {done.returncode}: {done.stderr[-400:]}")
+        if self.ours.running() != before:
+            self._faults.append("rehearsal: it has changed a container or its rows")
+        done.stderr = ""  # the hint of a refusal leaves the repository to the user
         return done
 
     def _roll_back(self, step: Step) -> Done:

@@ -38,6 +38,7 @@ WEIGHTS = {
     "edit [has_worker|has_migration|has_standby|has_auto|has_second_volume|has_health_check]": 5,
     # Steps that Compose lacks.
     "bad-release": 2,
+    "rehearse [|bad]": 2,
     "rollback [||{web}|{web}|--with-data]": 3,
     "backup run": 1,
     "backup [ls|open|open] {db}": 2,
@@ -50,7 +51,7 @@ WEIGHTS = {
     "[reboot|stop-engine|freeze-node|unplug] [{db}|{web}]": 1,
 }
 
-_UNLIKE_COMPOSE = ("bad-release", "rollback", "commit", "down")
+_UNLIKE_COMPOSE = ("bad-release", "rehearse", "rollback", "commit", "down")
 
 
 @frozen

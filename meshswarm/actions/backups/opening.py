@@ -2,7 +2,7 @@
 
 import asyncio
 import secrets
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
 
 from attrs import evolve
@@ -16,6 +16,7 @@ from meshswarm.formats.wording import listed
 from meshswarm.ids import Index
 from meshswarm.model.backup import OPEN_MS, Restore, RestorePhase
 from meshswarm.model.task import Task
+from meshswarm.store.commands import Command
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.topics.backups import BeginRestores, CloseRestore, RenewOpening
 from meshswarm.store.view import Table, View
@@ -24,13 +25,21 @@ RENEW_S = OPEN_MS / 6_000
 
 
 @asynccontextmanager
-async def opened(client: Client, planned: Restore, tell: Tell = ignore) -> AsyncIterator[Restore]:
-    """Yield the row of an opening once its data is staged and its trial runs."""
-    row = evolve(planned, id=secrets.token_hex(4))  # two clients may plan from the same state
+async def opened(
+    client: Client, planned: Restore, tell: Tell = ignore, *, files: Sequence[Command] = ()
+) -> AsyncIterator[Restore]:
+    """Yield the row of an opening once its data is staged and its trial runs.
+
+    `files` store the configs and secrets of a rehearsal, whose id is random already.
+    """
+    # Two clients may plan from the same state.
+    row = planned if planned.rehearsal else evolve(planned, id=secrets.token_hex(4))
     outcome = await client.propose(BeginRestores(restores=(row,)))
     try:
         async with asyncio.TaskGroup() as group:
             renewing = group.create_task(_renew(client, row), name="keep the copy open")
+            for command in files:  # only now would the leader remove them if this client died
+                await client.propose(command)
             yield await _ready(client, row, outcome.index, tell)
             renewing.cancel()
     except ExceptionGroup as errors:
@@ -59,6 +68,8 @@ async def _ready(client: Client, row: Restore, index: Index, tell: Tell) -> Rest
             if is_busy and said != state_of(view, row):
                 said = state_of(view, row)
                 tell(info(f"{row.title}: {said}"))
+    if row.rehearsal and not row.is_opened:
+        raise Conflict(row.failure or "somebody has closed the copy")
     if not (row.is_opened and row.opening):
         other = "try again, or choose another copy with --at: meshswarm backup ls"
         raise MeshswarmError(
@@ -101,9 +112,11 @@ def state_of(view: View, row: Restore) -> str:
         else "all data was read and checked"
     )
     success = f"passed: {proof}" if row.is_drill else "closed" if row.opening else "restored"
+    if row.rehearsal is not None and row.phase is RestorePhase.TRYING:
+        return f"running {started} on the copy"
     if row.is_opened:
         return f"{row.backup} is open on {name_of(view, row.node_id)}"
-    reading = "reading the copy" if row.origin else "reading the backup"
+    reading = "reading the copy" if row.origin or row.is_blank else "reading the backup"
     alone = "with the services that it needs" if row.is_joint else "without a network"
     return {
         RestorePhase.FETCHING: reading if row.attempt else "waiting for its turn",

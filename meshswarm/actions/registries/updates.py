@@ -8,6 +8,7 @@ from typing import Any
 
 from attrs import evolve
 
+from meshswarm.actions.backups.rehearsing import rehearse
 from meshswarm.actions.checks.databases import check_databases
 from meshswarm.actions.events import Tell, ignore, warning
 from meshswarm.actions.registries import pins
@@ -20,6 +21,7 @@ from meshswarm.client import Client
 from meshswarm.errors import Conflict, MeshswarmError, NotFound
 from meshswarm.features.image_updates.decide import due_checks, due_releases
 from meshswarm.formats.wording import listed
+from meshswarm.model.backup import REHEARSE
 from meshswarm.model.registry import Verdict, registry_of
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.stack import StackSpec
@@ -137,6 +139,8 @@ async def _release(client: Client, stack: str, now_ms: int, tell: Tell) -> None:
     if not due:
         return
     spec = _renewed(view, stack, due)
+    if any(REHEARSE in one.spec.labels for one in due):
+        await rehearse(client, spec, (), tell)
     await before_deploy(client, view, spec, {}, tell)
     if present_stack(await client.read(), stack) != put.spec:
         return  # the next round begins with that change

@@ -57,10 +57,17 @@ async def has_contents(client: Client, loaded: Loaded, spec: TaskSpec) -> bool:
         present = await row_of(client, file.kind, file.name)
         if present is None or present.version != versions[file.kind, file.name]:
             return False
-        command = await put(client, file.kind, file.name, file.data, dict(present.labels))
-        if not (_is_stored(command, present) or has_same_files(file, present)):
+        if not await has_content(client, file, present):
             return False
     return True
+
+
+async def has_content(client: Client, file: Content, present: Config | Secret | None) -> bool:
+    """Return whether the cluster's config or secret has the content of the project's file."""
+    if present is None:
+        return False
+    command = await put(client, file.kind, file.name, file.data, dict(present.labels))
+    return _is_stored(command, present) or has_same_files(file, present)
 
 
 def trial_commands(view: View, loaded: Loaded) -> list[Command]:

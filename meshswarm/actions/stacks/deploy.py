@@ -103,23 +103,52 @@ async def deploy(
     Raises the refusals of `prepare.checked_stack` and of the cluster, and the errors of
     `waiting.wait`.
     """
-    record = DeployRecorder(loaded, tell)
-    if choices.project is not None and not choices.replace:
-        await check_project(client, loaded.spec, choices.project)
-    choices = await revisions.with_base(client, loaded.spec.name, choices)
-    built = await with_images(client, loaded, choices, record)
-    if choices.with_logins:
-        await take_logins(client, specs_of(loaded.spec), record)
-    fetch_s = WAIT_S if wait_s is None else wait_s
-    built = await with_declared(
-        client, built, choices.resolve, choices.only, record, pull_s=fetch_s
-    )
-    built = await settled(client, built, record)
-    if choices.only or choices.keeps_orphans:
-        built, choices = await in_part(client, built, choices, record)
+    record, fetch_s = DeployRecorder(loaded, tell), WAIT_S if wait_s is None else wait_s
+    built, choices = await _built(client, loaded, choices, record, fetch_s)
     stack = await submit(client, built, choices, record, fetch_s)
     await follow(client, stack, wait_s, record)
     return record.report()
+
+
+async def _built(
+    client: Client, loaded: Loaded, choices: Choices, tell: Tell, fetch_s: float
+) -> tuple[Loaded, Choices]:
+    """Return the project with its images and standbys, and the choices that `submit` needs."""
+    if choices.project is not None and not choices.replace:
+        await check_project(client, loaded.spec, choices.project)
+    choices = await revisions.with_base(client, loaded.spec.name, choices)
+    built = await with_images(client, loaded, choices, tell)
+    if choices.with_logins:
+        await take_logins(client, specs_of(loaded.spec), tell)
+    built = await with_declared(client, built, choices.resolve, choices.only, tell, pull_s=fetch_s)
+    built = await settled(client, built, tell)
+    if choices.only or choices.keeps_orphans:
+        return await in_part(client, built, choices, tell)
+    return built, choices
+
+
+async def rehearse_only(client: Client, loaded: Loaded, choices: Choices, *, tell: Tell) -> None:
+    """Build the images, and rehearse the release after its plan. No service changes."""
+    loaded, choices = await _built(client, loaded, choices, tell, WAIT_S)
+    before = await state_for(client, loaded)
+    spec, _ = await prepare(client, before, loaded, choices, ignore)  # the plan had its warnings
+    _, spec = await _fetched(client, before, loaded, spec, choices, WAIT_S, tell)
+    await _rehearse(client, loaded, spec, evolve(choices, rehearses=True), tell, always=True)
+
+
+async def _rehearse(
+    client: Client,
+    loaded: Loaded,
+    spec: StackSpec,
+    choices: Choices,
+    tell: Tell,
+    *,
+    always: bool = False,
+) -> None:
+    if choices.will_rehearse(loaded):
+        from meshswarm.actions.backups.rehearsing import rehearse  # most deploys need no backups
+
+        await rehearse(client, spec, loaded.files, tell, always=always)
 
 
 async def with_images(client: Client, loaded: Loaded, choices: Choices, tell: Tell) -> Loaded:
@@ -149,12 +178,8 @@ async def submit(
     """
     before = await state_for(client, loaded)
     spec, bindings = await prepare(client, before, loaded, choices, tell)
-    part = part_of(spec, choices.only)
-    part = await with_contents(client, before, loaded, part, tell, sends=True)
-    await prefetch_images(client, before, with_rest(before, part, choices.only), fetch_s, tell)
-    part = await with_kept_digests(client, before, part, fetch_s, tell)
-    spec = await _examined(client, before, with_rest(before, part, choices.only), tell)
-    await check_data(client, loaded, part_of(spec, choices.only), choices, tell, pull_s=fetch_s)
+    part, spec = await _fetched(client, before, loaded, spec, choices, fetch_s, tell)
+    await _rehearse(client, loaded, spec, choices, tell)
     for line in _removals(effect_of(before, specs_of(spec), spec.name).removed, loaded.left_out):
         tell(info(line))
     put = await revisions.put_command(client, before, loaded, spec, choices, tell)
@@ -199,6 +224,25 @@ async def submit(
         guarded=guarded,
         revision=revisions.number_of(after, spec.name),
     )
+
+
+async def _fetched(
+    client: Client,
+    before: View,
+    loaded: Loaded,
+    spec: StackSpec,
+    choices: Choices,
+    fetch_s: float,
+    tell: Tell,
+) -> tuple[StackSpec, StackSpec]:
+    """Return the chosen part and the whole stack, once the nodes have their files and images."""
+    part = part_of(spec, choices.only)
+    part = await with_contents(client, before, loaded, part, tell, sends=True)
+    await prefetch_images(client, before, with_rest(before, part, choices.only), fetch_s, tell)
+    part = await with_kept_digests(client, before, part, fetch_s, tell)
+    spec = await _examined(client, before, with_rest(before, part, choices.only), tell)
+    await check_data(client, loaded, part_of(spec, choices.only), choices, tell, pull_s=fetch_s)
+    return part, spec
 
 
 async def _examined(client: Client, before: View, stack: StackSpec, tell: Tell) -> StackSpec:

@@ -69,6 +69,8 @@ class Choices:
     """Whether the stack's volumes with a standby get a snapshot before its tasks change."""
     accepts_database_changes: bool = False
     """Whether a change that a database would ignore or refuse causes only a warning."""
+    rehearses: bool | None = None
+    """Whether the release first runs on a copy of the data; None as the file says."""
     only: Collection[str] = ()
     """The full names of the only services and jobs that `deploy` changes; empty for all."""
     keeps_orphans: bool = False
@@ -83,6 +85,10 @@ class Choices:
     """If a git source deploys, the attempt that must still be due when the stack changes."""
     foresee: Callable[[StackSpec], Awaitable[None]] = _do_nothing
     """Gets the prepared stack just before it is proposed, when its configs and secrets exist."""
+
+    def will_rehearse(self, loaded: Loaded) -> bool:
+        """Return whether the options or else the file ask for a rehearsal."""
+        return loaded.rehearses if self.rehearses is None else self.rehearses
 
 
 USUAL = Choices()

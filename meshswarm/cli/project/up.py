@@ -28,6 +28,7 @@ from meshswarm.cli.stacks.project import (
     Name,
     Profiles,
     Rebuild,
+    Rehearse,
     ResolveImage,
     RollbackOnFailure,
     WithRegistryAuth,
@@ -122,6 +123,7 @@ def up(
     no_color: NoColor = False,
     no_prefix: NoPrefix = False,
     accepts_database_changes: AcceptDatabase = False,
+    rehearse: Rehearse = None,
 ) -> None:
     """Deploy this folder's project, and follow its logs.
 
@@ -154,6 +156,7 @@ def up(
         rollback_on_failure=rollback_on_failure,
         with_snapshots=not no_snapshot,
         accepts_database_changes=accepts_database_changes,
+        rehearses=rehearse,
     )
     if dry_run:
         return show_changes(options, loaded, choices)

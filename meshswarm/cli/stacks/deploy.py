@@ -20,6 +20,7 @@ from meshswarm.cli.stacks.project import (
     Name,
     Profiles,
     Rebuild,
+    Rehearse,
     ResolveImage,
     RollbackOnFailure,
     WithRegistryAuth,
@@ -91,6 +92,7 @@ def deploy(
     rollback_on_failure: RollbackOnFailure = None,
     no_snapshot: NoSnapshot = False,
     accepts_database_changes: AcceptDatabase = False,
+    rehearse: Rehearse = None,
 ) -> None:
     """Deploy a Compose file, and wait until its services run.
 
@@ -117,6 +119,7 @@ def deploy(
         rollback_on_failure=rollback_on_failure,
         with_snapshots=not no_snapshot,
         accepts_database_changes=accepts_database_changes,
+        rehearses=rehearse,
     )
     if dry_run:
         show_changes(options, loaded, choices)
@@ -140,6 +143,8 @@ def show_changes(options: Options, loaded: Loaded, choices: Choices) -> None:
     from meshswarm.actions.stacks.dry_run import Planned
     from meshswarm.actions.stacks.dry_run import dry_run as try_out  # loads the forecast
 
+    if choices.rehearses:
+        raise typer.BadParameter("--dry-run runs nothing; use `meshswarm plan --rehearse`")
     if options.wants_document:
         show_document(options, plain(loaded.spec))
         return

@@ -6,6 +6,7 @@ from typing import Annotated, cast
 
 import typer
 
+from meshswarm.actions.stacks.deploy import rehearse_only
 from meshswarm.actions.stacks.dry_run import plan as plan_stack
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.project import find_project, load
@@ -54,6 +55,10 @@ def plan(
     ] = False,
     output: Output = None,
     accepts_database_changes: AcceptDatabase = False,
+    rehearse: Annotated[
+        bool,
+        typer.Option("--rehearse", help="Also run the release on a copy of the data."),
+    ] = False,
 ) -> None:
     """Show what the Compose file would change.
 
@@ -92,5 +97,7 @@ def plan(
         sys.stdout.flush()  # the verdict goes to stderr, and must come last in a shared pipe
         for line in verdict.lines() if verdict else ():
             say(line)
+    if rehearse:
+        ask(options, partial(rehearse_only, loaded=loaded, choices=choices, tell=options.on_notice))
     if exit_code and found.services:
         raise typer.Exit(CHANGES)

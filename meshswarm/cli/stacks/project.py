@@ -90,6 +90,14 @@ RollbackOnFailure = Annotated[
         show_default="`x-meshswarm.rollback_on_failure` in the file, or no",
     ),
 ]
+Rehearse = Annotated[
+    bool | None,
+    typer.Option(
+        "--rehearse/--no-rehearse",
+        help="Run the release on a copy of the data first, and deploy only if it works there.",
+        show_default="`x-meshswarm.rehearse` in the file, or no",
+    ),
+]
 Yes = Annotated[
     bool,
     typer.Option(

@@ -221,4 +221,9 @@ OWN_STACK: Rows = (
         value_types.flag,
         "Whether a failed deploy returns the whole stack to its last good revision (false)",
     ),
+    yes(
+        "x-meshswarm.rehearse",
+        value_types.flag,
+        "Whether each release runs on a copy of the data before it is deployed (false)",
+    ),
 )

@@ -7,6 +7,7 @@ from meshswarm.compose.attributes.notation import Rows, yes
 from meshswarm.compose.attributes.value_types import section, text, written
 from meshswarm.compose.diagnostics import Unfit
 from meshswarm.formats import cron
+from meshswarm.model.backup import REHEARSE
 from meshswarm.model.registry import is_tag
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.vitals import TIMEZONE, UPDATE, WINDOW
@@ -28,6 +29,12 @@ ATTRIBUTES: Rows = (
     yes("image.window", text, "The minutes in which a release may begin, as a cron expression"),
     yes("image.timezone", text, "The time zone of `window` (UTC)"),
 )
+
+
+def with_rehearsed_updates(spec: ServiceSpec) -> ServiceSpec:
+    """Return the service with the label by which `update: auto` knows of `rehearse: true`."""
+    is_auto = spec.labels.get(UPDATE) == "auto"
+    return evolve(spec, labels={**spec.labels, REHEARSE: "true"}) if is_auto else spec
 
 
 def with_image_updates(spec: ServiceSpec, own: Section | None) -> ServiceSpec:

@@ -8,7 +8,7 @@ from attrs import evolve
 from meshswarm.entry.services import hosts_of, served_labels
 from meshswarm.model.access import Access
 from meshswarm.model.autoscale import Scaling
-from meshswarm.model.backup import Part, PartKind, Restore
+from meshswarm.model.backup import Opening, Part, PartKind, Restore
 from meshswarm.model.config import Config
 from meshswarm.model.docker_objects import PostedService
 from meshswarm.model.entry import ENTRY, Certificate
@@ -122,6 +122,8 @@ class _Reader:
                 return self._owners.of_slot(row) in self._stacks
             case VolumeSet():
                 return self._has(VOLUME, *row.volumes)
+            case Restore(opening=Opening(stack=stack)) if row.rehearsal:
+                return stack in self._stacks
             case VolumeTransfer() | Restore():
                 return self._has(VOLUME, *row.names)
             case Image():

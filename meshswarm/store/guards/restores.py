@@ -6,6 +6,8 @@ listed here, and each of them must agree with the cluster's state.
 
 from collections.abc import Iterator
 
+from attrs import evolve
+
 from meshswarm.errors import Denied
 from meshswarm.model.backup import Opening, OriginKind, Part, PartKind, Restore, trial_name
 from meshswarm.model.volume_backup import VOLUME_NAME, name_parts
@@ -16,15 +18,18 @@ from meshswarm.store.view import View
 
 _ALLOWED = (
     *("id", "title", "backup", "node_id", "parts", "empties", "folders", "replaces"),
-    *("slots", "trials", "imports", "origin", "sources", "paths", "goal"),
+    *("slots", "trials", "imports", "is_joint", "origin", "sources", "paths", "goal"),
 )
 
 
 def check_restore(view: View, row: Restore, client: str, *, is_limited: bool) -> None:
     """Raise `Denied` unless the row restores only data, from the sources that it names."""
     opening = row.opening and Opening(stack=row.opening.stack, is_idle=row.opening.is_idle)
+    if opening and row.rehearsal:  # its specs are checked like those of a deploy
+        opening = evolve(opening, rehearsal=evolve(row.rehearsal, results=()))
     plain = Restore(opening=opening, **{name: getattr(row, name) for name in _ALLOWED})
-    if row != plain or not row.parts or any(one.kind is not PartKind.DATA for one in row.parts):
+    is_data = {one.kind for one in row.parts} == {PartKind.DATA} or row.is_blank
+    if row != plain or not is_data:
         raise Denied(f"drills and restores of images need the role admin, which {client} lacks")
     for part in row.parts:
         if not _is_in_copy(view, row, part):
@@ -62,6 +67,7 @@ def used_by_restore(view: View, row: Restore) -> Iterator[Named]:
     volumes = {row.source_of(one) for one in row.names} - {one.name for one in saved if one.target}
     slots = {*row.slots, *row.trials, *(slot for one in saved for slot in one.slots)}
     services = {slot.rpartition(".")[0] for slot in slots} | {one.service for one in row.imports}
+    services.update(one.name for one in (row.rehearsal.specs if row.rehearsal else ()))
     if row.opening is not None:
         yield STACK, row.opening.stack
     else:

@@ -182,7 +182,7 @@ def forget_backups(transaction: Transaction, command: commands.ForgetBackups) ->
 def begin_restores(transaction: Transaction, command: commands.BeginRestores) -> Effects:
     """Add restores, which the leader then carries out."""
     view, others = transaction.view, restores_under_way(transaction.view)
-    if not any(row.origin for row in command.restores):
+    if not any(row.origin or row.is_blank for row in command.restores):
         find_plan(view)
     _check_openings([*others, *command.restores])
     if len(others) + len(command.restores) > MAX_PARTS:
@@ -209,8 +209,11 @@ def begin_restores(transaction: Transaction, command: commands.BeginRestores) ->
 def _check_new(view: View, row: Restore, others: list[Restore]) -> None:
     if not _ID.fullmatch(row.id) or row.id in view.restores:
         raise Invalid(f"{row.id!r:.100} is not a new id of a restore")
-    if row.origin is None and row.backup not in view.backups:
+    if row.origin is None and row.backup not in view.backups and not row.is_blank:
         raise NotFound(f"there is no backup {row.backup:.100}", hint="meshswarm backup ls")
+    tried = [slot.rpartition(".")[0] for slot in row.trials]
+    if row.rehearsal and not (row.is_joint and tried == [one.name for one in row.rehearsal.specs]):
+        raise Invalid("a rehearsal tries one slot of each of its services, all together")
     if row.origin or row.paths or row.opening or any(one.recovery for one in row.parts):
         _check_copy(view, row)
     for other in (one for one in others if one.work == row.work and not row.opening):
@@ -274,6 +277,8 @@ def mark_opened(transaction: Transaction, command: commands.MarkOpened) -> Effec
     if row.opening is None or row.attempt != command.attempt:
         raise Conflict(f"attempt {command.attempt} of restore {row.id} is outdated")
     ready = evolve(row.opening, is_ready=True, remark=command.remark[:MAX_MESSAGE])
+    if row.rehearsal is not None:
+        ready = evolve(ready, rehearsal=evolve(row.rehearsal, results=command.results))
     return _put(transaction, evolve(row, opening=ready))
 
 
@@ -287,6 +292,8 @@ def close(transaction: Transaction, command: commands.CloseRestore) -> Effects:
     """Let the leader remove the trials and the staged data."""
     row = _open_restore(transaction.view, command.id)
     failure = "" if row.is_opened else CANCELLED
+    for one in row.rehearsal.results if row.rehearsal else ():
+        failure = failure or one.failure[:MAX_MESSAGE]
     return _put(transaction, evolve(row, phase=RestorePhase.CLEANING, failure=failure))
 
 
@@ -307,6 +314,9 @@ def advance_restore(transaction: Transaction, command: commands.AdvanceRestore) 
         row = evolve(row, ended_at_ms=row.ended_at_ms or view.clock_ms)
         for slot in row.trials:
             transaction.drop_row(Table.HELD_VOLUMES, f"{trial_name(slot, row.id)}.1")
+        if row.opening and row.rehearsal:  # the specs are large, and the row stays listed
+            bare = evolve(row.rehearsal, specs=())
+            row = evolve(row, opening=evolve(row.opening, rehearsal=bare))
     failure = row.failure or command.failure[:MAX_MESSAGE]
     return _put(transaction, evolve(row, phase=phase, failure=failure))
 

@@ -337,6 +337,14 @@ def _troubles_of(backup: Backup, title: str) -> Iterator[Trouble]:
         )
 
 
+def rehearsed_by(view: View, trial: ServiceSpec) -> ServiceSpec | None:
+    """Return the spec for which this service stands in a rehearsal; None for other services."""
+    if (row := view.restores.get(trial.labels.get(TRIAL, ""))) is None or row.rehearsal is None:
+        return None
+    specs = {trial_name(f"{one.name}.1", row.id): one for one in row.rehearsal.specs}
+    return specs.get(trial.name)
+
+
 def is_trial(service: Service) -> bool:
     """Return whether the service is a temporary copy that runs on restored data.
 

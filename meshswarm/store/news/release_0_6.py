@@ -1,7 +1,7 @@
 """List the additions of release 0.6, topic by topic."""
 
 from meshswarm.model.alert import LISTED_KINDS, Alert, AlertKind
-from meshswarm.model.backup import Part
+from meshswarm.model.backup import Opening, Part, Rehearsal, TrialResult
 from meshswarm.model.cluster_defaults import ClusterDefaults
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.standby import StandbyPolicy, Switch, VolumeSet
@@ -10,6 +10,7 @@ from meshswarm.model.volume import DatabaseUse, HeldVolumes
 from meshswarm.model.volume_transfer import VolumeTransfer
 from meshswarm.store.news.news import News
 from meshswarm.store.tables import Table
+from meshswarm.store.topics.backups import MarkOpened
 from meshswarm.store.topics.clock import SetClockBack
 from meshswarm.store.topics.cluster_defaults import SetDefaults
 from meshswarm.store.topics.standby import ReportStartCheck, ShapeSet, SwitchOwner
@@ -42,6 +43,12 @@ NEWS |= News(
 NEWS |= News(
     attributes={Alert: frozenset({"code"})},
     members={AlertKind: frozenset(kind.name for kind in LISTED_KINDS)},
+)
+
+# The rehearsal of a release.
+NEWS |= News(
+    classes=frozenset({Rehearsal, TrialResult}),
+    attributes={Opening: frozenset({"rehearsal"}), MarkOpened: frozenset({"results"})},
 )
 
 # One set for all data of a stack.

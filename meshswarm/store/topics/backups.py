@@ -2,7 +2,7 @@
 
 from attrs import frozen
 
-from meshswarm.model.backup import BackupPlan, Part, Restore, RestorePhase
+from meshswarm.model.backup import BackupPlan, Part, Restore, RestorePhase, TrialResult
 
 
 @frozen(kw_only=True)
@@ -68,6 +68,7 @@ class MarkOpened:
     id: str
     attempt: int
     remark: str = ""
+    results: tuple[TrialResult, ...] = ()
 
 
 @frozen(kw_only=True)

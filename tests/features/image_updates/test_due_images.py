@@ -9,6 +9,8 @@ from meshswarm.actions.events import ignore
 from meshswarm.actions.registries import updates
 from meshswarm.actions.registries.pins import Unresolved
 from meshswarm.cli.cluster.summary import summary
+from meshswarm.compose.convert.image_updates import with_rehearsed_updates
+from meshswarm.errors import Conflict
 from meshswarm.features.alerts.decide.conditions import troubles
 from meshswarm.features.image_updates.decide import DAY_MS, due_checks, due_releases
 from meshswarm.model.alert import AlertKind
@@ -170,3 +172,17 @@ def test_a_failure_is_forgotten_after_a_release_by_hand_or_with_updates_off():
     failed = {"image_problem": "its release could not begin"}
     for view in (state(AUTO, checked_digest=NEW, **failed), state({UPDATE: "off"}, **failed)):
         assert ("", []) == (about_image(view, view.find_service("shop_web")), messages(view))
+
+
+async def test_a_new_image_that_fails_its_rehearsal_is_held_back(monkeypatch):
+    labels = with_rehearsed_updates(evolve(service_spec("web"), labels=AUTO)).labels
+    noon_ms = MIDNIGHT_MS + 3 * HOUR_MS
+    client = AsyncMock(**{"read.return_value": state(labels, checked_at_ms=noon_ms)})
+    for name in ("prefetch_images", "check_databases", "examine_databases"):
+        monkeypatch.setattr(updates, name, AsyncMock(return_value={}))
+    monkeypatch.setattr(updates, "rehearse", trial := AsyncMock(side_effect=Conflict("it failed")))
+    await updates.update_images(client, noon_ms, ignore)
+    put, noted = (call.args[0] for call in client.propose.call_args_list)
+    assert NEW == trial.call_args.args[1].services[0].task.image_digest
+    assert OLD == put.spec.services[0].task.image_digest
+    assert noted.row.image_problem.endswith("it failed")

@@ -48,7 +48,7 @@ class Fetcher:
         """
         async with self.data.turn(f"restore {row.id}"):
             with translated(self.data.node_name):
-                if row.origin is None:
+                if row.origin is None and not row.is_blank:
                     await identify(restic)
                 if row.is_drill and not row.trials:
                     await _read_all(restic, row)

@@ -7,9 +7,10 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.model.backup import DRILL, TRIAL, Opening, Restore, trial_name
-from meshswarm.model.dependency import Condition
-from meshswarm.model.host_data import SPECIAL_FILES, is_of_host, path_of, paths_in
+from meshswarm.model.dependency import Condition, Dependency
+from meshswarm.model.host_data import SPECIAL_FILES, is_of_host, is_within, path_of, paths_in
 from meshswarm.model.network import NetworkMode, NetworkUse
+from meshswarm.model.oom_scores import EXPENDABLE
 from meshswarm.model.placement import Placement
 from meshswarm.model.powers import HARMLESS_OPTIONS, powers_of
 from meshswarm.model.probe import Probes
@@ -23,7 +24,7 @@ from meshswarm.model.service import (
     ServiceSpec,
     TaskSpec,
 )
-from meshswarm.model.task import Health, Reason, Task
+from meshswarm.model.task import Health, Reason, Task, TaskState
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.model.volume_transfer import staged_name
 from meshswarm.store.lookups.backups import data_name, spec_named
@@ -31,6 +32,8 @@ from meshswarm.store.view import View
 
 START_S = 600.0
 """How long a trial may take to become healthy, beyond the start period of its health check."""
+
+LOWEST_PRIORITY = -(2**31)
 
 _OPTIONS = HARMLESS_OPTIONS - {"mac_address", "dns", "dns_opt", "dns_search"} | {
     "cap_add",
@@ -109,9 +112,30 @@ def trial_spec(spec: ServiceSpec, slot: str, row: Restore) -> ServiceSpec:
         stop_after_s=None,
         stop_grace_period_s=spec.task.stop_grace_period_s if row.swaps else 0,
     )
-    if row.opening is not None:
-        task = _for_client(task, row.opening)
-    return ServiceSpec(name=trial_name(slot, row.id), labels={TRIAL: row.id}, task=task)
+    trial = ServiceSpec(name=trial_name(slot, row.id), labels={TRIAL: row.id}, task=task)
+    if row.rehearsal is not None:
+        return _for_release(trial, spec, row)
+    return evolve(trial, task=_for_client(task, row.opening)) if row.opening else trial
+
+
+def _for_release(trial: ServiceSpec, spec: ServiceSpec, row: Restore) -> ServiceSpec:
+    """Return the trial for a rehearsal. It has all checks, and yields to every other task."""
+    task = evolve(
+        trial.task,
+        probes=spec.task.probes,
+        reservations=spec.task.reservations,
+        options={**trial.task.options, "oom_score_adj": EXPENDABLE},
+    )
+    if (main := spec.task.network_service) and slot_in(row, main):
+        main = trial_name(slot_in(row, main), row.id)
+        task = evolve(task, networks=(), network_service=main)
+        trial = evolve(trial, depends_on=(Dependency(service=main),))
+    return evolve(trial, priority=LOWEST_PRIORITY, task=task)
+
+
+def slot_in(row: Restore, service: str) -> str:
+    """Return the slot of the service that the restore tries; "" if it tries none."""
+    return next((one for one in row.trials if one.rpartition(".")[0] == service), "")
 
 
 def _network(spec: ServiceSpec, row: Restore) -> NetworkUse:
@@ -140,13 +164,16 @@ def _mount(spec: ServiceSpec, mount: Mount, name: str, row: Restore) -> Mount | 
         if name in row.folders:
             source, label = f"{staged}/{mount.subpath}".rstrip("/"), mount.selinux
             return evolve(own, kind=MountKind.BIND, source=source, selinux=label)
+        if row.rehearsal is not None and name in row.empties:  # filled as the deploy would fill it
+            own = evolve(own, project_path=mount.project_path, content=mount.content)
         # As an external volume it is never created empty, should somebody have pruned it.
         return evolve(
             own, source=staged, external=True, subpath=mount.subpath, no_copy=mount.no_copy
         )
     if (path := path_of(mount)) and (is_of_host(path) or path in paths_in(spec, SPECIAL_FILES)):
         return mount if mount.read_only and path.startswith(("/etc/", "/usr/")) else None
-    is_harmless = not name or (mount.read_only and mount.kind is MountKind.BIND)
+    has_sockets = is_within(path, "/run") or is_within(path, "/var/run")  # writable even with `ro`
+    is_harmless = not name or (mount.read_only and mount.kind is MountKind.BIND and not has_sockets)
     return mount if is_harmless else Mount(kind=MountKind.VOLUME, target=mount.target)
 
 
@@ -158,13 +185,21 @@ def tasks_of(view: View, row: Restore, slot: str) -> list[Task]:
     return [task for task in view.tasks_on(row.node_id) if task.service_name == name]
 
 
-def healthy_task(view: View, row: Restore, slot: str) -> Task | None:
-    """Return the task of a slot's trial once it is healthy. Raises `Conflict` if it has failed."""
+def healthy_task(view: View, row: Restore, slot: str, *, may_end: bool = False) -> Task | None:
+    """Return the task of a slot's trial once it is healthy. Raises `Conflict` if it has failed.
+
+    With `may_end`, a task that has completed counts as healthy.
+    """
     service, tasks = slot.rpartition(".")[0], tasks_of(view, row, slot)
     for task in tasks:
         if task.status.reason in (Reason.NODE_DOWN, Reason.NODE_RETURNED, Reason.VANISHED):
             raise Unavailable(f"the copy of {service} was lost with its node")
+        if task.ending is Reason.PREEMPTED:
+            raise Unavailable(f"the copy of {service} was preempted")
+        if may_end and task.status.state is TaskState.COMPLETE:
+            return task
         if task.status.state.is_terminal or task.status.health is Health.UNHEALTHY:
             why = task.status.message or task.status.reason.value
-            raise Conflict(f"{service} does not run on the restored data: {why}")
+            said = "has failed" if row.rehearsal else "does not run on the restored data"
+            raise Conflict(f"{service} {said}: {why}")
     return next((task for task in tasks if task.is_healthy), None)

@@ -7,7 +7,7 @@ from meshswarm.features.backup.decide.trials import revision_at
 from meshswarm.features.backup.leader.saved_service import SavedService, saved_service
 from meshswarm.features.backup.leader.session import Session
 from meshswarm.ids import Version
-from meshswarm.model.backup import TRIAL, Restore
+from meshswarm.model.backup import TRIAL, Restore, trial_files
 from meshswarm.model.file import FileKind, KeptFile
 from meshswarm.model.service import ServiceSpec
 from meshswarm.store.commands import PutConfig, PutSecret, RemoveConfig, RemoveSecret
@@ -41,7 +41,7 @@ async def _with_files(session: Session, row: Restore, saved: SavedService) -> Se
     """Store the saved configs and secrets under names of the trial."""
     task, encryption, uses = saved.spec.task, session.manager.encryption, []
     for number, (use, (data, key_id)) in enumerate(zip(task.files, saved.contents, strict=True)):
-        name, labels = f"trial-{row.id}-{number}", {TRIAL: row.id}
+        name, labels = f"{trial_files(row)}{number}", {TRIAL: row.id}
         if use.kind is FileKind.CONFIG:
             await session.propose(PutConfig(name=name, data=data, labels=labels))
         else:
@@ -63,6 +63,6 @@ async def remove_files(session: Session, row: Restore) -> None:
     """Remove the configs and secrets that were stored for the restore's trial."""
     view = session.view
     for rows, removal in ((view.configs, RemoveConfig), (view.secrets, RemoveSecret)):
-        own = [one for one in rows if one.startswith(f"trial-{row.id}-")]
+        own = [one for one in rows if one.startswith(trial_files(row))]
         for name in (one for one in own if rows[one].labels.get(TRIAL) == row.id):
             await session.propose(removal(name=name))

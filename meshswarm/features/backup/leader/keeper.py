@@ -2,11 +2,13 @@
 
 import asyncio
 import logging
+import math
 from collections.abc import Awaitable, Callable
 from functools import partial
 
 from meshswarm.errors import MeshswarmError
 from meshswarm.features.backup.decide.orders import next_backup_ms, next_drill_ms
+from meshswarm.features.backup.decide.rehearsals import unused_snapshots
 from meshswarm.features.backup.decide.restores import plan_drills
 from meshswarm.features.backup.decide.wal import archived_sets
 from meshswarm.features.backup.leader.backups import back_up
@@ -40,7 +42,7 @@ class BackupKeeper:
     async def run(self) -> None:
         """Work until cancelled. Work stops if its row has moved on, or leadership is lost."""
         working: dict[str, asyncio.Task[None]] = {}
-        tables = frozenset({Table.BACKUP_PLANS, Table.BACKUPS, Table.RESTORES})
+        tables = frozenset({Table.BACKUP_PLANS, Table.BACKUPS, Table.RESTORES, Table.VOLUME_SETS})
         with self._driver.feed.watching(tables) as watch:
             async with asyncio.TaskGroup() as group:
                 while True:
@@ -51,7 +53,7 @@ class BackupKeeper:
                         working.pop(key).cancel()
                     for key in due.keys() - working.keys():
                         working[key] = group.create_task(_attempt(key, due[key]), name="backup")
-                    may_be_due = plan_of(view) or view.restores
+                    may_be_due = plan_of(view) or view.restores or unused_snapshots(view, math.inf)
                     await wait_at_most(LOOK_S if may_be_due else None, watch.wait())
 
     def _due(self, view: View) -> dict[str, Work]:
@@ -69,6 +71,8 @@ class BackupKeeper:
         for row in view.restores.values():
             if row.opening and row.phase.is_open and row.opening.until_ms < now_ms:
                 due[f"closing {row.id}"] = partial(session.propose, CloseRestore(id=row.id))
+        for drop in unused_snapshots(view, now_ms):
+            due[f"dropping the snapshot {drop.name}"] = partial(session.propose, drop)
         if (plan := plan_of(view)) is None:
             return due
         for one in archived_sets(view):

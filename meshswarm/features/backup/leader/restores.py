@@ -7,13 +7,27 @@ from functools import partial
 from attrs import evolve
 
 from meshswarm.errors import Conflict, MeshswarmError, Unavailable
-from meshswarm.features.backup.decide.trials import START_S, healthy_task, tasks_of, trial_spec
+from meshswarm.features.backup.decide.rehearsals import may_end, patience_of, stages_of, to_repeat
+from meshswarm.features.backup.decide.trials import (
+    START_S,
+    healthy_task,
+    slot_in,
+    tasks_of,
+    trial_spec,
+)
 from meshswarm.features.backup.decide.wal import archived_sets
 from meshswarm.features.backup.leader.earlier_spec import remove_files, spec_for
 from meshswarm.features.backup.leader.session import LONGEST_S, Session
 from meshswarm.features.backup.leader.shipping import ship
 from meshswarm.formats.wording import seconds
-from meshswarm.model.backup import Restore, RestorePhase, trial_name
+from meshswarm.model.backup import (
+    Rehearsal,
+    Restore,
+    RestorePhase,
+    TrialResult,
+    trial_files,
+    trial_name,
+)
 from meshswarm.model.backup_messages import (
     DISCARD,
     EXECUTE,
@@ -25,7 +39,7 @@ from meshswarm.model.backup_messages import (
 from meshswarm.model.databases import POSTGRES, database_of
 from meshswarm.model.registry import images_needed
 from meshswarm.model.service import ServiceSpec
-from meshswarm.model.task import Health, Task
+from meshswarm.model.task import Health, Task, TaskState
 from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.commands import PutService, RemoveService
 from meshswarm.store.lookups.backups import spec_named
@@ -48,6 +62,9 @@ until pg_isready -q -h 127.0.0.1; do
 done
 """
 """Waits through a recovery (code 1), but only 10 s for a server that may listen elsewhere."""
+
+PLACING_S = 30.0
+"""How long the trial of a rehearsal may wait for free capacity."""
 
 SETTLE_S, UNCHECKED_S = 3.0, 10.0
 """How long a trial must stay up after its health check has passed, and if it has no such check."""
@@ -88,7 +105,7 @@ async def _prepare(session: Session, row: Restore) -> None:
     """Fetch the data, and run the trials on it. The service itself runs on meanwhile."""
     await _end_trials(session, row)
     order = FetchOrder(repository=Repository(url="", password=b""), restore=row)
-    if row.origin is None:
+    if row.origin is None and not row.is_blank:
         async with session.pruning:
             order = evolve(order, repository=session.credentials.repository)
         lines = {one.recovery.line for one in row.parts if one.recovery}
@@ -103,7 +120,7 @@ async def _prepare(session: Session, row: Restore) -> None:
     if row.trials:
         await _advance(session, row, RestorePhase.TRYING)
     if row.opening is not None:
-        await _open(session, row)
+        await (_rehearse(session, row, row.rehearsal) if row.rehearsal else _open(session, row))
         return
     importing = set() if row.is_joint else {one.service for one in row.imports}
     for slot in sorted(row.trials, key=lambda one: one.rpartition(".")[0] not in importing):
@@ -122,22 +139,94 @@ async def _open(session: Session, row: Restore) -> None:
     await session.propose(MarkOpened(id=row.id, attempt=row.attempt, remark=remark))
 
 
+async def _rehearse(session: Session, row: Restore, release: Rehearsal) -> None:
+    """Run the release until a service fails. The trials stay, since the client reads logs."""
+    uses = [
+        x for one in release.specs for x in one.task.files if x.source.startswith(trial_files(row))
+    ]
+    await session.until(lambda view: all(view.file(x.kind, x.source) for x in uses))
+    results: dict[str, TrialResult] = {}
+    for stage in stages_of(release.specs):
+        while stage:
+            await _end_trials(
+                session, evolve(row, trials=tuple(slot_in(row, x.name) for x in stage))
+            )
+            try:
+                async with asyncio.TaskGroup() as group:
+                    plays = [group.create_task(_play(session, row, x), name="trial") for x in stage]
+            except* MeshswarmError as errors:
+                raise errors.exceptions[0] from None
+            results |= {one.result().service: one.result() for one in plays}
+            stage = to_repeat(release, stage, results)
+        if any(one.failure for one in results.values()):
+            break
+    else:  # a later service may have made an earlier one fail
+        for spec in release.specs:
+            try:
+                healthy_task(session.view, row, slot_in(row, spec.name), may_end=may_end(spec))
+            except Conflict as error:
+                results[spec.name] = TrialResult(service=spec.name, failure=error.message)
+    await session.propose(MarkOpened(id=row.id, attempt=row.attempt, results=(*results.values(),)))
+
+
+async def _play(session: Session, row: Restore, spec: ServiceSpec) -> TrialResult:
+    """Run one service of a release until it has completed, or has stayed ready for a while."""
+    slot, clock = slot_in(row, spec.name), asyncio.get_running_loop().time
+    must_end = row.rehearsal is not None and spec.name in row.rehearsal.migrations
+    patience_s = patience_of(spec, must_end=must_end)
+    reached = partial(_healthy, session, row, slot, patience_s, may_end=must_end or may_end(spec))
+    await session.propose(PutService(spec=trial_spec(spec, slot, row)))
+    await _started(session, row, slot)
+    began_s = clock()
+    try:
+        task = await reached(must_end=must_end)
+        took_ms = round(1_000 * (clock() - began_s))
+        if not task.status.state.is_terminal:
+            await _settle(session, row, slot, spec, task)
+            await reached()
+    except Conflict as error:
+        return TrialResult(service=spec.name, failure=error.message)
+    return TrialResult(service=spec.name, took_ms=took_ms)
+
+
+async def _started(session: Session, row: Restore, slot: str) -> None:
+    """Wait until the trial has its image and has started. A delay says nothing of the release."""
+
+    def has_started(view: View) -> bool:
+        _check_node(view, row)
+        return any(one.status.state >= TaskState.RUNNING for one in tasks_of(view, row, slot))
+
+    try:
+        async with time_limit(PLACING_S):
+            await session.until(lambda view: any(x.node_id for x in tasks_of(view, row, slot)))
+        async with time_limit(START_S):
+            await session.until(has_started)
+    except TimeoutError:
+        why = [one.status.message for one in tasks_of(session.view, row, slot)]
+        raise Conflict(": ".join(filter(None, (f"{slot} cannot start", *why)))) from None
+
+
 async def _try(session: Session, row: Restore, slot: str, spec: ServiceSpec) -> None:
     await session.propose(PutService(spec=trial_spec(spec, slot, row)))
     check = spec.task.healthcheck
     patience_s = START_S + (check.start_period_s if check else 0)
     task = await _healthy(session, row, slot, patience_s)
+    await _settle(session, row, slot, spec, task)
+    await _healthy(session, row, slot, patience_s)
+
+
+async def _settle(session: Session, row: Restore, slot: str, spec: ServiceSpec, task: Task) -> None:
+    """Give a healthy trial the time to fail, and let it import its dump."""
     is_checked = task.status.health is not Health.NONE
     commands = [one.command for one in row.imports if one.service == spec.name]
-    if row.opening is None or commands:
+    if row.opening is None or row.rehearsal or commands:
         await asyncio.sleep(SETTLE_S if is_checked else UNCHECKED_S)
-    elif not (is_checked or row.opening.is_idle):
+    if row.opening and not (is_checked or row.opening.is_idle):
         await _until_started(session, row, task, spec)
     for argv in commands:
-        await _healthy(session, row, slot, patience_s)
+        await _healthy(session, row, slot, START_S)
         command = TaskCommand(task_id=task.id, argv=argv, timeout_s=LONGEST_S)
         await session.order(row.node_id, EXECUTE, command)
-    await _healthy(session, row, slot, patience_s)
 
 
 async def _until_started(session: Session, row: Restore, task: Task, spec: ServiceSpec) -> None:
@@ -155,17 +244,27 @@ async def _until_started(session: Session, row: Restore, task: Task, spec: Servi
     await asyncio.sleep(SETTLE_S)
 
 
-async def _healthy(session: Session, row: Restore, slot: str, patience_s: float) -> Task:
+async def _healthy(
+    session: Session,
+    row: Restore,
+    slot: str,
+    patience_s: float,
+    *,
+    may_end: bool = False,
+    must_end: bool = False,
+) -> Task:
     def found(view: View) -> Task | None:
         _check_node(view, row)
-        return healthy_task(view, row, slot)
+        task = healthy_task(view, row, slot, may_end=may_end)
+        return None if must_end and task and not task.status.state.is_terminal else task
 
     try:
         async with time_limit(patience_s):
             return await session.until(found)
     except TimeoutError:
         why = [one.status.message for one in tasks_of(session.view, row, slot)]
-        late = f"{slot} was not healthy on the restored data within {seconds(patience_s)}"
+        said = "has not completed" if must_end else "was not healthy"
+        late = f"{slot} {said} on the restored data within {seconds(patience_s)}"
         raise Conflict(": ".join(filter(None, (late, *why)))) from None
 
 

@@ -1,0 +1,197 @@
+"""Plan the rehearsal of a release: its services, their order, their data and their node."""
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from attrs import evolve
+
+from meshswarm.control.pass_state import PassState
+from meshswarm.control.scheduling.fit import WITHOUT_COMPANY, misfit
+from meshswarm.control.scheduling.occupancy import Occupancy
+from meshswarm.control.scheduling.units import ANY_SLOT, Unit
+from meshswarm.errors import Conflict
+from meshswarm.features.backup.decide.copies import (
+    Copy,
+    all_copies,
+    data_with_copies,
+    is_in_use,
+    services_of,
+)
+from meshswarm.features.backup.decide.orders import image_nodes
+from meshswarm.features.backup.decide.restores import restore_of, with_goal
+from meshswarm.features.backup.decide.trials import is_drilled, trial_spec
+from meshswarm.formats.wording import listed
+from meshswarm.ids import NodeId
+from meshswarm.model.backup import OPEN_MS, REHEARSAL, Opening, Rehearsal, Restore, TrialResult
+from meshswarm.model.databases import database_of
+from meshswarm.model.host_data import is_path
+from meshswarm.model.postgres import Goal
+from meshswarm.model.service import Mode, RestartCondition, RestartPolicy, RuntimeKind, ServiceSpec
+from meshswarm.model.standby import VolumeSet
+from meshswarm.model.volume_backup import VOLUME_NAME
+from meshswarm.store.lookups.backups import Data, data_name, newest_with, part_for, plan_of
+from meshswarm.store.lookups.standby import sorted_sets
+from meshswarm.store.topics.standby import DropSnapshot
+from meshswarm.store.versions import WITH_REHEARSALS, is_earlier
+from meshswarm.store.view import View
+
+MIGRATION_S = 1_800.0
+"""How long a migration may take in a rehearsal, unless it has a deadline of its own."""
+
+
+def can_rehearse(spec: ServiceSpec) -> bool:
+    """Return whether the service runs in a container that needs nothing of its host."""
+    task = evolve(spec.task, restart=RestartPolicy())
+    alone = evolve(spec, mode=Mode.REPLICATED, depends_on=(), task=task)
+    return spec.task.runtime is RuntimeKind.DOCKER and is_drilled(alone)
+
+
+def may_end(spec: ServiceSpec) -> bool:
+    """Return whether the service may complete, instead of running on."""
+    return spec.mode.is_job or spec.task.restart.condition is not RestartCondition.ANY
+
+
+def patience_of(spec: ServiceSpec, *, must_end: bool) -> float:
+    """Return the seconds that the service has to complete, or to become ready."""
+    if must_end:
+        return spec.active_deadline_s or MIGRATION_S
+    check = spec.task.healthcheck
+    return spec.update.healthy_deadline_s + (check.start_period_s if check else 0)
+
+
+def stages_of(specs: Sequence[ServiceSpec]) -> list[list[ServiceSpec]]:
+    """Return the groups of services that start together, in their order.
+
+    Databases come first and all others as late as possible, since files often lack `depends_on`.
+    """
+    stages: list[list[ServiceSpec]] = []
+    while specs:
+        needed = {one.service for spec in specs for one in spec.depends_on}
+        free = [one for one in specs if one.name not in needed] or list(specs)
+        stages.insert(0, [one for one in free if not database_of(one.task)] or free)
+        specs = [one for one in specs if one not in stages[0]]
+    return stages
+
+
+def to_repeat(
+    release: Rehearsal, stage: Sequence[ServiceSpec], results: Mapping[str, TrialResult]
+) -> list[ServiceSpec]:
+    """Return the failed services that may only have started before another one of their stage."""
+    failed = [one for one in stage if results[one.name].failure]
+    is_final = len(failed) == len(stage) or any(one.name in release.migrations for one in failed)
+    return [] if is_final else failed
+
+
+def data_for(view: View, specs: Sequence[ServiceSpec]) -> list[Data]:
+    """Return the present data that one replica of each service mounts."""
+    slots = _slots(view, specs)
+    names = {data_name(x, slots[one.name]) for one in specs for x in one.task.mounts}
+    known = data_with_copies(view, all_copies(view, {}, {}, {}, {}))
+    own = [one for one in known if {*one.slots} & {*slots.values()}]
+    named = {one.name: one for one in (*known, *own) if one.name in names and one.node}
+    named |= {one.name: one for one in own if one.name in names}
+    return [*named.values(), *(one for one in own if one.target and is_in_use(view, one))]
+
+
+def _slots(view: View, specs: Sequence[ServiceSpec]) -> dict[str, str]:
+    held = {x.service: key for key, x in sorted(view.held_volumes.items(), reverse=True)}
+    return {
+        one.name: held.get(one.name, f"{one.name}.1") if one.mode.is_global else f"{one.name}.1"
+        for one in specs
+    }
+
+
+def source_for(view: View, specs: Sequence[ServiceSpec]) -> VolumeSet | Copy | None:
+    """Return the set with all data that the services write, or else the newest backup of it.
+
+    Return None if there is no such data. Raises `Conflict` if nothing has all of it.
+    """
+    slots, data = _slots(view, specs), data_for(view, specs)
+    mounts = ((x, slots[one.name]) for one in specs for x in one.task.mounts if not x.read_only)
+    written = {data_name(*one) for one in mounts}
+    needed = [one for one in data if one.name in written and not one.is_excluded]
+    names = {one.name for one in needed}
+    for row in (one for one in sorted_sets(view) if not one.policy.streams):
+        if names <= {*row.names} and any(one.name in row.names for one in data):
+            return row
+    backup = newest_with(view, needed or data)
+    if backup is not None and all(part_for(backup, one) for one in needed):
+        return Copy(content=backup, reason="", goal=Goal())
+    if not needed:
+        return None
+    said = f"no single volume group or backup has {listed(sorted(names), most=5)}"
+    way = f"make a backup: meshswarm backup {'run' if plan_of(view) else 'enable REPOSITORY'}"
+    if any(row.policy.streams and names & {*row.names} for row in sorted_sets(view)):
+        raise Conflict(f"{said}, and a streamed PostgreSQL has no snapshots of its own", hint=way)
+    raise Conflict(said, hint=f"deploy `x-meshswarm: {{standby: auto}}` once, or {way}")
+
+
+def plan_rehearsal(
+    view: View, key: str, stack: str, release: Rehearsal, copy: Copy | None
+) -> Restore:
+    """Return the opening with the id `key` that runs the release on the copy.
+
+    Volumes that the copy lacks start empty. Raises `Conflict` if no node has the free capacity.
+    """
+    slots, data = _slots(view, release.specs), data_for(view, release.specs)
+    parts = {x.name: part for x in data if copy and (part := part_for(copy.content, x))}
+    row = Restore(id=key, title=stack, backup="", node_id=NodeId(""))
+    if copy is not None and parts:
+        group = [evolve(x, services=tuple({*x.services} & slots.keys())) for x in data]
+        row = restore_of(view, group, row.node_id, copy.name, parts, with_dumps=not copy.origin)
+        row = with_goal(evolve(row, origin=copy.origin), copy.goal)
+    names = {data_name(x, slots[one.name]) for one in release.specs for x in one.task.mounts}
+    row = evolve(
+        row,
+        id=key,
+        title=stack,
+        empties=tuple(sorted(filter(VOLUME_NAME.fullmatch, names - {x.name for x in row.parts}))),
+        folders={one.name: one.name for one in row.parts if is_path(one.name)},
+        slots=tuple(slots.values()),
+        trials=tuple(slots.values()),
+        is_joint=True,
+        opening=Opening(stack=stack, rehearsal=release),
+    )
+    near = [row.origin.node_id if row.origin else None, *(one.node_id for one in data)]
+    near += (one.node_id for one in view.tasks.values() if one.stack == stack and one.is_live)
+    nodes = [one for one in dict.fromkeys((*near, *image_nodes(view))) if one in image_nodes(view)]
+    return _placed(view, [evolve(row, node_id=one) for one in nodes if one], release)
+
+
+def _placed(view: View, rows: Sequence[Restore], release: Rehearsal) -> Restore:
+    """Return the first of the rows whose node has the capacity that no other service claims."""
+    reasons = []
+    for row in rows:
+        node = view.nodes[row.node_id]
+        trials = [trial_spec(x, at, row) for x, at in zip(release.specs, row.trials, strict=True)]
+        unit = Unit(
+            tasks=tuple((one.name, one.task) for one in trials),
+            slots=frozenset((one.name, ANY_SLOT) for one in trials),
+        )
+        load = Occupancy(PassState(view, view.clock_ms), unit).of(node.id)
+        refusal = misfit(unit, node, load, WITHOUT_COMPANY)
+        if refusal is None and not is_earlier(node, WITH_REHEARSALS):
+            return row
+        reasons.append(f"{node.name} {refusal or 'runs an earlier release of meshswarm'}")
+    raise Conflict("no node can run the copy", details=reasons[:10], hint="meshswarm node ls")
+
+
+def left_empty(view: View, row: Restore, specs: Sequence[ServiceSpec]) -> Iterator[str]:
+    """Yield the data that production has, and that starts empty in this rehearsal."""
+    copied = {one.name for one in row.parts} if not row.imports else {*row.names}
+    yield from (one.name for one in data_for(view, specs) if one.name not in copied)
+    with_unnamed = {name for one in row.parts if one.target for name in services_of(one)}
+    for held in filter(None, map(view.held_volumes.get, row.trials)):
+        if held.unnamed_of in view.services and held.service not in with_unnamed:
+            yield f"the unnamed volumes of {held.service}"
+
+
+def unused_snapshots(view: View, now_ms: float) -> list[DropSnapshot]:
+    """Return the commands that drop the snapshots which the clients of rehearsals have left."""
+    used = {row.origin.key for row in view.restores.values() if row.origin and row.phase.is_open}
+    return [
+        DropSnapshot(id=row.id, name=one.name)
+        for row in sorted_sets(view)
+        for one in row.kept
+        if one.label == REHEARSAL and one.at_ms + OPEN_MS < now_ms
+        if f"{row.id}/{one.name}" not in used
+    ]

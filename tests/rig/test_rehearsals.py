@@ -1,0 +1,93 @@
+"""A release is tried on a copy of production's rows, with PostgreSQL and without a repository."""
+
+import sys
+
+import pytest
+
+from tests.support.dev import Dev, eventually
+from tools.rig import postgres
+from tools.rig.fleet import fleet
+
+pytestmark = pytest.mark.engines
+
+STACK = """
+x-meshswarm: {{rehearse: true, standby: auto}}
+x-common: &common
+  image: postgres:17
+  environment: {{POSTGRES_HOST_AUTH_METHOD: trust, PGHOST: db, PGUSER: postgres}}
+services:
+  db:
+    image: postgres:17
+    environment: {{POSTGRES_HOST_AUTH_METHOD: trust}}
+    volumes: [rows:{data}]
+    healthcheck: {{test: pg_isready -h 127.0.0.1, interval: 1s, start_period: 2m}}
+  migrate:
+    <<: *common
+    command: [psql, -v, ON_ERROR_STOP=1, -f, /schema.sql]
+    configs: [{{source: schema, target: /schema.sql}}]
+    restart: "no"
+    depends_on: {{db: {{condition: service_healthy}}}}
+  web:
+    <<: *common
+    command: [sh, -c, "echo {release} >> /files/starts; {needs} && exec httpd -f"]
+    stop_signal: SIGKILL
+    volumes: [files:/files]
+    depends_on: {{migrate: {{condition: service_completed_successfully}}}}
+    x-meshswarm: {{probes: {{readiness: {{tcp: {{port: 80}}, interval: 1s}}}}}}
+configs:
+  schema: {{content: "create table if not exists users (name text); {more}"}}
+volumes: {{rows: , files: }}
+"""
+INDEX = "create unique index if not exists names on users (name);"
+
+
+def test_an_index_that_fails_on_the_real_rows_never_reaches_production():
+    assert postgres.install() is None
+    with fleet("a", has_pools=True) as hosts:
+        dev, engine = Dev(hosts.folder), hosts.engines["a"]
+        engine.load(postgres.official_image().saved("postgres:17"))
+        file = hosts.folder / "shop.yml"
+
+        def run(*words, release="one", more="", needs="true"):
+            file.write_text(
+                STACK.format(data=postgres.DATA, release=release, more=more, needs=needs)
+            )
+            done = dev.try_(*words, "-f", str(file), "-p", "shop", timeout_s=240)
+            sys.stderr.write(done.stderr)
+            return done.returncode, done.stderr
+
+        def inside(service, *words):
+            (task,) = hosts.running(f"shop_{service}")
+            return engine.docker("exec", task.id, *words)
+
+        def sql(statement):
+            return inside("db", "psql", "-U", "postgres", "-Atc", statement)
+
+        def everything():
+            containers = engine.docker("ps", "-aq").split()
+            copies, configs = dev.rows("backup", "ls", "shop"), dev.rows("config", "ls")
+            return containers, engine.docker("volume", "ls", "-q"), copies, configs
+
+        code, said = run("plan", "--rehearse", more=INDEX)
+        assert (0, True) == (code, "; shop_migrate took" in said)
+        assert run("up", "-d", "--no-rehearse")[0] == 0
+        sql("insert into users values ('anna'), ('anna')")
+        eventually(lambda: dev.try_("volume", "snapshot", "create", "shop_rows").returncode == 0)
+        before = everything()
+
+        code, said = run("up", "-d", release="two", more=INDEX)
+        assert (1, True) == (code, "the release has failed its rehearsal: shop_migrate" in said)
+        assert "Key (name)=(anna) is duplicated" in said
+        assert before == everything()
+
+        sql("delete from users")
+        starts = inside("web", "cat", "/files/starts")
+        code, said = run("up", "-d", release="two", more=INDEX)
+        assert (0, True) == (code, "the rehearsal has passed" in said)
+        assert f"{starts}\ntwo" == inside("web", "cat", "/files/starts")
+        assert "names" == sql("select indexname from pg_indexes where tablename = 'users'")
+
+        gateway = "ip route | grep -q default"
+        assert run("up", "-d", "--no-rehearse", more=INDEX, needs=gateway)[0] == 0
+        code, said = run("up", "-d", release="three", more=INDEX, needs=gateway)
+        assert (1, True) == (code, "the result of the rehearsal is unknown" in said)
