@@ -21,9 +21,10 @@ from meshswarm.model.addresses import (
     subnet_of,
     substitutes_of,
 )
+from meshswarm.model.backup import TRIAL_NETWORK
 from meshswarm.model.entry import CHALLENGE_PORT, ENTRY
 from meshswarm.model.network import Protocol
-from meshswarm.network.devices import BRIDGE, MARK, VXLAN_PORT, WIRE, tunnel_of
+from meshswarm.network.devices import BRIDGE, MARK, VXLAN_PORT, WIRE, bridge_of, tunnel_of
 from meshswarm.network.endpoints import Standing, chosen
 from meshswarm.network.host_routes import Sources
 from meshswarm.network.ingress import Ingress, Target
@@ -162,6 +163,7 @@ def host_rules(outlook: Outlook, ingresses: Sequence[Ingress], sources: Sources 
         *_translation(substitutes_of(outlook.me.number)),
         *_return_path(),
         *_guards(outlook),
+        *_trials(outlook),
         *_untracked(),
         *_holding("fib daddr type local tcp dport", waiting, "prerouting", "output"),
     )
@@ -299,6 +301,18 @@ def _return_path() -> Iterator[str]:
     yield _chain(
         "unmark", _hook("filter", "postrouting", -150), f'oifname "{WIRE}" meta mark set 0'
     )
+
+
+def _trials(outlook: Outlook) -> Iterator[str]:
+    """Yield the chain that keeps services on copied data away from the host, except for names.
+
+    Older engines let an internal network reach the host's own ports, where production may listen.
+    """
+    networks = (one for _, one in sorted(outlook.routes.networks.items()) if one.internal)
+    if bridges := [f'"{bridge_of(one)}"' for one in networks if TRIAL_NETWORK.fullmatch(one.name)]:
+        to_host = f"iifname {_listed(bridges)} ct state new fib daddr type local {_TRANSPORT}"
+        rule = f"{to_host} th dport != {_listed((53, DNS_PORT))} drop"
+        yield _chain("guard_trials", _hook("filter", "prerouting", -160), rule)
 
 
 def _guards(outlook: Outlook) -> Iterator[str]:

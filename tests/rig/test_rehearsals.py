@@ -34,6 +34,12 @@ services:
     volumes: [files:/files]
     depends_on: {{migrate: {{condition: service_completed_successfully}}}}
     x-meshswarm: {{probes: {{readiness: {{tcp: {{port: 80}}, interval: 1s}}}}}}
+  on-host:
+    <<: *common
+    command: [httpd, -f, -p, "8080"]
+    stop_signal: SIGKILL
+    network_mode: host
+    x-meshswarm: {{backup: {{drill: false}}, volumes: {{standby: false}}}}
 configs:
   schema: {{content: "create table if not exists users (name text); {more}"}}
 volumes: {{rows: , files: }}
@@ -87,7 +93,7 @@ def test_an_index_that_fails_on_the_real_rows_never_reaches_production():
         assert f"{starts}\ntwo" == inside("web", "cat", "/files/starts")
         assert "names" == sql("select indexname from pg_indexes where tablename = 'users'")
 
-        gateway = "ip route | grep -q default"
-        assert run("up", "-d", "--no-rehearse", more=INDEX, needs=gateway)[0] == 0
-        code, said = run("up", "-d", release="three", more=INDEX, needs=gateway)
+        call = f"nc -w 2 {hosts.rig.address('a')} 8080 -e true"  # the copy cannot reach its host
+        assert run("up", "-d", "--no-rehearse", more=INDEX, needs=call)[0] == 0
+        code, said = run("up", "-d", release="three", more=INDEX, needs=call)
         assert (1, True) == (code, "the result of the rehearsal is unknown" in said)
