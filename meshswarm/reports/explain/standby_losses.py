@@ -110,7 +110,13 @@ def total_ms(lost: Sequence[Switch]) -> int | None:
     return None if None in bounds else sum(filter(None, bounds))
 
 
-def loss_sentence(view: View, row: VolumeSet, lost: Sequence[Switch]) -> str:
+def loss_sentence(view: View, row: VolumeSet, now_ms: int) -> str:
+    """Return what the set's takeovers of the last day have lost; "" without such a loss."""
+    lost = recent_losses(row, now_ms)
+    return losses_in_words(view, row, lost) if lost else ""
+
+
+def losses_in_words(view: View, row: VolumeSet, lost: Sequence[Switch]) -> str:
     """Return what these takeovers have lost."""
     last = lost[-1]
     writes = writes_in_words(total_ms(lost), 0 if lost[1:] else last.copied_ms)

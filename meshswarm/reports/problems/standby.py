@@ -192,7 +192,7 @@ def _of_history(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]
         found = _of_loss(view, row, back, said, losses.switched(view, row, back), now_ms)
         yield evolve(found, lost_ms=None, is_due=False)  # there may have been no writes
     if lost := losses.recent_losses(row, now_ms):
-        said = losses.loss_sentence(view, row, lost)
+        said = losses.losses_in_words(view, row, lost)
         found = _of_loss(view, row, lost[-1], said, in_words(lost[-1].cause), now_ms)
         yield evolve(found, lost_ms=losses.total_ms(lost))
     if last and last in recent and last.kind is TakeoverKind.LOST and losses.lost_ms_of(last) == 0:
