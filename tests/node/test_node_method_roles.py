@@ -36,7 +36,7 @@ LOWEST_ROLE = {
 """The methods by the lowest role that may use them. Those under None are for no client."""
 
 FOR_WORKERS = {"backup.make", "image.offer", "image.read", "transfer.describe", "transfer.send"}
-FOR_WORKERS |= {"standby.poll", "standby.send", "standby.follow", "copy.read"}
+FOR_WORKERS |= {"standby.poll", "standby.send", "standby.follow", "copy.read", "entry.answering"}
 
 
 def callers():
