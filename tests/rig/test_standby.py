@@ -166,6 +166,7 @@ def test_the_volume_of_an_image_is_carried_over_and_survives_a_power_cut(scene: 
 
     hosts.boot(first)
     eventually(lambda: are_ready(hosts))
+    eventually(lambda: "t_db_rows_1" not in hosts.engines[first].docker("volume", "ls", "-q"))
     cli.run("stack", "rm", "t")
     eventually(lambda: not hosts.running("t_db"))
     cli.run("volume", "rm", "t_db_rows_1")
