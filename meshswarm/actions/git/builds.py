@@ -30,6 +30,9 @@ from meshswarm.store.view import Table, View
 LAST_LINES = 20
 """How many lines of output an error gets if the engine names no failing step."""
 
+BUILDER_TABLES = (Table.NODES, Table.HELD_VOLUMES, Table.VOLUME_SETS)
+"""The tables that `choose_builder` reads."""
+
 
 async def with_current_images(
     client: Client, loaded: Loaded, node: str | None, tell: Tell
@@ -41,7 +44,7 @@ async def with_current_images(
     """
     if not loaded.builds:
         return loaded
-    view = await client.read(Table.NODES, Table.IMAGES, Table.MEMBERS)
+    view = await client.read(Table.IMAGES, Table.MEMBERS, *BUILDER_TABLES)
     holders, wanted = await find_holders(view, client.reach), []
     for build in loaded.builds:
         sources = await Calls("build sources", 1).run(sources_of, build, loaded.builds)
@@ -102,15 +105,22 @@ def _fits(view: View, spec: StackSpec, build: Build, platform: str) -> bool:
 def choose_builder(view: View, spec: StackSpec, builds: Sequence[Build]) -> Node:
     """Return the node that builds for a stack. It is the same each time, so that its cache serves.
 
+    A build competes with databases for memory and disk. So a node without data comes first, and
+    then one that has only standby copies.
+
     :raises Unavailable: if no ready node has an engine, free space and the platform of an image.
     """
+    sets = view.volume_sets.values()
+    with_data = {one.node_id for one in view.held_volumes.values()} | {one.owner for one in sets}
+    with_copy = {copy.node_id for one in sets for copy in one.standbys}
 
     def fitting(node: Node) -> int:
         return sum(_fits(view, spec, build, platform_of(node)) for build in builds)
 
-    def rank(node: Node) -> tuple[int, bool, bytes]:
+    def rank(node: Node) -> tuple[int, bool, bool, bool, bytes]:
         lot = hashlib.sha256(f"{spec.name} {node.id}".encode()).digest()
-        return fitting(node), node.availability is Availability.ACTIVE, lot
+        is_active = node.availability is Availability.ACTIVE
+        return fitting(node), is_active, node.id not in with_data, node.id not in with_copy, lot
 
     able = [
         node

@@ -165,8 +165,12 @@ async def with_images(client: Client, loaded: Loaded, choices: Choices, tell: Te
     if not (wanted := await chosen_builds(view, loaded, choices.rebuild, tell, choices.only)):
         return loaded
     from meshswarm.actions.builds.deploying import build_and_push  # loads Docker's library
+    from meshswarm.actions.git.builds import BUILDER_TABLES, choose_builder
 
-    return await build_and_push(client, view, loaded, wanted, choices.build_on, tell)
+    node = choices.build_on
+    if node == "auto" and view.node_named(node) is None:
+        node = choose_builder(await client.read(*BUILDER_TABLES), loaded.spec, wanted).id
+    return await build_and_push(client, view, loaded, wanted, node, tell)
 
 
 async def submit(

@@ -204,7 +204,8 @@ def build(
     profiles: Profiles = None,
     env_files: EnvFiles = None,
     build_on: Annotated[
-        str | None, typer.Option(metavar="NODE", help="Build with the Docker engine of this node.")
+        str | None,
+        typer.Option(metavar="NODE", help="Build on this node. `auto` prefers one without data."),
     ] = None,
     no_cache: Annotated[
         bool, typer.Option("--no-cache", help="Run every step of the Dockerfiles again.")

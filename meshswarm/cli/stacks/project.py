@@ -68,7 +68,7 @@ BuildOn = Annotated[
     typer.Option(
         "--build-on",
         metavar="NODE",
-        help="Do as --build does, with the Docker engine of this node.",
+        help="Do as --build does, on this node. `auto` prefers a node without data.",
     ),
 ]
 

@@ -9,11 +9,16 @@ from attrs import evolve
 from meshswarm.actions.builds import builders
 from meshswarm.actions.events import ignore
 from meshswarm.actions.git import builds
+from meshswarm.actions.stacks.deploy import with_images
+from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.errors import Invalid, MeshswarmError, Unavailable
 from meshswarm.features.images.holders import Holders
 from meshswarm.model.image import Blob, Manifest
 from meshswarm.model.node import NodeState
+from meshswarm.model.standby import Standby, VolumeSet
+from meshswarm.model.volume import HeldVolumes
 from meshswarm.store.lookups.images import image_named
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.images import NameImage, PutImage
 from tests.actions.git.checkouts import checkout, load, web
 from tests.actions.registries.engines import with_engine
@@ -148,3 +153,22 @@ async def test_an_error_does_not_name_the_place_of_the_checkout(cluster):
     cluster.error = Invalid("too large", hint=f"edit {cluster.root}/app/api/.dockerignore")
     with pytest.raises(Invalid, match=r"edit \./\.dockerignore"):
         await cluster.commit()
+
+
+@pytest.mark.parametrize(("busy", "free"), ["ab", "ba"])
+@pytest.mark.parametrize("held", ["volume", "primary", "copy"])
+async def test_a_build_prefers_a_node_without_data_and_then_one_with_a_copy(
+    cluster, busy, free, held
+):
+    volume = HeldVolumes(service="db", slot="1", node_id=f"id{busy}", names=("data",))
+    owner, standby = (busy, free) if held == "primary" else ("c", busy)
+    standbys = (Standby(node_id=f"id{standby}"),)
+    group = VolumeSet(id="g", names=("data",), owner=f"id{owner}", standbys=standbys)
+    if held == "volume":
+        cluster.view = evolve(cluster.view, held_volumes=Map({volume.key: volume}))
+    else:
+        cluster.view = evolve(cluster.view, volume_sets=Map({group.id: group}))
+    await cluster.commit()
+    loaded = load(checkout(cluster.root, FILES))
+    await with_images(cluster, loaded, Choices(rebuild=True, build_on="auto"), ignore)
+    assert [free] * 4 == cluster.places

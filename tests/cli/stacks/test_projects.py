@@ -146,7 +146,7 @@ def test_the_runs_of_a_job_are_not_said_to_be_removed(client, folder, capsys):
         (".", "deploy --no-build", 3, "the cluster has no image shop-web"),
         (".", "deploy --no-build --build-on n1", 2, "does not go with --no-build"),
         (".", "deploy --build-on nobody", 5, "nobody"),
-        (".", "deploy", 1, "meshswarm up -d --build-on NODE"),
+        (".", "deploy", 1, "meshswarm up -d --build-on auto"),
         ("./web", "deploy", 3, "web is not a folder"),
         ("{dockerfile: Live}", "plan", 3, "at: compose.yaml:1, services.web.build"),
         ("{ssh: [default]}", "deploy", 3, "buildx for ssh, which is not installed"),

@@ -103,5 +103,5 @@ class ClientEngine:
             cause = str(error) if self._host.startswith("ssh:") else cause_of(error)
             raise MeshswarmError(
                 f"a build needs a Docker engine, and none answers at {self._host}: {cause}",
-                hint="start Docker, or let a node build: meshswarm up -d --build-on NODE",
+                hint="start Docker, or let a node build: meshswarm up -d --build-on auto",
             ) from error
