@@ -219,6 +219,7 @@ class AgentSection:
     """The size of each of a container's two log files, and of each stream of a plain process."""
     image_cache_bytes: int = field(default=10 << 30, validator=ge(0))
     build_cache_bytes: int = field(default=5 << 30, validator=ge(0))
+    build_memory_bytes: int = field(default=0, validator=ge(0))
     low_disk_bytes: int = field(default=2 << 30, validator=ge(0))
     low_disk_percent: int = field(default=10, validator=and_(ge(0), le(75)))
     """A disk is low if its free space is below both `low_disk_bytes` and this share of its size."""

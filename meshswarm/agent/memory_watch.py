@@ -64,6 +64,11 @@ class MemoryWatch:
         """Learn the containers of the classic builder from a build's output."""
         self._steps.extend(found[1] for found in map(_CLASSIC_STEP.search, lines) if found)
 
+    def is_step(self, group: str) -> bool:
+        """Return whether the cgroup with this path is that of a build step."""
+        ids = _CONTAINER.findall(group)
+        return bool(_BUILDKIT.search(group)) or any(one in self._steps for one in ids)
+
     async def described(self, facts: NodeDescription) -> NodeDescription:
         """Return the description with the host's recent lack of memory."""
         return evolve(facts, ran_out_of_memory=self._ran_out)

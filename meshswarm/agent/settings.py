@@ -32,6 +32,8 @@ class AgentSettings:
     """How many bytes of layers are kept for other nodes. Those of deployed images always stay."""
     build_cache_bytes: int = field(default=5 << 30, validator=ge(0))
     """The size to which the engine's build cache is reduced before each build on this node."""
+    build_memory_bytes: int = field(default=0, validator=ge(0))
+    """The memory limit of all builds on this node together; 0 follows the available memory."""
     low_disk_bytes: int = field(default=2 << 30, validator=ge(0))
     low_disk_percent: int = field(default=10, validator=[ge(0), le(75)])
     """A disk is low if its free space is below both `low_disk_bytes` and this share of its size."""

@@ -58,22 +58,53 @@ def counters_of(names: Iterable[str]) -> dict[str, tuple[int, int]]:
 
     Only cgroup v2 counts how often a cgroup had no memory. With v1, the second number stays 0.
     """
-    paths: dict[str, Path] = {}
-    for pid in filter(str.isdigit, os.listdir(PROC)):
-        with suppress(OSError):  # the process has ended
-            groups = (PROC / pid / "cgroup").read_text(errors="replace")
-            if found := _MEMORY_V1.search(groups) or _MEMORY_V2.search(groups):
-                group = CGROUPS / found[1] / found[2]
-                paths |= {one.name: one for one in (group, *group.parents)}
+    paths = {one.name: one for group in memory_groups() for one in (group, *group.parents)}
 
     def read(group: Path) -> tuple[int, int]:
-        v1, v2 = group / "memory.oom_control", group / "memory.events"
-        return _sum(v1, "oom_kill ") + _sum(v2, "oom_kill "), _sum(v2, "oom ")
+        return kills_in(group), _sum(group / "memory.events", "oom ")
 
     return {name: read(paths[one]) for name in names for one in paths if name in one}
 
 
-def _sum(file: Path, key: str) -> int:
+def memory_groups() -> set[Path]:
+    """Return the folders of the memory cgroups that have processes."""
+    paths = set()
+    for pid in filter(str.isdigit, os.listdir(PROC)):
+        with suppress(OSError):  # the process has ended
+            groups = (PROC / pid / "cgroup").read_text(errors="replace")
+            if found := _MEMORY_V1.search(groups) or _MEMORY_V2.search(groups):
+                paths.add((found[1], found[2]))
+    return {CGROUPS.joinpath(*path) for path in paths}
+
+
+def kills_in(group: Path) -> int:
+    """Return how many processes of a cgroup the kernel has killed for memory."""
+    return sum(_sum(group / name, "oom_kill ") for name in ("memory.oom_control", "memory.events"))
+
+
+def limit_file(group: Path) -> Path:
+    """Return the file with a cgroup's memory limit."""
+    v1 = group / "memory.limit_in_bytes"
+    return v1 if v1.exists() else group / "memory.max"
+
+
+def held_bytes(group: Path) -> int:
+    """Return the memory of a cgroup's processes, without the caches that the kernel can drop."""
+    return _sum(group / "memory.stat", "(?:total_rss|total_shmem) ") or _sum(
+        group / "memory.stat", "(?:anon|shmem) "
+    )
+
+
+def available_bytes() -> int:
+    """Return the memory that new programs can get, also if the host is a container with a limit."""
+    free = [1024 * _sum(PROC / "meminfo", "MemAvailable: +", " kB")]
+    for top in (CGROUPS, CGROUPS / "memory"):
+        if limit := _sum(limit_file(top), ""):
+            free.append(limit - held_bytes(top))
+    return min(free)
+
+
+def _sum(file: Path, key: str, unit: str = "") -> int:
     with suppress(OSError):  # not every kernel and cgroup has the file
-        return sum(map(int, re.findall(rf"(?m)^{key}([0-9]+)$", file.read_text())))
+        return sum(map(int, re.findall(rf"(?m)^{key}([0-9]+){unit}$", file.read_text())))
     return 0

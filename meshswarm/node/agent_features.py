@@ -60,7 +60,8 @@ def add_agent_features(agent: Agent, keys: KeyPair) -> None:
     """Let the agent answer the features' calls, and run their work beside its own parts."""
     builds = BuildServer(agent.settings, agent.data_dir, agent.space)
     builds.serve(agent.endpoint)
-    builds.on_output = _add_memory(agent).note_build
+    memory = _add_memory(agent)
+    builds.on_output, builds.memory.is_step = memory.note_build, memory.is_step
     LoadServer(agent.endpoint, agent.runtime_of)
     serve_paths(agent.endpoint, is_forbidden="bind" in agent.settings.forbid)
     _add_disks(agent)

@@ -84,6 +84,7 @@ def agent_settings_of(settings: Settings) -> AgentSettings:
         docker_host=settings.agent.docker_host,
         max_parallel_starts=settings.agent.max_parallel_starts,
         build_cache_bytes=settings.agent.build_cache_bytes,
+        build_memory_bytes=settings.agent.build_memory_bytes,
         image_cache_bytes=settings.agent.image_cache_bytes,
         log_bytes_max=settings.agent.log_bytes_max,
         low_disk_bytes=settings.agent.low_disk_bytes,

@@ -20,7 +20,9 @@ from meshswarm.agent.disk_space import DiskSpace
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.settings import AgentSettings
 from meshswarm.errors import Denied, Invalid, MeshswarmError, NotFound, Unavailable
+from meshswarm.features.builds.agent.memory import BuildMemory
 from meshswarm.formats import codec
+from meshswarm.formats.wording import size
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import serve_call, serve_stream
 from meshswarm.mesh.requests import Chunk, Reply, Request
@@ -58,6 +60,7 @@ class BuildServer:
 
     def __init__(self, settings: AgentSettings, folder: Path, space: DiskSpace) -> None:
         self.on_output: Callable[[list[str]], None] = lambda lines: None
+        self.memory = BuildMemory(settings.build_memory_bytes)
         self._space = space
         self._settings = settings
         self._folder = folder
@@ -78,8 +81,8 @@ class BuildServer:
         token = secrets.token_hex(16)
         upload = self._uploads[token] = _Upload(asked.context_bytes)
         try:
-            size = upload.size  # the engine stores the archive, and its files
-            await self._space.require("a build", image_bytes=2 * size, data_bytes=size)
+            sent = upload.size  # the engine stores the archive, and its files
+            await self._space.require("a build", image_bytes=2 * sent, data_bytes=sent)
             upload.file = await self._disk.run(self._new_file)
             yield Chunk({"upload": token})
             await _received(upload)
@@ -90,10 +93,13 @@ class BuildServer:
             with closing(clients):
                 build = EngineBuild(clients.questions, recipe, upload.file, asked.logins)
                 await self._trim_cache(clients.questions)  # builds that fail leave cache too
-                async with aclosing(build.run()) as output:
+                async with self.memory.limited(), aclosing(build.run()) as output:
+                    yield Chunk({"lines": [f"the memory limit is {size(self.memory.limit)}"]})
                     async for lines in output:
                         self.on_output(lines)
                         yield Chunk({"lines": lines})
+            if why := self.memory.refusal:
+                yield Chunk({"lines": [f"warning: the node could not set the memory limit: {why}"]})
             yield Chunk({"image": build.image_id})
         finally:
             del self._uploads[token]
