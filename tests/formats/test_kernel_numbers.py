@@ -1,0 +1,90 @@
+"""The numbers and layouts that we pass to Linux by hand are those of the kernel's headers.
+
+`CC` names another compiler, such as `aarch64-linux-gnu-gcc`. Nothing is run, so any target works.
+"""
+
+import os
+import re
+import shlex
+import shutil
+import struct
+import subprocess
+
+import pytest
+
+from meshswarm.agent.network import nftables, programs
+from meshswarm.agent.network.netserver import sockets
+from meshswarm.agent.runtimes.process import output
+from meshswarm.agent.volumes import folders
+from meshswarm.features.standby.agent import datagrams
+from meshswarm.features.standby.agent.btrfs import engine, system
+from meshswarm.formats import linux_calls
+from meshswarm.mesh import connections
+from meshswarm.node import process_files
+from meshswarm.pacing import wall_clock
+
+HEADERS = """stddef.h sys/socket.h asm/unistd.h linux/btrfs.h linux/btrfs_tree.h linux/falloc.h
+linux/fcntl.h linux/fs.h linux/in.h linux/memfd.h linux/netlink.h linux/prctl.h linux/sched.h
+linux/tcp.h sys/timex.h linux/bpf.h"""
+
+NUMBERS = {
+    "__NR_pidfd_open": linux_calls._PIDFD_OPEN,
+    "__NR_pidfd_send_signal": linux_calls._PIDFD_SEND_SIGNAL,
+    "MFD_CLOEXEC": 1,
+    "PR_SET_PDEATHSIG": process_files.PR_SET_PDEATHSIG,
+    "TIME_ERROR": wall_clock.TIME_ERROR,
+    "sizeof(struct timex) <= 512": 1,
+    "AT_FDCWD": folders._AT_FDCWD,
+    "RENAME_EXCHANGE": folders._RENAME_EXCHANGE,
+    "CLONE_NEWNET": programs._CLONE_NEWNET,
+    "NETLINK_NETFILTER": nftables._NETLINK_NETFILTER,
+    "IP_PKTINFO": sockets.IP_PKTINFO,
+    "IP_FREEBIND": datagrams._IP_FREEBIND,
+    "FALLOC_FL_KEEP_SIZE": output.FALLOC_FL_KEEP_SIZE,
+    "FALLOC_FL_PUNCH_HOLE": output.FALLOC_FL_PUNCH_HOLE,
+    "BPF_TCP_ESTABLISHED": connections._ESTABLISHED,
+    "BPF_TCP_CLOSE_WAIT": connections._CLOSE_WAIT,
+    "offsetof(struct tcp_info, tcpi_bytes_received) + 8": connections._INFO_BYTES,
+    "BTRFS_FIRST_FREE_OBJECTID": system._FIRST_INODE,
+    "BTRFS_IOC_GET_SUBVOL_INFO": system._GET_SUBVOL_INFO,
+    "BTRFS_IOC_GET_SUBVOL_ROOTREF": system._GET_SUBVOL_ROOTREF,
+    "BTRFS_IOC_FS_INFO": system._FS_INFO,
+    "BTRFS_IOC_DEV_INFO": system._DEV_INFO,
+}
+
+LAYOUTS = {
+    "btrfs_ioctl_get_subvol_info_args": (
+        system._SUBVOL_INFO,
+        "generation flags uuid parent_uuid otransid",
+    ),
+    "btrfs_ioctl_get_subvol_rootref_args": (system._ROOTREFS, "num_items"),
+    "btrfs_ioctl_fs_info_args": (system._FILE_SYSTEM_INFO, "fsid"),
+    "btrfs_ioctl_dev_info_args": (system._DEVICE_INFO, "devid bytes_used total_bytes"),
+    "ucred": (engine._CREDENTIALS, "pid uid gid"),
+    "linger": (struct.Struct("ii"), "l_onoff l_linger"),
+}
+
+
+def facts_of(name, layout, members):
+    """Yield C expressions for the size of a structure and the places of its members."""
+    offset, names = 0, members.split()
+    for part in re.findall(r"\d*[a-zA-Z]", layout.format):
+        size = struct.calcsize(part)
+        if not part.endswith("x"):
+            member = names.pop(0)
+            yield f"offsetof(struct {name}, {member})", offset
+            yield f"sizeof(((struct {name} *) 0)->{member})", size
+        offset += size
+    yield f"sizeof(struct {name})", layout.size
+
+
+def test_numbers_and_layouts_are_those_of_the_headers():
+    compiler = shlex.split(os.environ.get("CC", "cc"))
+    if not shutil.which(compiler[0]):
+        pytest.skip("there is no C compiler")
+    facts = [*NUMBERS.items(), *(x for name, one in LAYOUTS.items() for x in facts_of(name, *one))]
+    lines = [f"#include <{header}>" for header in HEADERS.split()]
+    lines += [f'_Static_assert(({what}) == {value}, "{what}");' for what, value in facts]
+    command = [*compiler, "-D_GNU_SOURCE", "-fsyntax-only", "-xc", "-"]
+    done = subprocess.run(command, input="\n".join(lines), capture_output=True, text=True)
+    assert 0 == done.returncode, done.stderr
