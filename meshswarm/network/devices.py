@@ -6,12 +6,13 @@ learning, an address that moves to another host is unreachable for seconds.
 """
 
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Any
 
 from attrs import frozen
 
 from meshswarm.ids import NodeId
-from meshswarm.model.addresses import mac_of, node_address, tunnel_address
+from meshswarm.model.addresses import NODES, mac_of, node_address, tunnel_address
 from meshswarm.model.network import Network
 from meshswarm.network.endpoints import Standing
 from meshswarm.network.outlook import Outlook
@@ -28,7 +29,10 @@ WIRE, BRIDGE, SEGMENT = "mswire", "msbr", "msvx"
 """The name of the wire, and the prefixes of a network's devices."""
 
 FROM_WIRE, BY_MARK = 900, 901
-"""The priorities of our routing rules."""
+"""The priorities of our routing rules, unless the rules of another program come earlier."""
+
+_EARLIEST = 10
+"""Our rules never move ahead of those below this priority: later programs need free numbers."""
 
 KEPT = "protocol kernel"
 """Ends each of our routing rules. systemd-networkd deletes all other rules that it has not made."""
@@ -73,13 +77,18 @@ def is_ours(name: str) -> bool:
     return is_vxlan(name) or re.fullmatch(rf"{BRIDGE}\d+|mswg\w{{8}}", name) is not None
 
 
+def wire_mtu(outlook: Outlook) -> int:
+    """Return the size of the largest packet that all nodes can send over the overlay."""
+    return min(node.wire.mtu for node in (outlook.me, *outlook.peers.values()))
+
+
 def vxlans_of(outlook: Outlook) -> Iterator[Vxlan]:
     """Yield the wire, and a segment for each of the node's networks."""
     pool, peers = outlook.me.wire.pool, outlook.peers.values()
     yield Vxlan(
         name=WIRE,
         id=MARK,
-        mtu=min(node.wire.mtu for node in (outlook.me, *peers)),
+        mtu=wire_mtu(outlook),
         entries=frozenset((mac_of(node_address(pool, p.number)), outlook.way_to(p)) for p in peers),
     )
     for network in outlook.networks:
@@ -124,19 +133,52 @@ def entry_commands(device: Vxlan, present: frozenset[Entry]) -> Iterator[str]:
         yield f"fdb {verb} {mac} dev {device.name} {where}"
 
 
-def return_commands(pool: str, peers: Collection[int], ruled: Collection[int]) -> Iterator[str]:
+def own_rule(row: Mapping[str, Any]) -> str:
+    """Return a row of `ip -json rule` in the words of `ip rule del`; "" if it is not ours."""
+    mark = int(row.get("fwmark", "0"), 0)
+    if mark - MARK in NODES:
+        return f"pref {row['priority']} fwmark {mark}"
+    if (row.get("iif"), row.get("table")) != (WIRE, "main"):
+        return ""
+    suppress = " suppress_prefixlength 0" if "suppress_prefixlen" in row else ""
+    return f"pref {row['priority']} iif {WIRE} lookup main{suppress}"
+
+
+def routing_commands(
+    pool: str, peers: Collection[int], rows: Sequence[Mapping[str, Any]]
+) -> Iterator[str]:
+    """Yield the commands of `ip` that turn the rules in `rows` into the wanted ones.
+
+    Our rules move ahead of those of VPNs, which would take our answers. Packets from the wire reach
+    their task whatever their mark. They skip the default route, since a VPN may have the route to
+    the client in a table of its own.
+    """
+    ours = set(filter(None, map(own_rule, rows)))
+    others = (row["priority"] for row in rows if not own_rule(row))
+    first = min([FROM_WIRE, *(one - 2 for one in others if one >= _EARLIEST)])
+    from_wire = f"pref {first} iif {WIRE} lookup main suppress_prefixlength 0"
+    by_mark = {f"pref {first + 1} fwmark {MARK + number}": number for number in NODES}
+    if from_wire not in ours:
+        yield f"rule add {from_wire} {KEPT}"
+    yield from return_commands(pool, peers, [by_mark[x] for x in ours & by_mark.keys()], first + 1)
+    yield from (f"rule del {one}" for one in sorted(ours - {from_wire, *by_mark}))
+
+
+def return_commands(
+    pool: str, peers: Collection[int], ruled: Collection[int], priority: int = BY_MARK
+) -> Iterator[str]:
     """Yield the commands of `ip` that send answers back through the node that the client called.
 
     `peers` are the numbers of the other nodes, and `ruled` those that have a routing rule already.
     """
     for number in sorted({*ruled} - {*peers}):
-        yield f"rule del pref {BY_MARK} fwmark {MARK + number}"
+        yield f"rule del pref {priority} fwmark {MARK + number}"
     for number in sorted(peers):
         address, mark = node_address(pool, number), MARK + number
         yield f"neigh replace {address} lladdr {mac_of(address)} dev {WIRE} nud permanent"
         yield f"route replace default via {address} dev {WIRE} table {mark}"
         if number not in ruled:
-            yield f"rule add pref {BY_MARK} fwmark {mark} lookup {mark} {KEPT}"
+            yield f"rule add pref {priority} fwmark {mark} lookup {mark} {KEPT}"
 
 
 def tunnel_peers(outlook: Outlook, located: Collection[str] = ()) -> str:

@@ -44,6 +44,9 @@ HOST_PORTS = (DNS_PORT, CHALLENGE_PORT)
 _BEFORE_ENGINE = -110
 """The priority of our NAT chains. The engine's have -100."""
 
+_AFTER_VPNS = -149
+"""The priority at which we mark packets. At -150, Tailscale overwrites the mark's node number."""
+
 _PASSED = f"ct mark {MARK + NODES[0]:#x}-{MARK + NODES[-1]:#x}"
 """Matches the connections that another node has passed on."""
 
@@ -292,11 +295,11 @@ def _return_path() -> Iterator[str]:
     restore = f"{_PASSED} meta mark set ct mark"
     yield _chain(
         "remember",
-        _hook("filter", "prerouting", -150),
+        _hook("filter", "prerouting", _AFTER_VPNS),
         f'iifname "{WIRE}" ct direction original ct mark set ether saddr map @senders',
         restore,
     )
-    yield _chain("processes_answer", _hook("route", "output", -150), restore)
+    yield _chain("processes_answer", _hook("route", "output", _AFTER_VPNS), restore)
     # Otherwise the VXLAN packet around an answer would follow the mark too.
     yield _chain(
         "unmark", _hook("filter", "postrouting", -150), f'oifname "{WIRE}" meta mark set 0'

@@ -6,7 +6,6 @@ from pathlib import Path
 from meshswarm.agent.network import programs
 from meshswarm.ids import NodeId
 from meshswarm.model.addresses import (
-    NODES,
     SUBSTITUTES,
     mac_of,
     node_address,
@@ -14,14 +13,12 @@ from meshswarm.model.addresses import (
     tunnel_address,
 )
 from meshswarm.network import devices
-from meshswarm.network.devices import BY_MARK, FROM_WIRE, MARK, WIRE, Vxlan
+from meshswarm.network.devices import WIRE, Vxlan
 from meshswarm.network.outlook import Outlook
 
 _SETTINGS = Path("/proc/sys/net/ipv4")
 _UNREACHABLE = 1 << 3
 """The bit of ICMP's "destination unreachable" in `icmp_ratemask`."""
-
-_FROM_WIRE = f"pref {FROM_WIRE} iif {WIRE} lookup main"
 
 
 def present() -> dict[str, int]:
@@ -94,10 +91,9 @@ class Links:
     def remove(self) -> None:
         """Delete our devices and routing rules. Raises `OSError`."""
         self.doubt()
-        ruled, has_first = _rules()
+        rules = filter(None, map(devices.own_rule, programs.listed("ip", "rule", "show")))
         ours = [name for name in present() if devices.is_vxlan(name) or name == self._tunnel]
-        commands = [*devices.return_commands("", (), ruled), *(f"link del {one}" for one in ours)]
-        programs.batch("ip", [*commands, *([f"rule del {_FROM_WIRE}"] if has_first else [])])
+        programs.batch("ip", [*(f"rule del {x}" for x in rules), *(f"link del {x}" for x in ours)])
 
 
 def _entries_of(device: Vxlan) -> frozenset[devices.Entry]:
@@ -117,10 +113,9 @@ def _route(outlook: Outlook) -> None:
     """Give the wire its addresses, and a way back to each other node."""
     pool = outlook.me.wire.pool
     _address(WIRE, node_address(pool, outlook.me.number), has_mac=True)
-    ruled, has_first = _rules()
+    rules = programs.listed("ip", "rule", "show")
     numbers = [peer.number for peer in outlook.peers.values()]
-    first = [] if has_first else [f"rule add {_FROM_WIRE} {devices.KEPT}"]
-    programs.batch("ip", [*first, *devices.return_commands(pool, numbers, ruled)])
+    programs.batch("ip", devices.routing_commands(pool, numbers, rules))
     _route_substitutes(substitutes_of(outlook.me.number))
     _set("ip_forward", 1)
     _set(f"conf/{WIRE}/src_valid_mark", 1)  # for a strict `rp_filter`
@@ -151,13 +146,6 @@ def _address(name: str, address: str, *, has_mac: bool = False) -> None:
     if address not in had:
         commands.append(f"address add {address}/24 dev {name}")
     programs.batch("ip", commands)
-
-
-def _rules() -> tuple[set[int], bool]:
-    """Return the numbers of the nodes with a routing rule, and whether the wire has its rule."""
-    rows = programs.listed("ip", "rule", "show")
-    marks = {int(row.get("fwmark", "0"), 0) - MARK for row in rows if row["priority"] == BY_MARK}
-    return marks & set(NODES), any(row.get("iif") == WIRE for row in rows)
 
 
 def _set(name: str, value: int) -> None:
