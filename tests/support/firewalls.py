@@ -29,6 +29,16 @@ iptables -w -A INPUT -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT
 iptables -w -P INPUT DROP
 """
 
+LIKE_ORACLE = """
+iptables -w -A INPUT -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
+iptables -w -A INPUT -p icmp -j ACCEPT
+iptables -w -A INPUT -i lo -j ACCEPT
+iptables -w -A INPUT -p tcp --dport 22 -j ACCEPT
+iptables -w -A INPUT -j REJECT --reject-with icmp-host-prohibited
+iptables -w -A FORWARD -j REJECT --reject-with icmp-host-prohibited
+"""
+"""The rules with which the Ubuntu images of Oracle Cloud start."""
+
 _NFTABLES = """table inet filter {{
 chain input {{
 type filter hook input priority 0; policy drop;

@@ -30,6 +30,9 @@ _NO_FINAL_PYTHON = (
     "      or install a final release so that root finds it as `python3.12` or `python3.13`."
 )
 
+_KEEP_RULES = "# For reboots, also add them to *filter in /etc/iptables/rules.v4, from -I on"
+"""`netfilter-persistent save` would also save Docker's rules of the moment."""
+
 _FROM_DOCKER = "Docker's own repository has it: https://docs.docker.com/engine/install/"
 
 
@@ -178,6 +181,10 @@ def firewall_lines(firewall: str, sources: Sequence[str]) -> list[str]:
     if firewall == "ufw":
         kinds = (f"port {PORT} proto tcp", "port {}:{} proto udp".format(*udp), "proto vrrp")
         return [f"ufw allow from {one} to any {kind}" for one in sources for kind in kinds]
+    if firewall == "iptables":
+        kinds = (f"tcp --dport {PORT}", "udp --dport {}:{}".format(*udp), "112")
+        rules = (f"-I INPUT -s {one} -p {kind} -j ACCEPT" for one in sources for kind in kinds)
+        return [*(f"iptables {rule}" for rule in rules), _KEEP_RULES]
     zone = "firewall-cmd --permanent --zone=internal"
     return [
         *(f"{zone} --add-source={one}" for one in sources),
@@ -194,4 +201,6 @@ def ipv6_line(firewall: str) -> str:
     """Return the command that opens this firewall to the entry's clients that use IPv6."""
     if firewall == "ufw":
         return "ufw allow 80,443/tcp"
+    if firewall == "iptables":
+        return "ip6tables -I INPUT -p tcp -m multiport --dports 80,443 -j ACCEPT"
     return "firewall-cmd --permanent --add-port={80,443}/tcp && firewall-cmd --reload"

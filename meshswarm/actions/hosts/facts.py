@@ -55,6 +55,8 @@ has python3 && python3 -I -c 'import sys; sys.version_info < (3, 11) and print("
     [ "$(systemctl is-enabled docker.socket)" != enabled ] && echo docker_disabled=yes
 has ufw && ufw status | grep -q '^Status: active' && echo firewall=ufw
 has firewall-cmd && firewall-cmd --state >/dev/null && echo firewall=firewalld
+has iptables && iptables -w 5 -S INPUT | grep -Eq '^-(P INPUT|A INPUT -j) (DROP|REJECT)' &&
+    echo firewall=iptables
 if has ip; then
     ip -o -4 route show default | sed -n 's/.* src \([0-9.]*\).*/address=\1/p'
     ip -o -4 address show scope global | grep -Ev '^[0-9]+: (docker|br-|virbr|ms[-_a-z0-9])' |
@@ -134,6 +136,7 @@ class Facts:
     is_docker_disabled: bool = False
     """Whether systemd has a unit for Docker, and does not start it at a boot."""
     firewall: str = ""
+    """`ufw` or `firewalld` if it is active; else `iptables` if that refuses packets by default."""
     addresses: tuple[str, ...] = ()
     """The host's IPv4 addresses, first the one at which ssh has reached it."""
     routes: tuple[tuple[str, str], ...] = ()

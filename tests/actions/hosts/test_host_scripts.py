@@ -13,6 +13,8 @@ from meshswarm.actions.hosts import facts as looking
 from meshswarm.actions.hosts import steps
 from meshswarm.actions.hosts.host import words_of
 from meshswarm.actions.hosts.layout import RELEASES
+from meshswarm.agent.network import programs
+from tests.support.firewalls import LIKE_ORACLE
 from tests.support.planned_hosts import EMPTY, GOAL, member_facts
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the scripts are for Linux hosts")
@@ -65,6 +67,25 @@ class System:
 @pytest.fixture
 def system(tmp_path):
     return System(tmp_path)
+
+
+@pytest.mark.chaos
+@pytest.mark.parametrize("variant", ["iptables-nft", "iptables-legacy"])
+def test_iptables_counts_as_a_firewall_if_it_refuses_all_other_packets(system, variant):
+    system.program("iptables", f'exec {programs.find(variant)} "$@"')
+
+    def firewall_after(rules):
+        assert 0 == system.run(f"iptables -F; iptables -P INPUT ACCEPT\n{rules}").returncode
+        return system.facts().firewall
+
+    def firewalls():
+        yield firewall_after("iptables -P FORWARD DROP; iptables -A INPUT -s 192.0.2.9 -j DROP")
+        yield firewall_after(LIKE_ORACLE)
+        yield firewall_after("iptables -P INPUT DROP")
+        system.program("ufw", "echo Status: active")
+        yield firewall_after("iptables -P INPUT DROP")
+
+    assert ["", "iptables", "iptables", "ufw"] == programs.inside(None, lambda: list(firewalls()))
 
 
 # --- dnf ------------------------------------------------------------------------------------------

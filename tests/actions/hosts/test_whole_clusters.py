@@ -291,7 +291,8 @@ def test_only_a_new_cluster_gets_the_default_standby():
 
 
 @pytest.mark.parametrize(
-    ("firewall", "first"), [("ufw", "ufw allow"), ("firewalld", "firewall-cmd")]
+    ("firewall", "first"),
+    [("ufw", "ufw allow"), ("firewalld", "firewall-cmd"), ("iptables", "iptables -I")],
 )
 def test_the_plan_opens_a_firewall_as_the_manual_does(firewall, first):
     (warning, _) = plan(servers(firewall=firewall)[:2], managers=1).plan.warnings
