@@ -15,12 +15,22 @@ from meshswarm.contexts.new_cluster import NewNode, write_cluster
 from meshswarm.model.service import RuntimeKind
 from meshswarm.network.devices import WIRE
 from tests.support.dev import Dev, eventually
+from tests.support.firewalls import LIKE_ORACLE, manual_lines
 from tests.support.patience import PATIENCE_S
 from tools.rig.rig import Rig, raised
 
 pytestmark = pytest.mark.chaos
 
 NAMES = ("a", "b", "c")
+
+NARROW = """table ip path {{
+chain narrow {{
+type filter hook prerouting priority -500;
+ip saddr {source} ip length > 1499 drop
+}}
+}}
+"""
+"""Loses only packets of the very largest size."""
 
 
 @pytest.fixture
@@ -69,3 +79,25 @@ def test_a_port_that_is_closed_between_two_workers_is_found_until_it_is_opened(r
     rig.let_pass("b", "c")
     assert "The overlay works between a, b and c, but is not encrypted." == tried(rig).summary
     eventually(lambda: not hosts_with_devices(rig))
+
+
+def test_a_path_that_loses_large_packets_is_found_until_the_mtu_is_lowered(rig, monkeypatch):
+    monkeypatch.setattr(overlay_trial, "ROUNDS", 4)
+    rig.run("c", "nft", NARROW.format(source=rig.address("b")))
+    ends = f"b ({rig.address('b')}) and c ({rig.address('c')})"
+    found = tried(rig)
+    assert [f"small pings are answered between {ends}, but large ones are lost"] == found.failures
+
+    rig.run("c", *found.advice.split("`")[1].split())
+    eventually(lambda: tried(rig).summary)
+
+
+def test_the_lines_of_the_manual_open_the_rules_of_oracles_images(rig, monkeypatch):
+    monkeypatch.setattr(overlay_trial, "ROUNDS", 4)
+    for name in "bc":
+        rig.run(name, "sh", "-ec", LIKE_ORACLE)
+    assert ["no ping is answered"] * 3 == [one[:19] for one in tried(rig).failures]
+
+    for name in "bc":
+        rig.run(name, "sh", "-ec", manual_lines(rig.address(name), "iptables -I"))
+    assert "The overlay works between a, b and c, but is not encrypted." == tried(rig).summary

@@ -34,6 +34,15 @@ CALL_S = 0.8 * HOLD_S
 
 MOST_NAMED = 10
 
+_OPEN_PORTS = (
+    f"all hosts need UDP {VXLAN_PORT} and {TUNNEL_PORT} open to each other, also in the provider's "
+    "firewall"
+)
+_LOWER_MTU = (
+    "the path carries smaller packets than the hosts' devices, as inside a VPN. On these hosts, "
+    "lower the MTU of the device with that address, such as with `ip link set eth0 mtu 1280`"
+)
+
 Answers = Mapping[NodeId, Tried | MeshswarmError]
 Pair = frozenset[NodeId]
 
@@ -46,6 +55,8 @@ class Verdict:
     """A sentence about the overlay, if it was tried and works."""
     warnings: Sequence[str] = ()
     failures: Sequence[str] = ()
+    advice: str = _OPEN_PORTS
+    """A sentence about what the failures call for."""
 
     def check(self, done: str) -> None:
         """Raise `MeshswarmError` if the overlay does not work. `done` says what has succeeded."""
@@ -53,8 +64,7 @@ class Verdict:
             raise MeshswarmError(
                 f"{done}, but the overlay does not work: tasks on these hosts cannot reach others",
                 details=self.failures,
-                hint=f"all hosts need UDP {VXLAN_PORT} and {TUNNEL_PORT} open to each other, also "
-                "in the provider's firewall (`meshswarm help hosts`). Mend that, and run the same "
+                hint=f"{self.advice} (`meshswarm help hosts`). Mend that, and run the same "
                 "command again: it repeats the trial",
             )
 
@@ -68,6 +78,7 @@ async def try_overlay(
     :raises Unavailable: if no manager leads.
     """
     deadline, rounds, crossed = time.monotonic() + timeout_s, 0, set[Pair]()
+    in_full = set[Pair]()
     while True:
         view = await client.read(Table.NODES, Table.NETWORKS)
         nodes = [one for one in view.sorted_nodes() if with_others or one.name in own]
@@ -78,7 +89,8 @@ async def try_overlay(
         for node_id, answer in answers.items():
             if isinstance(answer, Tried):  # an answer has crossed in both directions
                 crossed |= {frozenset({node_id, other}) for other in answer.answered}
-        verdict = judge(view, nodes, own, answers, crossed)
+                in_full |= {frozenset({node_id, other}) for other in answer.in_full or ()}
+        verdict = judge(view, nodes, own, answers, crossed, in_full)
         is_complete = not any(isinstance(one, Unavailable) for one in answers.values())
         rounds += is_complete
         is_over = rounds >= ROUNDS or (not is_complete and time.monotonic() >= deadline)
@@ -106,10 +118,12 @@ def judge(
     own: Collection[str],
     answers: Answers,
     crossed: Collection[Pair],
+    in_full: Collection[Pair] = (),
 ) -> Verdict:
     """Judge each pair of the nodes that has one of the nodes `own`. Pure.
 
-    `crossed` has the pairs between which a ping was answered.
+    `crossed` has the pairs between which a ping was answered, and `in_full` those between which a
+    ping of full size was answered.
     """
     overlay = Overlay(view)
     if len(nodes) < 2:
@@ -132,6 +146,9 @@ def judge(
     failures += _about_silence(silent, answers)
     if failures or not pairs:
         return Verdict(warnings=warnings, failures=failures)
+    if lost := list(_about_large_pings(pairs, answers, in_full)):
+        return Verdict(warnings=warnings, failures=lost[:MOST_NAMED], advice=_LOWER_MTU)
+    warnings += _about_networks(view, [one for one in ready if one.name in own])
     if plain := [one.name for one in ready if not one.description.wire.public_key]:
         names = listed(plain, most=MOST_NAMED)
         warnings.append(f"the traffic of tasks to and from {names} is plain text: {ENCRYPTING}")
@@ -149,12 +166,37 @@ def _is_encrypted(pair: tuple[Node, Node]) -> bool:
     return all(one.description.wire.public_key for one in pair)
 
 
+def _ends(pair: tuple[Node, Node]) -> str:
+    return " and ".join(f"{one.name} ({one.description.wire.address})" for one in pair)
+
+
+def _about_large_pings(
+    pairs: Sequence[tuple[Node, Node]], answers: Answers, in_full: Collection[Pair]
+) -> Iterator[str]:
+    """Yield the pairs between which pings of full size were sent, and none was answered."""
+    senders = {key for key, x in answers.items() if isinstance(x, Tried) and x.in_full is not None}
+    for a, b in pairs:
+        if (ids := frozenset({a.id, b.id})) & senders and ids not in in_full:
+            yield f"small pings are answered between {_ends((a, b))}, but large ones are lost"
+
+
+def _about_networks(view: View, nodes: Sequence[Node]) -> Iterator[str]:
+    """Yield the nodes with a smaller MTU than a network, which keeps the MTU of its creation."""
+    for node in nodes:
+        mtu = node.description.wire.mtu
+        if larger := sorted(one.name for one in view.networks.values() if one.mtu > mtu):
+            yield (
+                f"{node.name} carries packets of only {mtu} bytes, so larger ones may be lost in "
+                f"{listed(larger, most=MOST_NAMED)}: a network gets the smaller MTU once its "
+                "stacks are removed with `meshswarm down` and deployed again"
+            )
+
+
 def _about_silence(silent: Sequence[tuple[Node, Node]], answers: Answers) -> Iterator[str]:
     """Yield the pairs without an answer, and then the problems of their nodes."""
     for pair in silent[:MOST_NAMED]:
-        ends = " and ".join(f"{one.name} ({one.description.wire.address})" for one in pair)
         port = f"{TUNNEL_PORT} (WireGuard)" if _is_encrypted(pair) else f"{VXLAN_PORT} (VXLAN)"
-        yield f"no ping is answered between {ends} on UDP {port}"
+        yield f"no ping is answered between {_ends(pair)} on UDP {port}"
     if len(silent) > MOST_NAMED:
         yield f"{len(silent)} pairs get no answer in all"
     for node_id, name in {one.id: one.name for pair in silent for one in pair}.items():

@@ -3,16 +3,17 @@
 Their kernels answer our pings, so a node whose agent is away does not count as silent.
 """
 
+import random
 import socket
 import time
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 
 from meshswarm.formats.wording import first_few
 from meshswarm.ids import NodeId
 from meshswarm.model.addresses import node_address
-from meshswarm.network.devices import TUNNEL_PORT, VXLAN_PORT, WIRE
+from meshswarm.network.devices import TUNNEL_PORT, VXLAN_PORT, WIRE, wire_mtu
 from meshswarm.network.link_health import LinkHealth
 from meshswarm.network.outlook import Outlook
 
@@ -26,7 +27,10 @@ MOST_PACKETS = 100_000
 """How many packets one round reads."""
 
 _REQUEST = bytes.fromhex("0800f7ff00000000")
-"""An ICMP echo request without identifier and data, with its checksum (RFC 792)."""
+"""An ICMP echo request without identifier and data, with its checksum (RFC 792). Zeros as data
+leave the checksum as it is."""
+
+_IP_BYTES = 20
 
 
 class Echoes:
@@ -57,18 +61,25 @@ def answering(outlook: Outlook) -> set[NodeId]:
     return set(_answers(outlook, dict.fromkeys(outlook.peers, 1)))
 
 
-def _answers(outlook: Outlook, pings: Mapping[NodeId, int]) -> Counter[NodeId]:
-    """Send each node its number of pings, and count its answers."""
+def answering_in_full(outlook: Outlook, nodes: Collection[NodeId]) -> set[NodeId]:
+    """Do as `answering` does for these nodes, with the largest packets that tasks send."""
+    return set(_answers(outlook, dict.fromkeys(nodes, 1), wire_mtu(outlook)))
+
+
+def _answers(outlook: Outlook, pings: Mapping[NodeId, int], size: int = 0) -> Counter[NodeId]:
+    """Send each node its number of pings of at least `size` bytes, and count its answers."""
+    request = _REQUEST.ljust(size - _IP_BYTES, b"\0")
     pool, wanted, found = outlook.me.wire.pool, Counter(pings), Counter[NodeId]()
     nodes = {node_address(pool, peer.number): peer.id for peer in outlook.peers.values()}
     with socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_ICMP) as icmp:
         icmp.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, WIRE.encode())
         icmp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
         icmp.settimeout(WAIT_S)
-        for address, node_id in nodes.items():
+        # If the answers overflow the buffer, the same nodes must not lose theirs each time.
+        for address, node_id in random.sample(list(nodes.items()), len(nodes)):
             with suppress(OSError):  # then no answer comes
                 for _ in range(wanted[node_id]):
-                    icmp.sendto(_REQUEST, (address, 0))
+                    icmp.sendto(request, (address, 0))
         end_s, left = time.monotonic() + WAIT_S, wanted.total()
         with suppress(TimeoutError, BlockingIOError):
             for _ in range(MOST_PACKETS if left else 0):
@@ -77,6 +88,7 @@ def _answers(outlook: Outlook, pings: Mapping[NodeId, int]) -> Counter[NodeId]:
                 packet, (address, _) = icmp.recvfrom(128)
                 header, sender = 4 * (packet[0] & 0xF), nodes.get(address)
                 is_reply = packet[header : header + 1] == b"\0"
+                is_reply &= int.from_bytes(packet[2:4]) >= size  # other threads ping too
                 if is_reply and sender is not None and found[sender] < wanted[sender]:
                     found[sender] += 1
                     if not (left := left - 1):

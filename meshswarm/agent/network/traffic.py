@@ -15,7 +15,13 @@ from attrs import evolve
 
 from meshswarm.agent.host_facts import addresses_towards
 from meshswarm.agent.network.containers import Container
-from meshswarm.agent.network.echoes import MISSES, Echoes, about_silence, answering
+from meshswarm.agent.network.echoes import (
+    MISSES,
+    Echoes,
+    about_silence,
+    answering,
+    answering_in_full,
+)
 from meshswarm.agent.network.host_network import HostNetwork
 from meshswarm.agent.network.newcomers import Newcomers
 from meshswarm.agent.network.route_stream import RouteStream
@@ -162,14 +168,19 @@ class Traffic:
         self._trial_ends_s = asyncio.get_running_loop().time() + HOLD_S
         if not self._host.is_connected:
             await self._next_pass()
-        answered: set[NodeId] = set()
+        answered, in_full = set[NodeId](), set[NodeId]()
         problems = list(islice(self._host.problems(), MAX_PROBLEMS))
         if self._outlook is not None and self._host.is_connected:
             try:
                 answered = await self._trials.run(answering, self._outlook)
+                in_full = await self._trials.run(answering_in_full, self._outlook, answered)
             except OSError as error:
                 problems.append(f"it cannot ping the other nodes: {error}")
-        tried = Tried(answered=tuple(sorted(answered)), problems=tuple(problems))
+        tried = Tried(
+            answered=tuple(sorted(answered)),
+            in_full=tuple(sorted(in_full)),
+            problems=tuple(problems),
+        )
         return Reply(codec.unstructure(tried))
 
     async def leave(self) -> None:

@@ -3,12 +3,13 @@
 from itertools import combinations
 
 import pytest
+from attrs import evolve
 
 from meshswarm.actions.doctor.former_checks import check_overlay
 from meshswarm.actions.hosts.overlay_trial import Verdict, judge
 from meshswarm.errors import MeshswarmError, NotFound, Unavailable
 from meshswarm.network.trial import Tried
-from tests.support.wired import KEYED, PLAIN, ROOTLESS, wired
+from tests.support.wired import KEYED, PLAIN, ROOTLESS, WiredClient, rewired, settled, wired
 
 ALL = ("n1", "n2", "n3")
 
@@ -51,6 +52,38 @@ def test_each_silent_pair_is_named_with_its_own_port_and_the_problems_of_its_nod
         "n3: it cannot load its rules",
     ) == raised.value.details
     assert ("", 1) == (found.summary, raised.value.exit_code)
+
+
+def test_large_pings_are_missed_only_where_a_node_has_sent_them():
+    found = verdict(KEYED, KEYED, KEYED, n3=Tried(in_full=()))
+    with pytest.raises(MeshswarmError) as raised:
+        found.check("it runs")
+    ends = [f"{name} (192.0.2.1) and n3 (192.0.2.1)" for name in ("n1", "n2")]
+    lost = [f"small pings are answered between {one}, but large ones are lost" for one in ends]
+    assert (lost, True) == (found.failures, "lower the MTU" in raised.value.hint)
+
+
+def test_a_new_host_with_a_smaller_mtu_is_warned_of_until_the_stack_is_deployed_anew(tmp_path):
+    client = WiredClient(wired(KEYED))
+
+    def run(*words):
+        assert 0 == client.run(*words, "-p", "shop")
+        client.view = settled(client.view)
+
+    def warnings():
+        nodes = client.view.sorted_nodes()
+        answers = {one.id: Tried() for one in nodes}
+        return judge(client.view, nodes, ["n2"], answers, {frozenset(answers)}).warnings
+
+    (tmp_path / "compose.yml").write_text("services: {web: {image: x}}")
+    deploy = ("deploy", str(tmp_path), "--detach", "--resolve-image", "never")
+    run(*deploy)
+    client.view = rewired(client.view, "n2", evolve(KEYED, mtu=1_170))
+    (warning,) = warnings()
+    assert "only 1170 bytes, so larger ones may be lost in shop_default:" in warning
+    run("down")
+    run(*deploy)
+    assert ([], 1_170) == (warnings(), client.view.networks["shop_default"].mtu)
 
 
 def test_a_new_host_outside_the_overlay_is_a_failure_unless_it_is_alone():
