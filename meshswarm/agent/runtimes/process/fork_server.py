@@ -213,8 +213,6 @@ def show_as(title: str) -> None:
     """Show this title in `ps` instead of the command line, as far as it fits."""
     with open("/proc/self/stat", encoding="utf-8", errors="replace") as file:
         fields = file.read().rpartition(")")[2].split()
-    if len(fields) < 47:  # qemu-user does not say where the command line is
-        return
     begin, end = int(fields[45]), int(fields[46])
     text = title.encode()[: end - begin - 1]
     try:
