@@ -8,6 +8,7 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -16,6 +17,7 @@ from meshswarm.actions.stacks import deploy as deploying
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.agent.runtimes.docker.engine.clients import trim_build_cache
 from meshswarm.cli.contexts.connection import connect
+from meshswarm.cli.main import main
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.features.builds.agent.engine_build import node_engine
 from meshswarm.model.resolve import Resolve
@@ -101,6 +103,15 @@ def test_only_a_changed_and_successful_build_replaces_tasks(
     deploy(hosts, folder, option)
     assert words(hosts, f"{stack}_app") == ["base two"] * 3
     assert hosts.running(f"{stack}_base") == base
+
+
+def test_a_client_with_another_processor_gets_its_image_from_a_node(hosts, tmp_path, monkeypatch):
+    foreign = SimpleNamespace(platform="linux/riscv64", close=lambda: None)
+    monkeypatch.setattr("meshswarm.actions.builds.deploying.ClientEngine", lambda: foreign)
+    monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/none")
+    write(folder := tmp_path / "foreign", FILES)
+    assert 0 == main(["--context", str(hosts.folder / "client.toml"), "deploy", str(folder)])
+    assert words(hosts, "foreign_app") == ["base one"] * 3
 
 
 def test_a_built_database_is_judged_by_its_image_also_after_down(hosts, tmp_path, monkeypatch):

@@ -28,7 +28,7 @@ PROGRAMS = {
     "/www/cgi-bin/facts": "echo; facts; echo token=$(cat /tmp/token)",
     "/www/cgi-bin/write": "echo; printf $QUERY_STRING, >> /data/rows && echo is=written",
     # An answer that has begun and then pauses would count as complete when its task stops.
-    "/www/cgi-bin/db": 'x=$(timeout 4 wget -qO- http://$DB/cgi-bin/facts 2>&1); echo; echo $x',
+    "/www/cgi-bin/db": "x=$(timeout 4 wget -qO- http://$DB/cgi-bin/facts 2>&1); echo; echo $x",
 }
 
 POSTGRES_IMAGE = "walk-postgres:1"

@@ -10,6 +10,7 @@ from meshswarm.actions.builds import buildx
 from meshswarm.actions.builds.builders import OnClient, OnNode
 from meshswarm.actions.builds.choice import nodes_for, pinned_stack, platform_of, recorded_sources
 from meshswarm.actions.builds.context import dockerfile_of
+from meshswarm.actions.builds.node_choice import native_builder
 from meshswarm.actions.builds.on_node import builder_named
 from meshswarm.actions.builds.order import in_order, platform_for
 from meshswarm.actions.events import Building, Level, Tell, info, note
@@ -41,17 +42,27 @@ async def build_and_push(
 ) -> Loaded:
     """Return the stack with the digests of the `wanted` images, built here or on `node`.
 
+    Without `node`, a node builds all the same if this host has another processor. "local" prevents
+    that, unless a node has this name.
+
     The cluster gets no image before all builds have succeeded. Without `may_share`, all names hold
     only for this stack.
     """
     spec, builds = loaded.spec, in_order(wanted, loaded.builds, dockerfile_of)
+    if is_local := node == "local" and view.node_named(node) is None:
+        node = None
     for build in builds:
         buildx.check(build, is_on_node=node is not None)
         _check_names(build)
     with ExitStack() as resources:
         builder: OnClient | OnNode
-        if node is None:
-            engine = resources.enter_context(closing(ClientEngine()))
+        engine = resources.enter_context(closing(ClientEngine())) if node is None else None
+        if engine and not is_local:
+            node = await native_builder(client, view, spec, builds, engine.platform, tell)
+        if node is not None:
+            builder = OnNode(client, spec.name, builder_named(view, node), tell)
+        else:
+            assert engine is not None
             builder = OnClient(client, spec.name, engine, tell)
             for name in (name for build in builds for name in build.recipe.names):
                 users = unpinned_users(view, name, spec.name)
@@ -59,8 +70,6 @@ async def build_and_push(
                     # This may be a node's engine, where the name decides what these services run.
                     resources.enter_context(engine.giving_back(holder, name))
                     tell(note(f"in this host's engine, {name} stays the image of {listed(users)}"))
-        else:
-            builder = OnNode(client, spec.name, builder_named(view, node), tell)
         scope_of(client, view, spec.name)  # refuse now if the client may not push
         built: dict[str, tuple[str, list[NodeId] | None, str]] = {}
         for build in builds:

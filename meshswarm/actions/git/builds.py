@@ -1,13 +1,12 @@
 """Give a stack from a repository the images of its commit, and build those that are missing."""
 
-import hashlib
 from collections import deque
 from collections.abc import Mapping, Sequence
 
 from attrs import evolve
 
-from meshswarm.actions.builds.choice import nodes_for, pinned_stack, platform_of
-from meshswarm.actions.builds.order import platform_for
+from meshswarm.actions.builds.choice import pinned_stack
+from meshswarm.actions.builds.node_choice import BUILDER_TABLES, choose_builder, fits
 from meshswarm.actions.builds.sources import sources_of
 from meshswarm.actions.events import Event, Notice, Tell
 from meshswarm.agent.runtimes.bounded_threads import Calls
@@ -17,21 +16,15 @@ from meshswarm.compose.load import Loaded
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.features.images.holders import Holders, find_holders
 from meshswarm.formats.text_codes import ENGINE_SILENT, ENGINE_STOPPED
-from meshswarm.formats.wording import listed
-from meshswarm.model import image as images
 from meshswarm.model.image import familiar
-from meshswarm.model.node import Availability, Node, NodeState
+from meshswarm.model.node import Node
 from meshswarm.model.stack import StackSpec
 from meshswarm.store.lookups.images import engine_nodes, image_named
 from meshswarm.store.topics.images import NameImage
-from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
 from meshswarm.store.view import Table, View
 
 LAST_LINES = 20
 """How many lines of output an error gets if the engine names no failing step."""
-
-BUILDER_TABLES = (Table.NODES, Table.HELD_VOLUMES, Table.VOLUME_SETS)
-"""The tables that `choose_builder` reads."""
 
 
 async def with_current_images(
@@ -79,7 +72,7 @@ def _built_before(view: View, holders: Holders, spec: StackSpec, build: Build, s
         for one in image.names
         if (one.name, one.sources) == (familiar(build.image), sources)
         and one.stack in ("", spec.name)
-        and _fits(view, spec, build, image.manifest.platform)
+        and fits(view, spec, build, image.manifest.platform)
         # A slow answer must not cause a build, since a new digest would replace tasks.
         and (holders.names[image.digest] or not holders.is_complete)
     )
@@ -93,48 +86,6 @@ async def _name(
     for name, digest in digests.items():
         if image_named(view, name, stack) != view.images[digest]:
             await client.propose(NameImage(digest=digest, name=name, stack=stack, sources=sources))
-
-
-def _fits(view: View, spec: StackSpec, build: Build, platform: str) -> bool:
-    """Return whether the image needs this platform, or no particular one."""
-    of_nodes = set(map(platform_of, nodes_for(view, spec, build.recipe.names)))
-    needed = platform_for(build, of_nodes, platform)
-    return not needed or images.platform_of(needed) in (platform, f"{platform.split('/')[0]}/")
-
-
-def choose_builder(view: View, spec: StackSpec, builds: Sequence[Build]) -> Node:
-    """Return the node that builds for a stack. It is the same each time, so that its cache serves.
-
-    A build competes with databases for memory and disk. So a node without data comes first, and
-    then one that has only standby copies.
-
-    :raises Unavailable: if no ready node has an engine, free space and the platform of an image.
-    """
-    sets = view.volume_sets.values()
-    with_data = {one.node_id for one in view.held_volumes.values()} | {one.owner for one in sets}
-    with_copy = {copy.node_id for one in sets for copy in one.standbys}
-
-    def fitting(node: Node) -> int:
-        return sum(_fits(view, spec, build, platform_of(node)) for build in builds)
-
-    def rank(node: Node) -> tuple[int, bool, bool, bool, bytes]:
-        lot = hashlib.sha256(f"{spec.name} {node.id}".encode()).digest()
-        is_active = node.availability is Availability.ACTIVE
-        return fitting(node), is_active, node.id not in with_data, node.id not in with_copy, lot
-
-    able = [
-        node
-        for node in engine_nodes(view)
-        if node.state is NodeState.READY and not node.description.low_disk
-        if fitting(node) and not is_earlier(node, WITH_TRANSFERS)
-    ]
-    if not able:
-        raise Unavailable(
-            f"no node can build {listed([one.image for one in builds])}: that needs a ready node "
-            "with Docker, free disk space and the image's platform",
-            hint="meshswarm node ls",
-        )
-    return max(able, key=rank)
 
 
 async def _build(

@@ -165,7 +165,7 @@ async def with_images(client: Client, loaded: Loaded, choices: Choices, tell: Te
     if not (wanted := await chosen_builds(view, loaded, choices.rebuild, tell, choices.only)):
         return loaded
     from meshswarm.actions.builds.deploying import build_and_push  # loads Docker's library
-    from meshswarm.actions.git.builds import BUILDER_TABLES, choose_builder
+    from meshswarm.actions.builds.node_choice import BUILDER_TABLES, choose_builder
 
     node = choices.build_on
     if node == "auto" and view.node_named(node) is None:

@@ -205,7 +205,11 @@ def build(
     env_files: EnvFiles = None,
     build_on: Annotated[
         str | None,
-        typer.Option(metavar="NODE", help="Build on this node. `auto` prefers one without data."),
+        typer.Option(
+            metavar="NODE",
+            help="Build on this node. `auto` prefers one without data. "
+            "`local` builds on this host, even for another processor.",
+        ),
     ] = None,
     no_cache: Annotated[
         bool, typer.Option("--no-cache", help="Run every step of the Dockerfiles again.")

@@ -68,7 +68,8 @@ BuildOn = Annotated[
     typer.Option(
         "--build-on",
         metavar="NODE",
-        help="Do as --build does, on this node. `auto` prefers a node without data.",
+        help="Do as --build does, on this node. `auto` prefers a node without data. "
+        "`local` builds on this host, even for another processor.",
     ),
 ]
 

@@ -9,7 +9,7 @@ from meshswarm.store.view import View
 
 def with_engine(view: View, name: str, version: str = "0.3.0", is_worker: bool = False) -> View:
     description = NodeDescription(
-        runtimes=(RuntimeKind.DOCKER,), engine_version="29", meshswarm_version=version
+        arch="amd64", runtimes=(RuntimeKind.DOCKER,), engine_version="29", meshswarm_version=version
     )
     role = NodeRole.WORKER if is_worker else NodeRole.MANAGER
     node = evolve(view.find_node(name), description=description, role=role)

@@ -63,7 +63,7 @@ class BuildMemory:
             raise MeshswarmError(
                 f"a step ran out of memory; builds there may use {size(self.limit)}",
                 details=(*error.details, error.message),
-                hint="build on a host with more free memory, with --build or --build-on; "
+                hint="build on a host with more free memory, with --build-on NODE or local; "
                 "`[agent] build_memory_bytes` in a node's settings sets another limit",
             ) from error
         finally:
