@@ -1,42 +1,12 @@
-"""List the tables of the state, and the classes of their rows."""
+"""List the tables of the state. The class of a table's rows is imported on first use."""
 
 from collections.abc import Callable, Mapping
 from enum import Enum
+from importlib import import_module
 from operator import attrgetter
 from typing import Any
 
 from attrs import frozen
-
-from meshswarm.model.alert import Alert, Notification, Receiver
-from meshswarm.model.autoscale import Scaling
-from meshswarm.model.backup import PLAN, Backup, BackupPlan, Restore
-from meshswarm.model.cluster_defaults import DEFAULTS, ClusterDefaults
-from meshswarm.model.cluster_lock import ClusterLock
-from meshswarm.model.config import Config
-from meshswarm.model.credential import Credential
-from meshswarm.model.docker_objects import DeclaredNetwork, PostedService
-from meshswarm.model.docker_swarm import DockerSwarm
-from meshswarm.model.entry import ENTRY, Certificate, HttpEntry
-from meshswarm.model.file import KeptFile, Secret, SecretsKey
-from meshswarm.model.git import GitSource, GitStack
-from meshswarm.model.image import Image
-from meshswarm.model.job import Job, Run
-from meshswarm.model.last_words import LastWords
-from meshswarm.model.member import JoinToken, Member
-from meshswarm.model.network import Network
-from meshswarm.model.node import Node
-from meshswarm.model.node_pool import NodePool
-from meshswarm.model.registry import RegistryLogin
-from meshswarm.model.rollout import Rollout
-from meshswarm.model.service import Revision, Service
-from meshswarm.model.stack import Owner, Stack
-from meshswarm.model.stack_revision import StackRevision
-from meshswarm.model.standby import VolumeSet
-from meshswarm.model.task import Task
-from meshswarm.model.vitals import Observation
-from meshswarm.model.volume import HeldVolumes
-from meshswarm.model.volume_transfer import VolumeTransfer
-from meshswarm.store.outcome import ClientSession
 
 
 class Table(Enum):
@@ -89,97 +59,70 @@ class Table(Enum):
     """Hash by identity. `Enum` hashes the name in Python, which is slow for every changed key."""
 
 
-PlainRow = (
-    HeldVolumes
-    | Member
-    | JoinToken
-    | ClusterLock
-    | Network
-    | HttpEntry
-    | Certificate
-    | Credential
-    | DockerSwarm
-    | RegistryLogin
-    | Image
-    | VolumeTransfer
-    | PostedService
-    | DeclaredNetwork
-    | Receiver
-    | Alert
-    | Notification
-    | Scaling
-    | NodePool
-    | Owner
-    | StackRevision
-    | VolumeSet
-    | BackupPlan
-    | Backup
-    | Restore
-    | LastWords
-    | GitSource
-    | GitStack
-    | Observation
-    | ClusterDefaults
-)
-"""The rows of tables without indexes. Add new ones at the end: snapshots contain the position."""
-
-Row = (
-    Node
-    | Service
-    | Revision
-    | Stack
-    | Task
-    | ClientSession
-    | Config
-    | Rollout
-    | Secret
-    | KeptFile
-    | SecretsKey
-    | Run
-    | Job
-    | PlainRow
-)
-"""The rows that the tables hold."""
-
-
 @frozen
 class PlainTable:
-    """A table without indexes: the class of its rows, and the key of a row."""
+    """A table without indexes: the class of its rows in `model`, and the key of a row."""
 
-    kind: type[PlainRow]
+    module: str
+    class_name: str
     key_of: Callable[[Any], str]
+
+    @property
+    def kind(self) -> Any:
+        """Return the class of the rows."""
+        return _in_model(self.module, self.class_name)
+
+
+def _in_model(module: str, name: str) -> Any:
+    return getattr(import_module(f"meshswarm.model.{module}"), name)
+
+
+def _constant(module: str, name: str) -> Callable[[Any], str]:
+    return lambda _: _in_model(module, name)
 
 
 PLAIN_TABLES: Mapping[Table, PlainTable] = {
-    Table.HELD_VOLUMES: PlainTable(HeldVolumes, attrgetter("key")),
-    Table.MEMBERS: PlainTable(Member, attrgetter("id")),
-    Table.JOIN_TOKENS: PlainTable(JoinToken, attrgetter("id")),
-    Table.CLUSTER_LOCKS: PlainTable(ClusterLock, attrgetter("key_id")),
-    Table.NETWORKS: PlainTable(Network, attrgetter("name")),
-    Table.HTTP_ENTRIES: PlainTable(HttpEntry, lambda _: ENTRY),
-    Table.CERTIFICATES: PlainTable(Certificate, attrgetter("name")),
-    Table.CREDENTIALS: PlainTable(Credential, attrgetter("id")),
-    Table.REGISTRY_LOGINS: PlainTable(RegistryLogin, attrgetter("host")),
-    Table.IMAGES: PlainTable(Image, attrgetter("digest")),
-    Table.VOLUME_TRANSFERS: PlainTable(VolumeTransfer, attrgetter("id")),
-    Table.POSTED_SERVICES: PlainTable(PostedService, attrgetter("service_id")),
-    Table.DECLARED_NETWORKS: PlainTable(DeclaredNetwork, attrgetter("use.name")),
-    Table.DOCKER_SWARMS: PlainTable(DockerSwarm, attrgetter("name")),
-    Table.ALERT_RECEIVERS: PlainTable(Receiver, attrgetter("name")),
-    Table.ALERTS: PlainTable(Alert, attrgetter("key")),
-    Table.NOTIFICATIONS: PlainTable(Notification, attrgetter("id")),
-    Table.SCALINGS: PlainTable(Scaling, attrgetter("service_id")),
-    Table.NODE_POOLS: PlainTable(NodePool, attrgetter("name")),
-    Table.OWNERS: PlainTable(Owner, attrgetter("key")),
-    Table.STACK_REVISIONS: PlainTable(StackRevision, attrgetter("key")),
-    Table.VOLUME_SETS: PlainTable(VolumeSet, attrgetter("id")),
-    Table.BACKUP_PLANS: PlainTable(BackupPlan, lambda _: PLAN),
-    Table.BACKUPS: PlainTable(Backup, attrgetter("id")),
-    Table.RESTORES: PlainTable(Restore, attrgetter("id")),
-    Table.LAST_WORDS: PlainTable(LastWords, attrgetter("task.id")),
-    Table.GIT_SOURCES: PlainTable(GitSource, attrgetter("name")),
-    Table.GIT_STACKS: PlainTable(GitStack, attrgetter("name")),
-    Table.OBSERVATIONS: PlainTable(Observation, attrgetter("service_id")),
-    Table.CLUSTER_DEFAULTS: PlainTable(ClusterDefaults, lambda _: DEFAULTS),
+    Table.HELD_VOLUMES: PlainTable("volume", "HeldVolumes", attrgetter("key")),
+    Table.MEMBERS: PlainTable("member", "Member", attrgetter("id")),
+    Table.JOIN_TOKENS: PlainTable("member", "JoinToken", attrgetter("id")),
+    Table.CLUSTER_LOCKS: PlainTable("cluster_lock", "ClusterLock", attrgetter("key_id")),
+    Table.NETWORKS: PlainTable("network", "Network", attrgetter("name")),
+    Table.HTTP_ENTRIES: PlainTable("entry", "HttpEntry", _constant("entry", "ENTRY")),
+    Table.CERTIFICATES: PlainTable("entry", "Certificate", attrgetter("name")),
+    Table.CREDENTIALS: PlainTable("credential", "Credential", attrgetter("id")),
+    Table.DOCKER_SWARMS: PlainTable("docker_swarm", "DockerSwarm", attrgetter("name")),
+    Table.REGISTRY_LOGINS: PlainTable("registry", "RegistryLogin", attrgetter("host")),
+    Table.IMAGES: PlainTable("image", "Image", attrgetter("digest")),
+    Table.VOLUME_TRANSFERS: PlainTable("volume_transfer", "VolumeTransfer", attrgetter("id")),
+    Table.POSTED_SERVICES: PlainTable("docker_objects", "PostedService", attrgetter("service_id")),
+    Table.DECLARED_NETWORKS: PlainTable(
+        "docker_objects", "DeclaredNetwork", attrgetter("use.name")
+    ),
+    Table.ALERT_RECEIVERS: PlainTable("alert", "Receiver", attrgetter("name")),
+    Table.ALERTS: PlainTable("alert", "Alert", attrgetter("key")),
+    Table.NOTIFICATIONS: PlainTable("alert", "Notification", attrgetter("id")),
+    Table.SCALINGS: PlainTable("autoscale", "Scaling", attrgetter("service_id")),
+    Table.NODE_POOLS: PlainTable("node_pool", "NodePool", attrgetter("name")),
+    Table.OWNERS: PlainTable("stack", "Owner", attrgetter("key")),
+    Table.STACK_REVISIONS: PlainTable("stack_revision", "StackRevision", attrgetter("key")),
+    Table.VOLUME_SETS: PlainTable("standby", "VolumeSet", attrgetter("id")),
+    Table.BACKUP_PLANS: PlainTable("backup", "BackupPlan", _constant("backup", "PLAN")),
+    Table.BACKUPS: PlainTable("backup", "Backup", attrgetter("id")),
+    Table.RESTORES: PlainTable("backup", "Restore", attrgetter("id")),
+    Table.LAST_WORDS: PlainTable("last_words", "LastWords", attrgetter("task.id")),
+    Table.GIT_SOURCES: PlainTable("git", "GitSource", attrgetter("name")),
+    Table.GIT_STACKS: PlainTable("git", "GitStack", attrgetter("name")),
+    Table.OBSERVATIONS: PlainTable("vitals", "Observation", attrgetter("service_id")),
+    Table.CLUSTER_DEFAULTS: PlainTable(
+        "cluster_defaults", "ClusterDefaults", _constant("cluster_defaults", "DEFAULTS")
+    ),
 }
-"""A new table needs a line here, in `Table`, `View` and `PlainRow`, and in `feed.Delta`."""
+"""Add a new table at the end, since snapshots contain its position. It also needs a line in
+`Table`, `View`, `rows.PlainRow` and `feed.Delta`."""
+
+
+def __getattr__(name: str) -> Any:
+    """Return the unions that have moved to `rows`."""
+    if name not in ("Row", "PlainRow"):
+        raise AttributeError(f"the module has no attribute {name!r}")
+    return getattr(import_module("meshswarm.store.rows"), name)

@@ -5,51 +5,57 @@ costs only what has changed. Persistent maps have no stable order, so code that 
 anything must use the sorted methods here.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterable
 from itertools import chain
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from attrs import evolve, frozen
 
 from meshswarm.errors import NotFound
 from meshswarm.ids import ClientId, Index, JobId, NodeId, ServiceId, TaskId, Term, Version
-from meshswarm.model.alert import Alert, Notification, Receiver
-from meshswarm.model.autoscale import Scaling
-from meshswarm.model.backup import Backup, BackupPlan, Restore
-from meshswarm.model.cluster_defaults import ClusterDefaults
-from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.config import Config
-from meshswarm.model.credential import Credential
-from meshswarm.model.docker_objects import DeclaredNetwork, PostedService
-from meshswarm.model.docker_swarm import DockerSwarm
-from meshswarm.model.entry import Certificate, HttpEntry
 from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret, SecretsKey, pin_key
-from meshswarm.model.git import GitSource, GitStack
-from meshswarm.model.image import Image
 from meshswarm.model.job import Job, Run
-from meshswarm.model.last_words import LastWords
-from meshswarm.model.member import JoinToken, Member
-from meshswarm.model.network import Network
 from meshswarm.model.node import Node
-from meshswarm.model.node_pool import NodePool
-from meshswarm.model.registry import RegistryLogin
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Revision, Service
 from meshswarm.model.stack import Owner, Stack
-from meshswarm.model.stack_revision import StackRevision
-from meshswarm.model.standby import VolumeSet
 from meshswarm.model.task import Task
-from meshswarm.model.vitals import Observation
-from meshswarm.model.volume import HeldVolumes
-from meshswarm.model.volume_transfer import VolumeTransfer
 from meshswarm.store.lookups.names import by_prefix, is_node_name, meant
 from meshswarm.store.outcome import ClientSession
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.tables import PLAIN_TABLES as PLAIN_TABLES
-from meshswarm.store.tables import PlainRow as PlainRow
 from meshswarm.store.tables import PlainTable as PlainTable
-from meshswarm.store.tables import Row as Row
 from meshswarm.store.tables import Table as Table
+
+if TYPE_CHECKING:  # a command imports only the classes of the rows that it reads
+    from meshswarm.model.alert import Alert, Notification, Receiver
+    from meshswarm.model.autoscale import Scaling
+    from meshswarm.model.backup import Backup, BackupPlan, Restore
+    from meshswarm.model.cluster_defaults import ClusterDefaults
+    from meshswarm.model.cluster_lock import ClusterLock
+    from meshswarm.model.credential import Credential
+    from meshswarm.model.docker_objects import DeclaredNetwork, PostedService
+    from meshswarm.model.docker_swarm import DockerSwarm
+    from meshswarm.model.entry import Certificate, HttpEntry
+    from meshswarm.model.git import GitSource, GitStack
+    from meshswarm.model.image import Image
+    from meshswarm.model.last_words import LastWords
+    from meshswarm.model.member import JoinToken, Member
+    from meshswarm.model.network import Network
+    from meshswarm.model.node_pool import NodePool
+    from meshswarm.model.registry import RegistryLogin
+    from meshswarm.model.stack_revision import StackRevision
+    from meshswarm.model.standby import VolumeSet
+    from meshswarm.model.vitals import Observation
+    from meshswarm.model.volume import HeldVolumes
+    from meshswarm.model.volume_transfer import VolumeTransfer
+    from meshswarm.store.rows import PlainRow as PlainRow
+    from meshswarm.store.rows import Row as Row
+else:  # `Row` and `PlainRow` were released in this module
+    from meshswarm.store.tables import __getattr__ as __getattr__
 
 Id = TypeVar("Id", bound=str)
 
@@ -271,7 +277,7 @@ def task_order(task: Task) -> tuple[int, str, int, str]:
     return (task.slot, "" if task.slot else task.node_id or "", task.created_at_ms, task.id)
 
 
-_PLAIN_TABLE_OF = {plain.kind: table for table, plain in PLAIN_TABLES.items()}
+_PLAIN_TABLE_OF = {plain.class_name: table for table, plain in PLAIN_TABLES.items()}
 
 
 class ViewBuilder:
@@ -291,7 +297,7 @@ class ViewBuilder:
         self._secrets_keys = Map[str, SecretsKey]().mutate()
         self._runs = Map[ServiceId, Run]().mutate()
         self._jobs = Map[JobId, Job]().mutate()
-        self._plain = {table: Map[str, PlainRow]().mutate() for table in PLAIN_TABLES}
+        self._plain = {table: Map[str, Any]().mutate() for table in PLAIN_TABLES}
         self._addresses: dict[str, dict[str, TaskId]] = {}
         self._job_ids = Map[str, JobId]().mutate()
         self._by_job: dict[JobId, dict[ServiceId, None]] = {}
@@ -307,7 +313,7 @@ class ViewBuilder:
         self._by_revision: dict[ServiceId, dict[int, int]] = {}
         self._pins: dict[str, dict[Version, dict[str, None]]] = {}
 
-    def put(self, row: Row) -> None:  # noqa: C901, PLR0912, PLR0915 -- a table
+    def put(self, row: Row) -> None:  # noqa: C901, PLR0912 -- a table
         """Add a row with a new key."""
         match row:
             case Task():
@@ -345,12 +351,13 @@ class ViewBuilder:
             case Job():
                 self._jobs[row.id] = row
                 self._job_ids[row.spec.name] = row.id
-            case StackRevision():
-                self._plain[Table.STACK_REVISIONS][row.key] = row
-                self._pin(row.pin, (file.use for file in row.files))
             case _:
-                table = _PLAIN_TABLE_OF[type(row)]
-                self._plain[table][PLAIN_TABLES[table].key_of(row)] = row
+                self._put_plain(_PLAIN_TABLE_OF[type(row).__name__], row)
+
+    def _put_plain(self, table: Table, row: Any) -> None:
+        self._plain[table][PLAIN_TABLES[table].key_of(row)] = row
+        if table is Table.STACK_REVISIONS:
+            self._pin(row.pin, (file.use for file in row.files))
 
     def _put_task(self, task: Task) -> None:
         self._tasks[task.id] = task

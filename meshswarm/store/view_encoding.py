@@ -4,7 +4,7 @@ import struct
 from collections.abc import Iterable, Iterator, Mapping
 from heapq import merge
 from itertools import islice
-from typing import Any, get_args
+from typing import Any
 
 from meshswarm.formats import codec
 from meshswarm.ids import Index, Term, Version
@@ -18,20 +18,15 @@ from meshswarm.model.stack import Stack
 from meshswarm.model.task import Task
 from meshswarm.store.outcome import ClientSession
 from meshswarm.store.persistent_map import Map
-from meshswarm.store.view import PLAIN_TABLES, Id, Row, Table, View, ViewBuilder
+from meshswarm.store.view import PLAIN_TABLES, Id, Table, View, ViewBuilder
 
-_ROWS: tuple[type[Row], ...] = get_args(Row)
-"""The tables in the order of encoding, each by the class of its rows.
-
-Add a new table at the end: the encoded bytes contain its position.
-"""
-
-_KINDS: dict[Table, type[Row]] = {
+_KINDS: dict[Table | None, type] = {
     Table.NODES: Node,
     Table.SERVICES: Service,
     Table.REVISIONS: Revision,
     Table.STACKS: Stack,
     Table.TASKS: Task,
+    None: ClientSession,
     Table.CONFIGS: Config,
     Table.ROLLOUTS: Rollout,
     Table.SECRETS: Secret,
@@ -39,11 +34,13 @@ _KINDS: dict[Table, type[Row]] = {
     Table.SECRETS_KEYS: SecretsKey,
     Table.RUNS: Run,
     Table.JOBS: Job,
-    **{table: plain.kind for table, plain in PLAIN_TABLES.items()},
 }
 
-_CONFIGS = _ROWS.index(Config)
-_BY_ROW = frozenset(range(len(_ROWS))) - {_CONFIGS}
+_ORDER = (*_KINDS, *PLAIN_TABLES)
+"""The tables in the order of encoding; the bytes contain the position. None is the sessions'."""
+
+_CONFIGS = _ORDER.index(Table.CONFIGS)
+_BY_ROW = frozenset(range(len(_ORDER))) - {_CONFIGS}
 """The tables whose slices have a map for each row; configs are packed already."""
 
 CONFIGS_A_SLICE = 1_024
@@ -73,17 +70,17 @@ def view_slices(view: View, tables: frozenset[Table] | None = None) -> Iterator[
     """
     forgotten_at = int(view.forgotten_at) if tables is None else 0
     position = [int(view.index), int(view.term), view.clock_ms, forgotten_at]
-    kinds = frozenset(_ROWS if tables is None else map(_KINDS.__getitem__, tables))
-    yield codec.dumps([*position, _count_rows(view, kinds)])
-    for number, kind in enumerate(_ROWS):
-        if kind not in kinds:
+    chosen = _ORDER if tables is None else tables
+    yield codec.dumps([*position, sum(_count_rows(view, table) for table in chosen)])
+    for number, table in enumerate(_ORDER):
+        if table not in chosen:
             continue
-        if kind is Config:
+        if table is Table.CONFIGS:
             yield from _config_slices(number, view.configs)
             continue
         rows: list[bytes] = []
         size = 0
-        for row in _sorted_rows(view, kind):
+        for row in _sorted_rows(view, table):
             rows.append(codec.encode(row))
             size += len(rows[-1])
             if size >= SLICE_BYTES:
@@ -93,10 +90,9 @@ def view_slices(view: View, tables: frozenset[Table] | None = None) -> Iterator[
             yield _slice(number, rows)
 
 
-def _count_rows(view: View, kinds: frozenset[type[Row]]) -> int:
-    counts = {kind: len(table) for kind, table in _maps(view).items()}
-    counts[Revision] = sum(map(len, view.revisions.values())) if Revision in kinds else 0
-    return sum(counts[kind] for kind in kinds)
+def _count_rows(view: View, table: Table | None) -> int:
+    rows = _map_of(view, table)
+    return sum(map(len, rows.values())) if table is Table.REVISIONS else len(rows)
 
 
 def _slice(table: int, rows: list[bytes]) -> bytes:
@@ -156,33 +152,21 @@ def _unpacked_config(name: object, row: object) -> Config:
     )
 
 
-def _sorted_rows(view: View, kind: type[Row]) -> Iterator[Row]:
+def _sorted_rows(view: View, table: Table | None) -> Iterator[Any]:
     """Return the rows of a table in the order of their keys."""
-    if kind is Revision:
+    if table is Table.REVISIONS:
         owners = map(view.revisions.__getitem__, sorted(view.revisions))
         return (numbered[number] for numbered in owners for number in sorted(numbered))
-    table = _maps(view)[kind]
-    return map(table.__getitem__, _sorted_keys(table))
+    rows = _map_of(view, table)
+    return map(rows.__getitem__, _sorted_keys(rows))
 
 
-def _maps(view: View) -> dict[type[Row], Mapping[Any, Any]]:
-    """Return the tables by the class of their rows. Revisions are left out, since each service has
-    its own table of them."""
-    return {
-        Node: view.nodes,
-        Service: view.services,
-        Stack: view.stacks,
-        Task: view.tasks,
-        ClientSession: view.clients,
-        Config: view.configs,
-        Rollout: view.rollouts,
-        Secret: view.secrets,
-        KeptFile: view.kept_files,
-        SecretsKey: view.secrets_keys,
-        Run: view.runs,
-        Job: view.jobs,
-        **{plain.kind: getattr(view, table.value) for table, plain in PLAIN_TABLES.items()},
-    }
+def _map_of(view: View, table: Table | None) -> Mapping[Any, Any]:
+    return view.clients if table is None else getattr(view, table.value)
+
+
+def _kind_of(table: Table | None) -> Any:
+    return _KINDS[table] if table is None or table in _KINDS else PLAIN_TABLES[table].kind
 
 
 def _sorted_keys(table: Mapping[Id, Any]) -> Iterator[Id]:
@@ -243,7 +227,7 @@ def view_of_slices(slices: Iterable[bytes]) -> View:
     for part in parts:
         match codec.loads(part):
             case [int() as table, list() as rows] if table in _BY_ROW:
-                kind, left = _ROWS[table], left - len(rows)
+                kind, left = _kind_of(_ORDER[table]), left - len(rows)
                 for row in rows:
                     builder.put(codec.structure(row, kind))
             case [int() as table, list() as names, list() as rows] if table == _CONFIGS:

@@ -53,7 +53,7 @@ UNNEEDED = {
 
 UNNEEDED_TO_READ = {
     *("yaml", "meshswarm.compose.load", "meshswarm.features", "meshswarm.raft"),
-    *("meshswarm.store.commands", "meshswarm.store.feed"),
+    *("meshswarm.store.commands", "meshswarm.store.feed", "meshswarm.store.rows"),
 }
 
 
@@ -87,7 +87,7 @@ def used_by(line: str, folder: Path, context: Path) -> tuple[set[str], list[str]
 @pytest.mark.parametrize(
     ("line", "most_modules", "further"),
     [
-        ("ps", 160, []),
+        ("ps", 145, []),
         ("ls", 195, []),
         ("service ls", 195, []),
         ("node ls", 190, ["CONTROL status"]),
@@ -103,6 +103,12 @@ def test_a_reading_command_loads_only_the_client_and_reads_once(
     assert not (UNNEEDED | UNNEEDED_TO_READ) & modules, hint
     assert sum(name.startswith("meshswarm.") for name in modules) <= most_modules, hint
     assert ["opened", "DATA managers", "DATA read", *further] == calls
+
+
+def test_ps_loads_no_classes_of_tables_that_it_does_not_read(folder: tuple[Path, Path]) -> None:
+    modules, _ = used_by("ps", *folder)
+    unread = {f"meshswarm.model.{name}" for name in ("alert", "backup", "git", "image", "registry")}
+    assert set() == unread & modules
 
 
 def test_an_unchanged_up_loads_no_server_and_proposes_once(folder: tuple[Path, Path]) -> None:

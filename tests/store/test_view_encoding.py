@@ -1,6 +1,7 @@
 """Views in slices: configs come back from their packed rows, and other bytes are refused."""
 
 from collections.abc import Iterable
+from typing import get_args
 
 import pytest
 from hypothesis import given
@@ -11,6 +12,8 @@ from meshswarm.formats.codec import Undecodable
 from meshswarm.ids import Version
 from meshswarm.model.config import Config
 from meshswarm.store.persistent_map import Map
+from meshswarm.store.rows import PlainRow
+from meshswarm.store.tables import PLAIN_TABLES
 from meshswarm.store.view import View
 from meshswarm.store.view_encoding import (
     SLICE_BYTES,
@@ -101,3 +104,7 @@ def test_a_table_that_is_sorted_in_steps_has_the_same_bytes(monkeypatch) -> None
     at_once = encode_view(view)
     monkeypatch.setattr("meshswarm.store.view_encoding._SORTED_AT_ONCE", 4)
     assert at_once == encode_view(view)
+
+
+def test_the_plain_tables_name_the_classes_of_their_rows_in_the_order_of_snapshots():
+    assert get_args(PlainRow) == tuple(table.kind for table in PLAIN_TABLES.values())

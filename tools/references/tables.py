@@ -10,13 +10,14 @@ from typing import Any, Union, get_args, get_origin, get_type_hints
 import attrs
 
 from meshswarm.cluster.clients.needs import TABLE_NEEDS
+from meshswarm.store import rows
 from meshswarm.store.view import Table, View
 from tools.references.source import fields_of
 
 
 def markdown() -> str:
     """Return the list of tables, and a section for each class that their rows contain."""
-    hints, notes = get_type_hints(View), fields_of(View)
+    hints, notes = get_type_hints(View, localns=vars(rows)), fields_of(View)
     lines = ["## All tables", "", "| Table | Role | Content |", "| --- | --- | --- |"]
     classes: dict[str, type] = {}
     for table in sorted(Table, key=lambda table: table.value):

@@ -30,7 +30,7 @@ from meshswarm.model.volume_transfer import VolumeTransfer
 from meshswarm.store.feed import Delta
 from meshswarm.store.guards.restores import stack_of_trial
 from meshswarm.store.lookups.owners import VOLUME, Owners
-from meshswarm.store.tables import Row
+from meshswarm.store.rows import Row
 from meshswarm.store.view import Table, View, build_view
 
 SHARED = frozenset(

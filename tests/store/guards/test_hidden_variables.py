@@ -11,6 +11,7 @@ from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.job import JobSpec
 from meshswarm.model.service import Mode, TaskSpec
 from meshswarm.model.stack import StackSpec
+from meshswarm.store import rows
 from meshswarm.store.commands import PutStack
 from meshswarm.store.guards.variables import HIDING, readable_view
 from meshswarm.store.topics.docker_objects import PostService
@@ -26,7 +27,7 @@ def has_task_spec(kind):
 
 
 def test_each_table_with_specs_is_hidden():
-    kinds = get_type_hints(View)
+    kinds = get_type_hints(View, localns=vars(rows))
     assert {table for table in Table if has_task_spec(kinds[table.value])} == set(HIDING) - {
         Table.GIT_STACKS
     }
