@@ -14,7 +14,7 @@ from pathlib import Path
 
 from tools.apps import bench, plain
 from tools.apps.browser import RequestFailed
-from tools.apps.catalog import APPS
+from tools.apps.catalog import APPS, App
 from tools.apps.life import CUTS, STEPS, Life
 from tools.apps.measures import Measure, breaches, table
 from tools.rig import s3
@@ -24,6 +24,9 @@ from tools.rig.servers import shell
 LOG = Path(__file__).parents[2] / "build" / "apps.log"
 ALL_STEPS = ("compose", *STEPS)
 
+SMALL_BYTES = 900 << 20
+"""What a server with 1 GB has left beside its kernel."""
+
 
 def main(arguments: Sequence[str]) -> int:
     """Return 1 if the promise is broken, or else 0 or the exit code of the shell.
@@ -31,17 +34,18 @@ def main(arguments: Sequence[str]) -> int:
     Raises `CannotRun` if the bench itself fails.
     """
     given = _parser().parse_args(arguments)
-    apps = [app for app in APPS if app.name in (given.app or [app.name])]
-    steps = set(given.step or ALL_STEPS)
-    if steps & CUTS.keys():
-        steps.add("compose")  # it measures the apps' own starts
+    apps, steps = _chosen(given)
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     if steps & {"backup", "restore"} and (obstacle := s3.install()):
         raise CannotRun(obstacle)
     with bench.raised(given.log, given.patience) as made, ExitStack() as cleanup:
+        for server in made.site.servers.values() if given.small else ():
+            server.limit_memory(SMALL_BYTES)
         made.say(f"all commands and their output go to {given.log}")
         measures: list[Measure] = plain.measure(made, apps) if "compose" in steps else []
-        if steps != {"compose"}:
+        if given.small:
+            measures += Life(made, apps, cleanup).live_small()
+        elif steps != {"compose"}:
             measures += Life(made, apps, cleanup).live(steps, given.runs)
         made.say("done")
         print(table(measures), flush=True)
@@ -54,6 +58,18 @@ def main(arguments: Sequence[str]) -> int:
             made.say(f"{app.name} is in the folder of that name; visit it with `{visit}`")
         code = shell.attend(made.site, given.run)
         return 1 if broken else code
+
+
+def _chosen(given: argparse.Namespace) -> tuple[list[App], set[str]]:
+    """Return the apps and the steps of a run."""
+    if given.small:
+        if given.app or given.step:
+            _parser().error("--small has its own app and steps")
+        return [app for app in APPS if app.name == "wordpress"], set()
+    steps = set(given.step or ALL_STEPS)
+    if steps & CUTS.keys():
+        steps.add("compose")  # it measures the apps' own starts
+    return [app for app in APPS if app.name in (given.app or [app.name])], steps
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -77,6 +93,9 @@ def _parser() -> argparse.ArgumentParser:
         default=120.0,
         metavar="SECONDS",
         help="an app counts as down if it does not work this long after a step (default: 120)",
+    )
+    parser.add_argument(
+        "--small", action="store_true", help="instead, build and serve WordPress on hosts with 1 GB"
     )
     parser.add_argument("--log", type=Path, default=LOG, help="by default build/apps.log")
     parser.add_argument("--keep", action="store_true", help="then open a shell beside the apps")

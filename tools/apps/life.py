@@ -19,12 +19,26 @@ from tools.apps.measures import Measure, Promise
 from tools.apps.observer import Event, Observer, Outcome
 from tools.apps.visitors import holds_within
 from tools.rig import s3
+from tools.rig.debian import CannotRun
 from tools.rig.servers.kept import RELEASES
 from tools.rig.servers.server import LAPTOP
 
 CUTS = {f"cut-{host}": host for host in RELEASES}
 STEPS = ("deploy", *CUTS, "release", "restart", "bad-release", "drain", "backup", "restore")
 """All steps in their order. Each needs `deploy`, and `restore` needs `backup`."""
+
+BUILT = "    image: wordpress-built\n    build: {context: ., network: none}\n"
+"""The lines that make WordPress's override file build an image."""
+
+PLUGIN = """FROM wordpress:6
+RUN php -d memory_limit=-1 -r '$held = str_repeat("x", 150 << 20); sleep(3);' \\
+ && cp -a /usr/src/wordpress /usr/src/site && tar -C /usr/src -czf /usr/src/site.tgz site
+"""
+"""A build that holds 150 MiB, as Composer does, and writes thousands of files."""
+
+GREEDY = """FROM wordpress:6
+RUN php -d memory_limit=-1 -r 'while (1) {$held[] = str_repeat("x", 4 << 20); usleep(20000);}'
+"""
 
 
 @frozen(kw_only=True)
@@ -61,6 +75,37 @@ class Life:
             if name in needed:
                 step()
         return self._observer.measures()
+
+    def live_small(self) -> list[Measure]:
+        """Deploy WordPress, and build it on the node that the cluster chooses and beside its data.
+
+        Raises `CannotRun` if a host loses its data to a standby, or if a build ends otherwise.
+        """
+        self._deploy()
+        [app], bench = self._apps, self._bench
+        folder = bench.site.home / app.name
+        (folder / ADDED_FILE).write_text(app.text_of(ADDED_FILE) + BUILT)
+        [owner] = {one["node"] for one in bench.rows("volume", "ls")}
+
+        def build(dockerfile: str, node: str) -> dict[App, Outcome]:
+            (folder / "Dockerfile").write_text(dockerfile)
+            done = bench.try_("up", "-d", "--build-on", node, app=app)
+            if node != owner and f"wordpress-built on {owner}" in done.stderr:
+                raise CannotRun(f"{owner} has built, although it has the data")
+            if dockerfile == PLUGIN:
+                return {app: Outcome.of(done)}
+            if done.returncode != 1 or "a step ran out of memory" not in done.stderr:
+                raise CannotRun(f"the build did not end at its limit:\n{done.stderr}")
+            return {app: Outcome(notes=Outcome.of(done).notes)}
+
+        for title, dockerfile, node in (("build", PLUGIN, "auto"), ("greedy build", GREEDY, owner)):
+            happen = partial(build, dockerfile, node)
+            self._observer.watch(Event(title=title, happen=happen, is_planned=True))
+        measures = self._observer.measures()
+        has_moved = {one["node"] for one in bench.rows("volume", "ls")} != {owner}
+        if has_moved or any(one.reported and one.reported.loss_s is not None for one in measures):
+            raise CannotRun(f"a standby has taken over from {owner}")
+        return measures
 
     # --- deploys ----------------------------------------------------------------------------------
 

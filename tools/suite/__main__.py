@@ -151,6 +151,7 @@ def release_stages() -> list[Stage]:
         Part("covered", WITH_ENGINE, (*BY_HOSTS, "-m", "covered_by and not long")),
         *on_servers,
         Part("apps", ("-m", "tools.apps", "--runs", "3")),
+        Part("small", ("-m", "tools.apps", "--small")),
     ]
     last = [Part("hosts", ("-m", "tools.rig.newest"), BY_HOSTS), Part("vm", ("-m", "tools.rig.vm"))]
     return [first, *long_stages(), last]

@@ -146,6 +146,17 @@ class Server:
         self.power_on()
         self.await_boot()
 
+    def limit_memory(self, most_bytes: int) -> None:
+        """Give it this much memory and no swap, page cache included, until its power is cut."""
+        v1 = {"memory.limit_in_bytes": most_bytes, "memory.memsw.limit_in_bytes": most_bytes}
+        files = [
+            (top / self._rig.group / self.name / name, value)
+            for top in own_groups()
+            for name, value in (v1 | {"memory.max": most_bytes, "memory.swap.max": 0}).items()
+        ]
+        if not sum(file.write_text(str(value)) for file, value in files if file.exists()):
+            raise RuntimeError("this machine has no memory controller")
+
     def _nspawn_line(self, root: Path) -> list[str]:
         network = NAMESPACES / self._rig.namespace(self.name)
         return [
