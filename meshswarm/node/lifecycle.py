@@ -35,7 +35,7 @@ from meshswarm.mesh.peers import EVERYONE, Peer
 from meshswarm.model import oom_scores
 from meshswarm.model.node import NodeRole
 from meshswarm.model.roster import Roster
-from meshswarm.node import systemd
+from meshswarm.node import heap, systemd
 from meshswarm.node.agent_features import add_agent_features
 from meshswarm.node.collector import IS_INCREMENTAL, collect_by_hand
 from meshswarm.node.datadir import DataDir
@@ -95,6 +95,8 @@ SPARE_S = 5.0
 """The time that systemd leaves a removed node beyond `STOP_TASKS_S` and `HAND_OVER_S`. If systemd
 killed the node first, tasks would stay behind that nobody stops."""
 
+MEMORY_PARTS = {"collector": collect_by_hand, "heap": heap.return_free_pages}
+
 
 def run(settings: Settings) -> int:
     """Run the node until SIGTERM, SIGINT or SIGPWR, and return the exit code of the process.
@@ -127,6 +129,7 @@ def _prepare_process() -> None:
     """Outlast a closed terminal and a lack of memory, allow many connections, and set `HOME`."""
     oom_killer.protect_self(oom_scores.NODE)
     systemd.supply_home()
+    heap.share_one_heap()
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # `process.launch_steps` resets this for tasks
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = OPEN_FILES if hard == resource.RLIM_INFINITY else min(OPEN_FILES, hard)
@@ -167,7 +170,7 @@ async def _serve(
             agent = _agent(settings, endpoint, data_dir, start, keys, roles.take)
             works = _manager_parts(settings, manager, endpoint, agent, keys) if manager else {}
             works["leaving"] = LeaveRequests(data_dir.path, agent.leave).run
-            works |= {"agent": agent.run, "role": roles.run, "collector": collect_by_hand}
+            works |= {"agent": agent.run, "role": roles.run, **MEMORY_PARTS}
             running = [parts.create_task(work(), name=name) for name, work in works.items()]
             parts.create_task(_stop_when_fenced(fenced), name="fence")
             _start_collector()
