@@ -5,8 +5,10 @@ import subprocess
 import sys
 from collections.abc import Sequence
 
+from tools import with_engine
 from tools.rig import debian, postgres
 from tools.rig.debian import CannotRun
+from tools.rig.servers import mirror
 from tools.rig.vm import image, machines, slow_time
 from tools.rig.vm.steps import STEPS
 
@@ -22,8 +24,9 @@ def main(arguments: Sequence[str]) -> None:
         return
     files = image.built()
     image.wheels()  # the machines' network has no way out
-    if obstacle := postgres.install():
+    if obstacle := postgres.install() or with_engine.install_packages():
         raise CannotRun(obstacle)
+    mirror.stock()
     if not given.steps:
         _run_all(keeps=given.keep)
         return

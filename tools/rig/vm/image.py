@@ -11,7 +11,7 @@ from tools.rig import debian
 from tools.rig.debian import PINS, call
 
 SYSTEM = ("systemd-sysv", "systemd-resolved", "udev", "dbus", "libpam-systemd", "kmod")
-PACKAGES = ("linux-image-cloud-amd64", *SYSTEM, "openssh-server", "btrfs-progs", "restic")
+PACKAGES = ("linux-image-cloud-amd64", *SYSTEM, "apparmor", "openssh-server", "restic")
 PROGRAMS = {
     "qemu-system-x86_64": "qemu-system-x86",
     "qemu-img": "qemu-utils",

@@ -40,9 +40,12 @@ BOOT_OPTIONS = (
     "fstab=no console=ttyS0 quiet net.ifnames=0",
     # The rest saves time under emulation.
     "mitigations=off cryptomgr.notests nowatchdog no_timer_check tsc=reliable init_on_alloc=0",
-    "audit=0 lsm=capability systemd.ssh_auto=no systemd.getty_auto=no",
+    "systemd.ssh_auto=no systemd.getty_auto=no",
     f"systemd.default_timeout_start_sec={PATIENCE_S:.0f}",
 )
+WITHOUT_APPARMOR = "audit=0 lsm=capability"
+WITH_APPARMOR = "lsm=capability,apparmor sysctl.kernel.printk_ratelimit=0"
+"""Without the limit, each denial reaches the kernel's log."""
 
 SSH_OPTIONS = """
 Host *
@@ -103,14 +106,14 @@ class Machine(Process):
         self.power_off()
         call("qemu-img", "create", "-f", "qcow2", "-F", "raw", "-b", original, self.file("disk"))
 
-    def power_on(self) -> None:
-        """Start it, unless it runs."""
+    def power_on(self, security: str = WITHOUT_APPARMOR) -> None:
+        """Start it with these boot options for security modules, unless it runs."""
         if self.pid():
             return
         tap = f"tap{self.number}"
         # Without write-back, qcow2 keeps no table in QEMU's memory, where a kill would lose it.
         drive = f"file={self.file('disk')},if=none,id=disk,cache=unsafe,cache.writeback=off"
-        options = " ".join((*BOOT_OPTIONS, *slow_time.boot_options(), self._identity()))
+        options = " ".join((*BOOT_OPTIONS, security, *slow_time.boot_options(), self._identity()))
         call(
             *("qemu-system-x86_64", "-accel", "tcg", "-cpu", "qemu64,-svm", "-m", str(MEMORY_MB)),
             *("-nodefaults", "-display", "none", "-daemonize", "-pidfile", self.file("pid")),

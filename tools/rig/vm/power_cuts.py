@@ -74,25 +74,25 @@ WITH_STANDBY = {"volumes": {"standby": True, "max_loss": "10m"}, "lost_after": "
 
 def standby() -> None:
     """Begin a new cluster on new disks, and deploy PostgreSQL with a standby."""
-    _new_cluster()
+    new_cluster(_database_files())
     _start_database(WITH_STANDBY)
 
 
 def _start_database(extension: Mapping[str, object]) -> None:
-    _power_on(*MACHINES)
+    start(*MACHINES)
     A.run(f"docker load --input {ARCHIVE}")
     _command(f"image push {postgres.IMAGE} --from a")
     # A slow machine may miss its lease, and PostgreSQL cannot resume an interrupted first start.
     _deploy(SERVICE)
     _rows(A)
     _deploy({**SERVICE, "x-meshswarm": extension})
-    primary, second = _protected()
+    primary, second = protected()
     report(f"the database runs on {primary.name}, and {second.name} has a whole copy")
 
 
 def cut_standby() -> None:
     """Cut the standby just after a copy, then the primary, and open the database from that copy."""
-    primary, second = _protected()
+    primary, second = protected()
     before = _rows(primary)
     second.run("echo written > synced; sync synced; echo written > unsynced")
     with _writer(primary).writing() as writer:
@@ -101,7 +101,7 @@ def cut_standby() -> None:
         _more_writes(writer)
         _cut(primary)
     report(f"{second.name} was cut {cut_s - seen_s:.2f} s after it had reported a new copy")
-    _power_on(second)
+    start(second)
     left = second.run("cat synced; echo +; test ! -e unsynced || cat unsynced")
     expect(left.split(), ["written", "+"])
     report("the cut kept a file that was synced, and lost the text of one that was not")
@@ -113,20 +113,20 @@ def cut_standby() -> None:
 
 def cut_both() -> None:
     """Cut both machines under writes. The primary returns with every confirmed row."""
-    primary, _ = _protected()
+    primary, _ = protected()
     before, epoch = _rows(primary), _set().epoch
     with _writer(primary).writing() as writer:
         _more_writes(writer)
         _cut(*MACHINES)
     wait_until(_lost_owner, f"{primary.name} is down")
-    _power_on(*MACHINES)
+    start(*MACHINES)
     _check_rows(primary, before, writer, until_s=time.monotonic())
     expect(_set().epoch, epoch)
 
 
 def cut_primary() -> None:
     """Cut the primary under writes. The standby takes over, and loses no more than it states."""
-    primary, second = _protected()
+    primary, second = protected()
     before, epoch = _rows(primary), _set().epoch
     with _writer(primary).writing() as writer:
         _next_copy(_more_writes(writer))
@@ -146,10 +146,10 @@ def cut_primary() -> None:
 
 def cut_stream() -> None:
     """Cut both machines of a streamed database. The copy alone returns, with all confirmed rows."""
-    _new_cluster()
+    new_cluster(_database_files())
     _start_database({"volumes": {"standby": "postgres"}})
     for _ in range(3):  # an emulated copy can stall, and is then rightly no longer synchronous
-        primary, second = _protected()
+        primary, second = protected()
         before = _rows(primary)
         with _writer(primary).writing() as writer:
             _more_writes(writer)
@@ -160,7 +160,7 @@ def cut_stream() -> None:
         report("the copy was not synchronous at this cut")
     else:
         raise CannotRun("the copy does not stay synchronous; the run needs two idle cores")
-    _power_on(second)
+    start(second)
     _check_rows(second, before, writer, until_s=time.monotonic())
 
 
@@ -170,8 +170,12 @@ STEPS = (standby, cut_standby, cut_both, cut_primary, cut_stream)
 # --- the machines ---------------------------------------------------------------------------------
 
 
-def _new_cluster() -> None:
-    """Write the cluster's files, put the nodes on new disks, and start the manager."""
+def _database_files() -> dict[str, bytes]:
+    return {"/etc/sysctl.d/no-write-back.conf": NO_WRITE_BACK, ARCHIVE: postgres.saved_image()}
+
+
+def new_cluster(further: Mapping[str, bytes]) -> None:
+    """Put the nodes of a new cluster and these further files on new disks. Start the manager."""
     for process in (*MACHINES, MANAGER):
         process.power_off()
     workers = [
@@ -192,8 +196,7 @@ def _new_cluster() -> None:
     own = [path for one in workers for path in (one.config, one.key)]
     files = {
         layout.UNIT: unit.replace("node.toml", "%H.toml").encode(),  # the name of the host
-        "/etc/sysctl.d/no-write-back.conf": NO_WRITE_BACK,
-        ARCHIVE: postgres.saved_image(),
+        **further,
         **{f"{layout.SETTINGS}/{path.name}": path.read_bytes() for path in own},
     }
     image.with_meshswarm(FOLDER / "installed.raw", files)
@@ -204,11 +207,11 @@ def _new_cluster() -> None:
 
 def _start_manager() -> None:
     program = (sys.executable, "-m", slow_time.__name__)
-    start = (*program, "node", "start", "--config", MANAGER.file("toml"))
+    node = (*program, "node", "start", "--config", MANAGER.file("toml"))
     apart = ("setsid", "--fork", "sh", "-c", 'echo $$ > "$0"; exec "$@"', MANAGER.file("pid"))
     with MANAGER.file("log").open("ab") as log:
         subprocess.run(
-            (*apart, *start),
+            (*apart, *node),
             cwd=laptop.ROOT,
             env=os.environ | PATIENT_MANAGER,
             stdin=subprocess.DEVNULL,
@@ -218,7 +221,7 @@ def _start_manager() -> None:
         )
 
 
-def _power_on(*machines: Machine) -> None:
+def start(*machines: Machine) -> None:
     """Start these machines, and wait until their nodes are ready for volume sets."""
 
     def are_ready() -> bool:
@@ -278,7 +281,7 @@ def _lost_owner() -> Takeover | None:
     return row.takeover if row.is_lost else None
 
 
-def _protected() -> tuple[Machine, Machine]:
+def protected() -> tuple[Machine, Machine]:
     """Start both machines, and wait for a whole copy. Return the primary and the standby."""
 
     def is_whole() -> bool:
@@ -286,7 +289,7 @@ def _protected() -> tuple[Machine, Machine]:
         is_settled = row.is_ready and row.takeover is None and not row.dropped
         return is_settled and [CopyState.WHOLE] == [one.state for one in row.standbys]
 
-    _power_on(*MACHINES)
+    start(*MACHINES)
     wait_until(is_whole, "the standby has a whole copy")
     owner = _view().nodes[_set().owner].name
     primary, second = sorted(MACHINES, key=lambda one: one.name != owner)

@@ -1,7 +1,7 @@
 """Use two servers as a user does, from install to uninstall. Each step checks its result.
 
 `a` is the manager and `b` the worker. The stack `shop` has `web` on both, and `db` on `b`. The
-steps of `power_cuts` follow, on a cluster of their own.
+steps of `power_cuts` and `guide` follow, on clusters of their own.
 """
 
 import shlex
@@ -12,7 +12,7 @@ from functools import partial
 from tests.support.docker_engine import IMAGE
 from tests.support.firewalls import manual_lines
 from tools.rig import answerer, traffic
-from tools.rig.vm import image, laptop, power_cuts, slow_time
+from tools.rig.vm import guide, image, laptop, power_cuts, slow_time
 from tools.rig.vm.laptop import PORT, command, rows
 from tools.rig.vm.machines import (
     FOLDER,
@@ -167,6 +167,7 @@ STEPS: dict[str, Callable[[], None]] = {
         *(boot, firewall, create, root, deploy, encrypted, backup),
         *(reboot_worker, reboot_manager, upgrade, uninstall),
         *power_cuts.STEPS,
+        *guide.STEPS,
     )
 }
 
