@@ -9,6 +9,7 @@ from meshswarm.agent.runtimes.docker.containers.spec import config_of
 from meshswarm.agent.runtimes.docker.engine.clients import Traits
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.errors import Invalid
+from meshswarm.model.network import NetworkMode
 from meshswarm.model.resources import Resources
 from meshswarm.model.task import Reason
 from meshswarm.model.volume import Mount, MountKind
@@ -189,6 +190,32 @@ def test_a_hardware_address_stands_where_the_engine_looks_for_it(
     (endpoint,) = made["NetworkingConfig"]["EndpointsConfig"].values()
     expected = (None, "M") if is_in_network else ("M", None)
     assert expected == (made.get("MacAddress"), endpoint.get("MacAddress"))
+
+
+@pytest.mark.parametrize(
+    ("mode", "networking"),
+    [("bridge", {"EndpointsConfig": {"bridge": {"MacAddress": "M"}}}), ("none", None)],
+)
+def test_a_new_engine_gets_no_hardware_address_outside_a_network(mode, networking) -> None:
+    made = config_of(
+        assignment(runs=service(f"mac_address: M\nnetwork_mode: {mode}").task),
+        {},
+        traits=Traits(api_version="1.52"),
+        proxies={},
+        log_bytes=1,
+        files=Path("/run/files"),
+    )
+    assert (None, networking) == (made.get("MacAddress"), made.get("NetworkingConfig"))
+
+
+async def test_a_container_in_the_default_bridge_has_its_hardware_address(
+    ground: DockerGround,
+) -> None:
+    address = "02:42:ac:11:65:43"
+    spec = ground.spec(SLEEP, network_mode=NetworkMode.BRIDGE, options={"mac_address": address})
+    async with ground.running() as runtime:
+        found = ground.client.api.inspect_container(await started(runtime, spec))
+    assert address == found["NetworkSettings"]["Networks"]["bridge"]["MacAddress"]
 
 
 async def test_an_engine_gets_the_content_of_a_seccomp_profile(ground: DockerGround) -> None:

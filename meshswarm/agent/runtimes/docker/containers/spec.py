@@ -209,17 +209,18 @@ def config_of(
 def _place_mac_address(config: dict[str, Any], api_version: str) -> None:
     """Put the container's hardware address where this engine expects it.
 
-    Since API 1.44 that is the container's first network, before that the container itself.
+    Since API 1.44 that is the container's first network, before that the container itself. Engine
+    29 refuses the older place, even for a container without a network of its own.
     """
     endpoints = config.get("NetworkingConfig", {}).get("EndpointsConfig", {})
-    endpoint = next(iter(endpoints.values()), None)
-    if endpoint is None:
-        return
+    endpoint: dict[str, Any] = next(iter(endpoints.values()), {})
     if version_lt(api_version, MAC_ADDRESS_SINCE):
         if address := endpoint.pop("MacAddress", None):
             config.setdefault("MacAddress", address)
     elif address := config.pop("MacAddress", None):
         endpoint.setdefault("MacAddress", address)
+        if config["HostConfig"].setdefault("NetworkMode", "bridge") == "bridge" and not endpoints:
+            config["NetworkingConfig"] = {"EndpointsConfig": {"bridge": endpoint}}
 
 
 def _exposed(port: str) -> list[str]:
