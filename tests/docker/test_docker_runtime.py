@@ -356,7 +356,7 @@ async def _engine_behind(path: Path) -> AsyncIterator[None]:
         yield
     finally:
         server.close()
-        os.unlink(path)
+        path.unlink(missing_ok=True)  # since Python 3.13, the server removes it
         for writer in writers:
             writer.transport.abort()
 

@@ -9,6 +9,7 @@ from functools import partial
 
 import docker
 import pytest
+from docker.utils import version_lt
 from attrs import evolve
 
 from meshswarm.agent.runtimes.docker import network_choice
@@ -226,6 +227,8 @@ def test_only_one_of_two_nodes_makes_a_network_of_the_same_name(ground: NetworkG
 async def test_a_container_waits_until_its_network_is_the_only_one_of_that_name(
     ground: NetworkGround,
 ) -> None:
+    if not version_lt(ground.client.api.api_version, "1.44"):
+        pytest.skip("since version 25, an engine refuses a second network of the same name")
     name, labels = f"{ground.cluster}-twice", {"io.meshswarm.cluster": ground.cluster}
     ids: list[str] = []
     with ThreadPoolExecutor(4) as threads:

@@ -9,7 +9,6 @@ from meshswarm.agent.runtimes.docker.containers.spec import config_of
 from meshswarm.agent.runtimes.docker.engine.clients import Traits
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.errors import Invalid
-from meshswarm.model.network import NetworkMode
 from meshswarm.model.resources import Resources
 from meshswarm.model.task import Reason
 from meshswarm.model.volume import Mount, MountKind
@@ -97,7 +96,6 @@ HOST = {
 CONFIG = {
     "Domainname": "example.test",
     "Hostname": "here",
-    "MacAddress": "02:42:ac:11:65:43",
     "OpenStdin": True,
     "Tty": True,
 }
@@ -111,6 +109,7 @@ async def test_inspect_shows_every_option(ground: DockerGround) -> None:
         found = ground.client.api.inspect_container(await started(runtime, runs))
     assert HOST == {name: found["HostConfig"][name] for name in HOST}
     assert CONFIG == {name: found["Config"][name] for name in CONFIG}
+    assert "02:42:ac:11:65:43" == found["NetworkSettings"]["Networks"]["bridge"]["MacAddress"]
     device = {
         "PathOnHost": "/dev/zero",
         "PathInContainer": "/dev/nothing",
@@ -133,7 +132,7 @@ async def test_inspect_shows_the_hosts_namespaces(ground: DockerGround) -> None:
     ("option", "reason", "words"),
     [
         ("runtime: nowhere", Reason.CREATE_FAILED, "this node has no runtime nowhere"),
-        ("gpus: all", Reason.START_FAILED, "this node has no driver for devices of the kind gpu"),
+        ("gpus: all", Reason.START_FAILED, "this node has no driver for devices of the kind"),
         ("memswap_limit: 64m", Reason.CREATE_FAILED, "it needs a `mem_limit` as well"),
     ],
 )
@@ -206,16 +205,6 @@ def test_a_new_engine_gets_no_hardware_address_outside_a_network(mode, networkin
         files=Path("/run/files"),
     )
     assert (None, networking) == (made.get("MacAddress"), made.get("NetworkingConfig"))
-
-
-async def test_a_container_in_the_default_bridge_has_its_hardware_address(
-    ground: DockerGround,
-) -> None:
-    address = "02:42:ac:11:65:43"
-    spec = ground.spec(SLEEP, network_mode=NetworkMode.BRIDGE, options={"mac_address": address})
-    async with ground.running() as runtime:
-        found = ground.client.api.inspect_container(await started(runtime, spec))
-    assert address == found["NetworkSettings"]["Networks"]["bridge"]["MacAddress"]
 
 
 async def test_an_engine_gets_the_content_of_a_seccomp_profile(ground: DockerGround) -> None:

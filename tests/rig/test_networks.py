@@ -252,7 +252,9 @@ def test_traffic_needs_neither_agent_nor_resolver_nor_engine(shop):
 
 
 def test_what_a_firewall_or_network_manager_deletes_comes_back(shop):
-    damage = "nft delete table ip meshswarm; iptables -w -F DOCKER-USER; ip link del mswire"
+    is_in_iptables = "DOCKER-USER" in shop.rig.run("b", "iptables", "-w", "-S")
+    chain = "DOCKER-USER" if is_in_iptables else "FORWARD"
+    damage = f"nft delete table ip meshswarm; iptables -w -F {chain}; ip link del mswire"
     shop.rig.run("b", "sh", "-ec", f"{damage}; ip rule del pref 901")
     shop.await_answers(APP)
     eventually(lambda: shop.rig.address(CLIENTS) == shop.ask("b", APP)["client"])

@@ -94,4 +94,5 @@ class Shop:
         """Return the lines about a node's devices, entries and rules on its host."""
         listings = "ip -o link; ip rule; bridge fdb; iptables -w -S; nft list tables"
         lines = self.rig.run(host, "sh", "-c", listings).splitlines()
-        return sorted(line for line in lines if re.search("mswire|msvx|0x6d|meshswarm$", line))
+        ours = r"mswire|msvx|msbr\+|0x6d|meshswarm$"
+        return sorted(line for line in lines if re.search(ours, line))

@@ -18,7 +18,7 @@ from meshswarm.model.addresses import node_address
 from meshswarm.model.network import Protocol
 from meshswarm.network import rules
 from meshswarm.network.dead_ends import dead_ends
-from meshswarm.network.devices import MARK, MARK_MASK
+from meshswarm.network.devices import BRIDGE, MARK, MARK_MASK
 from meshswarm.network.host_routes import sources_of
 from meshswarm.network.ingress import Ingress
 from meshswarm.network.outlook import Outlook
@@ -30,6 +30,11 @@ _ENGINE_TABLE = "ip docker-bridges"
 
 _RULE = ("-m", "connmark", "--mark", f"{MARK:#x}/{MARK_MASK:#x}", "-j", "ACCEPT")
 _USERS = "DOCKER-USER"
+_BRIDGE_RULES = (
+    f"-i {BRIDGE}+ -j ACCEPT",
+    f"-o {BRIDGE}+ -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT",
+)
+_REFUSING_ALL = ("-A FORWARD -j DROP", "-A FORWARD -j REJECT")
 _LEGACY_TABLES = Path("/proc/thread-self/net/ip_tables_names")
 
 
@@ -86,7 +91,8 @@ class Kernel:
             )
         if not self._is_checked:
             with self._step("let published ports pass its firewall"):
-                self._check_engine(is_in_iptables=admit())
+                is_strict = self._has_table(_ENGINE_TABLE)
+                self._check_engine(is_in_iptables=admit(bridges=is_strict), is_strict=is_strict)
             self._is_checked = True
 
     def reset_connections(self, outlook: Outlook) -> None:
@@ -145,9 +151,8 @@ class Kernel:
         if ports and not programs.find("conntrack"):
             raise OSError("install conntrack (`apt install conntrack`)")
 
-    def _check_engine(self, *, is_in_iptables: bool) -> None:
+    def _check_engine(self, *, is_in_iptables: bool, is_strict: bool) -> None:
         """Report an engine that has lost its rules. One that never had any may be set up so."""
-        is_strict = self._has_table(_ENGINE_TABLE)
         with self._step("let containers reach the outside"):
             if is_in_iptables or is_strict:
                 self._engine_had_rules = True
@@ -181,15 +186,16 @@ class Kernel:
 
 # A packet must be accepted by every table, so a rule in our own table is not enough. Without these
 # rules the engine's policy drops all forwarded connections.
-def admit() -> bool:
+def admit(*, bridges: bool = False) -> bool:
     """Add our rule where it is missing. In `DOCKER-USER` it comes after the operator's rules, so
-    that they guard published ports as before.
+    that they guard published ports as before. With `bridges`, also admit our containers' traffic.
 
     Return whether the engine has rules in iptables. Raises `OSError`.
     """
     has_engine = False
     for program, lines in _listings():
         has_engine |= "-N DOCKER" in lines
+        _keep_bridge_rules(program, lines, are_wanted=bridges)
         forward = _USERS if f"-A FORWARD -j {_USERS}" in lines else "FORWARD"
         for chain in ("INPUT", forward):
             rules = [line for line in lines if line.startswith(f"-A {chain} ")]
@@ -208,6 +214,23 @@ def withdraw() -> None:
         for chain in ("INPUT", "FORWARD", _USERS):
             if _line(chain) in lines:
                 programs.run(program, "-w", "-D", chain, *_RULE)
+        _keep_bridge_rules(program, lines, are_wanted=False)
+
+
+def _keep_bridge_rules(program: str, lines: Sequence[str], *, are_wanted: bool) -> None:
+    """Add or remove the rules that let containers in our networks pass iptables.
+
+    An engine with its own nftables table guards the bridges there, and adds nothing to iptables.
+    So ufw's policy would drop the containers' packets. The operator's own rules come first.
+    """
+    rules = [line for line in lines if line.startswith("-A FORWARD ")]
+    end = next((n for n, one in enumerate(rules) if one.startswith(_REFUSING_ALL)), len(rules))
+    for rule in _BRIDGE_RULES:
+        is_there = f"-A FORWARD {rule}" in rules
+        if are_wanted and not is_there:
+            programs.run(program, "-w", "-I", "FORWARD", str(end + 1), *rule.split())
+        elif is_there and not are_wanted:
+            programs.run(program, "-w", "-D", "FORWARD", *rule.split())
 
 
 def _line(chain: str) -> str:

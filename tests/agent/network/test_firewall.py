@@ -61,6 +61,34 @@ def test_an_engine_with_its_own_nftables_table_must_accept_our_mark(tmp_path):
     assert [] == later
 
 
+@pytest.mark.parametrize("end", [[], ["-A FORWARD -j DROP"]], ids=["policy", "last-rule"])
+def test_containers_pass_iptables_while_the_engine_has_its_own_table(tmp_path, end):
+    first, operators = f"-A FORWARD {OURS}", "-A FORWARD -d 192.0.2.9/32 -j DROP"
+    bridges = [
+        "-A FORWARD -o msbr+ -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT",
+        "-A FORWARD -i msbr+ -j ACCEPT",
+    ]
+
+    def listed():
+        return programs.run("iptables-nft", "-S", "FORWARD").splitlines()[1:]
+
+    def listings():
+        for line in ("-P FORWARD DROP", operators, *end):
+            programs.run("iptables-nft", "-w", *line.split())
+        with closing(Kernel("n1", tmp_path / "key")) as kernel:
+            for verb in ("add", "add", "delete", "add"):
+                programs.run("nft", f"{verb} table ip docker-bridges")
+                kernel.doubt()
+                kernel.publish(outlook(), [])
+                yield listed()
+            kernel.clear()
+            yield listed()
+
+    admitted, plain = [first, operators, *bridges, *end], [first, operators, *end]
+    wanted = [admitted, admitted, plain, admitted, [operators, *end]]
+    assert wanted == programs.inside(None, lambda: list(listings()))
+
+
 def test_an_engine_that_has_lost_its_rules_is_reported_until_it_has_them_again(tmp_path):
     create = ("iptables-nft", "-w", "-N", "DOCKER")
 

@@ -99,6 +99,19 @@ def test_an_image_that_cannot_be_had_is_named_first(said: str, reason: Reason, w
     assert f"image shop/web:7 is not on this node and cannot be pulled: {why}" == failure.message
 
 
+@pytest.mark.parametrize(
+    "said",
+    [
+        'could not select device driver "" with capabilities: [[gpu]]',
+        "failed to discover GPU vendor from CDI: no known GPU vendor found",
+    ],
+    ids=["docker-20", "docker-29"],
+)
+def test_a_missing_gpu_is_explained(said: str) -> None:
+    message = failure_of(said, Reason.START_FAILED).message.lower()
+    assert "no driver for devices of the kind gpu: install the vendor's" in message
+
+
 def test_unknown_words_are_passed_on_with_the_reason_of_the_step() -> None:
     failure = failure_of("the moon is in the way", Reason.CREATE_FAILED)
     assert Reason.CREATE_FAILED is failure.reason

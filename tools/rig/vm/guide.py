@@ -48,7 +48,7 @@ def apparmor() -> None:
     _start()
     for machine in MACHINES:
         machine.run("systemctl is-active apparmor")
-    report(A.run("uname -sr; docker --version; apparmor_parser --version | sed -n 1p"))
+    report(A.run("uname -sr; dockerd --version; apparmor_parser --version | sed -n 1p"))
 
 
 def guide_deploy() -> None:

@@ -210,7 +210,7 @@ def _place_mac_address(config: dict[str, Any], api_version: str) -> None:
     """Put the container's hardware address where this engine expects it.
 
     Since API 1.44 that is the container's first network, before that the container itself. Engine
-    29 refuses the older place, even for a container without a network of its own.
+    29 ignores the older place, even for a container in the default network.
     """
     endpoints = config.get("NetworkingConfig", {}).get("EndpointsConfig", {})
     endpoint: dict[str, Any] = next(iter(endpoints.values()), {})

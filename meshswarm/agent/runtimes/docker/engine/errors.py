@@ -56,7 +56,8 @@ _SENTENCES = (
         "engine's daemon.json, or keep the service to nodes that have it (`placement.constraints`)",
     ),
     (
-        r"could not select device driver .* with capabilities: \[\[(.*?)\]\]",
+        r"could not select device driver .* with capabilities: \[\[(.*?)\]\]|"
+        r"failed to discover (GPU) vendor from CDI",
         Reason.START_FAILED,
         "the engine of this node has no driver for devices of the kind {}: install the vendor's "
         "container toolkit, or keep the service to nodes that have it (`placement.constraints`)",
