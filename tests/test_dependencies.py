@@ -16,7 +16,7 @@ from tests.support.seeds import sampled
 from tools.run import PINS, ROOT
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-DECLARED = [Requirement(text) for text in PROJECT["dependencies"]]
+DECLARED = [*map(Requirement, PROJECT["dependencies"] + PROJECT["optional-dependencies"]["dns"])]
 SOURCES = sorted((ROOT / "meshswarm").rglob("*.py"))
 
 PYTHONS = ("3.14", "3.13", "3.12", "3.11")

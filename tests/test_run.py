@@ -51,7 +51,8 @@ def needed_by(*requirements):
 
 def test_the_demo_pins_no_tool_and_every_needed_package_is_pinned():
     project = tomllib.loads((run.ROOT / "pyproject.toml").read_text())["project"]
-    demo = needed_by(*project["dependencies"], "hatchling", "editables")
+    on_hosts = (*project["dependencies"], *project["optional-dependencies"]["dns"])
+    demo = needed_by(*on_hosts, "hatchling", "editables")
     tools = needed_by(*project["optional-dependencies"]["dev"]) - demo
     assert set() == demo - pinned_in(run.PINS)
     assert set() == tools - pinned_in(run.DEV_PINS)

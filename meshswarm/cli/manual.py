@@ -38,6 +38,7 @@ PARTS = {
         "build",
         "images",
         "domains",
+        "dns",
         "networks",
         "secrets",
         "rollouts",

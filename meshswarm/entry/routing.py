@@ -196,7 +196,9 @@ def wanting_routers(parts: Iterable[Routed], settings: EntrySettings) -> dict[st
         (x for part in parts for x in part.routers), key=lambda x: (x.secrets, x.uses_dns)
     )
     found = {name: one for one in routers for name in one.certificates}
-    ordered = {name for name, one in found.items() if settings.dns_command and not one.secrets}
+    ordered = {
+        name for name, one in found.items() if settings.answers_dns(name) and not one.secrets
+    }
     return {
         name: one
         for name, one in found.items()

@@ -5,11 +5,14 @@ from collections.abc import Iterable, Iterator, Sequence
 from attrs import evolve
 
 from meshswarm.control.volumes.host_volumes import volumes_of
+from meshswarm.entry.services import hosts_of, served_labels
+from meshswarm.features.entry.decide.address import can_hold, nodes_for
 from meshswarm.forecast.forecast_result import ServiceForecast
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
 from meshswarm.model.config import Config
 from meshswarm.model.databases import buffering_of, database_of
+from meshswarm.model.entry import DNS_TTL_S, ENTRY
 from meshswarm.model.file import FileKind
 from meshswarm.model.host_data import data_paths
 from meshswarm.model.service import Service, ServiceSpec
@@ -109,6 +112,27 @@ def _configs(view: View, spec: ServiceSpec) -> Iterator[str]:
     for config in map(view.content, uses):
         if isinstance(config, Config):
             yield config.data.decode(errors="replace")
+
+
+def of_address(now: View, rest: View, services: Sequence[Service]) -> Iterator[Caveat]:
+    """Yield why the domains of these services could go on leading to a lost server. The cluster
+    cannot see a load balancer, so none of these exceptions is fatal."""
+    if (entry := now.http_entries.get(ENTRY)) is None or ENTRY not in rest.service_ids:
+        return
+    settings, report = entry.settings, entry.dns
+    floats = settings.address or settings.address_command
+    has_spare = floats and sum(map(can_hold, nodes_for(now, settings))) > 1
+    way = "use `meshswarm entry dns`, a floating address or a load balancer"
+    way = "see `meshswarm entry ls`" if floats or settings.dns else way
+    known = {one.name: one for one in report.domains}
+    for spec in (one.spec for one in services):
+        for found in map(known.get, sorted(hosts_of(served_labels(spec)))):
+            if found and not (found.obstacle or report.error):
+                said = f"clients of {WHO} may try the lost server for {DNS_TTL_S} s more"
+                yield Caveat(Gap.CACHED_ADDRESS, said, "they cache its DNS record", (spec.name,))
+            elif not has_spare or (found and set(found.addresses) & set(report.own)):
+                said = f"the address of {WHO} may stay at the lost server"
+                yield Caveat(Gap.FIXED_ADDRESS, said, way, (spec.name,))
 
 
 def merged(stack: str, caveats: Iterable[Caveat]) -> tuple[Caveat, ...]:

@@ -186,6 +186,7 @@ def _judge(
     harms = [(cut.node_id, one) for cut in cuts for one in _harms(cut, working)]
     harms += ((one, caveats.NO_MAJORITY) for one in _needed_voters(rest, rows))
     found += (*(one for _, one in harms), *caveats.of_data(rest, services))
+    found += caveats.of_address(now, rest, services)
     verdict = Verdict(
         stack=stack,
         outcome=Outcome.FAILS,

@@ -50,6 +50,7 @@ class AlertKind(Enum):
     NEW_IMAGE = "new_image"
     SECOND_WRITER = "second_writer"
     MEMORY_LIMIT = "memory_limit"
+    DNS_FAILING = "dns_failing"
 
 
 _RANKS = {kind: rank for rank, kind in enumerate(AlertKind)}

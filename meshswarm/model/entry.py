@@ -22,6 +22,18 @@ SEALED_ACCOUNT, SEALED_CERTIFICATE = "entry/account", "entry/certificate/"
 STATUS, KEYS = "entry.status", "entry.keys"
 """The call for a node's `EntryStatus`; an agent's call for certificates with their keys."""
 
+DNS_PREVIEW = "entry.dns"
+"""The stream in which a manager answers `DnsSettings` with the `DnsReport` that they would give."""
+
+DNS_PROVIDERS: Mapping[str, Mapping[str, str]] = {
+    "cloudflare": {"api_url": "https://api.cloudflare.com/client/v4"},
+    "rfc2136": {"host": "", "port": "53", "key_name": "", "key_algorithm": "hmac-sha256"},
+}
+"""The options of each provider, with their defaults. An option without one must be given."""
+
+DNS_TTL_S = 60
+"""The TTL of the DNS records that the leader writes. It is the least that Cloudflare allows."""
+
 
 def floating_address(text: str) -> str:
     """Return the usual form of an IP address that a host can hold. Raises `ValueError`."""
@@ -30,6 +42,51 @@ def floating_address(text: str) -> str:
     if "%" in text or is_local or address.is_multicast or address.is_reserved:
         raise ValueError(f"{text!r:.80} is not an address at which clients can reach a host")
     return str(address)
+
+
+@frozen(kw_only=True)
+class DnsSettings:
+    """The options of `meshswarm entry dns`."""
+
+    provider: str
+    secret: str
+    """The name of the secret with the provider's token."""
+    zones: tuple[str, ...]
+    options: Mapping[str, str] = Factory(dict)
+    challenge_wait_s: int = 30
+    """How long a challenge's record may take to reach all name servers."""
+
+    def zone_of(self, name: str) -> str:
+        """Return the closest zone that contains the name; empty if none does."""
+        return max((x for x in self.zones if f".{name}".endswith(f".{x}")), key=len, default="")
+
+
+@frozen(kw_only=True)
+class DomainRecords:
+    """The A and AAAA records of a domain of the entry, as the leader last saw them."""
+
+    name: str
+    record: str = ""
+    """The name that has the records: the domain, a wildcard, or the target of a CNAME."""
+    addresses: tuple[str, ...] = ()
+    wanted: tuple[str, ...] = ()
+    """Differs from `addresses` in a preview, and after a failure."""
+    obstacle: str = ""
+    """Why the records would stay as they are after the loss of a node; empty if they follow."""
+
+
+@frozen(kw_only=True)
+class DnsReport:
+    """The result of the leader's last look at the DNS provider."""
+
+    domains: tuple[DomainRecords, ...] = ()
+    error: str = ""
+    failing_ms: int = 0
+    """Since when the leader has not been able to keep the records, in log time; 0 if it can."""
+    own: tuple[str, ...] = ()
+    """The addresses of the nodes. Those of a removed node stay until no record has them."""
+    is_current: bool = False
+    """Whether the look was made with the present settings."""
 
 
 @frozen(kw_only=True)
@@ -59,10 +116,20 @@ class EntrySettings:
     """The floating address, which moves to another node when its holder is lost; empty for none."""
     address_command: str = ""
     """The path of a program on the managers that leads clients to a node, instead of keepalived."""
+    dns: DnsSettings | None = None
+    """The DNS provider. Only `ConfigureDns` changes it, so that older clients cannot drop it."""
 
     def __attrs_post_init__(self) -> None:
         if self.address and self.address != floating_address(self.address):
             raise ValueError(f"{self.address} must be written {floating_address(self.address)}")
+
+    def provider_for(self, name: str) -> DnsSettings | None:
+        """Return the DNS provider if the leader may write this name's records there."""
+        return self.dns if self.dns and self.dns.zone_of(name) else None
+
+    def answers_dns(self, name: str) -> bool:
+        """Return whether the leader can answer a DNS challenge for this name."""
+        return bool(self.dns_command or self.provider_for(name))
 
 
 @frozen(kw_only=True)
@@ -118,6 +185,7 @@ class HttpEntry:
     settings: EntrySettings
     account: AcmeAccount | None = None
     move: AddressMove | None = None
+    dns: DnsReport = DnsReport()
     version: Version = Version(0)
 
 

@@ -90,7 +90,8 @@ class AccountRoute:
     address: str = ""
     """The floating address, if keepalived moves it."""
     has_command: bool = False
-    """Whether the leader moves the address with a command."""
+    """Whether the leader moves the address with a command, or keeps DNS records. Each node then
+    reports whether the entry answers there."""
     holder: NodeId | None = None
     """The node to which that command has led the clients."""
 
@@ -202,10 +203,11 @@ def _stream_route(stream: Stream) -> StreamRoute | None:
 
 
 def _entry_route(entry: HttpEntry) -> AccountRoute | None:
-    has_command = bool(entry.settings.address_command)
+    settings = entry.settings
+    has_command = bool(settings.address_command or settings.dns)
     route = AccountRoute(
         thumbprint=entry.account.thumbprint if entry.account else "",
-        address="" if has_command else entry.settings.address,
+        address="" if settings.address_command else settings.address,
         has_command=has_command,
         holder=entry.move.holder if entry.move else None,
     )

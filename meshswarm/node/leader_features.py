@@ -13,6 +13,7 @@ from meshswarm.features.backup.leader.session import Session
 from meshswarm.features.backup.leader.source import BackupSource
 from meshswarm.features.backup.restic import FOLDER
 from meshswarm.features.entry.leader.address import AddressMover
+from meshswarm.features.entry.leader.dns import DnsKeeper
 from meshswarm.features.entry.leader.keeper import CertificateKeeper
 from meshswarm.features.git.leader.children import Children
 from meshswarm.features.git.leader.keeper import GitKeeper
@@ -74,6 +75,7 @@ def leader_parts(manager: ManagerNode, endpoint: Endpoint, agent: Agent) -> dict
         "certificates": CertificateKeeper(manager, endpoint).run,
         "last words": LastWordsKeeper(manager).run,
         "address": AddressMover(manager).run,
+        "dns": DnsKeeper(manager, endpoint).run,
         "repository": BackupKeeper(Session(manager, agent.reach, agent.data_dir / FOLDER)).run,
         "git": GitKeeper(manager, Children(manager, endpoint), agent.data_dir / "git").run,
         "image reminders": partial(

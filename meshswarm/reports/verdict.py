@@ -40,6 +40,8 @@ class Gap(Enum):
     STARTS_EMPTY = "starts_empty"
     DIFFERENT_MOMENTS = "different_moments"
     IN_MEMORY = "in_memory"
+    FIXED_ADDRESS = "fixed_address"
+    CACHED_ADDRESS = "cached_address"
 
 
 _PARTIAL = (Gap.EXEMPT, Gap.STARTS_EMPTY)

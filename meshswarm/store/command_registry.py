@@ -212,6 +212,7 @@ REGISTRY: Mapping[type, Row] = {
         registries.remove_login, "remove the login for {host}", needs=DEPLOY
     ),
     entry_commands.ConfigureEntry: Row(entry.configure_entry, "configure the HTTP entry"),
+    entry_commands.ConfigureDns: Row(entry.configure_dns, "configure the DNS provider"),
     entry_commands.RenewCertificate: Row(entry.renew_certificate, "renew certificate {name}"),
     docker_commands.PostService: Row(
         images.with_names(docker_objects.post_service),
@@ -260,6 +261,7 @@ REGISTRY: Mapping[type, Row] = {
     ),
     entry_commands.PutAcmeAccount: Row(entry.put_account, "store the key of the ACME account"),
     entry_commands.PutAddressMove: Row(entry.put_address_move, "move the floating address"),
+    entry_commands.PutDnsReport: Row(entry.put_dns_report, "record the state of the DNS records"),
     entry_commands.PutCertificate: Row(
         entry.put_certificate, lambda c, _: f"put certificate {c.certificate.name}"
     ),

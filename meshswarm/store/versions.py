@@ -107,6 +107,9 @@ WITH_SPARE_DATA = (0, 6)
 WITH_FILES_IN_USE = (0, 6)
 """The first release that restores single files while their tasks run."""
 
+WITH_DNS = (0, 6)
+"""The first release whose DNS records follow the nodes."""
+
 WITH_START_CHECKS = (0, 6)
 """The first release whose nodes check whether they could start a service that may move to them."""
 

@@ -18,6 +18,7 @@ from meshswarm.cluster.consensus import wire
 from meshswarm.cluster.members.join_token import JoinToken
 from meshswarm.errors import Denied, KeyRefused, MeshswarmError, Unavailable
 from meshswarm.features.autoscale.leader.autoscaler import Autoscaler
+from meshswarm.features.entry.leader.dns import DnsKeeper
 from meshswarm.features.vitals.leader import Vitals
 from meshswarm.mesh import keys
 from meshswarm.mesh.endpoint import Endpoint
@@ -168,6 +169,7 @@ async def test_each_role_may_use_the_calls_and_streams_of_the_table(tmp_path: Pa
         assert leader.endpoint is not None
         Autoscaler(leader.manager_node, leader.endpoint, [])  # as `node` does; it registers a call
         Vitals(leader.manager_node, leader.endpoint, None, tmp_path)
+        DnsKeeper(leader.manager_node, leader.endpoint)
         verbs = verbs_of(leader, lambda roles: PeerRole.CLIENT in roles)
         assert NEEDS.keys() - {"unlock"} == {name for name, _ in verbs}, "a locked one unlocks"
         refused = 0

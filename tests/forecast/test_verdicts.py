@@ -5,12 +5,15 @@ from attrs import evolve
 
 from meshswarm.actions.simulation import question_of
 from meshswarm.actions.stacks.prepare import USUAL, checked_stack
+from meshswarm.features.entry.decide.traefik import service_of
 from meshswarm.forecast import verdicts as judging
 from meshswarm.forecast.narrowing import narrowed
+from meshswarm.model.entry import ENTRY, EntrySettings
 from meshswarm.model.node import NodeRole
 from meshswarm.model.resources import Resources
 from meshswarm.reports.verdict import Outcome, Verdict, verdict_lines, verdict_row
-from meshswarm.store.commands import PutStack
+from meshswarm.store.commands import PutConfig, PutService, PutStack
+from meshswarm.store.topics.entry import ConfigureEntry
 from tests.actions.standby.test_protection import AUTO, CACHE, DB, WEB, Shop, keyed, project
 from tests.support.set_world import A, B, C, SetWorld, pooled, stateful
 
@@ -205,3 +208,16 @@ def test_equal_verdicts_share_their_lines_and_the_worst_comes_first():
         "app and blog survive the loss of any one server: back in about 6 s, and no writes "
         "are lost",
     ] == [*verdict_lines([good, evolve(good, stack="blog"), bad, evolve(bad, stack="wiki")])]
+
+
+def test_a_route_whose_address_may_stay_at_the_lost_server_is_an_exception():
+    shop, settings = Shop(), EntrySettings(program="traefik")
+    shop.do(ConfigureEntry(settings=settings))
+    shop.do(PutConfig(name=ENTRY, data=b"x"))
+    shop.do(PutService(spec=service_of(settings)))
+    (verdict,) = judged(shop.up(web="image: x, x-meshswarm: {http: {host: a.test}}"), only=["shop"])
+    assert verdict.survives
+    assert [
+        "  except: the address of web may stay at the lost server; use `meshswarm entry dns`, a "
+        "floating address or a load balancer"
+    ] == [*verdict.lines()][1:]

@@ -194,8 +194,9 @@ class Authority:
 
 
 @contextmanager
-def authority(folder: Path, address: str, http_port: int) -> Iterator[Authority]:
-    """Run an authority at this address. It knows only the names that `point` has set."""
+def authority(folder: Path, address: str, http_port: int, dns_port: int = 0) -> Iterator[Authority]:
+    """Run an authority at this address. It knows only the names that `point` has set, or those of
+    the name server at `dns_port`."""
     acme, management, dns, names = free_ports(4)
     certificate, key = self_signed(folder, address)
     settings = {
@@ -217,7 +218,7 @@ def authority(folder: Path, address: str, http_port: int) -> Iterator[Authority]
             f"-management={address}:{names}",
             *off,
         ],
-        ["pebble", f"-config={folder}/pebble.json", f"-dnsserver={address}:{dns}"],
+        ["pebble", f"-config={folder}/pebble.json", f"-dnsserver={address}:{dns_port or dns}"],
     )
     environment = {"PATH": os.environ["PATH"], "PEBBLE_VA_NOSLEEP": "1", "PEBBLE_AUTHZREUSE": "0"}
     log = folder / "pebble.log"

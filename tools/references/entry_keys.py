@@ -15,6 +15,7 @@ SECTIONS = (
             "floating": "The floating address; an empty list if none is set",
             "nodes": "How each node answers",
             "routes": "The routers of all services",
+            "dns": "The domains at the DNS provider; an empty list without a provider",
             "certificates": "Certificates that exist or are wanted",
             "problems": "Labels that do not work: `service`, `message`",
             "settings": "The options of `entry enable`; `null` before its first use",
@@ -52,6 +53,18 @@ SECTIONS = (
             "schemes": "`http`, `https` or both",
             "tls": "`auto`, `dns`, `own`, `self-signed`, or `null` without HTTPS",
             "tasks": "Number of the service's tasks that get traffic",
+        },
+    ),
+    (
+        "Domain",
+        "`entry dns`, and `dns` of `entry ls`",
+        keys_of(overview.domain_row),
+        {
+            "domain": "Host name or wildcard of a route",
+            "record": "The name that has its A and AAAA records; `null` if it has none",
+            "addresses": "The values of these records, as last read",
+            "wanted": "The values that they should have",
+            "message": "The changes that are due, and why the records do not follow the nodes",
         },
     ),
     (

@@ -11,6 +11,12 @@ CACHE = Path(__file__).resolve().parents[2] / ".venv" / "packages"
 VERSIONS = {"jq": "1.8.2", "rclone": "1.73.3", "redis-server": "8.8.0", "sqlite": "3.53.4"}
 """The packages of conda-forge that tests use."""
 
+BIND = (
+    *("bind9", "bind9-libs", "libfstrm0", "libicu72", "libjemalloc2", "libjson-c5", "liblmdb0"),
+    *("libmaxminddb0", "libnghttp2-14", "libprotobuf-c1", "libuv1", "libxml2"),
+)
+"""The name server and its libraries, by their names in Debian 12."""
+
 
 def from_conda(name: str) -> Path:
     """Return the folder with this package of conda-forge, and install it the first time."""

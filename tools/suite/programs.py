@@ -11,6 +11,7 @@ if __name__ == "__main__":
     for name in packages.VERSIONS:
         packages.from_conda(name)
     packages.from_debian("mariadb", MARIADB_PACKAGES)
+    packages.from_debian("bind", packages.BIND)
     obstacles = [obstacle for one in (postgres, s3, sops) if (obstacle := one.install())]
     obstacles += filter(None, map(postgres.install, postgres.RELEASES))
     sys.exit("\n".join(f"error: {obstacle}" for obstacle in obstacles) or 0)

@@ -4,6 +4,7 @@ import base64
 import hashlib
 import io
 import os
+import re
 import sys
 import tarfile
 import tempfile
@@ -37,7 +38,8 @@ class Build:
 
     version: str
     id: str
-    """A digest of the files, and of the versions of the packages that it requires directly."""
+    """A digest of the files, and of the versions of the packages that it requires directly.
+    Those of the extra `dns` do not count, since a laptop may lack them."""
     files: Mapping[str, bytes] = field(repr=False)
     requires: tuple[str, ...]
 
@@ -61,13 +63,16 @@ def this_build() -> Build:
     else:  # the metadata of an editable installation may be older than the tree
         settings = tomllib.loads(project.read_text(encoding="utf-8"))
         listed = settings["project"]["dependencies"]
+        listed += settings["project"]["optional-dependencies"]["dns"]
         added = settings["tool"]["hatch"]["build"]["targets"]["wheel"]["force-include"]
         paths |= {name: package.parent / source for source, name in added.items()}
+    listed = [re.sub(r"; *extra == .dns.$", "", line) for line in listed]  # hosts get this extra
     requires = tuple(line for line in listed if "extra ==" not in line)
     files = {name: paths[name].read_bytes() for name in sorted(paths)}
     digest = hashlib.sha256(_record(files).encode())
     direct = sorted(canonicalize_name(Requirement(line).name) for line in requires)
-    digest.update(repr([(_installed(name) or "-")[0] for name in direct if name != "pip"]).encode())
+    counted = (one for one in direct if one != "pip" and not one.startswith("octodns"))
+    digest.update(repr([(_installed(name) or "-")[0] for name in counted]).encode())
     version = meshswarm.__version__
     return Build(version=version, id=digest.hexdigest()[:10], files=files, requires=requires)
 

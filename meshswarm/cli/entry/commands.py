@@ -15,6 +15,7 @@ from meshswarm.actions.entry import AUTHORITIES, TABLES, put_address, put_entry,
 from meshswarm.actions.services.change import change
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.entry import overview
+from meshswarm.cli.entry.dns import dns
 from meshswarm.cli.terminal.listing import Filters, Watch, parse_filters
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import (
@@ -223,6 +224,9 @@ def _show(options: Options, document: dict[str, Any]) -> None:
             show(options, listing)
     if not document["enabled"]:
         say(NOT_ENABLED)
+
+
+app.command("dns")(dns)
 
 
 @app.command("renew")

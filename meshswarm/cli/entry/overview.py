@@ -16,7 +16,7 @@ from meshswarm.features.entry.decide import orders
 from meshswarm.features.entry.decide.address import can_hold, nodes_for, obstacle_of
 from meshswarm.formats.wording import count
 from meshswarm.ids import NodeId
-from meshswarm.model.entry import ENTRY, EntrySettings, EntryStatus, HttpEntry
+from meshswarm.model.entry import ENTRY, DomainRecords, EntrySettings, EntryStatus, HttpEntry
 from meshswarm.model.node import Node
 from meshswarm.network.endpoints import carries_traffic, chosen, endpoint_of
 from meshswarm.store.lookups.backups import RESUME, is_held
@@ -25,6 +25,13 @@ from meshswarm.store.view import View
 Statuses = Mapping[NodeId, EntryStatus]
 
 _MESSAGE = Column("MESSAGE", "message", is_note=True)
+
+DOMAIN_COLUMNS = (
+    Column("DOMAIN", "domain", is_kept=True),
+    Column("RECORD", "record"),
+    Column("ADDRESSES", "addresses", is_kept=True),
+    _MESSAGE,
+)
 
 _COLUMNS = {
     "floating": (
@@ -48,6 +55,7 @@ _COLUMNS = {
         Column("TLS", "tls"),
         Column("TASKS", "tasks"),
     ),
+    "dns": DOMAIN_COLUMNS,
     "certificates": (
         Column("CERTIFICATE", "name", is_kept=True),
         Column("STATE", "state", is_kept=True),
@@ -76,6 +84,7 @@ def document(view: View, statuses: Statuses, at_ms: int) -> dict[str, Any]:
         "floating": [floating_row(view, entry)] if entry and is_floating else [],
         "nodes": nodes,
         "routes": [route_row(view, part, router) for part in parts for router in part.routers],
+        "dns": [domain_row(one, entry.dns.error) for one in entry.dns.domains] if entry else [],
         "certificates": [
             certificate_row(view, name, settings, at_ms, is_wanted=name in wanted)
             for name in sorted({*wanted, *view.certificates})
@@ -146,6 +155,19 @@ def floating_row(view: View, entry: HttpEntry) -> Row:
     }
 
 
+def domain_row(domain: DomainRecords, error: str = "") -> Row:
+    """Return the records of a domain, and the changes that have not been made."""
+    said = [f"add {one}" for one in domain.wanted if one not in domain.addresses]
+    said += (f"remove {one}" for one in domain.addresses if one not in domain.wanted)
+    return {
+        "domain": domain.name,
+        "record": domain.record or None,
+        "addresses": list(domain.addresses),
+        "wanted": list(domain.wanted),
+        "message": "; ".join(filter(None, (", ".join(said), domain.obstacle, error))),
+    }
+
+
 def route_row(view: View, part: Routed, router: Router) -> Row:
     """Return one router of a service."""
     tasks = (endpoint_of(view, task) for task in view.tasks_of(part.source.id))
@@ -164,7 +186,9 @@ def route_row(view: View, part: Routed, router: Router) -> Row:
 
 def _plain(settings: EntrySettings) -> dict[str, object]:
     values = asdict(settings, recurse=False).items()
-    return {key: list(map(str, one)) if isinstance(one, tuple) else one for key, one in values}
+    plain = {key: list(map(str, one)) if isinstance(one, tuple) else one for key, one in values}
+    dns = settings.dns
+    return {**plain, "dns": {**asdict(dns), "zones": list(dns.zones)} if dns else None}
 
 
 def _minute(at: object) -> str:

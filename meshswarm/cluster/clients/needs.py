@@ -23,6 +23,7 @@ NEEDS: Mapping[str, Need] = {
     "http.input": Need(VIEW),
     "http.tunnel": Need(VIEW),
     "elect": Need(ADMIN, "electing a leader"),
+    "entry.dns": Need(ADMIN, "asking a DNS provider"),
     "entry.status": Need(VIEW),
     "git.keys": Need(ADMIN, "reading the keys for git"),
     "git.login": Need(ADMIN, "adding or changing a git source"),

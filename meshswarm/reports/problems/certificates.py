@@ -1,5 +1,5 @@
-"""Find the certificates that cannot be obtained or renewed, or that expire soon, and the
-middlewares that have no effect."""
+"""Find the certificates that cannot be obtained or renewed, or that expire soon, the
+middlewares that have no effect, and a DNS provider that fails."""
 
 from collections.abc import Iterator
 from datetime import UTC, datetime
@@ -14,6 +14,8 @@ from meshswarm.store.view import View
 
 ORDER_FAILURES = 3
 """How many orders of a certificate must fail in a row. The third comes after 11 minutes."""
+
+DNS_ALERT_MS = 300_000
 
 LAST_PART, SOON_MS = 6, 30 * 86_400_000
 """A certificate expires soon in the last sixth of its life, but no earlier than its last month."""
@@ -33,6 +35,17 @@ def of_certificates(view: View, now_ms: int) -> Iterator[Problem]:
                 end = datetime.fromtimestamp(row.issued.not_after_ms // 1_000, UTC)
                 said += f" (valid until {end:%Y-%m-%d %H:%M} UTC)"
             yield Problem(Code.CERTIFICATE, row.name, said, row.error, occurrence=stage)
+
+
+def of_dns(view: View, now_ms: int) -> Iterator[Problem]:
+    """Yield a problem if the DNS records would not follow the nodes."""
+    entry = view.http_entries.get(ENTRY)
+    if entry is None or (dns := entry.settings.dns) is None or ENTRY not in view.service_ids:
+        return
+    if why := entry.dns.error:
+        said, since_ms = f"the DNS records at {dns.provider} cannot be kept", entry.dns.failing_ms
+        is_due = since_ms <= now_ms - DNS_ALERT_MS
+        yield Problem(Code.DNS_FAILING, dns.provider, said, why, since_ms=since_ms, is_due=is_due)
 
 
 def of_middlewares(view: View) -> Iterator[Problem]:

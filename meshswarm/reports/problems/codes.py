@@ -236,6 +236,11 @@ class Code(Enum):
 
     Point the name's DNS records at the cluster and open port 80, or replace your own certificate.
     """
+    DNS_FAILING = "dns_failing", WARNING, "entry", "meshswarm entry dns", AlertKind.DNS_FAILING
+    """The leader cannot read or change the DNS records. So they would go on leading to a lost
+    node. The alert comes after five minutes.
+
+    Repair the token with `secret update`, or run `entry dns` again."""
     MIDDLEWARE_UNUSED = "middleware_unused", WARNING, "entry", "meshswarm help domains"
     """No router uses a Traefik middleware, so a password or allow-list in it protects nothing.
 

@@ -13,7 +13,7 @@ from meshswarm.reports.explain import outages
 from meshswarm.reports.problems import managers
 from meshswarm.reports.problems.backups import of_backups
 from meshswarm.reports.problems.causes import Causes
-from meshswarm.reports.problems.certificates import of_certificates, of_middlewares
+from meshswarm.reports.problems.certificates import of_certificates, of_dns, of_middlewares
 from meshswarm.reports.problems.codes import Code, Severity
 from meshswarm.reports.problems.git import of_git
 from meshswarm.reports.problems.measures import START, Measures
@@ -43,6 +43,7 @@ def problems_in(view: View, now_ms: int, measures: Measures | None = None) -> li
         *_of_managers(view, now_ms, measures),
         *of_second_writers(view),
         *of_certificates(view, at_ms),
+        *of_dns(view, at_ms),
         *of_middlewares(view),
         *findings(view, at_ms),
         *of_backups(view, at_ms),

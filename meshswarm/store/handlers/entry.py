@@ -3,14 +3,16 @@
 from attrs import evolve
 
 from meshswarm.errors import Conflict, Invalid, NotFound
-from meshswarm.model.entry import ENTRY, HttpEntry
+from meshswarm.model.entry import ENTRY, DnsReport, EntrySettings, HttpEntry
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.entry import (
+    ConfigureDns,
     ConfigureEntry,
     ForgetCertificate,
     PutAcmeAccount,
     PutAddressMove,
     PutCertificate,
+    PutDnsReport,
     RenewCertificate,
 )
 from meshswarm.store.transaction import Transaction
@@ -21,12 +23,37 @@ MAX_CERTIFICATES = 1_000
 
 
 def configure_entry(transaction: Transaction, command: ConfigureEntry) -> Effects:
-    """Write the entry's settings."""
+    """Write the entry's settings, except its DNS provider."""
+    row = transaction.view.http_entries.get(ENTRY)
+    return _configure(transaction, evolve(command.settings, dns=row.settings.dns if row else None))
+
+
+def configure_dns(transaction: Transaction, command: ConfigureDns) -> Effects:
+    """Write the entry's DNS provider, and ask the leader for a new look at it."""
+    if (row := transaction.view.http_entries.get(ENTRY)) is None:
+        raise NotFound("the cluster has no entry", hint="meshswarm entry enable")
+    report = DnsReport(own=row.dns.own if command.dns else ())
+    transaction.put_row(Table.HTTP_ENTRIES, ENTRY, evolve(row, dns=report))
+    return _configure(transaction, evolve(row.settings, dns=command.dns))
+
+
+def put_dns_report(transaction: Transaction, command: PutDnsReport) -> Effects:
+    """Record a look at the DNS provider, unless its settings have changed since."""
+    row = transaction.view.http_entries.get(ENTRY)
+    if row is None or row.settings.dns != command.dns:
+        raise Conflict("the settings of the DNS provider have changed")
+    transaction.put_row(Table.HTTP_ENTRIES, ENTRY, evolve(row, dns=command.report))
+    return ()
+
+
+def _configure(transaction: Transaction, settings: EntrySettings) -> Effects:
     view = transaction.view
     present = view.http_entries.get(ENTRY)
-    if present is not None and present.settings == command.settings:
+    if present is not None and present.settings == settings:
         return (("settings", "unchanged"),)
-    row = HttpEntry(settings=command.settings, account=present.account if present else None)
+    row = HttpEntry(settings=settings)
+    if present is not None:
+        row = evolve(row, account=present.account, dns=present.dns)
     if present is not None and _address_of(present) == _address_of(row):
         row = evolve(row, move=present.move)
     transaction.put_row(Table.HTTP_ENTRIES, ENTRY, row)

@@ -16,6 +16,7 @@ from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound
 from meshswarm.formats.wording import first_few
 from meshswarm.ids import NodeId, ServiceId, Version
 from meshswarm.model.config import Config
+from meshswarm.model.entry import ENTRY
 from meshswarm.model.file import (
     OF_ONE_OFF,
     FileKind,
@@ -253,11 +254,15 @@ def _is_same(one: Config | Secret | KeptFile, other: Config | Secret | KeptFile)
 
 
 def _routes_using(view: View, kind: FileKind) -> dict[str, set[str]]:
-    """Return, for any name, the services whose routes take a certificate from that secret."""
+    """Return, for any name, the services whose routes take a certificate from that secret, and the
+    entry if the secret has the token of its DNS provider."""
     found = defaultdict[str, set[str]](set)
     for service in view.services.values() if kind is FileKind.SECRET else ():
         for name in tls_secrets(service.spec):
             found[name].add(service.spec.name)
+    entry = view.http_entries.get(ENTRY)
+    if kind is FileKind.SECRET and entry and entry.settings.dns:
+        found[entry.settings.dns.secret].add(ENTRY)
     return found
 
 

@@ -3,6 +3,7 @@
 from meshswarm.model.alert import LISTED_KINDS, Alert, AlertKind
 from meshswarm.model.backup import Opening, Part, Rehearsal, TrialResult
 from meshswarm.model.cluster_defaults import ClusterDefaults
+from meshswarm.model.entry import DnsReport, DnsSettings, DomainRecords, EntrySettings, HttpEntry
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.standby import StandbyPolicy, Switch, VolumeSet
 from meshswarm.model.task import TaskStatus
@@ -13,6 +14,7 @@ from meshswarm.store.tables import Table
 from meshswarm.store.topics.backups import MarkOpened
 from meshswarm.store.topics.clock import SetClockBack
 from meshswarm.store.topics.cluster_defaults import SetDefaults
+from meshswarm.store.topics.entry import ConfigureDns, PutDnsReport
 from meshswarm.store.topics.standby import ReportStartCheck, ShapeSet, SwitchOwner
 from meshswarm.store.topics.volume_transfers import ReportTransfer
 from meshswarm.store.topics.volumes import HoldVolumes
@@ -49,6 +51,12 @@ NEWS |= News(
 NEWS |= News(
     classes=frozenset({Rehearsal, TrialResult}),
     attributes={Opening: frozenset({"rehearsal"}), MarkOpened: frozenset({"results"})},
+)
+
+# The DNS provider of the entry.
+NEWS |= News(
+    classes=frozenset({ConfigureDns, PutDnsReport, DnsSettings, DnsReport, DomainRecords}),
+    attributes=dict.fromkeys((EntrySettings, HttpEntry), frozenset({"dns"})),
 )
 
 # One set for all data of a stack.

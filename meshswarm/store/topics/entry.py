@@ -3,7 +3,14 @@
 from attrs import frozen
 
 from meshswarm.ids import Version
-from meshswarm.model.entry import AcmeAccount, AddressMove, Certificate, EntrySettings
+from meshswarm.model.entry import (
+    AcmeAccount,
+    AddressMove,
+    Certificate,
+    DnsReport,
+    DnsSettings,
+    EntrySettings,
+)
 
 
 @frozen(kw_only=True)
@@ -11,6 +18,21 @@ class ConfigureEntry:
     """Replace the entry's settings. If they differ, failed orders are repeated at once."""
 
     settings: EntrySettings
+
+
+@frozen(kw_only=True)
+class ConfigureDns:
+    """Set the entry's DNS provider, or remove it."""
+
+    dns: DnsSettings | None
+
+
+@frozen(kw_only=True)
+class PutDnsReport:
+    """Record a look at the DNS provider, if the cluster still has the settings `dns`."""
+
+    report: DnsReport
+    dns: DnsSettings
 
 
 @frozen(kw_only=True)
@@ -51,6 +73,8 @@ class PutAddressMove:
 
 EntryCommand = (
     ConfigureEntry
+    | ConfigureDns
+    | PutDnsReport
     | RenewCertificate
     | PutAcmeAccount
     | PutCertificate

@@ -28,6 +28,19 @@ def test_a_build_keeps_its_id_when_it_is_installed_until_a_file_changes(tmp_path
     assert build.id != this_build().id
 
 
+def test_hosts_get_the_extra_for_dns_from_a_laptop_that_lacks_it(tmp_path, monkeypatch):
+    (package := tmp_path / "meshswarm" / "examples").mkdir(parents=True)
+    listed = ["attrs>=24", "octodns>=1; extra == 'dns'", 'pytest; extra == "dev"']
+    monkeypatch.setattr(meshswarm, "__file__", str(package.parent / "__init__.py"))
+    monkeypatch.setattr(metadata, "requires", lambda _: listed)
+    build = this_build()
+    assert ("attrs>=24", "octodns>=1") == build.requires
+
+    only_attrs = {"attrs": ("24.1", [])}.get
+    needed = needed_on(EMPTY, build.requires, pin=True, installed=only_attrs)
+    assert ["attrs==24.1", "octodns>=1", "pip"] == needed
+
+
 def test_requirements_follow_the_hosts_python_and_this_machines_versions():
     below = ["backport>=1; python_version < '3.13'", "mac; sys_platform == 'darwin'"]
     here = {

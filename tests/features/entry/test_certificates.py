@@ -6,6 +6,7 @@ import socket
 import ssl
 import threading
 from contextlib import ExitStack
+from functools import partial
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
@@ -37,6 +38,7 @@ from meshswarm.store.commands import CreateTask, PutService, RegisterNode
 from meshswarm.store.topics.entry import PutCertificate
 from tests.features.backup.test_backup import state_at_start
 from tests.support.builders import node, service_spec
+from tests.support.dns_providers import TOKEN, ZONE, cloudflare
 from tests.support.http_entry import authority, free_ports, self_signed
 from tests.support.managers import OPS_PEER, Manager, _answered, managers
 
@@ -165,6 +167,22 @@ def test_a_failing_dns_command_and_an_unknown_root_are_named(tmp_path: Path) -> 
         assert "present _acme-challenge.a.test` failed with exit code 3: no such zone" in failed
         assert "on every manager" in order("*.a.test", **known, dns_command=f"{script}2").error
         assert "certificate verify failed" in order("a.test", authority=pebble.url).error
+
+
+@pytest.mark.traefik
+def test_a_failing_dns_provider_and_a_record_that_is_not_public_are_named(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("no_proxy", "*")
+    with authority(tmp_path, HERE, *free_ports(1)) as pebble, cloudflare() as mock:
+        known = {"authority": pebble.url, "authority_ca": pebble.roots.read_text()}
+        settings, key = EntrySettings(**known, dns=mock.settings), result_of(Order()).key
+        asked = partial(Order, name=f"*.{ZONE}", settings=settings, account_key=key)
+        said = f"the DNS provider fails: {ZONE}: Invalid access token"
+        assert said in result_of(asked(dns_token=b"wrong")).error
+        # The authority asks a name server that knows nothing of the mock.
+        assert "--challenge-wait" in result_of(asked(dns_token=TOKEN.encode())).error
+        assert (["POST", "DELETE"], []) == (mock.writes, mock.records)
 
 
 class Advising(BaseHTTPRequestHandler):

@@ -21,13 +21,11 @@ def obstacle_to(name: str, settings: EntrySettings, *, uses_dns: bool = False) -
     """Return why no certificate can be ordered for the name; empty if one can."""
     if not settings.authority:
         return "the entry has no authority: meshswarm entry enable --authority letsencrypt"
-    if is_wildcard(name) and not settings.dns_command:
-        return (
-            f"{name} is a wildcard: set `meshswarm entry enable --dns-command PATH`, "
-            "or name the hosts"
-        )
-    if uses_dns and not settings.dns_command:
-        return f"{name} has `tls: dns`: set `meshswarm entry enable --dns-command PATH`"
+    ways = "set `meshswarm entry enable --dns-command PATH`, or use `meshswarm entry dns`"
+    if is_wildcard(name) and not settings.answers_dns(name):
+        return f"{name} is a wildcard: {ways}, or name the hosts"
+    if uses_dns and not settings.answers_dns(name):
+        return f"{name} has `tls: dns`: {ways}"
     return ""
 
 

@@ -5,6 +5,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import time
 from contextlib import ExitStack, suppress
 from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
@@ -21,8 +22,11 @@ from josepy.jwk import JWK, JWKEC
 
 from meshswarm import __version__
 from meshswarm.entry.rules import is_wildcard
+from meshswarm.errors import MeshswarmError
+from meshswarm.features.entry.leader.dns_program import set_challenge
 from meshswarm.features.entry.leader.order_process import Order, Result
 from meshswarm.formats import codec
+from meshswarm.model.entry import DnsSettings
 
 REQUEST_S = 20
 VALIDATE_S = 90
@@ -90,9 +94,7 @@ def _attempt(order: Order, cleanup: ExitStack) -> Result:
     except errors.ValidationError as error:
         tried = (one for failed in error.failed_authzrs for one in failed.body.challenges)
         said = "; ".join(str(one.error.detail).rstrip(".") for one in tried if one.error)
-        if order.uses_dns or is_wildcard(order.name):
-            return Result(error=f"{said}. Does the DNS command wait until its record is public?")
-        return Result(error=f"{said}. Does the name lead to this cluster?")
+        return Result(error=f"{said}. {_question(order)}")
     except errors.IssuanceError as error:
         return _refusal(error.error)
     except messages.Error as error:
@@ -143,8 +145,13 @@ def _obtain(order: Order, cleanup: ExitStack) -> Result:
         response, value = offer.response_and_validation(account)
         if kind is challenges.DNS01:
             record = offer.validation_domain_name(body.identifier.value)
-            cleanup.callback(_dns_command, order.settings.dns_command, "cleanup", record, value)
-            _dns_command(order.settings.dns_command, "present", record, value)
+            if dns := order.settings.provider_for(order.name):
+                cleanup.callback(_provider, dns, order.dns_token, record, value, is_present=False)
+                _provider(dns, order.dns_token, record, value, is_present=True)
+                time.sleep(dns.challenge_wait_s)
+            else:
+                cleanup.callback(_dns_command, order.settings.dns_command, "cleanup", record, value)
+                _dns_command(order.settings.dns_command, "present", record, value)
         acme.answer_challenge(offer, response)
     deadline = datetime.now() + timedelta(seconds=VALIDATE_S)  # noqa: DTZ005 -- as acme compares it
     chain = acme.poll_and_finalize(placed, deadline).fullchain_pem
@@ -180,6 +187,22 @@ def _client(order: Order, account: JWK, cleanup: ExitStack) -> client.ClientV2:
     except errors.ConflictError as known:
         net.account = messages.RegistrationResource(uri=known.location, body=wanted)
     return acme
+
+
+def _question(order: Order) -> str:
+    """Ask for the most likely reason of a failed challenge."""
+    if not (order.uses_dns or is_wildcard(order.name)):
+        return "Does the name lead to this cluster?"
+    if order.settings.provider_for(order.name):
+        return "Is `entry dns --challenge-wait` long enough?"
+    return "Does the DNS command wait until its record is public?"
+
+
+def _provider(dns: DnsSettings, token: bytes, name: str, value: str, *, is_present: bool) -> None:
+    try:
+        set_challenge(dns, token, name, value, is_present=is_present)
+    except MeshswarmError as error:
+        raise errors.Error(f"the DNS provider fails: {error.message}") from None
 
 
 def _dns_command(*command: str) -> None:

@@ -95,9 +95,9 @@ class CertificateKeeper:
             return
         for name in orders.useless(names, rows.values(), self._now_ms()):
             await self._proposals.propose(ForgetCertificate(name=name))
-        has_dns = bool(entry.settings.dns_command)
+        has_dns = entry.settings.answers_dns
         ordered = (
-            k for k, one in names.items() if not one.secrets and (has_dns or not one.uses_dns)
+            k for k, one in names.items() if not one.secrets and (has_dns(k) or not one.uses_dns)
         )
         due = orders.due(ordered, rows, entry.settings, self._now_ms())
         row = next((one for one in due if one.version or len(rows) < MAX_CERTIFICATES), None)
@@ -112,6 +112,9 @@ class CertificateKeeper:
             )
             order = Order(name=row.name, settings=entry.settings, account_key=key)
             order = evolve(order, uses_dns=names[row.name].uses_dns)
+            dns = entry.settings.provider_for(row.name)
+            if dns and dns.secret in view.secrets:
+                order = evolve(order, dns_token=self._encryption.opened(view.secrets[dns.secret]))
             self._unsaved = order, await carry_out(order)
         elif entry.account is not None and steady_ms() >= self._advice_at_ms:
             self._advice_at_ms = steady_ms() + ADVICE_MS

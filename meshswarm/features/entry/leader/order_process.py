@@ -25,6 +25,7 @@ class Order:
     settings: EntrySettings = EntrySettings()
     uses_dns: bool = False
     account_key: bytes = field(default=b"", repr=False)
+    dns_token: bytes = field(default=b"", repr=False)
     chains: Mapping[str, str] = field(factory=dict, repr=False)
     """Certificates by name. The program only asks the authority which of them to renew now."""
 

@@ -1,0 +1,186 @@
+"""Decide which addresses the DNS records of the entry's domains should have.
+
+*Invariant:* The records of a name change only if all of its addresses belong to nodes. A name gets
+no type of record that it lacks, and never loses the last record of a type.
+"""
+
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
+from ipaddress import ip_address, ip_interface, ip_network
+
+from attrs import frozen
+
+from meshswarm.entry.services import hosts_of, served_labels
+from meshswarm.features.entry.decide.address import interfaces_of, obstacle_of
+from meshswarm.ids import NodeId
+from meshswarm.model.entry import ENTRY, DnsSettings, DomainRecords, EntrySettings
+from meshswarm.model.network import Protocol
+from meshswarm.model.node import Node, NodeState
+from meshswarm.store.view import View
+
+LABEL = "public-address"
+"""The label of a node whose addresses for DNS are not those of its interfaces."""
+
+GRACE_MS, STEADY_MS = 10_000, 120_000
+"""How long a running node keeps its record without serving; how long it must serve to get one."""
+
+MAX_ALIASES = 8
+
+_PRIVATE = ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "127.0.0.0/8")
+_PRIVATE_NETWORKS = tuple(map(ip_network, (*_PRIVATE, "169.254.0.0/16", "fc00::/6", "::1/128")))
+
+Records = Mapping[str, Mapping[str, tuple[str, ...]]]
+"""The values of all records of the zones, by name and type. No name ends with a dot."""
+
+History = Mapping[NodeId, tuple[bool, int]]
+"""Whether each node can serve, and the time at which that last changed; 0 if that is unknown."""
+
+
+@frozen(kw_only=True)
+class Target:
+    """A node at which clients can reach the entry, whether or not it can serve at present."""
+
+    addresses: tuple[str, ...]
+    """The preferred address of each kind comes first."""
+    keeps: bool
+    """Whether it keeps a record that it has."""
+    is_fit: bool
+    """Whether it can serve now."""
+    is_steady: bool
+    """Whether it has been fit for `STEADY_MS`."""
+
+
+@frozen(kw_only=True)
+class Goal:
+    """All that the records depend on, apart from their present values."""
+
+    dns: DnsSettings
+    domains: tuple[str, ...]
+    targets: tuple[Target, ...]
+    own: frozenset[str]
+    """The addresses of all nodes."""
+    mesh_names: frozenset[str]
+    """The host names by which the nodes find each other. Their records must stay."""
+
+
+def observed(view: View, before: History, now_ms: int) -> History:
+    """Return `before`, brought up to date."""
+    settings, after = view.http_entries[ENTRY].settings, {}
+    for node in view.nodes.values():
+        serves = _can_serve(node, settings)
+        served, since_ms = before.get(node.id, (serves, 0))
+        after[node.id] = serves, since_ms if serves == served else now_ms
+    return after
+
+
+def goal_of(view: View, dns: DnsSettings, history: History | None, now_ms: int) -> Goal:
+    """Return the goal. Without a history, as in a preview, only the nodes' present state counts."""
+    settings, service = view.http_entries[ENTRY].settings, view.service_named(ENTRY)
+    running = {one.node_id for one in view.tasks_of(service.id) if one.is_live} if service else ()
+    specs = (one.spec for one in view.services.values() if service)
+    nodes, targets = view.sorted_nodes(), []
+    for node in (one for one in nodes if one.is_wired or one.id in running):
+        serves, since_ms = history[node.id] if history else (_can_serve(node, settings), 0)
+        is_gone = node.state is NodeState.DOWN or node.is_shutting_down
+        is_fit = serves and node.state is NodeState.READY
+        target = Target(
+            addresses=tuple(_labelled(node) if LABEL in node.labels else _found(node, settings)),
+            keeps=serves or (not is_gone and now_ms - since_ms < GRACE_MS),
+            is_fit=is_fit,
+            is_steady=is_fit and now_ms - since_ms >= STEADY_MS,
+        )
+        targets.append(target)
+    return Goal(
+        dns=dns,
+        domains=tuple(sorted({host for one in specs for host in hosts_of(served_labels(one))})),
+        targets=tuple(targets),
+        own=frozenset(x for one in nodes for x in (*_labelled(one), *_found(one, settings))),
+        mesh_names=frozenset(one.address.rpartition(":")[0].lower().rstrip(".") for one in nodes),
+    )
+
+
+def _can_serve(node: Node, settings: EntrySettings) -> bool:
+    ports, wire = (settings.http_port, settings.https_port), node.description.wire
+    return not (obstacle_of(node) or any(wire.port_problem(one, Protocol.TCP) for one in ports))
+
+
+def _labelled(node: Node) -> Iterator[str]:
+    for text in node.labels.get(LABEL, "").split(","):
+        with suppress(ValueError):  # such as `none`
+            yield str(ip_address(text.strip()))
+
+
+def _found(node: Node, settings: EntrySettings) -> list[str]:
+    """Return the node's address in the cluster, and the public ones of its host. Other private
+    addresses may be those of bridges, and a cloud's floating address is on every host."""
+    more = (str(ip_interface(one).ip) for one in interfaces_of(node))
+    found = (node.description.wire.address, *(one for one in more if not _kind(one)[1]))
+    return [one for one in found if one and one != settings.address]
+
+
+def _kind(address: str) -> tuple[int, bool]:
+    """Return the version of IP, and whether the address is private."""
+    parsed = ip_address(address)
+    return parsed.version, any(parsed in one for one in _PRIVATE_NETWORKS)
+
+
+def owner_of(name: str, records: Records) -> str:
+    """Return the name whose records answer for `name`: itself, or a wildcard (RFC 4592)."""
+    names = [f".{one}" for one in records if not one.startswith("_acme-challenge.")]  # short-lived
+    closest = name
+    while closest and not any(one.endswith(f".{closest}") for one in names):
+        closest = closest.partition(".")[2]
+    return f"*.{closest}" if closest != name and f"*.{closest}" in records else name
+
+
+def aliases_of(name: str, records: Records) -> Iterator[str]:
+    """Yield the name, and the target of each CNAME on the way to its records."""
+    for _ in range(MAX_ALIASES):
+        yield name
+        owner = name if name in records else owner_of(name, records)
+        if not (alias := records.get(owner, {}).get("CNAME")):
+            return
+        name = alias[0]
+
+
+def judged(name: str, records: Records, goal: Goal, former: Collection[str]) -> DomainRecords:
+    """Return what the domain has and should have. `former` are earlier addresses of nodes."""
+    *_, last = aliases_of(name, records)
+    owner = owner_of(last, records)
+    sets = [values for kind in ("A", "AAAA") if (values := records.get(owner, {}).get(kind))]
+    present = tuple(sorted(one for values in sets for one in values))
+    foreign = [one for one in present if one not in goal.own and one not in former]
+    mesh = {owner_of(x, records) for one in goal.mesh_names for x in aliases_of(one, records)}
+    obstacles = {
+        "it is in none of the provider's zones": not goal.dns.zone_of(name),
+        # The target may be the name of one server, which must go on leading there.
+        f"it is an alias of {last}, which no route has": last not in goal.domains,
+        "it has no A or AAAA record; add one that leads to any node": not present,
+        f"nodes find each other by {owner}": owner in mesh,
+        f"no node has {', '.join(foreign)} as its address or as its label {LABEL}": foreign,
+    }
+    wanted, obstacle = present, next((why for why, holds in obstacles.items() if holds), "")
+    if not obstacle:
+        wanted = tuple(sorted(x for values in sets for x in _wanted(values, goal.targets)))
+        lone = (one for one in wanted if not _candidates((one,), goal.targets).keys() - {one})
+        obstacle = next((f"no other node can replace {one}" for one in lone), "")
+    record = owner if present else ""
+    return DomainRecords(
+        name=name, record=record, addresses=present, wanted=wanted, obstacle=obstacle
+    )
+
+
+def _candidates(present: Collection[str], targets: Collection[Target]) -> dict[str, list[Target]]:
+    """Return one address of each node that is of the same kind as the present ones. If some of
+    those are public, only public ones count."""
+    kind, found = min(map(_kind, present)), dict[str, list[Target]]()
+    for target in targets:
+        if fitting := [one for one in target.addresses if _kind(one) == kind]:
+            found.setdefault(min(fitting, key=lambda one: one not in present), []).append(target)
+    return found
+
+
+def _wanted(present: Collection[str], targets: Collection[Target]) -> Collection[str]:
+    pairs = [(x, one) for x, some in _candidates(present, targets).items() for one in some]
+    good = {x for x, one in pairs if one.is_steady or (one.keeps and x in present)}
+    return good or {x for x, one in pairs if one.is_fit} or present
