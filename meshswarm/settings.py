@@ -144,6 +144,7 @@ class NodeSection:
     expects_data: bool = False
     """Whether an empty data directory means that data was lost."""
     labels: Mapping[str, str] = Factory(dict)
+    witness: bool = False
 
 
 @frozen(kw_only=True)
@@ -419,6 +420,8 @@ def _contradictions(settings: Settings) -> Iterator[tuple[str, str]]:
         )
     if liveness.flap_max_ms < liveness.flap_first_ms:
         yield "liveness.flap_max_ms", "must not be below `flap_first_ms`"
+    if settings.node.witness and settings.agent.runtimes:
+        yield "agent.runtimes", "must be [] with `node.witness`: a witness runs no tasks"
     if not settings.managers:
         yield "peers", "must hold at least one manager"
     if settings.node.name not in {peer.name for peer in settings.peers}:

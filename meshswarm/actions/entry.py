@@ -169,7 +169,7 @@ def _check(view: View, settings: EntrySettings) -> None:
 
 def _check_for_outage(view: View, settings: EntrySettings) -> None:
     """Raise `Invalid` if the settings would leave Traefik no node, or turn routes off."""
-    wanted, nodes = settings.constraints, view.nodes.values()
+    wanted, nodes = settings.constraints, view.servers()
     if wanted and not any(all(holds(one, node) for one in wanted) for node in nodes):
         raise Invalid(
             f"no node meets {' and '.join(map(str, wanted))}, so Traefik would run nowhere",

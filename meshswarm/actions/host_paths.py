@@ -65,7 +65,7 @@ async def locate(
     :raises Conflict: if several nodes have data, and nothing says which one is meant.
     """
     paths = sorted({path for spec in specs for path in new_paths(view, spec)})
-    if len(view.nodes) < 2:
+    if len(view.servers()) < 2:
         return Located(specs=tuple(specs))
     at_paths = await _looks(client, view, paths, tell) if paths else {}
     in_volumes = await _volume_looks(client, view, specs, gone, tell, moves_in=moves_in)
@@ -219,7 +219,7 @@ async def _looks(client: Client, view: View, paths: list[str], tell: Tell) -> Lo
             silent.append(node.name)
 
     async with asyncio.TaskGroup() as group:
-        for node in view.sorted_nodes():
+        for node in view.servers():
             if node.description.runtimes != (RuntimeKind.PROCESS,):
                 group.create_task(ask(node), name=f"look at paths of {node.name}")
     if silent:

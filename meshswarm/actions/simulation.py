@@ -20,6 +20,9 @@ from meshswarm.model.node import Availability, NodeRole
 from meshswarm.store.commands import Command, PutStack, ScaleService, UpdateNode
 from meshswarm.store.view import View
 
+WITNESS_MS = 1_000
+"""The time that a distant witness adds to an election, if it wins and has to hand over."""
+
 
 def question_of(
     view: View,
@@ -71,10 +74,11 @@ def _managers(view: View, answers: Sequence[Answer]) -> Managers:
     leader = leader_of(answers)
     statuses = [answer.status for answer in answers if answer.status]
     timeouts = [status.election_timeout_ms for status in statuses]
+    has_witness = any(node.is_witness for node in view.nodes.values())
     return Managers(
         voters=frozenset(n.id for n in view.nodes.values() if n.role is NodeRole.MANAGER),
         leader=leader.id if leader else next((status.leader_id for status in statuses), None),
-        election_ms=2 * max(timeouts, default=1_000),
+        election_ms=2 * max(timeouts, default=1_000) + (WITNESS_MS if has_witness else 0),
     )
 
 

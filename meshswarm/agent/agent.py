@@ -317,7 +317,7 @@ class Agent:
             facts = evolve(facts, wire=await self.traffic.wire(facts.addresses))
         for described in self.describers:
             facts = await described(facts)
-        return evolve(facts, forbidden=self.settings.forbid)
+        return evolve(facts, forbidden=self.settings.forbid, is_witness=self.identity.is_witness)
 
     def _spec_of(self, task_id: TaskId) -> TaskSpec | None:
         record = self.supervisor.records.get(task_id)

@@ -64,3 +64,4 @@ class AgentIdentity:
     """`HOST:PORT` of the node's mesh listener; empty for a worker."""
     labels: Mapping[str, str] = Factory(dict)
     """Labels for the node's first registration; later ones are set by users."""
+    is_witness: bool = False

@@ -36,6 +36,7 @@ from meshswarm.cluster.members.outdated_data import note_outdated, set_outdated_
 from meshswarm.cluster.members.reachability import Reachability
 from meshswarm.cluster.members.rosters import Rosters
 from meshswarm.cluster.members.version_filter import VersionFilter
+from meshswarm.cluster.members.witness import hand_over_at_once, spare_witnesses
 from meshswarm.cluster.recovered_data import epoch_of, last_written_ms, log_damage, snapshot_view
 from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.cluster.status import manager_status
@@ -342,6 +343,7 @@ class ManagerNode:
                 parts.create_task(self._epochs.run(), name="epochs")
                 upgrade = lead_upgrade(self.driver, self.proposals, self._manager_ids)
                 parts.create_task(upgrade, name="upgrade")
+                parts.create_task(self._steer_leadership(), name="witnesses")
                 parts.create_task(self.protection.run(), name="data protection")
                 parts.create_task(self._follow_members(), name="members")
                 parts.create_task(self._changes.run(), name="member changes")
@@ -349,6 +351,12 @@ class ManagerNode:
                 parts.create_task(first_tokens, name="first tokens")
         finally:
             await self._journal.close()
+
+    async def _steer_leadership(self) -> None:
+        if self._settings.is_witness:
+            await hand_over_at_once(self.driver, self.proposals, self._heard.has_room)
+        else:
+            await spare_witnesses(self.driver)
 
     def status(self) -> dict[str, object]:
         """Return this manager's report about itself: see `manager_status`."""

@@ -29,6 +29,8 @@ class ClusterSettings:
     """After how much time dead workers are forgotten. 0 means never."""
     rebalance: bool = False
     """Whether tasks move by themselves to new or returned nodes."""
+    is_witness: bool = False
+    """Whether this manager hands leadership over as soon as it has it."""
     proposal_timeout_s: float = 5.0
     """How long one attempt at a proposal or read may take."""
     min_free_bytes: int = 256 << 20

@@ -81,7 +81,7 @@ def manager_status(
         "clock_ms": clock_ms,
         "unlock_key": unlock_key,
         "unreached": _unreached(endpoint, membership),
-        "git_programs": git_programs(driver.feed.view),
+        "git_programs": {} if settings.is_witness else git_programs(driver.feed.view),
     }
 
 

@@ -35,6 +35,7 @@ class NewNode:
     """None means the default of the settings."""
     expects_data: bool = False
     runtimes: tuple[RuntimeKind, ...] | None = None
+    is_witness: bool = False
 
     @property
     def role(self) -> NodeRole:
@@ -164,6 +165,8 @@ def _node_text(
         about["data_dir"] = node.data_dir
     if node.expects_data:
         about["expects_data"] = True
+    if node.is_witness:
+        about["witness"] = True
     mesh: dict[str, object] = {"key_file": node.key.name}
     if node.address:
         mesh["listen"] = listen_address(node.address)

@@ -34,7 +34,7 @@ ONE_SERVER = Caveat(
 NO_MAJORITY = Caveat(
     Gap.NO_MAJORITY,
     "the other managers are no majority, so nothing takes over",
-    "keep three managers running, and bring a lost one back",
+    "keep three managers running, of which one may be a witness, and bring a lost one back",
     is_fatal=True,
 )
 

@@ -58,7 +58,7 @@ def verdicts(
     They hold after the commands of `question`, which also has the managers and the copies' lags.
     No further forecast begins once `is_late` returns True.
     """
-    nodes = view.nodes.values()
+    nodes = view.servers()
     if len(nodes) > 1 and all(one.description.wire.is_loopback for one in nodes):
         return []  # the nodes of a dev cluster are not servers
     if sum(one.is_live for one in view.tasks.values()) > MOST_TASKS:
@@ -165,7 +165,7 @@ def _of_one_server(view: View, stack: str) -> Verdict:
     return Verdict(
         stack=stack,
         outcome=Outcome.FAILS,
-        fatal_nodes=tuple(one.name for one in view.nodes.values()),
+        fatal_nodes=tuple(one.name for one in view.servers()),
         exceptions=(caveats.ONE_SERVER,),
     )
 

@@ -21,6 +21,7 @@ class JoinRequest:
     secret: bytes = field(repr=False)
     name: str
     address: str = ""
+    is_witness: bool = False
 
 
 @frozen(kw_only=True)

@@ -107,6 +107,8 @@ class NodeDescription:
     """Maps each other container of Compose that writes data for a stack to its service."""
     ran_out_of_memory: bool = False
     """Whether the kernel has recently killed a process because the whole host had no memory."""
+    is_witness: bool = False
+    """Whether the node only votes and keeps the log: the setting `node.witness`."""
 
     @property
     def keeps_sets(self) -> bool:
@@ -174,6 +176,11 @@ class Node:
     ailments: tuple[Ailment, ...] = ()
     """The leader's verdict on the symptoms of all nodes."""
     version: Version = Version(0)
+
+    @property
+    def is_witness(self) -> bool:
+        """Return whether the node is a manager without tasks, which leads only to hand over."""
+        return self.description.is_witness
 
     @property
     def is_wired(self) -> bool:

@@ -106,6 +106,8 @@ def standing_of(task: Task, node: Node | None) -> Standing:
 
 def carries_traffic(node: Node) -> bool:
     """Return whether the node's host is believed to work. It works on while its node restarts."""
+    if node.is_witness:
+        return False
     if node.state is NodeState.SUSPECT:
         return node.restart_ms > 0 and not node.is_shutting_down
     return node.state is not NodeState.DOWN

@@ -172,7 +172,7 @@ def route_of(view: View, key: Key) -> Route | None:
         return _service_route(view, service)
     if table is Table.NODES and (node := view.nodes.get(NodeId(name))):
         # A node that was left behind may still run in the original cluster.
-        return None if node.message == GONE else _node_route(node)
+        return None if node.message == GONE or node.is_witness else _node_route(node)
     if table is Table.HTTP_ENTRIES and (entry := view.http_entries.get(name)):
         return None if is_held(view) else _entry_route(entry)
     if table is Table.CERTIFICATES and (row := view.certificates.get(name)) and row.issued:

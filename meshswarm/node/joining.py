@@ -50,13 +50,21 @@ def own_keys(file: Path) -> KeyPair:
 
 
 def ask_to_join(
-    token: JoinToken, pair: KeyPair, name: str, address: str, patience_s: float
+    token: JoinToken,
+    pair: KeyPair,
+    name: str,
+    address: str,
+    patience_s: float,
+    *,
+    is_witness: bool = False,
 ) -> JoinAnswer:
     """Return the answer of the first manager that lets this host in.
 
     :raises MeshswarmError: the refusal, or `Unavailable` if no manager answers in time.
     """
-    request = JoinRequest(token_id=token.id, secret=token.secret, name=name, address=address)
+    request = JoinRequest(
+        token_id=token.id, secret=token.secret, name=name, address=address, is_witness=is_witness
+    )
     return asyncio.run(_ask(token, pair, request, patience_s))
 
 

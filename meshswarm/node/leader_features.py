@@ -5,6 +5,7 @@ from functools import partial
 from meshswarm.agent.agent import Agent, Work
 from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.cluster.members.leader_choice import leave_if_sick
+from meshswarm.cluster.members.witness import LinkWatch
 from meshswarm.features.alerts.leader.notifier import Notifier
 from meshswarm.features.autoscale.leader.autoscaler import Autoscaler
 from meshswarm.features.autoscale.leader.sources import sources_of
@@ -70,7 +71,8 @@ def hook_port(settings: Settings) -> HookPort:
 def leader_parts(manager: ManagerNode, endpoint: Endpoint, agent: Agent) -> dict[str, Work]:
     """Return the features' parts by name. They reach other nodes through this node's agent."""
     sources = sources_of(manager, endpoint, agent.reach)
-    return {
+    notifier = Notifier(manager, manager.identity.cluster_name)
+    parts: dict[str, Work] = {
         "unhealthy leader": partial(leave_if_sick, manager.driver, manager.proposals),
         "certificates": CertificateKeeper(manager, endpoint).run,
         "last words": LastWordsKeeper(manager).run,
@@ -83,9 +85,15 @@ def leader_parts(manager: ManagerNode, endpoint: Endpoint, agent: Agent) -> dict
         ),
         "transfers": TransferReminders(manager.driver, agent.reach).run,
         "backups": BackupRunner(manager, agent.reach).run,
-        "alerts": Notifier(manager, manager.identity.cluster_name).run,
+        "alerts": notifier.run,
         "autoscale": Autoscaler(manager, endpoint, sources).run,
         "vitals": Vitals(manager, endpoint, agent.reach, agent.data_dir / "curves").run,
         "image updates": partial(keep_images_current, manager, endpoint),
         "pools": PoolKeeper(manager, manager.identity.cluster_id).run,
     }
+    if not agent.identity.is_witness:
+        return parts
+    # A witness answers the features' calls, and does only the work that followers do too.
+    links = LinkWatch(manager.identity.node_id, manager.membership, endpoint)
+    agent.symptoms.of_links = links.symptoms
+    return {"vitals": parts["vitals"], "alerts": notifier.life_signs.run, "links": links.run}

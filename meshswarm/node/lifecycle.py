@@ -345,7 +345,7 @@ def _agent(
         data_dir.path / "agent",
         on_roster=on_roster,
         wrapping=wrapping_key(raw(keys.secret)),
-        network=network_settings_of(settings),
+        network=None if settings.node.witness else network_settings_of(settings),
     )
     add_agent_features(agent, keys)
     return agent

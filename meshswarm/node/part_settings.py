@@ -72,6 +72,7 @@ def cluster_settings_of(settings: Settings) -> ClusterSettings:
         ),
         forget_ms=settings.liveness.forget_ms,
         rebalance=settings.scheduling.rebalance,
+        is_witness=settings.node.witness,
     )
 
 
@@ -113,4 +114,5 @@ def agent_identity_of(settings: Settings, start: NodeStart, incarnation: int) ->
         address=me.address,
         labels=settings.node.labels,
         incarnation=incarnation,
+        is_witness=settings.node.witness,
     )

@@ -16,7 +16,7 @@ from meshswarm.raft.messages import InstallSnapshot, Message
 from meshswarm.raft.progress import Progress, ProgressState
 from meshswarm.raft.ready import Ready, SoftState
 from meshswarm.raft.state import LeaderState, RaftState
-from meshswarm.raft.status import PeerStatus, RaftStatus
+from meshswarm.raft.status import RaftStatus, peer_statuses
 from meshswarm.raft.types import (
     ConfChange,
     ConfState,
@@ -202,6 +202,10 @@ class RaftCore:
             self.abdicate()
             if self._state.campaign is not None:
                 self._state.become_follower(self._state.term, None)
+
+    def set_last_choices(self, voters: frozenset[NodeId]) -> None:
+        """Set the voters that a transfer without a target chooses only if no other one answers."""
+        self._state.last_choices = voters
 
     def unreachable(self, peer: NodeId) -> None:
         """Note that a message to `peer` was lost, so its log must be probed again."""
@@ -416,7 +420,7 @@ class RaftCore:
             commit=log.committed,
             applied=log.applied,
             conf=state.conf,
-            peers=_peer_statuses(state.reign),
+            peers=peer_statuses(state.reign),
             election_elapsed=state.election_elapsed,
             disconnected=state.is_disconnected,
             recovering=state.recovering,
@@ -425,6 +429,7 @@ class RaftCore:
             is_fit=state.is_fit,
             elections=state.elections,
             is_changing=log.unapplied_conf_change is not None,
+            last_choices=state.last_choices,
         )
 
     # Helpers
@@ -479,19 +484,3 @@ def _taken(items: list[T]) -> tuple[T, ...]:
     taken = tuple(items)
     items.clear()
     return taken
-
-
-def _peer_statuses(reign: LeaderState | None) -> tuple[PeerStatus, ...]:
-    if reign is None:
-        return ()
-    return tuple(
-        PeerStatus(
-            id=peer,
-            match=progress.match,
-            next=progress.next,
-            state=progress.state,
-            recent_active=progress.recent_active,
-            recovering=bool(progress.recovery),
-        )
-        for peer, progress in reign.peers.items()
-    )

@@ -379,7 +379,8 @@ def best_transferee(state: RaftState, reign: LeaderState) -> NodeId | None:
         and not progress.recovery
         and peer in state.conf.voters
     ]
-    return max(able, key=lambda peer: reign.peers[peer].match, default=None)
+    preferred = [peer for peer in able if peer not in state.last_choices]
+    return max(preferred or able, key=lambda peer: reign.peers[peer].match, default=None)
 
 
 def abdicate(state: RaftState, reign: LeaderState) -> None:

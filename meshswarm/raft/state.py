@@ -66,6 +66,7 @@ class RaftState:
     - `blank`: this node started with an empty log and has heard no leader yet.
     - `is_fit`: this node may campaign. `elections` is the number of terms in which it was a
       candidate.
+    - `last_choices`: the voters that this node hands over to only if no other one answers.
     - `removed`: another member knows that this node was removed. Until then a removed leader must
       stay and answer, because it may be the only node that knows.
 
@@ -110,6 +111,7 @@ class RaftState:
         self.vouched_at: Index | None = None
         self.blank = blank
         self.is_fit = True
+        self.last_choices: frozenset[NodeId] = frozenset()
         self.elections = 0
         self.recovered_at: Index | None = None
         self.repaired_to: Index | None = None

@@ -4,6 +4,7 @@ from attrs import frozen
 
 from meshswarm.ids import Index, NodeId, Term
 from meshswarm.raft.progress import ProgressState
+from meshswarm.raft.state import LeaderState
 from meshswarm.raft.types import ConfState, Role
 
 
@@ -53,9 +54,28 @@ class RaftStatus:
     """The number of terms in which this node was a candidate since it started."""
     is_changing: bool = False
     """Whether the log has a membership change that is not applied yet."""
+    last_choices: frozenset[NodeId] = frozenset()
+    """The voters that this node hands over to only if no other one answers."""
 
     @property
     def is_vital(self) -> bool:
         """Return whether nothing can be committed without this node."""
         is_certain = not (self.is_changing or self.recovering)
         return is_certain and self.id in self.conf.voters and len(self.conf.voters) <= 2
+
+
+def peer_statuses(reign: LeaderState | None) -> tuple[PeerStatus, ...]:
+    """Return the peers as this leader sees them; none without a reign."""
+    if reign is None:
+        return ()
+    return tuple(
+        PeerStatus(
+            id=peer,
+            match=progress.match,
+            next=progress.next,
+            state=progress.state,
+            recent_active=progress.recent_active,
+            recovering=bool(progress.recovery),
+        )
+        for peer, progress in reign.peers.items()
+    )

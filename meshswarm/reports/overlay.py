@@ -37,7 +37,7 @@ class Overlay:
     def __init__(self, view: View) -> None:
         self._view = view
         self.pool = pool_of(view)
-        nodes = view.sorted_nodes()
+        nodes = view.servers()
         self.wired = [node for node in nodes if node.is_wired]
         self.encrypting = [node for node in self.wired if node.description.wire.public_key]
         self.is_on_one_host = bool(nodes) and all(one.description.wire.is_loopback for one in nodes)
@@ -63,7 +63,7 @@ class Overlay:
     def obstacle(self, node: Node) -> str:
         """Return why the node is not in the overlay, and what helps; empty if nothing is wrong."""
         wire = node.description.wire
-        if node.is_wired or wire.is_loopback:
+        if node.is_wired or wire.is_loopback or node.is_witness:
             return ""
         if is_earlier(node, WITH_NETWORKS):
             return (

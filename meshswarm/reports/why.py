@@ -234,7 +234,7 @@ def summary_of(
     lines += _tell_awaited_copies(view, service, slots, now_ms)
     lines += warnings_of(view, service)
     lines += filter(None, [about_image(view, service)])
-    if not any(node.state is NodeState.READY for node in view.nodes.values()):
+    if not any(node.state is NodeState.READY for node in view.servers()):
         lines.append("no node of the cluster is ready")
     return lines
 

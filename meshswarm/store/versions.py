@@ -101,6 +101,9 @@ WITH_REHEARSALS = (0, 6)
 WITH_PROBLEMS = (0, 6)
 """The first release whose alerts come from the list of problems."""
 
+WITH_WITNESSES = (0, 6)
+"""The first release with managers that only vote."""
+
 WITH_SPARE_DATA = (0, 6)
 """The first release whose nodes delete old data without anything new when they need the space."""
 

@@ -195,6 +195,14 @@ class View:
         """Return all nodes by name."""
         return sorted(self.nodes.values(), key=lambda node: (node.name, node.id))
 
+    def servers(self) -> list[Node]:
+        """Return the nodes that are meant for tasks, by name: all but the witnesses."""
+        return [node for node in self.sorted_nodes() if not node.is_witness]
+
+    def is_witness(self, node_id: NodeId) -> bool:
+        """Return whether this node has registered as a witness."""
+        return node_id in self.nodes and self.nodes[node_id].is_witness
+
     def sorted_services(self) -> list[Service]:
         """Return all services by full name."""
         return sorted(self.services.values(), key=lambda service: service.spec.name)

@@ -204,7 +204,7 @@ def test_equal_verdicts_share_their_lines_and_the_worst_comes_first():
     assert [
         "shop and wiki do not survive the loss of a or b",
         "  because: the other managers are no majority, so nothing takes over; "
-        "keep three managers running, and bring a lost one back",
+        "keep three managers running, of which one may be a witness, and bring a lost one back",
         "app and blog survive the loss of any one server: back in about 6 s, and no writes "
         "are lost",
     ] == [*verdict_lines([good, evolve(good, stack="blog"), bad, evolve(bad, stack="wiki")])]

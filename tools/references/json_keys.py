@@ -198,6 +198,7 @@ SECTIONS = (
             "runtimes": "What it runs tasks with: `docker`, `process`",
             "version": "The version of meshswarm that it runs",
             "leader": "Whether it leads",
+            "witness": "Whether it is a manager that only votes",
             "votes": "Whether its vote counts; `null` for workers and if no leader answers",
             "address": "Where a manager listens",
             "ip": "Addresses from which it reaches the managers",

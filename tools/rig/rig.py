@@ -20,6 +20,7 @@ import os
 import shutil
 import signal
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -83,6 +84,8 @@ class Rig:
         self.scratch = Path(tempfile.gettempdir()) / f"meshswarm-rig-{self.name}"
         """A folder on disk, removed with the rig unless `keep_scratch` was called."""
         self._spawned: list[tuple[str, subprocess.Popen[bytes]]] = []
+        self._bridges: dict[str, str] = {}
+        """The bridge of each distant host."""
 
     def raise_(self) -> None:
         """Make folders, namespaces, bridge and cables."""
@@ -102,7 +105,17 @@ class Rig:
         _run("ip", "netns", "add", own)
         cable = ["link", "add", "eth0", "address", card, "netns", own, "type", "veth"]
         _run("ip", *cable, "peer", "name", port, "netns", switch)
-        _run("ip", "-n", switch, "link", "set", port, "master", "bridge", "up")
+        _run(
+            "ip",
+            "-n",
+            switch,
+            "link",
+            "set",
+            port,
+            "master",
+            self._bridges.get(host, "bridge"),
+            "up",
+        )
         _run("ip", "-n", own, "link", "set", "lo", "up")
         _run("ip", "-n", own, "addr", "add", f"{self.address(host)}/24", "dev", "eth0")
         _run("ip", "-n", own, "link", "set", "eth0", "up")
@@ -237,6 +250,20 @@ class Rig:
         if share:
             interface = ["-i", "eth0"]
             _run(*inside, "-t", "raw", "-A", "PREROUTING", *interface, *chance, "-j", "DROP")
+
+    def distance(self, host: str, round_trip_s: float) -> None:
+        """Put the host this far from all others, for the rest of the run."""
+        port, ip = self._port(host), ("ip", "-n", self.namespace(SWITCH))
+        bridge = self._bridges[host] = f"{port}bridge"
+        _run(*ip, "link", "add", bridge, "up", "type", "bridge")
+        taps = {f"{port}near": "bridge", f"{port}far": bridge}
+        for tap, master in taps.items():
+            _run(*ip, "tuntap", "add", tap, "mode", "tap")
+            _run(*ip, "link", "set", tap, "master", master, "up")
+        relay = [sys.executable, "-I", str(Path(__file__).with_name("distance.py"))]
+        with (self.scratch / f"{host}.distance.log").open("ab") as log:
+            self.spawn(SWITCH, [*relay, str(round_trip_s / 2), *taps], log)
+        _run(*ip, "link", "set", port, "master", bridge)
 
     def unplug(self, host: str) -> None:
         """Pull the host's cable."""

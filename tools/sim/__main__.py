@@ -15,6 +15,9 @@ from tools.sim.postgres.world import CAST
 from tools.sim.standby import run as standby_run
 from tools.sim.standby.growth import GROWTH
 from tools.sim.standby.joins import JOINS
+from tools.sim.standby.witness import WITH_SNAPSHOTS, WITH_STREAMS
+
+CASTS = (standby_run.SNAPSHOTS, JOINS, GROWTH, CAST, WITH_SNAPSHOTS, WITH_STREAMS)
 
 PROGRESS_EVERY_S = 60
 """Seconds between two progress lines of a long batch."""
@@ -118,10 +121,11 @@ def parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--world",
-        choices=("bare", "whole", "ideal", "standby", "joins", "growth", "postgres", "placement"),
+        choices=("bare", "whole", "ideal", *(cast.name for cast in CASTS), "placement"),
         help="bare: only managers; whole: also agents and tasks; ideal: no consensus; "
         "standby: volumes with standby copies; joins: their sets become one; "
         "growth: they begin without a copy; "
+        "witness, witness-postgres: two servers and a distant witness; "
         "postgres: a database that streams; placement: full nodes, moves and priorities "
         "(default: bare or whole, by chance)",
     )
@@ -139,7 +143,7 @@ def runner_for(arguments: argparse.Namespace) -> Callable[[int], run.Result]:
         return partial(ideal_run.run, safety_ms=arguments.ms, listener=listener)
     if arguments.world == "placement":
         return partial(placement_run.run, shrinks=not arguments.keep_going, listener=listener)
-    for cast in (standby_run.SNAPSHOTS, JOINS, GROWTH, CAST):
+    for cast in CASTS:
         if arguments.world == cast.name:
             return partial(standby_run.run, safety_ms=arguments.ms, listener=listener, cast=cast)
     return partial(

@@ -69,6 +69,8 @@ class Network:
     """Paths on which all messages are lost."""
     clogs: dict[tuple[str, str], int] = field(factory=dict)
     """Paths on which messages are held back until the given time, and then arrive all at once."""
+    distances_ms: dict[str, int] = field(factory=dict)
+    """The further delay of each message to and from a distant host."""
 
     def is_cut(self, from_: str, to: str) -> bool:
         """Return whether messages in this direction are lost."""
@@ -180,6 +182,8 @@ class Network:
         """Return the delay of the next message on this path, with the time for which the path is
         clogged."""
         delay_ms = self.delay_ms()
+        if self.distances_ms:
+            delay_ms += self.distances_ms.get(from_, 0) + self.distances_ms.get(to, 0)
         if not self.clogs:
             return delay_ms
         return delay_ms + max(0, self.clogs.get((from_, to), 0) - self.clock.now_ms)

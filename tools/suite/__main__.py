@@ -43,6 +43,8 @@ WORLDS = {
     "joins": ("--world", "joins", "--ms", "40000"),
     "growth": ("--world", "growth", "--ms", "60000"),
     "postgres": ("--world", "postgres", "--ms", "40000"),
+    "witness": ("--world", "witness", "--ms", "40000"),
+    "witness-postgres": ("--world", "witness-postgres", "--ms", "40000"),
     "placement": ("--world", "placement"),
 }
 
@@ -69,6 +71,7 @@ ON_SERVERS = {
     "upgrade": ("upgrade",),
     "chores": ("chores",),
     "sick": ("sick_hosts", "sick_postgres"),
+    "witness": ("witness",),
 }
 """The files of `tests/rig/` in each part of the release gate that runs on servers."""
 
@@ -129,7 +132,7 @@ def long_stages() -> list[Stage]:
     examples = ("--hypothesis-profile", "long", "-m", f"(long or hypothesis) and not ({ALONE})")
     computing, others = local_tests(*examples)
     seeds = {"ideal": 100, "mixed": 120, "standby": 1_000, "joins": 300, "postgres": 1_000}
-    seeds |= {"growth": 200, "placement": 1_000}
+    seeds |= {"growth": 200, "witness": 150, "witness-postgres": 150, "placement": 1_000}
     tests = {"computing": computing, "local": others, "hosts": host_tests("long")}
     tests |= {f"sim-{world}": simulator(world, count) for world, count in seeds.items()}
     chaos = Part("long-chaos", ("-m", "tools.chaos", "--minutes", "10"))

@@ -44,7 +44,7 @@ async def gathered(
 
     Without `with_sizes`, snapshots have no size. Measuring a snapshot means listing its files.
     """
-    nodes = [one for one in view.sorted_nodes() if not awaits_restore(view, one.id)]
+    nodes = [one for one in view.servers() if not awaits_restore(view, one.id)]
     engines = [one for one in nodes if one.description.runtimes != (RuntimeKind.PROCESS,)]
     new = [one for one in engines if not is_earlier(one, WITH_COPIES)]
     pools = [one for one in engines if has_pool(one)]

@@ -109,7 +109,7 @@ def _changed(plan: BackupPlan, settings: dict[str, Any]) -> BackupPlan:
 def _nodes(view: View, tell: Tell) -> list[Node]:
     """Return the nodes that are up, a manager first: only managers may see the passphrase."""
     found = []
-    for node in view.sorted_nodes():
+    for node in view.servers():
         if is_lost(view, node.id):
             tell(warning(f"{node.name} is down, so its access to the repository was not checked"))
         elif is_earlier(node, WITH_REPOSITORY):

@@ -116,8 +116,8 @@ def node_warnings(view: View, specs: Iterable[ServiceSpec]) -> list[str]:
     if not any(one.task.networks or any(p.is_ingress for p in one.task.ports) for one in specs):
         return []
     overlay, names = Overlay(view), dict[str, list[str]]()
-    for node in view.sorted_nodes():
-        is_alone = len(view.nodes) == 1
+    is_alone = len(servers := view.servers()) == 1
+    for node in servers:
         for trouble in node.description.wire.problems if is_alone else overlay.troubles(node):
             names.setdefault(trouble, []).append(node.name)
     return [f"{in_words(nodes)}: {trouble}" for trouble, nodes in names.items()]

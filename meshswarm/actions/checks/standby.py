@@ -134,7 +134,7 @@ class _Layout:
         if not any(map(can_run(members), view.nodes.values())):
             yield Conflict(
                 f"no node can run {asker} with a standby",
-                details=[why_unfit(node, members) for node in view.sorted_nodes()[:MOST_NAMED]],
+                details=[why_unfit(node, members) for node in view.servers()[:MOST_NAMED]],
                 hint=f"correct that, add a node, or remove its `standby`: {HELP}",
             )
 
@@ -354,9 +354,9 @@ def _possible_copies(view: View, wanted: Wanted) -> int:
 def _warn_of_few_nodes(view: View, wanted: Wanted, tell: Tell) -> None:
     """Warn if a cluster of several nodes cannot keep all copies of a set."""
     possible, asked = _possible_copies(view, wanted), wanted.policy.copies
-    if len(view.nodes) > 1 and possible < asked:
+    if len(view.servers()) > 1 and possible < asked:
         gets = f"only {possible} of {asked} standbys" if possible else "no standby"
-        causes = [why for node in view.sorted_nodes() if (why := why_unfit(node, wanted.members))]
+        causes = [why for node in view.servers() if (why := why_unfit(node, wanted.members))]
         why = "; ".join(causes[:MOST_NAMED]) or "add a node"
         tell(warning(f"{min(wanted.names)} gets {gets}: {why}"))
 

@@ -143,13 +143,13 @@ def warn_of_apart(view: View, stack: str, tell: Tell) -> None:
 
 def has_several_hosts(view: View) -> bool:
     """Return whether the cluster's nodes are on more than one host."""
-    nodes = view.nodes.values()
+    nodes = view.servers()
     return len(nodes) > 1 and not all(node.description.wire.is_loopback for node in nodes)
 
 
 def _against(view: View, group: Group) -> str:
     """Return why the group cannot run on one node; "" if it can, or if a member fits no node."""
-    nodes, data = list(view.nodes.values()), data_of(view, group)
+    nodes, data = view.servers(), data_of(view, group)
     if not all(any(map(suits(one.task) or bool, nodes)) for one in group.members):
         return ""
     if against := obstacle(group, nodes):

@@ -74,7 +74,10 @@ def _passes(facts: ClusterFacts) -> Iterator[Finding]:
         yield ok("quorum", f"{leader.name} leads{margin}")
     yield ok("clock", f"the clocks of {count(len(clocks_of(facts)), 'host')} agree")
     if facts.nodes is not None:
-        yield ok("nodes", f"{count(len(facts.nodes), 'node')} can take tasks")
+        witnesses = [one.name for one in facts.nodes if one.is_witness]
+        servers = count(len(facts.nodes) - len(witnesses), "node")
+        besides = "".join(f"; {name} is a witness" for name in witnesses)
+        yield ok("nodes", f"{servers} can take tasks{besides}")
 
 
 def check_copies(facts: ClusterFacts, problems: Sequence[Problem]) -> Iterator[Finding]:
@@ -144,7 +147,7 @@ def check_versions(facts: ClusterFacts) -> Iterator[Finding]:
 
 def check_engines(nodes: Sequence[Node], hosts: Mapping[str, HostReading]) -> Iterator[Finding]:
     """Judge the runtimes of the nodes that are up."""
-    up, well = [node for node in nodes if node.state is NodeState.READY], True
+    up, well = [x for x in nodes if x.state is NodeState.READY and not x.is_witness], True
     for node in up:
         answering = {runtime.value for runtime in node.description.runtimes}
         wanted = hosts[node.name].runtimes if node.name in hosts else ()

@@ -62,9 +62,10 @@ def _against_programs(facts: Facts, goal: Goal) -> Iterator[str]:
         lacking.insert(0, "Python 3.11 or newer")
     elif not facts.is_python_final and facts.node is None:  # a present node must get upgrades
         yield _NO_FINAL_PYTHON
-    if goal.docker and not facts.has_docker and not docker_package(facts.installer, facts.system):
+    is_known = docker_package(facts.installer, facts.system)
+    if goal.docker_on(facts) and not facts.has_docker and not is_known:
         lacking.append(f"Docker. {_FROM_DOCKER}")
-    if goal.docker and facts.is_docker_snap:
+    if goal.docker_on(facts) and facts.is_docker_snap:
         yield f"{SNAP}: {AFTER_SNAP}"
     if lacking:
         yield f"install these yourself, since no packages are known for it: {', '.join(lacking)}"
@@ -81,6 +82,8 @@ def against_entry(
             "      To take the host out, run `meshswarm node leave` and `meshswarm uninstall`."
         )
         return
+    if facts.becomes_witness and not facts.is_witness:
+        yield "its node is not a witness: first run `meshswarm node leave` and `uninstall` there"
     if facts.is_active:
         return
     yield from against_install(facts, goal)
@@ -88,8 +91,11 @@ def against_entry(
         yield f"a process listens on TCP port {PORT}: `ss -ltnp` shows which one"
     if facts.node is None and facts.has_data:
         yield f"{DATA} has the data of an earlier node: move it away"
-    if goal.docker or not uses_docker(runtimes):
-        return
+    if uses_docker(runtimes) and not (goal.docker or facts.is_witness):
+        yield from _against_docker(facts)
+
+
+def _against_docker(facts: Facts) -> Iterator[str]:
     if facts.is_docker_snap:
         yield f"{SNAP}: {AFTER_SNAP}"
     elif not facts.has_docker and not docker_package(facts.installer, facts.system):
@@ -104,6 +110,8 @@ def cautions(facts: Facts) -> Iterator[str]:
     """Yield what will not work on the host after the install, each with its way out."""
     if not facts.is_python_final:
         yield _NO_FINAL_PYTHON
+    if facts.is_witness:
+        return
     if trouble := restic_trouble(facts):
         yield trouble
     if "btrfs" not in facts.programs and "btrfs-progs" not in missing_packages(facts):
@@ -119,7 +127,7 @@ def cautions(facts: Facts) -> Iterator[str]:
 def docker_cautions(facts: Facts, goal: Goal) -> Iterator[str]:
     """Yield the troubles of Docker for `install` and `cluster upgrade`, which leave it alone
     without `--docker`. The node of the host may not need it."""
-    if goal.docker:
+    if goal.docker or facts.is_witness:
         return
     if facts.is_docker_snap:
         yield f"{SNAP}: {AFTER_SNAP}"
@@ -148,7 +156,7 @@ def restic_trouble(facts: Facts) -> str:
 def overlap_on(facts: Facts, pool: str) -> str:
     """Return how a route will keep the host's new node out of the overlay; or ""."""
     own = facts.node.pool if facts.node else ""
-    return "" if facts.is_active else clash(own or pool, facts.routes)
+    return "" if facts.is_active or facts.is_witness else clash(own or pool, facts.routes)
 
 
 def spare_pool(hosts: Collection[Facts]) -> str:

@@ -103,6 +103,7 @@ class HostNode:
     """Whether the settings have the section `[network]`."""
     pool: str = ""
     """The setting `network.pool`, or empty for the default."""
+    is_witness: bool = False
 
 
 @frozen(kw_only=True)
@@ -156,6 +157,13 @@ class Facts:
     has_key: bool = False
     has_data: bool = False
     is_creating: bool = False
+    becomes_witness: bool = False
+    """Whether the user wants a witness on this host."""
+
+    @property
+    def is_witness(self) -> bool:
+        """Return whether the host has a witness, or is about to get one."""
+        return self.node.is_witness if self.node else self.becomes_witness
 
     @property
     def node_name(self) -> str:
@@ -256,6 +264,7 @@ def _node_in(text: str, file: str) -> HostNode:
             address=str(own.get("address", "")),
             has_network="network" in settings,
             pool=str(settings.get("network", {}).get("pool", "")),
+            is_witness=settings["node"].get("witness") is True,
         )
     except (tomllib.TOMLDecodeError, KeyError, TypeError, AttributeError) as error:
         raise Invalid(

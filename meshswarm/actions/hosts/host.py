@@ -6,7 +6,7 @@ from functools import partial
 from shlex import join
 from typing import Protocol, TypeVar
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from meshswarm.actions.events import Tell, info
 from meshswarm.actions.hosts import facts as looking
@@ -75,6 +75,10 @@ class Host:
         shell.become_root(passwords)
         self.facts = self._look()
 
+    def make_witness(self) -> None:
+        """Let all further plans give this host a witness, and none of the programs for tasks."""
+        self.facts = evolve(self.facts, becomes_witness=True)
+
     @property
     def node(self) -> HostNode:
         """Return the host's node. Raises `NotFound` if it has none."""
@@ -109,7 +113,7 @@ class Host:
                 error.hint = error.hint or AGAIN
                 raise
             if step.changes_facts or not steps:
-                self.facts = self._look()
+                self.facts = evolve(self._look(), becomes_witness=self.facts.becomes_witness)
             if step.changes_facts:
                 steps = list(planner(self.facts))
                 if steps and steps[0].changes_facts:

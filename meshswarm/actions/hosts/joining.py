@@ -24,6 +24,7 @@ from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeRole
 from meshswarm.settings import PeerRow
 from meshswarm.store.lookups.networks import pool_of
+from meshswarm.store.versions import WITH_WITNESSES, behind
 from meshswarm.store.view import Table
 
 TOKEN_S = 900.0
@@ -34,6 +35,14 @@ STANDBY_STEP = """protect the data of each new stack with a standby (`--no-stand
     A protected task stops if its server reaches neither its standby nor a majority of the managers,
     as when two of three servers are lost."""
 
+TWO_HOSTS = """two hosts do not survive the loss of {managers}: the other one is no majority.
+      Nothing takes over then, and a protected database stays down until the lost host is back.
+      A witness closes that gap. It is a third host that only votes, needs no Docker, and may be
+      the smallest machine at another provider. Give `cluster create` `--witness USER@HOST`,
+      or later run `meshswarm node add --witness USER@HOST`"""
+
+WITNESS_SECRETS = "a witness can read all secrets, as every manager can: guard it like the servers"
+
 
 @frozen
 class Entry:
@@ -43,6 +52,8 @@ class Entry:
     plan: Plan
     sets_standby: bool = False
     """Whether the cluster is new, and is to protect its stacks by default."""
+    promotes: str = ""
+    """The worker that becomes a manager, so that a new witness has the third vote."""
 
 
 def default_managers(hosts: int) -> int:
@@ -72,9 +83,7 @@ def plan_cluster(
 
     :raises Conflict: with all obstacles.
     """
-    if not 1 <= managers <= len(hosts):
-        raise Invalid(f"a cluster of {count(len(hosts), 'host')} cannot have {managers} managers")
-    first = hosts[0].facts
+    voters, first = _voters(hosts, managers), hosts[0].facts
     is_own = first.node is not None and (first.is_creating or first.node.cluster_id in begun)
     cluster_id = first.node.cluster_id if first.node and is_own else None
     pool = pool or (first.node.pool if first.node else "") or DEFAULT_POOL
@@ -95,11 +104,11 @@ def plan_cluster(
     for number, host in enumerate(hosts):
         others = [found for other, found in reached.items() if other is not host]
         good = [one for one in possible[host] if all(one in found for found in others)]
-        if not good and number < managers:  # workers only open connections
+        if not good and host in voters:  # workers only open connections
             unreached.append(host)
         members[host] = NewMember(
             address=(good or possible[host])[0],
-            is_manager=number < managers,
+            is_manager=host in voters,
             runtimes=tuple(runtimes),
             begins="" if number else name,
             state=b"" if number else state,
@@ -108,10 +117,24 @@ def plan_cluster(
     sources = [_ip_of(member.address) for member in members.values()]
     refuse((host, _not_reached(host, possible[host], sources)) for host in unreached)
     entry = _entry(members, job, sources)
+    if len(hosts) == 2:
+        entry = _warned(entry, TWO_HOSTS.format(managers=" or ".join(one.name for one in voters)))
     if not standby or (first.node is not None and not first.is_creating):
         return entry
     planned = {**entry.plan.steps, "the cluster": [STANDBY_STEP]}
     return evolve(entry, plan=evolve(entry.plan, steps=planned), sets_standby=True)
+
+
+def _voters(hosts: Sequence[Host], managers: int) -> list[Host]:
+    """Return the hosts that become managers: the witnesses, and the first of the servers."""
+    if not 1 <= managers <= len(hosts):
+        raise Invalid(f"a cluster of {count(len(hosts), 'host')} cannot have {managers} managers")
+    servers = [host for host in hosts if not host.facts.is_witness]
+    witnesses = [host for host in hosts if host.facts.is_witness]
+    if witnesses and (managers - len(witnesses) < 2 or hosts[0] in witnesses):
+        hint = "meshswarm cluster create root@a root@b --witness root@c"
+        raise Invalid("a witness needs two servers that are managers", hint=hint)
+    return [*servers[: managers - len(witnesses)], *witnesses]
 
 
 def plan_node(
@@ -146,6 +169,8 @@ def plan_node(
     if not facts.is_active and all(checks.is_newer(one, job.goal) for one in versions):
         later = " and ".join(versions)
         reasons.append(f"the managers run {later}: upgrade meshswarm on this machine first")
+    if facts.becomes_witness and behind(health.view, (x.id for x in leading), WITH_WITNESSES):
+        reasons.append("not all managers know witnesses yet: run `meshswarm cluster upgrade` first")
     managers = [one.address for one in leading]
     reached = host.reached(managers)
     if not reached:
@@ -160,8 +185,31 @@ def plan_node(
     joined = health.members.get(facts.node.public_key) if facts.node else None
     if is_manager and joined is not None and joined.role is not MemberRole.MANAGER:
         stays = f"{joined.name} stays a worker: `meshswarm node promote {joined.name}` changes that"
-        return evolve(entry, plan=evolve(entry.plan, warnings=[*entry.plan.warnings, stays]))
-    return entry
+        return _warned(entry, stays)
+    return _with_second_server(entry, host, health) if facts.becomes_witness else entry
+
+
+def _with_second_server(entry: Entry, witness: Host, health: Health) -> Entry:
+    """Return the entry of a witness, with a promotion if only one server is a manager.
+
+    That manager and the witness would need each other, which is worse than the manager alone.
+    """
+    own = witness.facts.node_name
+    servers = [x for x in health.members.values() if x.name != own and not x.leaves]
+    servers = [x for x in servers if not health.view.is_witness(x.id)]
+    workers = [one for one in servers if one.role is MemberRole.WORKER]
+    if len(servers) - len(workers) > 1:
+        return entry
+    able = [one for one in workers if one.address and health.trouble_of(one.id) is None]
+    if len(able) != 1 or not witness.reached([able[0].address]):
+        cure = "`meshswarm node promote NAME`, or `meshswarm node add --manager USER@HOST`"
+        refuse([(witness, f"a witness needs two servers that are managers: first run {cure}")])
+    planned = {**entry.plan.steps, "the cluster": [f"promote {able[0].name} to a manager"]}
+    return evolve(entry, plan=evolve(entry.plan, steps=planned), promotes=able[0].name)
+
+
+def _warned(entry: Entry, warning: str) -> Entry:
+    return evolve(entry, plan=evolve(entry.plan, warnings=[*entry.plan.warnings, warning]))
 
 
 def _against_name(host: Host, *, is_taken: bool) -> Iterator[str]:
@@ -253,6 +301,8 @@ def _warnings(host: Host, member: NewMember, sources: Sequence[str]) -> Iterator
     # A cluster that has a pool keeps it, so no option helps.
     if overlap := checks.overlap_on(host.facts, member.pool):
         yield f"{overlap}, so it stays outside the overlay: remove or narrow that route"
+    if host.facts.is_witness and not host.facts.is_active:
+        yield WITNESS_SECRETS
     yield from checks.cautions(host.facts)
 
 

@@ -81,7 +81,7 @@ async def try_overlay(
     in_full = set[Pair]()
     while True:
         view = await client.read(Table.NODES, Table.NETWORKS)
-        nodes = [one for one in view.sorted_nodes() if with_others or one.name in own]
+        nodes = [one for one in view.servers() if with_others or one.name in own]
         asked = [one.id for one in nodes if len(nodes) > 1 and _can_take_part(one)]
         async with asyncio.TaskGroup() as group:
             calls = {one: group.create_task(_ask(client, one), name="try overlay") for one in asked}

@@ -27,6 +27,9 @@ PROGRAMS = (
     Program("tar", apt="tar", dnf="tar"),
 )
 
+OF_WITNESS = ("ip", "ssh", "tar")
+"""The programs that a witness needs. Any manager may be asked for the keys of a git server."""
+
 PYTHONS = ("python3", "python3.14", "python3.13", "python3.12", "python3.11")
 """The first of these that is new enough is used. A pre-release is the last choice."""
 

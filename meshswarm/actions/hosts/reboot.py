@@ -102,9 +102,7 @@ def _outages(view: View, member: Member) -> Iterator[str]:
     live = ((one, set_of(view, one)) for one in view.tasks_on(member.id) if one.is_live)
     tasks = [one for one, row in live if row is None or not row.standbys]
     others = [
-        x
-        for x in view.nodes.values()
-        if x.id != member.id and x.availability is Availability.ACTIVE
+        x for x in view.servers() if x.id != member.id and x.availability is Availability.ACTIVE
     ]
     bound = {one.service for one in view.held_volumes.values() if one.node_id == member.id}
     stuck = {

@@ -19,6 +19,7 @@ from meshswarm.actions.hosts.layout import (
     unit_text,
 )
 from meshswarm.actions.hosts.packages import (
+    OF_WITNESS,
     PROGRAMS,
     WITH_OLD_RESTIC,
     docker_package,
@@ -58,6 +59,10 @@ class Goal:
     """The text of the build's example unit."""
     docker: bool = False
     """Whether to install and start Docker where it is missing."""
+
+    def docker_on(self, facts: Facts) -> bool:
+        """Return whether to install and start Docker on this host."""
+        return self.docker and not facts.is_witness
 
     def release_on(self, facts: Facts) -> str:
         """Return the build's folder. A host that gets another Python needs another one."""
@@ -135,6 +140,8 @@ _ENABLE_DOCKER = Step("let Docker start at each boot", "systemctl enable docker"
 def missing_packages(facts: Facts) -> list[str]:
     """Return the packages that the host lacks, by Debian's names on systems that we do not know."""
     lacking = [one for one in PROGRAMS if one.name not in facts.programs]
+    if facts.is_witness:
+        lacking = [one for one in lacking if one.name in OF_WITNESS]
     if facts.installer != "apt" and not facts.system.startswith("fedora"):
         lacking = [one for one in lacking if not one.is_optional]
     if facts.system in WITH_OLD_RESTIC:
@@ -154,11 +161,11 @@ def prepare(facts: Facts, goal: Goal) -> list[Step]:
         words = f"install the packages {', '.join(names)}{also}"
         steps.append(Step(words, script, changes_facts=True))
     docker = docker_package(facts.installer, facts.system)
-    if goal.docker and docker and not facts.has_docker:
+    if goal.docker_on(facts) and docker and not facts.has_docker:
         steps.append(Step(f"install the package {docker}{also}", _install(facts, [docker])))
-    if goal.docker and not facts.docker_runs:
+    if goal.docker_on(facts) and not facts.docker_runs:
         steps.append(Step("start Docker", "systemctl enable --now docker"))
-    elif goal.docker and facts.is_docker_disabled:
+    elif goal.docker_on(facts) and facts.is_docker_disabled:
         steps.append(_ENABLE_DOCKER)
     if goal.release_on(facts) not in facts.releases:
         words = f"install meshswarm {goal.build} in {RELEASES}"
@@ -294,15 +301,18 @@ def enter(facts: Facts, goal: Goal, member: NewMember) -> list[Step]:
     if facts.is_active:
         return []
     steps = [*prepare(facts, goal), *switch(facts, goal)]
-    if facts.is_docker_disabled and uses_docker(member.runtimes) and not goal.docker:
+    needs_docker = uses_docker(member.runtimes) and not facts.is_witness
+    if facts.is_docker_disabled and needs_docker and not goal.docker:
         steps.append(_ENABLE_DOCKER)
     options = [
         f"--name={facts.node_name}",
         f"--address={member.address}",
         f"--config={facts.config}",
     ]
-    options += ["--no-start", *(f"--runtime={kind}" for kind in member.runtimes)]
-    where = f"as the {'manager' if member.is_manager else 'worker'} {facts.node_name}"
+    kinds = ["--witness"] if facts.is_witness else [f"--runtime={x}" for x in member.runtimes]
+    options += ["--no-start", *kinds]
+    role = "witness" if facts.is_witness else "manager" if member.is_manager else "worker"
+    where = f"as the {role} {facts.node_name}"
     if facts.node is None and member.state:
         command = join([PROGRAM, "cluster", "restore", *options, "-"])
         script = f'IFS= read -r line\nMESHSWARM_BACKUP_PASSPHRASE="$line" {command} >/dev/null'
@@ -324,7 +334,7 @@ def _set_network(facts: Facts, member: NewMember) -> list[Step]:
     """Return the step that adds `[network]` to the node's settings, if the defaults do not fit."""
     pool = "" if member.pool == DEFAULT_POOL else member.pool
     values = {key: one for key, one in (("address", member.outer_address), ("pool", pool)) if one}
-    if not values or (facts.node is not None and facts.node.has_network):
+    if not values or facts.is_witness or (facts.node is not None and facts.node.has_network):
         return []
     section = "\n\n[network]\n" + "".join(f'{key} = "{one}"\n' for key, one in values.items())
     script = f"""config={quote(facts.config)}

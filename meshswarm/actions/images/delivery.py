@@ -237,7 +237,7 @@ def chain_of(
     absent = set(wanted or ()) - {node.id for node in fitting}
     warnings += [
         f"{node.name} does not get {name}: it is down, or has no engine for {platform}"
-        for node in view.sorted_nodes()
+        for node in view.servers()
         if node.id in absent
     ]
     return chain, warnings

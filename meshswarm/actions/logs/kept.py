@@ -55,7 +55,7 @@ async def find_kept_logs(
     """
     body = codec.unstructure(KeptRequest(targets=tuple(targets)))
     found: list[KeptLog] = []
-    silent, turns = {node.name for node in view.nodes.values()}, asyncio.Semaphore(ASKED_TOGETHER)
+    silent, turns = {node.name for node in view.servers()}, asyncio.Semaphore(ASKED_TOGETHER)
 
     async def ask(node: Node) -> None:
         with suppress(MeshswarmError, TimeoutError):  # the node stays among the silent
@@ -71,7 +71,7 @@ async def find_kept_logs(
 
     away = (NodeState.DOWN, NodeState.SUSPECT)
     async with asyncio.TaskGroup() as group:
-        for node in (one for one in view.nodes.values() if one.state not in away):
+        for node in (one for one in view.servers() if one.state not in away):
             group.create_task(ask(node), name="kept logs")
     found = [x for x in found if x.gap != COPYING or x.task.id not in view.tasks]  # read it live
     if since_ms is None:

@@ -259,7 +259,7 @@ def suited_nodes(view: View, spec: ServiceSpec, used: Collection[NodeId | None])
     }
     return [
         node
-        for node in filter(suits(spec.task), view.sorted_nodes())
+        for node in filter(suits(spec.task), view.servers())
         if node.id in bound
         or (not bound and (node.id in used or node.availability is Availability.ACTIVE))
     ]

@@ -226,8 +226,8 @@ def _can_have_one(view: View, spec: ServiceSpec, tell: Tell) -> bool:
     faults = [*faults_of_member(spec)]
     if most_replicas(spec) > 1 and _recorded(view, spec) is None:
         faults.append(("has several replicas", "give it `standby: true` if it needs one"))
-    suited = sum(map(suits(spec.task) or bool, view.nodes.values()))
-    if suited == 1 < len(view.nodes) and _recorded(view, spec) is None:
+    suited = sum(map(suits(spec.task) or bool, view.servers()))
+    if suited == 1 < len(view.servers()) and _recorded(view, spec) is None:
         faults.append(("may run on only one node", "loosen its constraints if it needs one"))
     for text, hint in faults[:1]:
         tell(warning(f"{spec.name} gets no standby, since it {text}; {hint}"))

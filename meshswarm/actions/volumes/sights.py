@@ -42,7 +42,7 @@ async def sights_of(
         except (TimeoutError, MeshswarmError):
             silent.append(node.name)
 
-    nodes = view.sorted_nodes()
+    nodes = view.servers()
     await on_each((one for one in nodes if one.description.runtimes != (RuntimeKind.PROCESS,)), ask)
     return sights, sorted(silent)
 

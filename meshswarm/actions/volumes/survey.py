@@ -83,7 +83,10 @@ async def survey(
         except MeshswarmError as error:
             found.silent[node.name] = error.message
 
-    await on_each((one for one in nodes if one.description.runtimes != (RuntimeKind.PROCESS,)), ask)
+    servers = (one for one in nodes if not one.is_witness)
+    await on_each(
+        (one for one in servers if one.description.runtimes != (RuntimeKind.PROCESS,)), ask
+    )
     me = (await client.read(Table.MEMBERS)).members.get(client.member_id)
     if me is not None and me.access.hides_others:  # it would take all other items for unused
         owners = Owners(await client.read(), me.access.stacks)

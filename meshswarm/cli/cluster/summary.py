@@ -132,7 +132,9 @@ def summary(
     lines += [f"  - and {len(found) - MOST_TOLD} more"] if len(found) > MOST_TOLD else []
     ready = sum(state_in_words(node) == NodeState.READY.value for node in view.nodes.values())
     services = sum(not (one.spec.mode.is_job or is_trial(one)) for one in view.services.values())
-    lines.append(f"{ready} of {count(len(view.nodes), 'node')} ready, {count(services, 'service')}")
+    nodes = f"{ready} of {count(len(view.nodes), 'node')} ready"
+    nodes += "".join(f" ({one.name} is a witness)" for one in view.sorted_nodes() if one.is_witness)
+    lines.append(f"{nodes}, {count(services, 'service')}")
     busy = (pair for pair in (requests or {}).items() if pair[1].per_s)
     for key, one in sorted(busy, key=lambda x: (-x[1].error_share, -x[1].per_s))[:MOST_TOLD]:
         lines += [f"{view.services[key].spec.name}: {one}"] if key in view.services else []

@@ -75,7 +75,7 @@ def document(view: View, statuses: Statuses, at_ms: int) -> dict[str, Any]:
     entry, is_enabled = view.http_entries.get(ENTRY), ENTRY in view.service_ids
     settings = entry.settings if entry else EntrySettings()
     parts = sorted(route(sources_of(view.services.values())), key=lambda part: part.source.name)
-    nodes = [node_row(node, statuses, settings) for node in view.sorted_nodes() if is_enabled]
+    nodes = [node_row(node, statuses, settings) for node in view.servers() if is_enabled]
     is_floating = settings.address or settings.address_command
     wanted = orders.wanted_names(parts if is_enabled else (), settings)
     return {

@@ -16,7 +16,13 @@ from meshswarm.cli.hosts.dialogue import (
     WheelFolder,
     Yes,
 )
-from meshswarm.cli.nodes.new_node import Address, Runtimes, checked_runtimes
+from meshswarm.cli.nodes.new_node import (
+    Address,
+    Runtimes,
+    Witness,
+    checked_runtimes,
+    refuse_beside_witness,
+)
 from meshswarm.cli.terminal.options import Seconds, options_of
 
 
@@ -46,6 +52,15 @@ def create(
         bool,
         typer.Option("--no-standby", help="Give new stacks a standby only if their files ask."),
     ] = False,
+    witness: Annotated[
+        str | None,
+        typer.Option(
+            "--witness",
+            metavar="USER@HOST",
+            help="Add this host as a manager that only votes, without Docker and tasks. With it, "
+            "two servers survive the loss of one. Its `--address` comes last.",
+        ),
+    ] = None,
 ) -> None:
     """Install meshswarm on hosts over SSH, and make a cluster of them.
 
@@ -67,6 +82,7 @@ def create(
         addresses=address or (),
         pool=network_pool or "",
         standby=not no_standby,
+        witness=witness or "",
     )
     create_cluster(options_of(ctx, None), hosts, cluster, managers, chosen)
 
@@ -87,6 +103,7 @@ def add(
     timeout: NodeTimeout = NODE_S,
     yes: Yes = False,
     dry_run: DryRun = False,
+    witness: Witness = False,
 ) -> None:
     """Install meshswarm on a host over SSH, and let it join.
 
@@ -97,6 +114,8 @@ def add(
     """
     from meshswarm.cli.hosts.over_ssh import Choices, add_node
 
+    if witness:
+        refuse_beside_witness(runtime=runtime, docker=docker)
     chosen = Choices(
         wheels=wheels,
         ssh_config=ssh_config,
@@ -106,8 +125,9 @@ def add(
         docker=docker,
         runtimes=checked_runtimes(runtime),
         addresses=[address] if address else (),
+        witness=host if witness else "",
     )
-    add_node(options_of(ctx, None), host, manager, chosen)
+    add_node(options_of(ctx, None), host, manager or witness, chosen)
 
 
 KnownHosts = Annotated[

@@ -10,6 +10,7 @@ from meshswarm.actions.hosts import joining, known, reboot, upgrade
 from meshswarm.actions.hosts.health import Health, health_of
 from meshswarm.actions.hosts.host import Ask, Host, Job
 from meshswarm.actions.hosts.overlay_trial import Verdict, try_overlay
+from meshswarm.actions.nodes.members import set_role
 from meshswarm.cli.contexts.connection import ask, cluster_used
 from meshswarm.cli.hosts.dialogue import agree, new_job, opened
 from meshswarm.cli.terminal.messages import say, say_notice
@@ -21,7 +22,7 @@ from meshswarm.contexts.line import context_in, context_of
 from meshswarm.errors import Conflict, NotFound, Unavailable
 from meshswarm.formats.pasted_line import CONTEXT, decode
 from meshswarm.formats.wording import listed
-from meshswarm.model.node import NodeState
+from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.settings import ManagerRow
 
 
@@ -43,6 +44,8 @@ class Choices:
     """The backup with which a new cluster begins, as `NewMember.state`."""
     standby: bool = False
     """Whether a new cluster protects its stacks by default."""
+    witness: str = ""
+    """The host that becomes a witness, as the user names it to ssh."""
 
 
 def create_cluster(
@@ -51,7 +54,9 @@ def create_cluster(
     """Make a cluster of these hosts, and a context with its name."""
     named.check_name(name)
     job = new_job(chosen.wheels, docker=chosen.docker)
-    with opened(destinations, chosen.ssh_config) as hosts:
+    with opened([*destinations, *filter(None, [chosen.witness])], chosen.ssh_config) as hosts:
+        if chosen.witness:
+            hosts[-1].make_witness()
         verdict = form_cluster(options, hosts, job, name, managers, chosen)
     if verdict is not None:
         verdict.check(f"the cluster {name} runs")
@@ -114,7 +119,9 @@ def form_cluster(
 
 def _tried(hosts: Sequence[Host], asking: Ask, chosen: Choices, *, with_others: bool) -> Verdict:
     """Try the overlay of these hosts, and print all of the verdict but its failures."""
-    own = [host.node.name for host in hosts]
+    own = [host.node.name for host in hosts if not host.node.is_witness]
+    if not own:
+        return Verdict()
     if with_others or len(own) > 1:
         say("try the overlay between the hosts")
     work = partial(try_overlay, own=own, with_others=with_others, timeout_s=chosen.timeout_s)
@@ -131,6 +138,8 @@ def add_node(options: Options, destination: str, is_manager: bool, chosen: Choic
     cluster_id, asking = cluster_used(options).id, partial(ask, options)
     job = new_job(chosen.wheels, docker=chosen.docker)
     with opened([destination], chosen.ssh_config or known.load(cluster_id).config) as (host,):
+        if chosen.witness:
+            host.make_witness()
         entry = joining.plan_node(
             host,
             job,
@@ -142,6 +151,10 @@ def add_node(options: Options, destination: str, is_manager: bool, chosen: Choic
         )
         if agree(entry.plan, yes=chosen.yes, dry_run=chosen.dry_run):
             joining.enter(host, entry.members[host], job, asking)
+            if entry.promotes:
+                say(f"promote {entry.promotes} to a manager")
+                promote = partial(set_role, names=[entry.promotes], role=NodeRole.MANAGER)
+                asking(partial(promote, wait_s=chosen.timeout_s, tell=say_notice))
             _remember(cluster_id, [host], chosen, is_manager=is_manager)
             joining.await_node(host, job, asking, chosen.timeout_s)
             _tried([host], asking, chosen, with_others=True).check(f"{host.node.name} has joined")

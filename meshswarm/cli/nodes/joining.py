@@ -4,6 +4,7 @@ import os
 from typing import Annotated
 
 import typer
+from attrs import evolve
 
 from meshswarm.cli.nodes.new_node import (
     Address,
@@ -13,9 +14,11 @@ from meshswarm.cli.nodes.new_node import (
     NoStart,
     Place,
     Runtimes,
+    Witness,
     add_first_tokens,
     address_of,
     place_of,
+    refuse_beside_witness,
     write_first,
 )
 from meshswarm.cli.nodes.start_node import start_here
@@ -78,6 +81,7 @@ def join(
     config: Config = None,
     data_dir: DataDir = None,
     no_start: NoStart = False,
+    witness: Witness = False,
 ) -> None:
     """Add this host to a cluster, and run its node.
 
@@ -85,7 +89,9 @@ def join(
 
     Example: `meshswarm node join msj1-AAAA...`
     """
-    place = place_of(name, config, data_dir, runtime)
+    if witness:
+        refuse_beside_witness(runtime=runtime)
+    place = evolve(place_of(name, config, data_dir, runtime), is_witness=witness)
     asked = token_in(payload_of(token, JOIN_TOKEN))
     _refuse_second_node(place)
     is_old_key = place.key.exists()
@@ -93,7 +99,9 @@ def join(
     managers = [peer.address or "" for peer in asked.managers]
     address = address_of(address, managers, must_be_free=not no_start)
     try:
-        answer = joining.ask_to_join(asked, pair, place.name, address, PATIENCE_S)
+        answer = joining.ask_to_join(
+            asked, pair, place.name, address, PATIENCE_S, is_witness=witness
+        )
     except Denied as error:
         if not is_old_key or not isinstance(error.__cause__, KeyRefused):
             raise
@@ -109,7 +117,10 @@ def join(
     except BaseException:  # the next attempt joins with the same key
         place.config.unlink(missing_ok=True)
         raise
-    say(f"{place.name} is a {answer.roster.role.value} of the cluster {answer.cluster_name} now.")
+    role = "witness" if witness else answer.roster.role.value
+    say(f"{place.name} is a {role} of the cluster {answer.cluster_name} now.")
+    if witness and sum(one.public_key != pair.public for one in answer.roster.managers) < 2:
+        say("It helps only once two servers are managers: `meshswarm node promote NAME`")
     start_here(place.config, no_start=no_start)
 
 

@@ -71,6 +71,12 @@ Runtimes = Annotated[
         show_default="docker",
     ),
 ]
+Witness = Annotated[
+    bool,
+    typer.Option(
+        "--witness", help="Make the host a manager that only votes, without Docker and tasks."
+    ),
+]
 NoStart = Annotated[
     bool, typer.Option("--no-start", help="Only write the files, and do not start the node.")
 ]
@@ -84,6 +90,7 @@ class Place:
     config: Path
     data_dir: str | None
     runtimes: tuple[str, ...]
+    is_witness: bool = False
 
     @property
     def key(self) -> Path:
@@ -97,13 +104,15 @@ class Place:
 
     def node(self, address: str) -> NewNode:
         """Return the node whose files are to be written here."""
+        runtimes = tuple(RuntimeKind(kind) for kind in self.runtimes)
         return NewNode(
             name=self.name,
             config=self.config,
             key=self.key,
             address=address,
             data_dir=self.data_dir,
-            runtimes=tuple(RuntimeKind(kind) for kind in self.runtimes) or None,
+            runtimes=() if self.is_witness else runtimes or None,
+            is_witness=self.is_witness,
         )
 
 
@@ -129,6 +138,13 @@ def checked_runtimes(runtimes: Sequence[str] | None) -> tuple[str, ...]:
             known = " or ".join(f"`{kind}`" for kind in kinds)
             raise typer.BadParameter(f"{runtime!r} is not {known}", param_hint="--runtime")
     return tuple(runtimes or ())
+
+
+def refuse_beside_witness(*, runtime: object, docker: bool = False) -> None:
+    """Raise a usage error if an option for tasks is given for a witness."""
+    if runtime or docker:
+        option = "--runtime" if runtime else "--docker"
+        raise typer.BadParameter("a witness runs no tasks", param_hint=option)
 
 
 def address_of(address: str | None, towards: Sequence[str] = (), *, must_be_free: bool) -> str:

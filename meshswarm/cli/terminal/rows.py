@@ -210,9 +210,10 @@ def _node_notes(row: Row) -> str:
 
 def _role(row: Row) -> str:
     """Return the role, and whether a manager has no vote."""
+    role = "witness" if row["witness"] else str(row["role"])
     if row["leader"]:
-        return "leader"
-    return f"{row['role']}, no vote" if row["votes"] is False else str(row["role"])
+        return "witness, leader" if row["witness"] else "leader"
+    return f"{role}, no vote" if row["votes"] is False else role
 
 
 def node_row(
@@ -237,6 +238,7 @@ def node_row(
         "availability": node.availability.value,
         "runtimes": [runtime.value for runtime in node.description.runtimes],
         "leader": node.id == leader,
+        "witness": node.is_witness,
         "votes": votes.has(node.id) if is_manager else None,
         "address": node.address,
         "ip": [str(address) for address in addresses_of(node)],

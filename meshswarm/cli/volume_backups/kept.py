@@ -91,6 +91,6 @@ async def _gathered(client: Client, view: View) -> list[tuple[Node, KeptBackup]]
             say(f"{unknown}: {error.message}")
 
     async with asyncio.TaskGroup() as group:
-        for node in view.sorted_nodes():
+        for node in view.servers():
             group.create_task(ask(node), name="list backups")
     return sorted(found, key=lambda one: (name_parts(one[1].name), one[0].name))

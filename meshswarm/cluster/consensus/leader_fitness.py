@@ -122,7 +122,8 @@ class LeaderFitness:
             and peer.id in status.conf.voters
             and self._has_room(peer.id)
         ]
-        best = max(able, key=lambda peer: peer.match, default=None)
+        preferred = [peer for peer in able if peer.id not in status.last_choices]
+        best = max(preferred or able, key=lambda peer: peer.match, default=None)
         if best is None:
             return
         try:

@@ -187,6 +187,8 @@ class Proposals:
             await self.read()  # it may have become a manager just now
             if target not in self._driver.core.status().conf.voters:
                 raise Invalid("only managers can lead", hint="meshswarm node ls")
+        if target is not None and self._driver.feed.view.is_witness(target):
+            raise Invalid("a witness would hand leadership back at once", hint="meshswarm node ls")
         leader = await self._leader(deadline)
         if leader is not None:
             reply = await self._endpoint.link(leader).call(

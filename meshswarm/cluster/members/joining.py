@@ -12,7 +12,7 @@ from meshswarm.cluster.consensus.proposals import Proposals
 from meshswarm.cluster.members import first_tokens
 from meshswarm.cluster.members.membership import Membership
 from meshswarm.cluster.members.rosters import roster_of
-from meshswarm.errors import Conflict, Denied, Unavailable
+from meshswarm.errors import Conflict, Denied, Invalid, Unavailable
 from meshswarm.formats import codec
 from meshswarm.ids import ClusterId
 from meshswarm.mesh.endpoint import Endpoint
@@ -20,8 +20,10 @@ from meshswarm.mesh.peers import NODES, PeerRole
 from meshswarm.mesh.requests import Reply, Request
 from meshswarm.model.joining import JOIN, JoinAnswer, JoinRequest, digest_of
 from meshswarm.model.member import MemberRole
+from meshswarm.model.node import NodeRole
 from meshswarm.model.roster import Roster
 from meshswarm.store.topics.members import JoinCluster, NewMember
+from meshswarm.store.versions import WITH_WITNESSES, managers_know
 from meshswarm.store.view import View
 
 log = logging.getLogger("meshswarm.cluster")
@@ -86,13 +88,21 @@ class Joining:
 
     async def _join(self, request: Request) -> Reply:
         asked: JoinRequest = codec.structure(request.body, JoinRequest, lenient=True)
-        token = (await self._proposals.read()).join_tokens.get(asked.token_id)
+        view = await self._proposals.read()
+        token = view.join_tokens.get(asked.token_id)
         if token is None or not hmac.compare_digest(token.digest, digest_of(asked.secret)):
             raise Denied(
                 "no such join token: it was revoked, or belongs to another cluster",
                 hint="`meshswarm cluster token create`, on a host that uses the cluster, prints a "
                 "new one",
             )
+        if asked.is_witness and token.role is not NodeRole.MANAGER:
+            raise Invalid(
+                "a witness is a manager, and this token is for workers",
+                hint="`meshswarm cluster token create --manager` prints the right one",
+            )
+        if asked.is_witness and not managers_know(view, WITH_WITNESSES):
+            raise Conflict("not all managers know witnesses yet", hint="meshswarm cluster upgrade")
         member = NewMember(
             id=request.peer.id,
             name=asked.name,

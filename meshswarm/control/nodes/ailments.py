@@ -4,7 +4,8 @@ A node that cannot serve a task gives it away: `misplaced_tasks` marks its tasks
 `standby.leaving` moves its sets. Nothing moves back when the node is well again.
 
 A node knows its own engine, disk and pool. But a bad link looks the same from both ends, so only
-the word of most other nodes counts. A cut between two nodes then makes neither of them sick.
+the word of most other nodes counts. A cut between two nodes then makes neither of them sick. With
+only two nodes in the overlay, a witness gives the second opinion on lossy links.
 """
 
 from collections import Counter
@@ -24,7 +25,7 @@ from meshswarm.store.topics.nodes import SetAilments
 from meshswarm.store.versions import WITH_AILMENTS, managers_know
 from meshswarm.store.view import View
 
-LEAST_WITNESSES = 2
+LEAST_OBSERVERS = 2
 
 _CUT = Ailment(AilmentKind.OVERLAY, "the other nodes do not reach it over the overlay")
 _LOSSY = Ailment(AilmentKind.LINK, "its link loses many packets")
@@ -56,12 +57,14 @@ def _matters(view: View, node: Node, ailment: Ailment) -> bool:
 
 def ailments_of(nodes: Sequence[Node]) -> list[tuple[Ailment, ...]]:
     """Return the ailments of each of these nodes, which are all that are up."""
-    witnesses = [node for node in nodes if node.is_wired and not node.restart_ms]
-    unreached = Counter(one for node in witnesses for one in node.symptoms.unreached)
+    wired = [node for node in nodes if node.is_wired and not node.restart_ms]
+    witnesses = [node for node in nodes if node.is_witness]
+    observers = wired + witnesses[:1] if len(wired) == LEAST_OBSERVERS else wired
+    unreached = Counter(one for node in observers for one in node.symptoms.unreached)
     troubled = Counter(
-        one for node in witnesses for one in {*node.symptoms.unreached, *node.symptoms.lossy}
+        one for node in observers for one in {*node.symptoms.unreached, *node.symptoms.lossy}
     )
-    needed = max(LEAST_WITNESSES, (len(witnesses) - 1) // 2 + 1)
+    needed = max(LEAST_OBSERVERS, (len(wired) - 1) // 2 + 1)
 
     def own(node: Node) -> tuple[Ailment, ...]:
         if troubled[node.id] < needed:
@@ -69,9 +72,11 @@ def ailments_of(nodes: Sequence[Node]) -> list[tuple[Ailment, ...]]:
         return (*node.symptoms.ailments, _CUT if unreached[node.id] >= needed else _LOSSY)
 
     found = [own(node) for node in nodes]
-    kinds = Counter(kind for some in found for kind in {one.kind for one in some})
-    everyone = dict.fromkeys((AilmentKind.OVERLAY, AilmentKind.LINK), len(witnesses or nodes))
-    shared = {kind for kind, count in kinds.items() if count >= everyone.get(kind, len(nodes))}
+    of_servers = [some for node, some in zip(nodes, found, strict=True) if not node.is_witness]
+    kinds = Counter(kind for some in of_servers for kind in {one.kind for one in some})
+    servers = len(of_servers)
+    everyone = dict.fromkeys((AilmentKind.OVERLAY, AilmentKind.LINK), len(wired) or servers)
+    shared = {kind for kind, count in kinds.items() if count >= everyone.get(kind, servers)}
     return [tuple(evolve(one, is_shared=one.kind in shared) for one in some) for some in found]
 
 
@@ -90,5 +95,8 @@ def better_leaders(view: View, leader: NodeId) -> list[NodeId]:
 
     if leader not in view.nodes or not has_bad_link(view.nodes[leader]):
         return []
-    managers = (node for node in view.sorted_nodes() if node.role is NodeRole.MANAGER)
+    managers = (node for node in view.servers() if node.role is NodeRole.MANAGER)
     return [node.id for node in managers if node.state is NodeState.READY and not node.ailments]
+
+
+LEAST_WITNESSES = LEAST_OBSERVERS  # the name up to release 0.5

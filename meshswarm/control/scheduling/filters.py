@@ -89,6 +89,8 @@ def offers_runtime(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal
     """Refuse a node that does not offer the task's runtime."""
     if spec.runtime in node.description.runtimes:
         return None
+    if node.is_witness:
+        return Refusal(one="runs", many="run", rest="no tasks, as a witness")
     if spec.runtime is RuntimeKind.DOCKER and node.suffers(AilmentKind.ENGINE):
         return Refusal(one="has", many="have", rest="no engine that answers")
     rest = f"not offer the {spec.runtime.value} runtime (see `agent.runtimes`)"

@@ -57,7 +57,7 @@ def skew_of(
     label = placement.spread_over[0]
     value, suited, view = value_of(label), suits(spec), state.view
     nodes = [node for node in state.candidates(spec) if suited is None or suited(node)]
-    tasks = Counter(dict.fromkeys((value(node) for node in nodes), 0))
+    tasks = Counter(dict.fromkeys((value(node) for node in nodes if not node.is_witness), 0))
     for node in view.nodes.values():
         if (here := value(node)) in tasks:
             tasks[here] += state.load_of(node.id).live_of(name)

@@ -81,7 +81,8 @@ def slots_wanted(view: View, service: Service) -> list[Slot]:
 
 def belongs_on(service: Service, node: Node) -> bool:
     """Return whether a global service has a slot on the node, even if the node is down."""
-    return node.availability is not Availability.DRAIN and _fits(service, node)
+    is_meant = node.availability is not Availability.DRAIN and not node.is_witness
+    return is_meant and _fits(service, node)
 
 
 def _fits(service: Service, node: Node) -> bool:

@@ -81,7 +81,7 @@ def common_nodes(view: View, group: Group) -> frozenset[NodeId]:
 
     def compute() -> frozenset[NodeId]:
         checks = filter(None, (suits(one.task) for one in group.members))
-        each = ({node.id for node in view.nodes.values() if check(node)} for check in checks)
+        each = ({node.id for node in view.servers() if check(node)} for check in checks)
         return frozenset(view.nodes).intersection(*filter(None, each))
 
     return _kept(group, "nodes", (view.nodes,), compute)

@@ -102,9 +102,7 @@ def _chosen(
 ) -> list[Node]:
     """Return a node for each of the first slots, or no nodes if the scheduler may choose."""
     bound, suited, who = data_of(view, group), suits_all(group), listed(group.names, most=3)
-    able = [
-        node for node in view.sorted_nodes() if suited(node) and (not bound or node.id in bound)
-    ]
+    able = [node for node in view.servers() if suited(node) and (not bound or node.id in bound)]
     with_data = _having(able, looks, paths, Content.DATA)
     for path, nodes in _having(view.sorted_nodes(), looks, paths, Content.DATA).items():
         if able and path not in with_data:

@@ -151,7 +151,7 @@ def plainly(message: str) -> str:
 
 def _too_large(view: View, spec: TaskSpec) -> str:
     """Return what the task reserves beyond the size of every node; "" if nothing."""
-    wanted, sizes = spec.reservations, [one.description.resources for one in view.nodes.values()]
+    wanted, sizes = spec.reservations, [one.description.resources for one in view.servers()]
     if 0 < (most := max((one.memory_bytes for one in sizes), default=0)) < wanted.memory_bytes:
         return f"it needs {size(wanted.memory_bytes)} of memory; the largest node has {size(most)}"
     if 0 < (most := max((one.nano_cpus for one in sizes), default=0)) < wanted.nano_cpus:

@@ -105,6 +105,11 @@ class Code(Enum):
     """This client cannot reach a manager, although the other managers can.
 
     Open the manager's port in its firewall."""
+    WITNESS_LEADS = "witness_leads", WARNING, "quorum", "meshswarm cluster status"
+    """A witness leads, since no server can. Tasks are still replaced, but backups, certificates,
+    alerts, git sources and autoscaling wait.
+
+    Free disk space on a server that is a manager, or promote one."""
     LINK_BROKEN = "link_broken", ERROR, "ports"
     """One manager cannot reach another one.
 
@@ -314,7 +319,8 @@ class Code(Enum):
     STANDBY_WEAK = "standby_weak", WARNING, "standby", _STANDBY
     """The loss of one host would stop the service, even with a copy that is in sync.
 
-    Use three managers, free capacity on the standby, or change what the problem names."""
+    Add a third manager or a witness, free capacity on the standby, or change what the problem
+    names."""
     DATABASE_REMARK = "database_remark", WARNING, "standby", "meshswarm help postgres"
     """A setting or the state of a PostgreSQL database endangers its copy or its data.
 

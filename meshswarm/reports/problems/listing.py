@@ -80,6 +80,7 @@ def _of_managers(view: View, now_ms: int, measures: Measures) -> Iterator[Proble
     if answers := measures.answers:
         silent = {one.name for one in view.nodes.values() if one.state not in ANSWERING}
         yield from managers.of_quorum(answers, measures.start, silent)
+        yield from managers.of_witness(view, answers, now_ms)
         yield from managers.of_links(answers)
         yield from managers.of_managers(answers)
         clocks = {**measures.clocks, **managers.manager_clocks(answers)}

@@ -5,6 +5,7 @@ from statistics import median_low
 
 from meshswarm.answers import LOCKED, Answer, ManagerStatus, leader_of
 from meshswarm.control.clock import AHEAD_MS
+from meshswarm.control.nodes.events import LEADER
 from meshswarm.formats.text_codes import NO_CONNECTION
 from meshswarm.formats.wording import listed, span
 from meshswarm.reports.managers import (
@@ -17,11 +18,15 @@ from meshswarm.reports.managers import (
 from meshswarm.reports.problems.codes import ADVICE, WARNING, Code
 from meshswarm.reports.problems.measures import ClockReading
 from meshswarm.reports.problems.problem import Problem, run
+from meshswarm.store.view import View
 
 THIS_MACHINE = "this machine"
 
 CLOCK_MS, WRONG_CLOCK_MS = 1_000.0, 60_000
 """The differences between two clocks beyond which advice, and a warning, are due."""
+
+HAND_OVER_MS = 10_000
+"""How long a witness may lead before that is a problem."""
 
 TIME_HINT = "wait 10 minutes; if the time is still wrong then, see `meshswarm help hosts`"
 
@@ -81,6 +86,24 @@ def _of_margin(
     if managers and managers % 2 == 0:
         said = f"{managers} managers survive no more failures than {managers - 1} would"
         yield Problem(Code.EVEN_MANAGERS, "cluster", said)
+
+
+def of_witness(view: View, answers: Sequence[Answer], now_ms: int) -> Iterator[Problem]:
+    """Yield a problem if a witness leads, and has found no server to hand over to."""
+    leader = leader_of(answers)
+    if leader is None or not view.is_witness(leader.id):
+        return
+    events = view.nodes[leader.id].events
+    since_ms = max((one.at_ms for one in events if one.event == LEADER), default=now_ms)
+    if now_ms - since_ms > HAND_OVER_MS:
+        code, said = (
+            Code.WITNESS_LEADS,
+            f"the witness {leader.name} leads, and no server takes over",
+        )
+        more = ("backups, certificates, alerts, git sources and autoscaling wait meanwhile",)
+        yield Problem(
+            code, "cluster", said, more=more, since_ms=since_ms, remedies=run(code.command)
+        )
 
 
 def of_links(answers: Sequence[Answer]) -> Iterator[Problem]:

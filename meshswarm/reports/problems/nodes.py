@@ -103,7 +103,7 @@ def _of_state(view: View, node: Node, start: str) -> Iterator[Problem]:
         yield Problem(
             Code.NODE_DOWN,
             name,
-            f"node {name} is down{_margin(view, node)}",
+            f"{'witness' if node.is_witness else 'node'} {name} is down{_margin(view, node)}",
             more=(*why, *moved),
             severity=NOTE if _is_emptied(node) else Code.NODE_DOWN.severity,
             since_ms=node.since_ms,

@@ -287,6 +287,7 @@ def _crowding(view: View, row: VolumeSet) -> Iterator[str]:
 
 
 def _weak_setup(view: View, row: VolumeSet) -> Iterator[str]:
+    cure = "use three managers, of which one may be a witness"
     if row.policy.max_loss_s < LEAST_LOSS_S:
         yield (
             f"after a power cut, the takeover of {row.title} may wait for you: a silent host can "
@@ -297,14 +298,14 @@ def _weak_setup(view: View, row: VolumeSet) -> Iterator[str]:
     if len(managers) < 3 and is_on_manager and row.standbys:
         yield (
             f"no standby could take {row.title} over if {name_of(view, row.owner)} went down, "
-            "since the majority needs its vote; use three managers"
+            f"since the majority needs its vote; {cure}"
         )
     # Without a majority, the owner of a streamed set cannot stop waiting for its standby.
     if len(managers) < 3 and (row.policy.streams or not is_on_manager):
         for node in (one for one in managers if row.standby(one.id)):
             yield (
                 f"the tasks with {row.title} would stop if {node.name} went down, since it has "
-                "both their copy and a vote that the majority needs; use three managers"
+                f"both their copy and a vote that the majority needs; {cure}"
             )
 
 

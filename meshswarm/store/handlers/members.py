@@ -151,6 +151,9 @@ def set_member_role(transaction: Transaction, command: SetMemberRole) -> Effects
             )
         if len(list(managers(view))) >= MAX_MANAGERS:
             raise Conflict(f"the cluster has {MAX_MANAGERS} managers, the most that it can have")
+    elif view.is_witness(member.id):
+        hint = f"meshswarm node rm --force {member.name}"
+        raise Conflict(f"{member.name} is a witness, and could do nothing as a worker", hint=hint)
     else:
         _refuse_without_quorum(view, member)
     transaction.put_row(Table.MEMBERS, member.id, evolve(member, role=role))

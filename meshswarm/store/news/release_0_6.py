@@ -80,3 +80,6 @@ NEWS |= News(
     classes=frozenset({DatabaseUse}),
     attributes=dict.fromkeys((HeldVolumes, HoldVolumes), frozenset({"database"})),
 )
+
+# A manager that only votes.
+NEWS |= News(attributes={NodeDescription: frozenset({"is_witness"})})

@@ -295,7 +295,7 @@ def test_only_a_new_cluster_gets_the_default_standby():
     [("ufw", "ufw allow"), ("firewalld", "firewall-cmd"), ("iptables", "iptables -I")],
 )
 def test_the_plan_opens_a_firewall_as_the_manual_does(firewall, first):
-    (warning, _) = plan(servers(firewall=firewall)[:2], managers=1).plan.warnings
+    (warning, *_) = plan(servers(firewall=firewall)[:2], managers=1).plan.warnings
     _, *lines, ipv6 = (line.strip() for line in warning.splitlines())
     assert manual_lines("192.0.2.2", first).replace(".0/24", ".2").splitlines() == lines
     command = ipv6.split("`")[1]

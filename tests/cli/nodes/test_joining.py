@@ -23,7 +23,7 @@ def token_of(name):
 
 
 def test_a_removed_host_hears_of_its_old_key(tmp_path, capsys, monkeypatch):
-    def refuse(*_):
+    def refuse(*_, **__):
         raise Denied("127.0.0.1:1 lets no new hosts in") from KeyRefused("no connection")
 
     monkeypatch.setattr(joining, "ask_to_join", refuse)
@@ -60,7 +60,7 @@ def test_a_node_without_a_usable_data_directory_leaves_no_files(tmp_path, monkey
     manager = KnownManager(name="n1", public_key=keys.generate().public, address="127.0.0.1:1")
     roster = Roster(role=NodeRole.WORKER, managers=(manager,))
     answer = JoinAnswer(cluster_id="c", cluster_name="shop", roster=roster)
-    monkeypatch.setattr(joining, "ask_to_join", lambda *_: answer)
+    monkeypatch.setattr(joining, "ask_to_join", lambda *_, **__: answer)
     assert main(["node", "join", token_of("n1"), "--address=10.0.0.2", *place]) == 1
     assert ["node.key"] == [file.name for file in (tmp_path / "new").iterdir()]
 

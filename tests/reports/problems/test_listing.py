@@ -90,7 +90,7 @@ def test_a_copy_that_the_only_manager_could_not_promote_is_a_problem():
     assert A.id == world.row.owner
     (problem,) = (one for one in problems_in(world.view, world.now_ms) if one.is_trouble)
     assert Code.STANDBY_WEAK is problem.code
-    assert problem.text.endswith("since the majority needs its vote; use three managers")
+    assert problem.text.endswith("its vote; use three managers, of which one may be a witness")
 
 
 def test_all_is_not_well_until_the_first_copy_can_take_over():

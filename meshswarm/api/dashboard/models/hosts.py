@@ -76,7 +76,7 @@ def host_of(scene: Scene, node: Node) -> Host:
         tone, word = Tone.MOVE, OVERLOADED
     is_leader = node.role is NodeRole.MANAGER and node.name == scene.quorum.leader
     cpu, memory = scene.usage.shares(node.id)
-    role = "leader" if is_leader else node.role.value
+    role = "leader" if is_leader else "witness" if node.is_witness else node.role.value
     host = Host(node=node, tone=tone, word=word, role=role, tiles=tiles, cpu=cpu, memory=memory)
     return evolve(host, troubles=scene.of_nodes.get(node.name, ()))
 

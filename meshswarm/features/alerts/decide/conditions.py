@@ -96,7 +96,7 @@ def _lasts(view: View, alert: Alert, now_ms: int) -> bool:
             return node.state is NodeState.DOWN
         case AlertKind.STANDBY_MISSING | AlertKind.STANDBY_BEHIND if row:
             whole = sum(x.state is CopyState.WHOLE and not x.obstacle for x in row.standbys)
-            return whole < row.policy.copies and len(view.nodes) > 1
+            return whole < row.policy.copies and len(view.servers()) > 1
         case AlertKind.DRILL_FAILED:
             return any(one.is_drill and one.title == name for one in restores_under_way(view))
         case AlertKind.COMMIT_FAILED if stack:

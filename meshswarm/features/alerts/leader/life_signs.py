@@ -75,7 +75,7 @@ class LifeSigns:
 
     async def _send_heartbeat(self, receiver: Receiver) -> float:
         """Send a heartbeat if this manager leads a majority. Return the seconds to wait then."""
-        if not self._driver.core.leads:
+        if not self._driver.core.leads or self._driver.feed.view.is_witness(self._driver.core.id):
             return LOOK_S
         row = (await self._proposals.read()).alert_receivers.get(receiver.name)
         if row is None or is_held(self._driver.feed.view):

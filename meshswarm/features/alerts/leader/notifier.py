@@ -54,13 +54,13 @@ class Notifier:
         self._driver, self._feed = manager.driver, manager.driver.feed
         self._proposals, self._encryption = manager.proposals, manager.encryption
         self._cluster = cluster_name
-        self._life_signs = LifeSigns(manager, cluster_name, self._send)
+        self.life_signs = LifeSigns(manager, cluster_name, self._send)
 
     async def run(self) -> None:
         """Work until cancelled."""
         async with asyncio.TaskGroup() as parts:
             parts.create_task(self._watch_conditions(), name="alert conditions")
-            parts.create_task(self._life_signs.run(), name="life signs")
+            parts.create_task(self.life_signs.run(), name="life signs")
             await self._watch_queues(parts)
 
     @property

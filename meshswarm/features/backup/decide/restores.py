@@ -129,7 +129,7 @@ def placed(
     """Return the restore with the node that gets the data. Raises `Conflict` if none can."""
     source = row.node_id
     if is_lost(view, source):
-        target = _target(view, row, group, [node] if node else view.sorted_nodes(), planned)
+        target = _target(view, row, group, [node] if node else view.servers(), planned)
         row = evolve(_with_empties(row, group), node_id=target, replaces=source)
     elif node is not None and node.id != source:
         raise Conflict(

@@ -94,7 +94,7 @@ class _Run:
         if not await repository.locks(self._restic):
             return
         view = self._session.view
-        up = [node for node in view.sorted_nodes() if not is_lost(view, node.id)]
+        up = [node for node in view.servers() if not is_lost(view, node.id)]
         for node in up:
             try:
                 await self._session.order(node.id, UNLOCK, self._restic.repository)

@@ -37,7 +37,7 @@ def nodes_for(view: View, settings: EntrySettings) -> list[Node]:
     """Return the nodes that take part, whether or not they can serve at present."""
     return [
         node
-        for node in view.sorted_nodes()
+        for node in view.servers()
         if settings.address_command
         or (
             node.description.wire.is_usable and interface_for(settings.address, interfaces_of(node))
@@ -70,7 +70,7 @@ def next_move(view: View, entry: HttpEntry) -> AddressMove | None:
     target = view.nodes.get(move.target) if move else None
     if target is not None and not obstacle_of(target):
         return move
-    nodes = view.sorted_nodes()
+    nodes = view.servers()
     fit = [one for one in nodes if can_hold(one)]
     if not fit and (target is None or target.state is NodeState.DOWN):
         fit = [one for one in nodes if one.state is NodeState.READY]

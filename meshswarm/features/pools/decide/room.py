@@ -80,7 +80,7 @@ class Room:
     def __init__(self, view: View, now_ms: int) -> None:
         self._view, self._now_ms = view, now_ms
         self._state = PassState(view, now_ms)
-        self._open = [node for node in view.sorted_nodes() if _is_open(node)]
+        self._open = [node for node in view.servers() if _is_open(node)]
 
     def demand(self, pool: NodePool) -> Demand:
         """Return what the tasks need that fit no present node, and no node that is on its way."""
