@@ -97,11 +97,9 @@ def held_bytes(group: Path) -> int:
 
 def available_bytes() -> int:
     """Return the memory that new programs can get, also if the host is a container with a limit."""
-    free = [1024 * _sum(PROC / "meminfo", "MemAvailable: +", " kB")]
-    for top in (CGROUPS, CGROUPS / "memory"):
-        if limit := _sum(limit_file(top), ""):
-            free.append(limit - held_bytes(top))
-    return min(free)
+    limits = {top: _sum(limit_file(top), "") for top in (CGROUPS, CGROUPS / "memory")}
+    left = [limit - held_bytes(top) for top, limit in limits.items() if limit]
+    return min([1024 * _sum(PROC / "meminfo", "MemAvailable: +", " kB"), *left])
 
 
 def _sum(file: Path, key: str, unit: str = "") -> int:

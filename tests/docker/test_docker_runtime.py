@@ -2,7 +2,6 @@
 
 import asyncio
 import gc
-import os
 import socket
 import warnings
 from collections.abc import AsyncIterator, Iterator
@@ -356,7 +355,7 @@ async def _engine_behind(path: Path) -> AsyncIterator[None]:
         yield
     finally:
         server.close()
-        path.unlink(missing_ok=True)  # since Python 3.13, the server removes it
+        await asyncio.to_thread(path.unlink, missing_ok=True)  # Python 3.13 has removed it
         for writer in writers:
             writer.transport.abort()
 

@@ -9,8 +9,8 @@ from functools import partial
 
 import docker
 import pytest
-from docker.utils import version_lt
 from attrs import evolve
+from docker.utils import version_lt
 
 from meshswarm.agent.runtimes.docker import network_choice
 from meshswarm.agent.runtimes.docker import networks as docker_networks

@@ -53,7 +53,9 @@ class BuildMemory:
             self.limit = self._setting or default_limit(oom_killer.available_bytes())
             self.refusal, self._kills_of = "", {}
         self._builds += 1
-        kills, keeping = self._kills, asyncio.create_task(self._keep(), name="build memory")
+        kills = self._kills
+        # The caller is a generator, and a task group must not stay open across its yields.
+        keeping = asyncio.create_task(self._keep(), name="build memory")  # noqa: TID251
         try:
             yield
         except MeshswarmError as error:
