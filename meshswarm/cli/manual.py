@@ -100,6 +100,23 @@ SECTIONS = {
 }
 """The topics that are one section of a page, each with that page and the section's heading."""
 
+KEYWORDS = {
+    "standby": ("failover", "failback", "switchover", "high availability", "replication"),
+    "verdict": ("high availability",),
+    "postgres": ("point in time", "pitr", "failover", "replication"),
+    "restore": ("point in time", "disaster recovery"),
+    "backup": ("disaster recovery", "restore test"),
+    "domains": ("ingress", "reverse proxy", "load balancer", "ssl", "tls", "virtual ip"),
+    "jobs": ("cron", "cronjob", "scheduled task"),
+    "rollouts": ("rolling update", "zero downtime", "blue green", "canary"),
+    "hosts": ("witness", "arbiter", "tiebreaker"),
+    "alerts": ("monitoring",),
+    "metrics": ("monitoring",),
+    "security": ("rbac", "permissions"),
+    "git": ("gitops",),
+}
+"""The words that people bring from other tools. A search lists their pages first, in this order."""
+
 FOUND_MAX = 10
 
 WIDTH = 80
@@ -174,8 +191,10 @@ def text_of(topic: str, pages: Mapping[str, str]) -> str:
 def search(word: str, pages: Mapping[str, str]) -> list[tuple[str, str]]:
     """Return the pages that have the word, the best first, each with a heading that says why.
 
-    A hit in the title or summary counts most, then one in a heading, then one in the guide.
+    After `KEYWORDS`, a hit in the title or summary counts most, then one in a heading, then one in
+    the guide.
     """
+    named = [name for name, words in KEYWORDS.items() if word.replace("-", " ") in words]
     stem = re.sub(r"(?<=\w{4})(ing|ion|e|es|s)$", "", word)
     pattern = re.compile(rf"(?<!\w){re.escape(stem)}", re.IGNORECASE)
     ranked = []
@@ -183,9 +202,11 @@ def search(word: str, pages: Mapping[str, str]) -> list[tuple[str, str]]:
         title, *headings = re.findall(r"^#+ (.*)", _EXAMPLE.sub("", text), re.MULTILINE)
         is_about = bool(pattern.search(f"{name} {title} {summary(text)}"))
         heading = next(filter(pattern.search, headings), "")
-        if hits := len(pattern.findall(text)):
+        keyword = len(named) - named.index(name) if name in named else 0
+        if (hits := len(pattern.findall(text))) or keyword:
             line = f"{title}: {heading}" if heading and not is_about else title
-            ranked.append(((is_about, bool(heading), name in PARTS["Guide"], hits), name, line))
+            rank = keyword, is_about, bool(heading), name in PARTS["Guide"], hits
+            ranked.append((rank, name, line))
     return [(name, line) for _, name, line in sorted(ranked, reverse=True)]
 
 

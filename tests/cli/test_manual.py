@@ -16,7 +16,15 @@ from typer.main import get_command
 import meshswarm
 from meshswarm.cli.contexts.connection import connect
 from meshswarm.cli.main import app, main
-from meshswarm.cli.manual import FORMER_NAMES, PARTS, SECTIONS, read_pages, text_of
+from meshswarm.cli.manual import (
+    FORMER_NAMES,
+    KEYWORDS,
+    PARTS,
+    SECTIONS,
+    read_pages,
+    search,
+    text_of,
+)
 from meshswarm.cli.terminal.options import Options
 from meshswarm.compose.load import load
 from tests.support.guide import sections
@@ -229,6 +237,12 @@ def test_messages_name_only_topics_that_exist() -> None:
         ("dropped", "restore"),
         ("rollback", "revisions"),
         ("--into", "staging"),
+        ("failover", "standby"),
+        ("High Availability", "standby"),
+        ("point-in-time", "postgres"),
+        ("ingress", "domains"),
+        ("reverse proxy", "domains"),
+        ("cron", "jobs"),
     ],
 )
 def test_help_searches_for_a_word_that_names_no_page(
@@ -236,6 +250,13 @@ def test_help_searches_for_a_word_that_names_no_page(
 ) -> None:
     assert main(["help", "--", word]) == 0
     assert capsys.readouterr().out.startswith(f"meshswarm help {page} ")
+
+
+def test_each_keyword_finds_its_page() -> None:
+    for page, words in KEYWORDS.items():
+        for word in words:
+            assert word not in {*PAGES, *SECTIONS}
+            assert page in dict(search(word, PAGES)[:3]), word
 
 
 def test_a_search_names_headings_and_the_command(capsys: pytest.CaptureFixture[str]) -> None:
