@@ -44,11 +44,12 @@ def test_files_stay_readable() -> None:
     assert {} == {path: length for path, length in lengths.items() if length > FILE_LINES_MAX}
 
 
-def test_the_changelog_has_one_line_for_each_change() -> None:
-    lines = (ROOT / "meshswarm" / "CHANGELOG.md").read_text().splitlines()[4:]
-    begins = ("- ", "## ", "### ", "20")  # a change, a release, a subject, a date
-    assert [] == [line for line in lines if line and not line.startswith(begins)]
-    assert [] == [line for line in lines if len(line) > CHANGE_WIDTH_MAX]
+def test_a_release_has_a_date_a_theme_and_one_line_for_each_change() -> None:
+    dated = r"(Unreleased|[\d. to]+\n\n20[\d to-]+)\n"
+    changes = r"(\n(### (New|Behaves differently|Mended)\n\n)?(- .+\n)+)+"
+    for release in (ROOT / "meshswarm" / "CHANGELOG.md").read_text().split("\n## ")[1:]:
+        assert re.fullmatch(dated + r"\n([^-#\n].+\n){1,3}" + changes, release), release[:20]
+        assert [] == [line for line in release.splitlines() if len(line) > CHANGE_WIDTH_MAX]
 
 
 def statements_in(node: ast.AST) -> Iterator[ast.AST]:
