@@ -61,8 +61,14 @@ class MemoryWatch:
         self._quiet_until_s = 0.0
 
     def note_build(self, lines: Iterable[str]) -> None:
-        """Learn the containers of the classic builder from a build's output."""
-        self._steps.extend(found[1] for found in map(_CLASSIC_STEP.search, lines) if found)
+        """Learn the containers of the classic builder from a build's output.
+
+        A step can print such lines too, so the containers of tasks never count.
+        """
+        if named := [found[1] for found in map(_CLASSIC_STEP.search, lines) if found]:
+            held = (one.held.runtime_id for one in self._records().values() if one.held)
+            tasks = {one[:12] for one in held if one}
+            self._steps.extend(one for one in named if one not in tasks)
 
     def is_step(self, group: str) -> bool:
         """Return whether the cgroup with this path is that of a build step."""

@@ -124,8 +124,8 @@ class EntrySettings:
             raise ValueError(f"{self.address} must be written {floating_address(self.address)}")
 
     def provider_for(self, name: str) -> DnsSettings | None:
-        """Return the DNS provider if the leader may write this name's records there."""
-        return self.dns if self.dns and self.dns.zone_of(name) else None
+        """Return the DNS provider if it answers this name's challenges. A program comes first."""
+        return self.dns if self.dns and self.dns.zone_of(name) and not self.dns_command else None
 
     def answers_dns(self, name: str) -> bool:
         """Return whether the leader can answer a DNS challenge for this name."""

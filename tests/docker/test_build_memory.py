@@ -50,7 +50,7 @@ async def test_a_step_that_grows_beyond_the_limit_fails_the_build(
 
     with (
         tempfile.TemporaryFile() as context,
-        pytest.raises(MeshswarmError, match="ran out of memory; builds there may use 32") as caught,
+        pytest.raises(MeshswarmError, match="builds on that node are limited to 32") as caught,
     ):
         await run(context)
     assert "137" in caught.value.details[-1]

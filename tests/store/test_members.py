@@ -216,6 +216,17 @@ def test_the_survivor_of_a_recovery_removes_the_lost_managers(members):
     assert [False, True, True] == [members[name].leaves for name in ("m1", "m2", "m3")]
 
 
+def test_a_witness_is_not_left_as_the_only_manager(members):
+    last = members.view.nodes[id_of("m3")]
+    witness = evolve(last, description=evolve(last.description, is_witness=True))
+    members.view = evolve(members.view, nodes=members.view.nodes.set(last.id, witness))
+    members.do(SetMemberRole(node_id=id_of("m1"), role=NodeRole.WORKER))
+    with pytest.raises(Conflict, match="only a witness would be left"):
+        members.do(SetMemberRole(node_id=id_of("m2"), role=NodeRole.WORKER))
+    with pytest.raises(Conflict, match="only a witness would be left"):
+        members.do(RemoveMember(member_id=id_of("m2"), force=True))
+
+
 def test_the_last_manager_stays(members):
     for name in ("m1", "m2"):
         members.do(SetMemberRole(node_id=id_of(name), role=NodeRole.WORKER))

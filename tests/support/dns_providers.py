@@ -73,7 +73,9 @@ class Bind:
 
     def add(self, name: str, kind: str, value: str, ttl: int = 3_600) -> None:
         update = dns.update.UpdateMessage(ZONE, keyring=self._keys())
-        update.add(f"{name}.", ttl, kind, f"{value}." if kind == "CNAME" else value)
+        update.add(
+            f"{name}.", ttl, kind, {"CNAME": f"{value}.", "MX": f"10 {value}."}.get(kind, value)
+        )
         assert dns.rcode.NOERROR == dns.query.tcp(update, self.host, PATIENCE_S, self.port).rcode()
 
     def rows(self) -> set[Row]:
@@ -92,7 +94,7 @@ class Bind:
 
 @contextmanager
 def bind(
-    folder: Path, types: str = "A AAAA TXT CNAME", more: str = "", host: str = HERE
+    folder: Path, types: str = "A AAAA TXT CNAME MX", more: str = "", host: str = HERE
 ) -> Iterator[Bind]:
     """Run a name server that asks no other. The key may change records of these types, and the zone
     begins with the line `more`."""
@@ -143,6 +145,7 @@ class Cloudflare:
 
     def add(self, name: str, kind: str, value: str, ttl: int = 3_600, **more: Any) -> None:
         body = {"name": name, "type": kind, "content": value, "ttl": ttl, **more}
+        body |= {"priority": 10} if kind == "MX" else {}
         self.records.append(self._checked(body, uuid.uuid4().hex))
 
     def rows(self) -> set[Row]:

@@ -30,7 +30,7 @@ _NO_FINAL_PYTHON = (
     "      or install a final release so that root finds it as `python3.12` or `python3.13`."
 )
 
-_KEEP_RULES = "# For reboots, also add them to *filter in /etc/iptables/rules.v4, from -I on"
+_KEEP_RULES = "# For reboots, add each rule from `-I` on to /etc/iptables/rules.v4"
 """`netfilter-persistent save` would also save Docker's rules of the moment."""
 
 _FROM_DOCKER = "Docker's own repository has it: https://docs.docker.com/engine/install/"

@@ -38,7 +38,7 @@ STANDBY_STEP = """protect the data of each new stack with a standby (`--no-stand
 TWO_HOSTS = """two hosts do not survive the loss of {managers}: the other one is no majority.
       Nothing takes over then, and a protected database stays down until the lost host is back.
       A witness closes that gap. It is a third host that only votes, needs no Docker, and may be
-      the smallest machine at another provider. Give `cluster create` `--witness USER@HOST`,
+      the smallest machine at another provider. Add `--witness USER@HOST` to this command,
       or later run `meshswarm node add --witness USER@HOST`"""
 
 WITNESS_SECRETS = "a witness can read all secrets, as every manager can: guard it like the servers"

@@ -20,7 +20,11 @@ Secret = Annotated[
 ]
 Zones = Annotated[
     list[str] | None,
-    typer.Option("--zone", metavar="ZONE", help="A zone there. Repeat the option for more."),
+    typer.Option(
+        "--zone",
+        metavar="ZONE",
+        help="A DNS zone at the provider, such as example.org. Repeat the option for more.",
+    ),
 ]
 Settings = Annotated[
     list[str] | None,
@@ -28,7 +32,12 @@ Settings = Annotated[
 ]
 Wait = Annotated[
     int | None,
-    typer.Option(metavar="SECONDS", min=0, max=600, help="The pause before a challenge's check."),
+    typer.Option(
+        metavar="SECONDS",
+        min=0,
+        max=600,
+        help="How long to wait for a challenge's record to reach all name servers.",
+    ),
 ]
 Off = Annotated[bool, typer.Option("--off", help="Remove the provider, and leave the records.")]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Only show what would change.")]
@@ -72,7 +81,10 @@ def dns(
     settings, report = ask(options, partial(preview, changes=changes))
     if not dry_run:
         for row in map(domain_row, report.domains):
-            say(f"{row['domain']}: {row['message'] or 'its addresses stay'}")
+            name, record = row["domain"], row["record"]
+            if record not in (None, name):
+                name = f"{name} (the record {record}, which also answers for other names)"
+            say(f"{name}: {row['message'] or 'its addresses stay'}")
         said = f"the leader will change records that lead to nodes, with a TTL of {DNS_TTL_S} s"
         confirm(said, "Go on?", yes=yes)
         report = ask(options, partial(follow, dns=settings))

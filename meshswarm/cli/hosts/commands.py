@@ -58,7 +58,7 @@ def create(
             "--witness",
             metavar="USER@HOST",
             help="Add this host as a manager that only votes, without Docker and tasks. With it, "
-            "two servers survive the loss of one. Its `--address` comes last.",
+            "two servers survive the loss of one. With `--address`, give its address last.",
         ),
     ] = None,
 ) -> None:

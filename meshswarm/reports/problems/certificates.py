@@ -43,7 +43,8 @@ def of_dns(view: View, now_ms: int) -> Iterator[Problem]:
     if entry is None or (dns := entry.settings.dns) is None or ENTRY not in view.service_ids:
         return
     if why := entry.dns.error:
-        said, since_ms = f"the DNS records at {dns.provider} cannot be kept", entry.dns.failing_ms
+        said = f"the leader cannot update the DNS records at {dns.provider}"
+        since_ms = entry.dns.failing_ms
         is_due = since_ms <= now_ms - DNS_ALERT_MS
         yield Problem(Code.DNS_FAILING, dns.provider, said, why, since_ms=since_ms, is_due=is_due)
 

@@ -107,7 +107,7 @@ class Code(Enum):
     Open the manager's port in its firewall."""
     WITNESS_LEADS = "witness_leads", WARNING, "quorum", "meshswarm cluster status"
     """A witness leads, since no server can. Tasks are still replaced, but backups, certificates,
-    alerts, git sources and autoscaling wait.
+    DNS records, alerts, git sources and autoscaling wait.
 
     Free disk space on a server that is a manager, or promote one."""
     LINK_BROKEN = "link_broken", ERROR, "ports"

@@ -100,7 +100,7 @@ def of_witness(view: View, answers: Sequence[Answer], now_ms: int) -> Iterator[P
             Code.WITNESS_LEADS,
             f"the witness {leader.name} leads, and no server takes over",
         )
-        more = ("backups, certificates, alerts, git sources and autoscaling wait meanwhile",)
+        more = ("backups, certificates, DNS records, alerts, git sources and autoscaling wait",)
         yield Problem(
             code, "cluster", said, more=more, since_ms=since_ms, remedies=run(code.command)
         )

@@ -11,7 +11,7 @@ from meshswarm.model.autoscale import Scaling
 from meshswarm.model.backup import Opening, Part, PartKind, Restore
 from meshswarm.model.config import Config
 from meshswarm.model.docker_objects import PostedService
-from meshswarm.model.entry import ENTRY, Certificate
+from meshswarm.model.entry import ENTRY, Certificate, HttpEntry
 from meshswarm.model.file import FileKind, KeptFile, Secret
 from meshswarm.model.git import GitSource, GitStack
 from meshswarm.model.image import Image
@@ -72,6 +72,8 @@ class _Reader:
             return tuple(
                 evolve(row, parts=tuple(filter(self._has_part, row.parts))) for row in rows
             )
+        if table is Table.HTTP_ENTRIES:
+            return tuple(map(self._with_own_domains, rows))
         if table is Table.NODES:
             return tuple(map(self._with_own_containers, rows))
         return tuple(row for row in rows if table in SHARED or self._is_own(row))
@@ -85,6 +87,14 @@ class _Reader:
         second, doubles = own(facts.second_writers), own(facts.compose_doubles)
         facts = evolve(facts, second_writers=second, compose_doubles=doubles)
         return evolve(node, description=facts)
+
+    def _with_own_domains(self, entry: HttpEntry) -> HttpEntry:
+        own = tuple(one for one in entry.dns.domains if self._has_domain(one.name))
+        return evolve(entry, dns=evolve(entry.dns, domains=own))
+
+    def _has_domain(self, name: str) -> bool:
+        own = filter(self._is_own, self._view.services.values())
+        return any(name in hosts_of(served_labels(one.spec)) for one in own)
 
     def _has_part(self, part: Part) -> bool:
         return part.kind is not PartKind.DATA or self._has(VOLUME, part.name, *part.slots)
@@ -131,6 +141,5 @@ class _Reader:
                 stacks = {*files, *(one.stack for one in row.names)}
                 return not stacks or not stacks.isdisjoint(("", *self._stacks))
             case Certificate():
-                own = filter(self._is_own, view.services.values())
-                return any(row.name in hosts_of(served_labels(one.spec)) for one in own)
+                return self._has_domain(row.name)
         return False

@@ -333,11 +333,16 @@ def _add(transaction: Transaction, new: NewMember) -> Member:
 
 def _refuse_without_quorum(view: View, leaving: Member) -> None:
     """Raise `Conflict` if too few of the other managers answer to form a quorum without this
-    one."""
+    one, or if none of them could run the leader's programs."""
     rest = [member for member in managers(view) if member.id != leaving.id]
     if not rest:
         raise Conflict(
             f"{leaving.name} is the only manager", hint="meshswarm node promote NODE, for another"
+        )
+    if _answers(view.nodes.get(leaving.id)) and all(view.is_witness(one.id) for one in rest):
+        raise Conflict(
+            f"without {leaving.name}, only a witness would be left to lead",
+            hint="meshswarm node promote NODE, for another server",
         )
     answering = [member for member in rest if _answers(view.nodes.get(member.id))]
     needed = len(rest) // 2 + 1

@@ -2,6 +2,7 @@
 
 import asyncio
 import shutil
+from types import SimpleNamespace
 
 import pytest
 
@@ -39,6 +40,13 @@ def memory_of_node(setting=0):
     memory = BuildMemory(setting)
     memory.is_step = MemoryWatch(dict, lambda: None).is_step
     return memory
+
+
+def test_the_output_of_a_build_cannot_name_a_task_as_its_step():
+    records = {"t1": SimpleNamespace(held=SimpleNamespace(runtime_id="b" * 64))}
+    watch = MemoryWatch(lambda: records, lambda: None)
+    watch.note_build([f" ---> Running in {letter * 12}" for letter in "bc"])
+    assert [False, True] == [watch.is_step(one) for one in (TASK, TASK.replace("b", "c"))]
 
 
 def limit_of(group):
@@ -107,7 +115,7 @@ async def test_only_the_kill_of_a_step_is_blamed_on_the_limit(kernel, tmp_path, 
 
     with pytest.raises(MeshswarmError) as caught:
         await build()
-    blamed = "a step ran out of memory; builds there may use 300 MiB"
+    blamed = "a step ran out of memory; builds on that node are limited to 300 MiB"
     assert (blamed if killed.startswith("step") else "exit code: 137") == caught.value.message
     assert "RUN make" == caught.value.details[0]
 

@@ -19,11 +19,13 @@ from meshswarm.features.entry.decide.keepalived import duty_of
 from meshswarm.features.entry.decide.orders import obstacle_to
 from meshswarm.features.entry.decide.traefik import service_of
 from meshswarm.forecast.caveats import of_address
+from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.entry import ENTRY, DnsReport, DnsSettings, DomainRecords, EntrySettings
 from meshswarm.model.node import NodeState
 from meshswarm.network.routes import routes_of
 from meshswarm.reports.problems.certificates import DNS_ALERT_MS, of_dns
 from meshswarm.store.commands import PutConfig, PutService
+from meshswarm.store.guards.own_stacks import own_view
 from meshswarm.store.topics.entry import ConfigureDns, ConfigureEntry, PutDnsReport
 from meshswarm.store.view import View
 from tests.features.entry.test_address import N1, N2, N3, drained, in_state, reporting
@@ -116,6 +118,13 @@ def test_a_lost_node_leaves_at_once_and_returns_when_it_has_been_steady():
     assert (A1, A2) == clock.stay(well, 1_000)
 
 
+def test_a_node_that_joins_gets_its_record_when_it_has_been_steady():
+    clock, well = Clock(A1), routed()
+    clock.stay(evolve(well, nodes=well.nodes.delete(N2)), 1_000)
+    assert (A1,) == clock.stay(well, STEADY_MS)
+    assert (A1, A2) == clock.stay(well, 1_000)
+
+
 def test_short_faults_change_nothing_and_a_flapping_node_leaves_once():
     clock, well = Clock(A1, A2), routed()
     unfit = reporting(well, N1, obstacle=SILENT)
@@ -137,9 +146,9 @@ def test_a_node_that_has_just_returned_replaces_the_last_one():
     ("records", "obstacle"),
     [
         ({}, "it has no A or AAAA record"),
-        (of_shop(A1, FOREIGN), f"no node has {FOREIGN}"),
-        (of_shop(A1, "2001:db8::99"), "no node has 2001:db8::99"),
-        ({SHOP: {"CNAME": ("n1.example.test",)}, "n1.example.test": {"A": (A1,)}}, "an alias of"),
+        (of_shop(A1, FOREIGN), f"{FOREIGN} is not a node's address"),
+        (of_shop(A1, "2001:db8::99"), "2001:db8::99 is not a node's address"),
+        ({SHOP: {"CNAME": ("n1.example.test",)}, "n1.example.test": {"A": (A1,)}}, "a CNAME for"),
         ({SHOP: {"CNAME": (SHOP,)}}, "it has no A or AAAA record"),
         ({SHOP: {"TXT": ("x",)}, "*.example.test": {"A": (A1,)}}, "it has no A or AAAA record"),
     ],
@@ -212,6 +221,13 @@ def test_with_a_provider_nodes_check_their_entry_and_its_zones_get_wildcards():
     settings = EntrySettings(authority="https://ca.test", dns=DNS)
     assert "" == obstacle_to("*.example.test", settings)
     assert "is a wildcard" in obstacle_to("*.notexample.test", settings)
+    assert evolve(settings, dns_command="/challenge").provider_for(SHOP) is None
+
+
+def test_a_key_that_sees_only_its_stacks_gets_no_other_domains():
+    view = then(routed(), PutDnsReport(report=DnsReport(domains=(FOLLOWS,)), dns=DNS))
+    seen = own_view(view, Access(role=AccessRole.DEPLOY, stacks=("other",), hides_others=True))
+    assert () == seen.http_entries[ENTRY].dns.domains
 
 
 def test_a_failing_provider_is_a_problem_at_once_and_an_alert_later():

@@ -75,6 +75,15 @@ def test_the_apex_and_a_wildcard_follow(provider, record):
     assert (record, [A2, A3]) == (report.domains[0].record, addresses(provider, record))
 
 
+@pytest.mark.parametrize(("record", "exchange"), [(ZONE, ZONE), (f"*.{ZONE}", f"mail.{ZONE}")])
+def test_a_record_that_receives_mail_stays(provider, record, exchange):
+    provider.add(record, "A", A1)
+    provider.add(ZONE, "MX", exchange)
+    (found,) = look(provider.settings, 2, 3, domains=(record.replace("*", "shop"),)).domains
+    assert f"an MX record sends mail to {record}" in found.obstacle
+    assert [A1] == addresses(provider, record)
+
+
 def test_a_challenge_adds_and_removes_only_its_own_value(provider):
     def answer(value, is_present):
         set_challenge(provider.settings, TOKEN.encode(), CHALLENGE, value, is_present=is_present)

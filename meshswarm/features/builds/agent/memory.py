@@ -63,9 +63,9 @@ class BuildMemory:
             if self._kills == kills:
                 raise
             raise MeshswarmError(
-                f"a step ran out of memory; builds there may use {size(self.limit)}",
+                f"a step ran out of memory; builds on that node are limited to {size(self.limit)}",
                 details=(*error.details, error.message),
-                hint="build on a host with more free memory, with --build-on NODE or local; "
+                hint="build on a node with more free memory, with --build-on NODE; "
                 "`[agent] build_memory_bytes` in a node's settings sets another limit",
             ) from error
         finally:

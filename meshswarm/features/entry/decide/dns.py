@@ -4,7 +4,7 @@
 no type of record that it lacks, and never loses the last record of a type.
 """
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from ipaddress import ip_address, ip_interface, ip_network
 
@@ -68,7 +68,7 @@ def observed(view: View, before: History, now_ms: int) -> History:
     settings, after = view.http_entries[ENTRY].settings, {}
     for node in view.nodes.values():
         serves = _can_serve(node, settings)
-        served, since_ms = before.get(node.id, (serves, 0))
+        served, since_ms = before.get(node.id, (serves, now_ms if before else 0))
         after[node.id] = serves, since_ms if serves == served else now_ms
     return after
 
@@ -150,14 +150,17 @@ def judged(name: str, records: Records, goal: Goal, former: Collection[str]) -> 
     sets = [values for kind in ("A", "AAAA") if (values := records.get(owner, {}).get(kind))]
     present = tuple(sorted(one for values in sets for one in values))
     foreign = [one for one in present if one not in goal.own and one not in former]
-    mesh = {owner_of(x, records) for one in goal.mesh_names for x in aliases_of(one, records)}
+    exchanges = (one for kinds in records.values() for one in kinds.get("MX", ()))
     obstacles = {
         "it is in none of the provider's zones": not goal.dns.zone_of(name),
         # The target may be the name of one server, which must go on leading there.
-        f"it is an alias of {last}, which no route has": last not in goal.domains,
+        f"it is a CNAME for {last}, and no route uses that name": last not in goal.domains,
         "it has no A or AAAA record; add one that leads to any node": not present,
-        f"nodes find each other by {owner}": owner in mesh,
-        f"no node has {', '.join(foreign)} as its address or as its label {LABEL}": foreign,
+        f"nodes find each other by {owner}": owner in _owners(goal.mesh_names, records),
+        f"{', '.join(foreign)} is not a node's address; if it is, set the label {LABEL}": foreign,
+        f"an MX record sends mail to {owner}; give the mail server a name of its own": (
+            owner in _owners(exchanges, records)
+        ),
     }
     wanted, obstacle = present, next((why for why, holds in obstacles.items() if holds), "")
     if not obstacle:
@@ -168,6 +171,10 @@ def judged(name: str, records: Records, goal: Goal, former: Collection[str]) -> 
     return DomainRecords(
         name=name, record=record, addresses=present, wanted=wanted, obstacle=obstacle
     )
+
+
+def _owners(names: Iterable[str], records: Records) -> set[str]:
+    return {owner_of(one, records) for name in names for one in aliases_of(name, records)}
 
 
 def _candidates(present: Collection[str], targets: Collection[Target]) -> dict[str, list[Target]]:

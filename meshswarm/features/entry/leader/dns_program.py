@@ -125,6 +125,8 @@ def _provider(dns: DnsSettings, token: str) -> Any:
 def _values(record: Any, kind: str) -> tuple[str, ...]:
     if kind == "CNAME":
         return (str(record.value).rstrip(".").lower(),)
+    if kind == "MX":
+        return tuple(str(one.exchange).rstrip(".").lower() for one in record.values)
     if kind in ("A", "AAAA"):
         return tuple(str(ip_address(str(one))) for one in record.values)
     return tuple(map(str, record.values)) if kind == "TXT" else ()
