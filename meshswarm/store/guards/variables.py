@@ -10,6 +10,7 @@ from typing import Any
 from attrs import evolve
 
 from meshswarm.model.access import Access, AccessRole
+from meshswarm.model.backup import Restore
 from meshswarm.model.docker_objects import PostedService
 from meshswarm.model.git import GitStack, summary_of
 from meshswarm.model.service import ServiceSpec, TaskSpec
@@ -99,6 +100,13 @@ def _wording(wording: str) -> str:
     return json.dumps([one for one in json.loads(wording) if '"Env"' not in json.dumps(one)])
 
 
+def _restore(row: Restore) -> Restore:
+    if row.opening is None or (rehearsal := row.opening.rehearsal) is None:
+        return row
+    rehearsal = evolve(rehearsal, specs=tuple(map(_spec, rehearsal.specs)))
+    return evolve(row, opening=evolve(row.opening, rehearsal=rehearsal))
+
+
 def _git_stack(row: GitStack) -> GitStack:
     events = tuple(evolve(one, detail=summary_of(one.detail)) for one in row.events)
     return evolve(row, reason=summary_of(row.reason), events=events)
@@ -110,6 +118,7 @@ HIDING: Mapping[Table, Callable[[Any], object]] = {
     Table.JOBS: lambda row: evolve(row, spec=evolve(row.spec, service=_spec(row.spec.service))),
     Table.POSTED_SERVICES: _posted,
     Table.STACK_REVISIONS: _stack_revision,
+    Table.RESTORES: _restore,
     Table.GIT_STACKS: _git_stack,
 }
 """The tables whose rows have or quote specs, each with the function that hides the values."""

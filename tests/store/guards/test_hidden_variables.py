@@ -8,12 +8,14 @@ import attrs
 from meshswarm.api.docker.service_rows import service_row
 from meshswarm.ids import Version
 from meshswarm.model.access import Access, AccessRole
+from meshswarm.model.backup import Opening, Rehearsal, Restore
 from meshswarm.model.job import JobSpec
 from meshswarm.model.service import Mode, TaskSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.store import rows
 from meshswarm.store.commands import PutStack
 from meshswarm.store.guards.variables import HIDING, readable_view
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.docker_objects import PostService
 from meshswarm.store.view import Table, View
 from tests.support.builders import service_spec
@@ -31,6 +33,15 @@ def test_each_table_with_specs_is_hidden():
     assert {table for table in Table if has_task_spec(kinds[table.value])} == set(HIDING) - {
         Table.GIT_STACKS
     }
+
+
+def test_no_value_is_left_in_a_rehearsal():
+    rehearsal = Rehearsal(specs=(service_spec("db", environment={"A": "hunter1"}),))
+    opening = Opening(rehearsal=rehearsal)
+    row = Restore(id="r", title="shop", backup="b", node_id="n1", opening=opening)
+    view = attrs.evolve(cluster_of("n1"), restores=Map({row.id: row}))
+    assert "hunter" in repr(view.restores[row.id])
+    assert "hunter" not in repr(readable_view(view, Access(role=AccessRole.VIEW)).restores[row.id])
 
 
 def test_no_value_is_left_in_services_jobs_hooks_or_posted_requests():
