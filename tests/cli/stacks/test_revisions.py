@@ -169,7 +169,9 @@ def test_the_key_in_the_file_works_without_a_client_also_for_a_new_service(shop)
 def test_a_deploy_that_times_out_offers_a_rollback_only_if_it_may_be_the_cause(shop, is_cause):
     def mail(constraint):
         placement = f"deploy: {{placement: {{constraints: [{constraint}]}}}}"
-        return f"mail: {{{PROCESS}, command: [work], {placement}}}"
+        # The cluster's clock runs as fast as the machine, so the default deadline could pass.
+        patient = "x-meshswarm: {runtime: process, update_config: {progress_deadline: 24h}}"
+        return f"mail: {{{patient}, command: [work], {placement}}}"
 
     shop.released(1, more=mail("node.labels.off != yes"))
     assert shop.run("node", "update", "n1", "--label-add", "off=yes") == 0, shop.err
