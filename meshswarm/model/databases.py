@@ -119,7 +119,7 @@ _MYSQL = Startup(
         Series(MARIADB, "mariadb", "MARIADB_VERSION"),
         Series(MYSQL, "mysql", "MYSQL_VERSION", stops=((5, 7), (8, 0), (8, 4))),
     ),
-    "sh -c '$(command -v mariadb || echo mysql) -p'",
+    "sh -c '$(command -v mariadb || echo mysql) -u USER -p'",
 )
 _MONGO_STOPS = (4, 0), (4, 2), (4, 4), (5, 0), (6, 0), (7, 0), (8, 0)
 _MONGO = Startup(

@@ -27,7 +27,8 @@ ATTRIBUTES = {
     Kind.EVENT: """
         Alert.since AlertChange.at Backup.ended_at Backup.started_at BackupPlan.drilled_at
         BackupPlan.since ClusterLock.since Config.created_at Config.updated_at Credential.since
-        DeclaredNetwork.created_at DockerSwarm.created_at DockerSwarm.updated_at Drift.at
+        DeclaredNetwork.created_at DnsReport.failing
+        DockerSwarm.created_at DockerSwarm.updated_at Drift.at
         GitEvent.at GitSource.trouble_since GitStack.since HeldVolumes.since Image.pushed_at
         Job.created_at Job.updated_at JoinToken.since KeptSnapshot.at LastWords.kept_at
         Member.removed_at Member.since Node.downs Node.held_since Node.since NodeEvent.at
@@ -57,7 +58,7 @@ ATTRIBUTES = {
 }
 DURATIONS = """
     Node.restart Offer.lacks PoolSpec.idle PoolSpec.join PoolSpec.remove_down Switch.lost
-    Takeover.unheard
+    Takeover.unheard TrialResult.took
 """
 
 

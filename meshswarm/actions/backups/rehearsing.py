@@ -24,6 +24,7 @@ from meshswarm.formats.wording import listed, span
 from meshswarm.ids import Version
 from meshswarm.model.backup import REHEARSAL, TRIAL, Rehearsal, Restore, TrialResult, trial_files
 from meshswarm.model.file import pin_key
+from meshswarm.model.probe import Probes
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.standby import VolumeSet
@@ -33,6 +34,9 @@ from meshswarm.store.topics.standby import DropSnapshot, KeepSnapshot
 from meshswarm.store.view import Table, View
 
 WITHOUT = "to go on without a rehearsal, deploy with --no-rehearse"
+
+LINES = 30
+"""How many last lines of a failed service are shown. Its log ends with the copy."""
 
 
 async def rehearse(
@@ -81,6 +85,12 @@ async def rehearse(
         if one.service in (*changed, *release.migrations)
     )
     tell(info(f"the rehearsal has passed{''.join(times)}"))
+    started = (x for x in release.specs if x.name in changed and x.name not in release.migrations)
+    if unchecked := [
+        x.name for x in started if not x.task.healthcheck and x.task.probes == Probes()
+    ]:
+        said = "unless the image has one, a start that answers only with errors passes too"
+        tell(note(f"the file has no health check for {listed(unchecked)}; {said}"))
 
 
 def _changed(view: View, stack: StackSpec, files: Sequence[Content]) -> set[str]:
@@ -145,7 +155,9 @@ async def _run(
             view = await client.read(Table.SERVICES, Table.TASKS)
             for name in [one.service for one in results if one.failure][:1]:
                 for task in tasks_of(view, row, slot_in(row, name))[:1]:
-                    found = await last_lines(client, task.id, name, task.status.message, tell)
+                    found = await last_lines(
+                        client, task.id, name, task.status.message, tell, LINES
+                    )
                     lines = [f"{name} | {line}" for line in found]
     async with aclosing(client.watch(Table.RESTORES)) as views:  # the deploy needs the capacity
         async for view in views:

@@ -40,18 +40,19 @@ async def check_databases(
     is_accepted: bool = False,
     pull_s: float = 0,
     hint: str | None = ANYWAY,
-) -> None:
+) -> set[str]:
     """Raise `Conflict` if the data of a database does not fit its new spec, or warn if accepted.
 
+    Return the services that would ignore a new login.
     A node may pull an image for `pull_s` seconds. Without the image, its tag gives the version.
     """
     known = [(one, startup) for one in specs if (startup := startup_of(one.task))]
     if not known:
-        return
+        return set()
     has_files = any(name.endswith("_FILE") for one, _ in known for name in one.task.environment)
     files = (Table.CONFIGS, Table.SECRETS, Table.KEPT_FILES) if has_files else ()
     view = await client.read(Table.SERVICES, Table.HELD_VOLUMES, *files)
-    found: list[str] = []
+    found: list[_Harm] = []
     for spec, startup in known:
         present = view.service_named(spec.name)
         accepted = present and databases.database_use(view, present.spec.task)
@@ -59,9 +60,17 @@ async def check_databases(
             change = _Change(client, view, spec, startup, held, contents or {}, pull_s)
             if held.database and (not accepted or await change.harms(accepted)):
                 found += await change.harms(held.database)
-    if (found := list(dict.fromkeys(found))) and not is_accepted:
-        raise Conflict(HARMS_DATABASE, details=found, hint=hint)
-    warn(tell, found)
+    if (said := list(dict.fromkeys(one.text for one in found))) and not is_accepted:
+        raise Conflict(HARMS_DATABASE, details=said, hint=hint)
+    warn(tell, said)
+    return {one.service for one in found if one.is_login}
+
+
+@frozen
+class _Harm:
+    service: str
+    text: str
+    is_login: bool = False
 
 
 @frozen
@@ -76,8 +85,8 @@ class _Change:
     contents: Contents
     pull_s: float
 
-    async def harms(self, old: DatabaseUse) -> list[str]:
-        """Return a sentence for each reason why the data of `old` does not fit the spec."""
+    async def harms(self, old: DatabaseUse) -> list[_Harm]:
+        """Return each reason why the data of `old` does not fit the spec."""
         new = databases.database_use(self.view, self.spec.task)
         if new is None or new.marks.keys() != old.marks.keys():  # it is another program now
             return []
@@ -93,7 +102,7 @@ class _Change:
         declared = await self._declared(new, self.pull_s)
         before = release_of(self.startup, old, declared if is_same else await self._declared(old))
         after = release_of(self.startup, new, declared)
-        return list(self._sentences(old, before, new, after, ignored))
+        return list(self._harms(old, before, new, after, ignored))
 
     async def _differs(self, value: bytes | FileUse, old: str) -> bool:
         """Return whether the value is known to differ from the one with this mark."""
@@ -116,9 +125,9 @@ class _Change:
         found = await declared_volumes(self.client, spec.stack or "", [spec], pull_s, ignore)
         return found.get(spec.name, Declared())
 
-    def _sentences(
+    def _harms(
         self, old: DatabaseUse, before: Release, new: DatabaseUse, after: Release, names: list[str]
-    ) -> Iterator[str]:
+    ) -> Iterator[_Harm]:
         name, startup = self.spec.name, self.startup
         root, folder, unnamed = self._place(old, before)
         new_root, new_folder, gets_unnamed = self._place(new, after)
@@ -130,20 +139,24 @@ class _Change:
         if folder != new_folder and root != new_root and not is_missed:
             return  # the user has chosen another volume
         if obstacle := before.obstacle_to(after):
-            yield (
+            yield _Harm(
+                name,
                 f"{name} has data of {before}, which {after} cannot open; name the old version in "
-                f"the image's tag, or {obstacle}"
+                f"the image's tag, or {obstacle}",
             )
         elif folder != new_folder:
-            yield (
-                f"{name} would not find its data, which is in {folder}, since {after.path} would "
-                f"be {new_folder}; keep its mounts and its {startup.path_setting} as they were"
+            yield _Harm(
+                name,
+                f"{name} would not find its data, which is in {folder}, since it would look in "
+                f"{new_folder}; keep its mounts and its {startup.path_setting} as they were",
             )
         elif names:
-            yield (
-                f"{name} would ignore its new {listed(names)}, since its data exists; make the "
-                f"change with `meshswarm exec {name} {startup.console}`, as "
-                "`meshswarm help password` shows"
+            yield _Harm(
+                name,
+                f"{name} would ignore its new {listed(names)}, since its data exists. Apps cannot "
+                "log in with that until the database has it too: `meshswarm help password` has the "
+                f"statement for `meshswarm exec -it {name} {startup.console}`",
+                is_login=True,
             )
 
     def _place(self, use: DatabaseUse, release: Release) -> tuple[str, str, bool]:

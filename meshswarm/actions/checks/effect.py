@@ -160,7 +160,8 @@ def data_left_behind(view: View, spec: ServiceSpec) -> Iterator[str]:
             continue
         if nodes := nodes_with(view, old, spec.name):
             kind = "path" if is_path(new) else "volume"
-            name = f"the new {kind} {new}" if new else "a new unnamed volume"
+            first = name_for(new, spec.name, "1") if spec.replicas == 1 else new
+            name = f"the new {kind} {first}" if new else "a new unnamed volume"
             yield (
                 f"{spec.name} gets {name} at {mount.target}, without the data in {old}, which "
                 f"stays on {in_words(nodes)}"

@@ -67,7 +67,7 @@ class PlannedRollback:
     command: RollBackStack
     spec: StackSpec
     secrets: tuple[str, ...]
-    """The secrets whose replaced contents would come back."""
+    """The secrets whose replaced contents would come back, or else such logins in variables."""
     sets: tuple[VolumeSet, ...] = ()
     """The volume sets that return to a snapshot."""
     loss: str = ""
@@ -137,7 +137,9 @@ async def plan_rollback(
     said = f" ({target.note.message})" if target.note.message and not target.restores else ""
     tell(info(f"rolling {stack} back from stack revision {latest} to {target.number}{said}"))
     check_by_hand(view, [command], tell)
-    await check_databases(client, () if with_data else spec.services, tell, is_accepted=True)
+    specs = () if with_data else spec.services
+    logins = sorted(await check_databases(client, specs, tell, is_accepted=True))
+    secrets = tuple(secrets_brought_back(view, target, with_data=with_data))
     is_good = left is not None and left.outcome is RevisionOutcome.SUCCEEDED
     if to is None and left is not None and is_good and (names := _changed_by_hand(view, left)):
         tell(
@@ -153,7 +155,7 @@ async def plan_rollback(
     return PlannedRollback(
         command=evolve(command, snapshots={row.id: kept.name for row, kept in data}),
         spec=spec,
-        secrets=tuple(secrets_brought_back(view, target, with_data=with_data)),
+        secrets=secrets or tuple(f"in the login of {one}" for one in logins),
         sets=tuple(row for row, _ in data),
         loss="; ".join(loss_in_words(*one) for one in data),
     )

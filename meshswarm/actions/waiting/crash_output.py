@@ -16,9 +16,8 @@ from meshswarm.pacing.timeouts import time_limit
 LINES = 3
 """The number of last lines that are shown of a task."""
 
-TAIL = 10
-"""The number of lines that are read from each stream to find the last `LINES`, since some may be
-blank."""
+SPARE_LINES = 7
+"""The number of further lines that are read from each stream, since some may be blank."""
 
 STDERR_LATER_MS = 10
 """The precision of the times of a container's two streams.
@@ -34,7 +33,7 @@ MAX_SLOTS = 10
 
 
 async def last_lines(
-    client: Client, task_id: TaskId, name: str, message: str, tell: Tell
+    client: Client, task_id: TaskId, name: str, message: str, tell: Tell, most: int = LINES
 ) -> list[str]:
     """Return the last lines of the task's output, oldest first.
 
@@ -44,7 +43,7 @@ async def last_lines(
     found: list[tuple[int, str]] = []
     try:
         async with time_limit(ANSWER_S):
-            logs = client.task_logs(task_id, follow=False, tail=TAIL, since_ms=None)
+            logs = client.task_logs(task_id, follow=False, tail=most + SPARE_LINES, since_ms=None)
             async with aclosing(logs) as chunks:
                 async for chunk in chunks:
                     later_ms = STDERR_LATER_MS if chunk.stream == "stderr" else 0
@@ -57,7 +56,7 @@ async def last_lines(
     except TimeoutError:
         tell(warning(f"no log of {name}: its node does not answer"))
     found.sort(key=lambda line: line[0])
-    lines = [text for _, text in found if text][-LINES:]
+    lines = [text for _, text in found if text][-most:]
     return [] if len(lines) == 1 and lines[0] in message else lines
 
 

@@ -30,10 +30,12 @@ _ENGINE_TABLE = "ip docker-bridges"
 
 _RULE = ("-m", "connmark", "--mark", f"{MARK:#x}/{MARK_MASK:#x}", "-j", "ACCEPT")
 _USERS = "DOCKER-USER"
-_BRIDGE_RULES = (
-    f"-i {BRIDGE}+ -j ACCEPT",
-    f"-o {BRIDGE}+ -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT",
+_BRIDGE_RULES = tuple(
+    f"{match} -m comment --comment meshswarm -j ACCEPT"
+    for match in (f"-i {BRIDGE}+", f"-o {BRIDGE}+ -m conntrack --ctstate RELATED,ESTABLISHED")
 )
+"""The comment tells these rules from the same ones of the operator, which must stay."""
+
 _REFUSING_ALL = ("-A FORWARD -j DROP", "-A FORWARD -j REJECT")
 _LEGACY_TABLES = Path("/proc/thread-self/net/ip_tables_names")
 

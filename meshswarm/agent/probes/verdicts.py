@@ -183,6 +183,8 @@ def listening(ports: Sequence[int], listeners: Collection[Listener]) -> Said:
         message = f"it listens on port {closed[0]} only at {own[0]}, but its route needs 0.0.0.0"
     elif opened:
         message += f", only on {', '.join(map(str, sorted(opened)[:8]))}"
+    elif local := sorted(f"{at}:{port}" for at, port in listeners if str(at) != RESOLVER):
+        message += f", only on {local[0]}"
     health = Health.STARTING if opened.intersection(ports) else Health.NOT_READY
     return Said(health=health, message=message)
 

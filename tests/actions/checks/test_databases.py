@@ -189,10 +189,14 @@ def test_an_accepted_change_is_not_refused_again_and_can_be_undone_before_it_run
     assert 0 == cluster.ask()
 
 
-def test_a_rollback_only_warns(cluster):
+def test_a_rollback_to_an_old_password_needs_consent(cluster):
     cluster.start()
     cluster.start(env="POSTGRES_PASSWORD=second")
-    assert 0 == cluster.ask("rollback -d --to 1"), cluster.said
+    before = cluster.view
+    assert REFUSED == cluster.ask("rollback -d --to 1"), cluster.said
+    assert "the replaced secret in the login of t_db" in cluster.said
+    assert cluster.view is before
+    assert 0 == cluster.ask("rollback -d --to 1 --yes"), cluster.said
     assert "warning: t_db would ignore its new password" in cluster.said
 
 

@@ -63,10 +63,11 @@ def test_an_engine_with_its_own_nftables_table_must_accept_our_mark(tmp_path):
 
 @pytest.mark.parametrize("end", [[], ["-A FORWARD -j DROP"]], ids=["policy", "last-rule"])
 def test_containers_pass_iptables_while_the_engine_has_its_own_table(tmp_path, end):
-    first, operators = f"-A FORWARD {OURS}", "-A FORWARD -d 192.0.2.9/32 -j DROP"
+    first, operators = f"-A FORWARD {OURS}", "-A FORWARD -i msbr+ -j ACCEPT"
+    marked = "-m comment --comment meshswarm -j ACCEPT"
     bridges = [
-        "-A FORWARD -o msbr+ -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT",
-        "-A FORWARD -i msbr+ -j ACCEPT",
+        f"-A FORWARD -o msbr+ -m conntrack --ctstate RELATED,ESTABLISHED {marked}",
+        f"-A FORWARD -i msbr+ {marked}",
     ]
 
     def listed():

@@ -56,6 +56,10 @@ def seeing(record, *sockets):
             "it does not listen on port 80 of its route, only on 22, 8080",
         ),
         (
+            [("127.0.0.1", 8000)],
+            "it does not listen on port 80 of its route, only on 127.0.0.1:8000",
+        ),
+        (
             [("127.0.0.1", 80)],
             "it listens on port 80 only at 127.0.0.1, but its route needs 0.0.0.0",
         ),
