@@ -131,6 +131,12 @@ def test_a_project_moves_in_again_after_down_and_its_second_start_is_reported(li
         (unnamed,) = (one["Name"] for one in mounts if one["Destination"] == "/unnamed")
         old.run("exec", "-T", db, "touch", f"/unnamed/{row}").check_returncode()
         done = run("up", "-d", "--yes", db)
+        if row == 2:  # the stack's earlier volume must not silently replace Compose's newer one
+            assert (6, True) == (done.returncode, bool(old.running())), done.stderr
+            (remedy,) = re.findall("`meshswarm (volume rm .*?)`", " ".join(done.stderr.split()))
+            removed = run(*remedy.split())
+            assert 0 == removed.returncode, removed.stderr
+            done = run("up", "-d", "--yes", db)
         assert (0, []) == (done.returncode, old.containers()), done.stderr
         assert [old.rows] == [one.facts["rows"] for one in life.ours.running()]
         assert f"{row}\n" == run("exec", db, "ls", "/unnamed").stdout

@@ -14,7 +14,7 @@ SEEDS = 200
 Mistake = Callable[[pytest.MonkeyPatch], None]
 
 BITES: dict[Mistake, tuple[int, Rule]] = {
-    placement.moves_to_a_full_node: (121, Rule.STAYS),
+    placement.moves_to_a_full_node: (207, Rule.STAYS),
     placement.claims_nothing: (10, Rule.STAYS),
     placement.hides_a_full_standby: (11, Rule.TAKES_OVER),
     placement.explains_without_memory: (5, Rule.WHY),

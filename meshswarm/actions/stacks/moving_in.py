@@ -50,6 +50,7 @@ from meshswarm.features.compose_projects.messages import HALT, MAX_ITEMS, REMOVE
 from meshswarm.features.host_paths.agent import look_at
 from meshswarm.formats import codec
 from meshswarm.formats.wording import listed
+from meshswarm.model.given_names import given_name
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.store.commands import PutStack
@@ -103,10 +104,13 @@ async def find_old(
         for name, folder in copies.items()
         if name in sight.users  # the volume exists
     )
+    # No old container has a volume with a given name, so a new one can join a pool.
+    given = {given_name(x.name, at, one.number) for one, x in old.pairs() for at in one.written}
     changing = [
         f"the standby of {name} cannot change during the move: use the same `standby` and volumes "
         "as before `meshswarm down`, and change them afterwards"
         for name in volumes_changing(view, specs_of(_without_new_standbys(view, stack)), ())
+        if name not in given or name in sets_by_volume(view)
     ]
     unfit = file_obstacles(view, old, sights) if old.is_running else ()
     causes = (*obstacles(view, old, sent), *unfit, *earlier, *changing, *blocked)

@@ -35,7 +35,7 @@ async def test_a_page_follows_the_cluster_and_is_used_by_keyboard(tmp_path, chro
         rows, focused = page.locator("#list td.name"), page.locator(":focus")
         stage.show(home := calm(now_ms()))
         await page.goto("/ui/")
-        for key in "jjjk":
+        for key in "jjjjk":  # the first row is an address
             await page.keyboard.press(key)
         await page.evaluate(PIN_THE_LIST)
         await page.hover("#svc-edge_dns")
