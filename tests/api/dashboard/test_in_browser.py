@@ -23,7 +23,7 @@ pytestmark = pytest.mark.browser
 MARKUP = '<img src=x id=taken>"`<b>`<!--/part--></div>&amp;'
 
 PIN_THE_LIST = """() => document.styleSheets[0].insertRule(
-    "#head, #apps { position: absolute; visibility: hidden }")"""
+    "#head, #addresses { position: absolute; visibility: hidden }")"""
 """Keeps the list of services under the pointer, although trouble changes the parts above it."""
 
 
@@ -35,7 +35,7 @@ async def test_a_page_follows_the_cluster_and_is_used_by_keyboard(tmp_path, chro
         rows, focused = page.locator("#list td.name"), page.locator(":focus")
         stage.show(home := calm(now_ms()))
         await page.goto("/ui/")
-        for key in "jjjjk":  # the first row is an address
+        for key in "jjjk":
             await page.keyboard.press(key)
         await page.evaluate(PIN_THE_LIST)
         await page.hover("#svc-edge_dns")

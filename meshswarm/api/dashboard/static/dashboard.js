@@ -179,7 +179,7 @@ byId("q")?.addEventListener("input", () => {
 // --- Keys ---
 
 function step(by) {
-  const rows = [...document.querySelectorAll("main a[data-row], .listed:not(#apps) .name a")];
+  const rows = [...document.querySelectorAll("main a[data-row], .listed:not(:has(~ #services)) .name a")];
   const at = rows.findIndex((row) => row.closest("tr, li").contains(document.activeElement));
   rows[Math.max(0, Math.min(rows.length - 1, at + by))]?.focus();
 }
