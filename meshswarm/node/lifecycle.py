@@ -177,7 +177,8 @@ async def _serve(
             systemd.notify("READY=1")
             log.info("started node=%s id=%s", settings.node.name, settings.me.id)
             await stop.wait()
-            systemd.notify("STOPPING=1")
+            if roles.is_removed or not roles.again(None):  # systemd kills a unit that then runs on
+                systemd.notify("STOPPING=1")
             await _prepare_stop(settings, agent, manager, roles)
             for task in running:
                 task.cancel()

@@ -54,6 +54,8 @@ def test_readiness_is_told_to_systemd(tmp_path: Path) -> None:
         assert hosts.stop("a") == 0
         hosts.start("a", NOTIFY_SOCKET=str(address))
         assert notify.recv(100) == b"READY=1"
+        eventually(lambda: hosts.dev.try_("node", "demote", "a").returncode == 0)
+        assert notify.recv(100) == b"READY=1"  # a new role is no stop
         assert hosts.stop("a") == 0
         assert notify.recv(100) == b"STOPPING=1"
 

@@ -220,7 +220,9 @@ def test_a_witness_is_not_left_as_the_only_manager(members):
     last = members.view.nodes[id_of("m3")]
     witness = evolve(last, description=evolve(last.description, is_witness=True))
     members.view = evolve(members.view, nodes=members.view.nodes.set(last.id, witness))
-    members.do(SetMemberRole(node_id=id_of("m1"), role=NodeRole.WORKER))
+    with pytest.raises(Conflict, match="a witness needs two servers"):
+        members.do(SetMemberRole(node_id=id_of("m1"), role=NodeRole.WORKER))
+    members.do(RemoveMember(member_id=id_of("m1"), force=True))
     with pytest.raises(Conflict, match="only a witness would be left"):
         members.do(SetMemberRole(node_id=id_of("m2"), role=NodeRole.WORKER))
     with pytest.raises(Conflict, match="only a witness would be left"):

@@ -29,7 +29,8 @@ def builder_named(view: View, text: str) -> Node:
         version = node.description.meshswarm_version
         raise Invalid(f"{node.name} cannot build: it runs meshswarm {version}", hint="upgrade it")
     if RuntimeKind.DOCKER not in node.description.runtimes:
-        raise Invalid(f"{node.name} cannot build: no Docker engine answers there", hint=hint)
+        why = "it is a witness" if node.is_witness else "no Docker engine answers there"
+        raise Invalid(f"{node.name} cannot build: {why}", hint=hint)
     return node
 
 

@@ -84,6 +84,11 @@ def against_entry(
         return
     if facts.becomes_witness and not facts.is_witness:
         yield "its node is not a witness: first run `meshswarm node leave` and `uninstall` there"
+    if facts.is_witness and not facts.becomes_witness:
+        yield (
+            "its node is a witness: name it with --witness, or to make it a server, first run "
+            "`meshswarm node leave` and `uninstall` there"
+        )
     if facts.is_active:
         return
     yield from against_install(facts, goal)

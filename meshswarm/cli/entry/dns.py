@@ -79,6 +79,7 @@ def dns(
         say("the entry has no DNS provider; the records stay as they are")
         return
     settings, report = ask(options, partial(preview, changes=changes))
+    say(f"{settings.provider} has {', '.join(settings.zones)}; its token is in {settings.secret}")
     if not dry_run:
         for row in map(domain_row, report.domains):
             name, record = row["domain"], row["record"]

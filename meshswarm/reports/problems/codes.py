@@ -241,7 +241,13 @@ class Code(Enum):
 
     Point the name's DNS records at the cluster and open port 80, or replace your own certificate.
     """
-    DNS_FAILING = "dns_failing", WARNING, "entry", "meshswarm entry dns", AlertKind.DNS_FAILING
+    DNS_FAILING = (
+        "dns_failing",
+        WARNING,
+        "entry",
+        "meshswarm entry dns --dry-run",
+        AlertKind.DNS_FAILING,
+    )
     """The leader cannot read or change the DNS records. So they would go on leading to a lost
     node. The alert comes after five minutes.
 

@@ -156,6 +156,10 @@ def set_member_role(transaction: Transaction, command: SetMemberRole) -> Effects
         raise Conflict(f"{member.name} is a witness, and could do nothing as a worker", hint=hint)
     else:
         _refuse_without_quorum(view, member)
+        rest = [view.is_witness(one.id) for one in managers(view) if one.id != member.id]
+        if any(rest) and rest.count(False) < 2:
+            hint = "first promote another server, or remove the witness"
+            raise Conflict("a witness needs two servers that are managers", hint=hint)
     transaction.put_row(Table.MEMBERS, member.id, evolve(member, role=role))
     return ((member.name, f"to be {role.value}"),)
 

@@ -76,6 +76,12 @@ def test_a_server_does_not_become_a_witness_in_place():
         add(Cluster(), FakeHost(evolve(member_facts("c"), becomes_witness=True)))
 
 
+def test_a_witness_does_not_become_a_server_in_place():
+    present = member_facts("c")
+    with pytest.raises(Conflict, match="its node is a witness"):
+        add(Cluster(), FakeHost(evolve(present, node=evolve(present.node, is_witness=True))))
+
+
 def test_an_upgrade_leaves_the_witness_without_packages_and_warnings():
     present = member_facts("c")
     facts = evolve(present, node=evolve(present.node, is_witness=True), programs=BARE.programs)

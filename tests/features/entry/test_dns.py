@@ -146,8 +146,8 @@ def test_a_node_that_has_just_returned_replaces_the_last_one():
     ("records", "obstacle"),
     [
         ({}, "it has no A or AAAA record"),
-        (of_shop(A1, FOREIGN), f"{FOREIGN} is not a node's address"),
-        (of_shop(A1, "2001:db8::99"), "2001:db8::99 is not a node's address"),
+        (of_shop(A1, FOREIGN), f"{FOREIGN} is not a server's address"),
+        (of_shop(A1, "2001:db8::99"), "2001:db8::99 is not a server's address"),
         ({SHOP: {"CNAME": ("n1.example.test",)}, "n1.example.test": {"A": (A1,)}}, "a CNAME for"),
         ({SHOP: {"CNAME": (SHOP,)}}, "it has no A or AAAA record"),
         ({SHOP: {"TXT": ("x",)}, "*.example.test": {"A": (A1,)}}, "it has no A or AAAA record"),

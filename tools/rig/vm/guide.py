@@ -64,6 +64,7 @@ def guide_deploy() -> None:
             pebble.point(DOMAIN, machine.address)
         options = " ".join(pebble.options)
         reader.replaced["entry enable\n"] = f"entry enable --timeout 15m {options}\n"
+        reader.shell("meshswarm node drain laptop")  # it has no engine for the entry
         reader.shell("meshswarm cluster defaults --standby")
         reader.follow("servers", "Serve HTTP and HTTPS")
         reader.follow("tutorial", "Write the app")

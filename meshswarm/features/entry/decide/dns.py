@@ -155,9 +155,9 @@ def judged(name: str, records: Records, goal: Goal, former: Collection[str]) -> 
         "it is in none of the provider's zones": not goal.dns.zone_of(name),
         # The target may be the name of one server, which must go on leading there.
         f"it is a CNAME for {last}, and no route uses that name": last not in goal.domains,
-        "it has no A or AAAA record; add one that leads to any node": not present,
+        "it has no A or AAAA record; add one that leads to any server": not present,
         f"nodes find each other by {owner}": owner in _owners(goal.mesh_names, records),
-        f"{', '.join(foreign)} is not a node's address; if it is, set the label {LABEL}": foreign,
+        f"{', '.join(foreign)} is not a server's address; if it is, set the label {LABEL}": foreign,
         f"an MX record sends mail to {owner}; give the mail server a name of its own": (
             owner in _owners(exchanges, records)
         ),
