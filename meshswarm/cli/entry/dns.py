@@ -79,8 +79,9 @@ def dns(
         say("the entry has no DNS provider; the records stay as they are")
         return
     settings, report = ask(options, partial(preview, changes=changes))
-    say(f"{settings.provider} has {', '.join(settings.zones)}; its token is in {settings.secret}")
     if not dry_run:
+        zones_there = ", ".join(settings.zones)
+        say(f"{settings.provider} has {zones_there}; the secret {settings.secret} has its token")
         for row in map(domain_row, report.domains):
             name, record = row["domain"], row["record"]
             if record not in (None, name):
