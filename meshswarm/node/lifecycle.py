@@ -177,8 +177,6 @@ async def _serve(
             systemd.notify("READY=1")
             log.info("started node=%s id=%s", settings.node.name, settings.me.id)
             await stop.wait()
-            if roles.is_removed or not roles.again(None):  # systemd kills a unit that then runs on
-                systemd.notify("STOPPING=1")
             await _prepare_stop(settings, agent, manager, roles)
             for task in running:
                 task.cancel()
@@ -264,6 +262,8 @@ async def _prepare_stop(
     Announce a restart, after emptying the host if that shuts down. A node that was removed stops
     its tasks instead. Then transfer leadership.
     """
+    if roles.is_removed or not roles.again(None):  # systemd would kill a node that starts again
+        systemd.notify("STOPPING=1")
     if roles.is_removed:
         for work in agent.before_removal:
             await work()
