@@ -23,6 +23,7 @@ async def test_systemd_waits_until_a_removed_node_has_stopped_its_tasks(tmp_path
         supervisor.setblocking(False)
         monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
         await node._prepare_stop(None, agent, None, SimpleNamespace(is_removed=True))
+        assert supervisor.recv(100) == b"STOPPING=1"
         name, _, value = supervisor.recv(100).decode().partition("=")
     assert name == "EXTEND_TIMEOUT_USEC"
     assert int(value) > 1_000_000 * agent.stopped_within_s > 0
