@@ -16,8 +16,9 @@ from meshswarm.pacing.timeouts import time_limit
 LINES = 3
 """The number of last lines that are shown of a task."""
 
-SPARE_LINES = 7
-"""The number of further lines that are read from each stream, since some may be blank."""
+TAIL = 10
+"""The number of lines that are read from each stream to find the last `LINES`, since some may be
+blank."""
 
 STDERR_LATER_MS = 10
 """The precision of the times of a container's two streams.
@@ -43,7 +44,7 @@ async def last_lines(
     found: list[tuple[int, str]] = []
     try:
         async with time_limit(ANSWER_S):
-            logs = client.task_logs(task_id, follow=False, tail=most + SPARE_LINES, since_ms=None)
+            logs = client.task_logs(task_id, follow=False, tail=TAIL + most - LINES, since_ms=None)
             async with aclosing(logs) as chunks:
                 async for chunk in chunks:
                     later_ms = STDERR_LATER_MS if chunk.stream == "stderr" else 0
