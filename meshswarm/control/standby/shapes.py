@@ -80,11 +80,23 @@ def stop_tasks(state: PassState, tasks: Iterable[Task]) -> None:
 
 
 def stop_in_order(state: PassState, tasks: Sequence[Task]) -> None:
-    """Stop those of these tasks that none of the others needs. Call it until all have ended."""
-    view, present = state.view, {task.service_id for task in tasks}
-    services = filter(None, map(view.services.get, present))
-    needed = {one.id for one in services if present & clients_of(view, one)}
-    stop_tasks(state, (task for task in tasks if task.service_id not in needed))
+    """Stop those of these tasks that none of the others needs. Call it until all have ended.
+
+    A sidecar stops with its main container, since it would get a successor beside a running one.
+    Tasks that need each other stop together.
+    """
+    view, by_id = state.view, {task.id: task for task in tasks}
+
+    def main_of(task: Task) -> Task:
+        return main_of(by_id[task.network_task]) if task.network_task in by_id else task
+
+    mains = {task.service_id: main_of(task).service_id for task in tasks}
+    needed = {
+        mains[one.id]
+        for one in filter(None, map(view.services.get, mains))
+        if any(mains[x] != mains[one.id] for x in mains.keys() & clients_of(view, one))
+    }
+    stop_tasks(state, [task for task in tasks if mains[task.service_id] not in needed] or tasks)
 
 
 def holders_of(state: PassState, name: str) -> set[NodeId]:
