@@ -30,8 +30,6 @@ EXCEPTIONS = {
     "formats/text_codes.py": ("it had no room for the tasks", "the way back"),
     "control/standby/shapes.py": ("volume set",),
     "store/handlers/jobs.py": ("fire",),
-    # The heading in the manual that `meshswarm help sick-hosts` opens.
-    "cli/manual.py": ("Sick hosts",),
     # The usual words of YAML, Prometheus and Unix.
     "compose/source/yaml_source.py": ("repeats an anchor",),
     "api/metrics/table.py": ("An alert that fires",),

@@ -95,7 +95,7 @@ SECTIONS = {
     "logins": ("clients", "Logins over HTTP"),
     "recovery": ("operations", "Lost managers"),
     "registries": ("images", "Registries"),
-    "sick-hosts": ("health", "Sick hosts"),
+    "sick-hosts": ("health", "Unhealthy hosts"),
     "volume-moves": ("volumes", "Move a volume"),
 }
 """The topics that are one section of a page, each with that page and the section's heading."""
