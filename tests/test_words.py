@@ -1,4 +1,4 @@
-"""Messages use the words that readers know from Docker, Kubernetes and PostgreSQL."""
+"""Messages, comments and the manual use the words known from Docker, Kubernetes and PostgreSQL."""
 
 import ast
 import re
@@ -80,6 +80,44 @@ def test_messages_use_the_words_of_the_field():
         faults += [f"{name}: {fault} in {text[:100]!r}" for fault in faults_in(rest)]
     assert [] == sorted(faults)
     assert used == {(name, one) for name, some in EXCEPTIONS.items() for one in some}
+
+
+NEVER = re.compile(
+    r"(?i)\b(room|(make|makes|made|making) way|tied|sick|(?-i:ailments?)|heirs?|unasked|way back"
+    r"|(kept|set|moved) aside|volume sets?|(a|the|each|its|missed) fires?|whole copy)\b"
+)
+"""The private words that have no usual meaning either, as Raft's follower or a file's owner do."""
+
+
+def comments_in(path):
+    """Return the docstrings and the comments of a module."""
+    source = path.read_text()
+    if not NEVER.search(source):
+        return []
+    bare = (node.value for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Expr))
+    docstrings = [str(node.value) for node in bare if isinstance(node, ast.Constant)]
+    return docstrings + re.findall(r"(?m)(?:^|  )# .*", source)
+
+
+def private_words_in(text):
+    """Return the private words outside code and the targets of links. Released names stay."""
+    prose = re.sub(r"(?s)```.*?```|`.*?`|\]\(.*?\)", "", text)
+    return [found[0] for found in NEVER.finditer(" ".join(prose.split()))]
+
+
+def test_docstrings_and_comments_use_the_words_of_the_field():
+    texts = ((path, text) for path in PACKAGE.rglob("*.py") for text in comments_in(path))
+    assert [] == [(str(path), word) for path, text in texts for word in private_words_in(text)]
+
+
+def test_the_manual_uses_the_words_of_the_field():
+    pages = [*PACKAGE.rglob("*.md"), PACKAGE.parent / "README.md"]
+    assert [] == [(one.name, word) for one in pages for word in private_words_in(one.read_text())]
+
+
+def test_code_and_links_may_have_a_private_word():
+    text = "[No room](health.md#sick-hosts) for `is_sick`, so it makes\n  way."
+    assert ["room", "makes way"] == private_words_in(text)
 
 
 @pytest.mark.parametrize(

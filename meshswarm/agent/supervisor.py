@@ -111,7 +111,7 @@ class Supervisor:
         self._now_ms = now_ms
         self._alone_ms = alone_ms
         self.volume_sets: VolumeSets | None = None
-        """The part that keeps the node's volume sets. Without it, no task of a set starts."""
+        """The part that keeps the node's volume groups. Without it, no task of a group starts."""
         self.renewals: Renewals | None = None
         self._on_record = on_record
         self._records: dict[TaskId, TaskRecord] = memory.load()
@@ -157,7 +157,7 @@ class Supervisor:
         return task_lease_age_ms(self.volume_sets, record, self._alone_ms())
 
     def look_at_leased(self) -> None:
-        """Let the tasks with `stop_after` decide again, since their volume sets have changed."""
+        """Let the tasks with `stop_after` decide again, since their volume groups have changed."""
         for task_id in sorted(self._slots.leased):
             self.nudge(task_id)
 

@@ -86,7 +86,7 @@ async def accepted(listener: socket.socket) -> tuple[socket.socket, Any]:
 
 
 def closing_answer(status: int, message: str) -> bytes:
-    """Return a whole response, for a connection that has sent no request that could be answered."""
+    """Return a complete response, for a connection that has sent no request that can be served."""
     body = json.dumps({"message": message})
     return (
         f"HTTP/1.1 {status} {HTTPStatus(status).phrase}\r\nconnection: close\r\n"

@@ -11,7 +11,7 @@ each waiting task; finally the nodes of `standby` copies, and the outcomes of `s
 - It is level-triggered: it computes what is missing from the view. So a lost wake-up, a pass that
   was cut short or a new leader loses nothing.
 - The controllers work one after the other on a copy of the view, so tasks are created and placed
-  in one batch. But a pass that switches a set's owner, or gives up a transfer, places no tasks.
+  in one batch. But a pass that switches a group's primary, or gives up a transfer, places no tasks.
 - A second pass over the result decides nothing, unless the first one was cut short.
 - A slot has at most one live task, or an old and a new one if its service starts first.
 - Claims on a node's capacity are derived from the view, and `scheduling.fit` judges by them.

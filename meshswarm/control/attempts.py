@@ -1,7 +1,7 @@
 """Make a pass again until it takes no task away whose successor lacks a node.
 
 Only the end of a pass shows whether the successors have nodes: other tasks may have used up the
-resources, or other commands the room in the pass.
+resources, or other commands may fill the pass.
 """
 
 from collections.abc import Callable, Set
@@ -62,7 +62,7 @@ def without_stranded(attempt: Attempt) -> PassState:
 def for_successors(state: PassState, service_ids: list[ServiceId]) -> list[ServiceId]:
     """Reorder the services so that those of replaced tasks come early.
 
-    Services for which others make way come early too, so that no successor takes their resources.
+    Services that preempt others come early too, so that no successor takes their resources.
     But those that depend on a replaced task do not, since they may fill the pass.
     """
     view = state.view

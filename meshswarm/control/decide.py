@@ -182,7 +182,7 @@ def _settle_services(state: PassState, changed: frozenset[Key] | None) -> list[S
         visited = in_turn(state.view, {*visited, *displaced, *outranking})
         if state.is_full or (len(state.commands) == before and not displaced):
             break
-    if state.commands:  # new tasks that fit only a sick node leave it as soon as they can
+    if state.commands:  # new tasks that fit only an unhealthy node leave it as soon as they can
         mark_misfits_on(state, state.sick_nodes)
     return visited
 

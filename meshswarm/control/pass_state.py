@@ -107,8 +107,8 @@ class PassState:
         """Removed services that still have tasks, by the names of their dependencies; None if not
         computed yet."""
         self.group_home: tuple[object, Home] | None = None
-        """The last home that was found for tied services, after the values that led to it. All
-        slots of a service ask for it in a row."""
+        """The last home that was found for co-located services, after the values that led to it.
+        All slots of a service ask for it in a row."""
         self.group_nodes: dict[str, tuple[object, NodeId]] = {}
         """Each group that runs somewhere, with its node, by the name of its first member."""
         self.before = view
@@ -191,7 +191,7 @@ class PassState:
     def do_all(
         self, commands: Sequence[CreateTask | AssignTask], loads: Mapping[NodeId, Load]
     ) -> None:
-        """Add these commands, each of which creates or places a task; the pass must have room for
+        """Add these commands, each of which creates or places a task; the pass must have space for
         all.
 
         `loads` are the resulting loads of the nodes, as far as the caller knows them.
@@ -234,9 +234,9 @@ class PassState:
         self.look_again(command.service_id, self.now_ms)
 
     def decide_fire(self, command: DecideFire) -> None:
-        """Decide a job's fire; the next pass, which comes at once, creates the tasks of its run.
+        """Decide a job's scheduled run; the next pass, which comes at once, creates its tasks.
 
-        If the store refuses the run, the fire is skipped: without a decision it would be due
+        If the store refuses the run, it is skipped: without a decision it would be due
         forever.
         """
         before = self.view.services
@@ -289,7 +289,7 @@ class PassState:
         return frozenset(one.id for one in self.view.nodes.values() if one.ailments and one.is_sick)
 
     def sick_for(self, spec: TaskSpec) -> frozenset[NodeId]:
-        """Return those of `sick_nodes` whose ailments harm a task with this spec."""
+        """Return those of `sick_nodes` whose conditions harm a task with this spec."""
         nodes = self.view.nodes
         return frozenset(one for one in self.sick_nodes if nodes[one].is_sick_for(spec.runtime))
 

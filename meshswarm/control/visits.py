@@ -19,7 +19,7 @@ from meshswarm.store.view import Key, Table, View
 def services_to_visit(view: View, changed: frozenset[Key] | None) -> list[ServiceId]:
     """Return the services that a change may concern, in the order of `in_turn`.
 
-    `changed` None means all services, removed ones too. Services for which other tasks make way are
+    `changed` None means all services, removed ones too. Services that preempt other tasks are
     always included: otherwise a less important task could take the freed resources.
     """
     found = services_promised(view)
@@ -86,7 +86,7 @@ def _services_touched(view: View, changed: frozenset[Key]) -> set[ServiceId]:
 
 
 def _moves_groups(view: View, changed: frozenset[Key], placed: Collection[str]) -> bool:
-    """Return whether the change may give a group of tied services another node, or end a tie."""
+    """Return whether the change may give a co-located group another node, or dissolve it."""
     if not view.unplaced and not view.leaving and not drained_nodes(view):
         return False
     if groups := groups_in(view):
@@ -131,9 +131,9 @@ def _services_staying(view: View) -> set[ServiceId]:
 
 
 def services_promised(view: View) -> set[ServiceId]:
-    """Return the services for which others may have to make way.
+    """Return the services that may have to preempt others.
 
-    They outrank another service and have a waiting task. Global services and followers always
+    They outrank another service and have a waiting task. Global services and sidecars always
     count, since they create no task before its node has free resources.
     """
     ranking = _ranking(view)

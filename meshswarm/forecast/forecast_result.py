@@ -65,7 +65,7 @@ class ServiceForecast:
     too_few_reason: str | None = None
     """Why an autoscaled service has too few tasks in the end, or else had so for the most time."""
     standby: tuple[str, ...] = ()
-    """The takeovers of its volume sets with their losses, or what they wait for, in sentences."""
+    """The takeovers of its volume groups with their losses, or what they wait for, in sentences."""
     held_up: str = ""
     """Why its new version finds no node in the end; empty if nothing holds it up."""
 

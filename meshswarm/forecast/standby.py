@@ -1,4 +1,4 @@
-"""Stand in for the owners and standbys of volume sets, and say what became of each set.
+"""Stand in for the primaries and standbys of volume groups, and say what became of each group.
 
 No data is copied. A copy has the lag that its node has reported, and a node that reports an
 obstacle keeps it, also one to the start of the services.
@@ -35,20 +35,20 @@ from meshswarm.store.topics.standby import (
 from meshswarm.store.view import View
 
 COPY_MS = 30_000
-"""How long a copy is assumed to take until it is whole."""
+"""How long a copy is assumed to take until it is in sync."""
 
 USUAL_LAG_MS = 2_000
-"""The lag of a whole copy whose node was not asked, or has not answered."""
+"""The lag of a copy that is in sync, if its node was not asked or has not answered."""
 
 STEP_MS = 500
 """The time between two reports of a node."""
 
 Lags = Mapping[tuple[str, NodeId], int | None]
-"""The lag of copies by set and node, in milliseconds; None if the node does not know it."""
+"""The lag of copies by volume group and node, in milliseconds; None if it is not known."""
 
 
 class SimulatedSets:
-    """The work of all running hosts on their sets. It is also each agent's `VolumeSets`."""
+    """The work of all running hosts on their groups. It is also each agent's `VolumeSets`."""
 
     def __init__(
         self,
@@ -68,7 +68,7 @@ class SimulatedSets:
         """Do nothing, since the rows are read from the view."""
 
     def why_wait(self, set_id: str) -> str:
-        """Return why no task may start with the set's volumes now; "" if tasks may start."""
+        """Return why no task may start with the group's volumes now; "" if tasks may start."""
         row = self._ideal.view.volume_sets.get(set_id)
         if row is not None and row.is_ready and row.takeover is None:
             return why_cannot_start(self._ideal.view, row, row.owner)
@@ -82,7 +82,7 @@ class SimulatedSets:
         return False
 
     def has_any(self) -> bool:
-        """Return whether the cluster has a set."""
+        """Return whether the cluster has a volume group."""
         return bool(self._ideal.view.volume_sets)
 
     def _entry(self, before: View, _: Command, applied: Applied) -> None:
@@ -160,7 +160,7 @@ class SimulatedSets:
             yield evolve(report, state=CopyState.WHOLE)
 
     def outcomes(self, service: str, meter: Meter) -> Iterator[str]:
-        """Yield a sentence for each set of the service that has lost its owner or its lease."""
+        """Yield a sentence for each group of the service that has lost its primary or its lease."""
         view, has_leader = self._ideal.view, self._ideal.has_leader
         for row in sets_of(view, service):
             known, switch = self._before.volume_sets.get(row.id), row.last_switch

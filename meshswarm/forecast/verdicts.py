@@ -235,7 +235,7 @@ def _away_ms(fate: ServiceForecast, rows: Sequence[VolumeSet]) -> int:
 
 
 def _is_ready(now: View, later: VolumeSet) -> bool:
-    """Return whether a copy that the set has at rest could take over already."""
+    """Return whether a copy that the volume group has at rest could take over already."""
     row = now.volume_sets.get(later.id)
     if row is None or row.revision != later.revision or row.takeover or not row.is_ready:
         return False

@@ -79,7 +79,7 @@ def encode(kind: Kind, payload: bytes) -> str:
 def decode(kind: Kind, text: str) -> bytes:
     """Return the payload of the line. Spaces and line breaks within it are ignored.
 
-    :raises Invalid: if the text is not a whole, undamaged line of this kind and version.
+    :raises Invalid: if the text is not a complete, undamaged line of this kind and version.
     """
     line = "".join(text.split())
     for known in KINDS.values():

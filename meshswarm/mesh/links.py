@@ -102,7 +102,7 @@ class Link:
         """Return the peer's answer, within `timeout_s` seconds.
 
         :raises MeshswarmError: the typed error that the peer's handler raised.
-        :raises Unavailable: if there is no connection or no room. The call was not carried out.
+        :raises Unavailable: if there is no connection or its queue is full. The call was not made.
         :raises OutcomeUnknown: if the call was sent and no answer came.
         """
         channel = self._lanes.get(lane)

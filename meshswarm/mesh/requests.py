@@ -35,7 +35,7 @@ class Reply:
 class Chunk:
     """One piece of a stream.
 
-    In a stream of many chunks, keep each within 256 KiB: a whole window of them is in memory.
+    In a stream of many chunks, keep each within 256 KiB: a full window of them is in memory.
     """
 
     body: object = None

@@ -13,7 +13,7 @@ Send = Callable[[Sequence[bytes]], Sent]
 
 RETRY_S = 0.01
 """How often a waiting message is tried again: ZeroMQ does not report when a ROUTER's peer has
-room."""
+space."""
 
 
 class SendQueue:
@@ -73,7 +73,7 @@ class SendQueue:
         body: object = None,
         payloads: Sequence[bytes] = (),
     ) -> None:
-        """Send the message now, or as soon as the lane has room. Posted messages keep their order.
+        """Send the message now, or as soon as the lane has space. Posted messages keep their order.
 
         If `limits.outbox` messages wait already, the lane counts as broken. Raises `Invalid` if the
         message is too large.

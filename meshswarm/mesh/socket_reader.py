@@ -91,7 +91,7 @@ class SocketReader:
                 try:
                     first = frame = receive(_NOBLOCK, False)
                 except zmq.Again:
-                    break  # another signal: a connection came or went, or a queue has room
+                    break  # another signal: a connection came or went, or a queue has space
                 frames = [first.bytes]
                 while frame.more:
                     frame = receive(_NOBLOCK, False)
@@ -135,7 +135,7 @@ class SocketReader:
             send(frames[-1], _NOBLOCK)
         except zmq.Again:
             # libzmq processes its commands only now and then while sending. Reading EVENTS makes it
-            # do so, and may show that the peer has room or is connected.
+            # do so, and may show that the peer has space or is connected.
             if not is_second_try and self._option(_EVENTS) & _POLLOUT:
                 return self.send(frames, to, is_second_try=True)
             sent = Sent.BUSY

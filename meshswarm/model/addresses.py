@@ -44,7 +44,7 @@ _TUNNELS = 256
 
 
 def check_pool(pool: str) -> None:
-    """Raise `ValueError` unless the text is an IPv4 range with room for at least one network."""
+    """Raise `ValueError` unless the text is an IPv4 range with space for at least one network."""
     if not 8 <= IPv4Network(pool).prefixlen < PREFIX:
         raise ValueError(f"{pool} must have a prefix from /8 to /{PREFIX - 1}")
 

@@ -17,7 +17,7 @@ class AilmentKind(Enum):
     LINK = "link"
     """It loses many packets to most other nodes."""
     POOL = "pool"
-    """The volume pool is full, hangs or lacks a set. It may still give a last snapshot."""
+    """The volume pool is full, hangs or lacks a volume group. It may still give a last snapshot."""
     BROKEN_POOL = "broken_pool"
     """The volume pool takes no writes, so it gives no last snapshot."""
     STOPPING = "stopping"
@@ -25,7 +25,7 @@ class AilmentKind(Enum):
 
     @property
     def harms_all_tasks(self) -> bool:
-        """Return whether tasks without a volume set suffer too."""
+        """Return whether tasks without a volume group suffer too."""
         return self not in (AilmentKind.POOL, AilmentKind.BROKEN_POOL, AilmentKind.STOPPING)
 
 
@@ -37,7 +37,7 @@ class Ailment:
     message: str
     """A clause about the node, such as "its engine does not answer"."""
     is_shared: bool = False
-    """Whether all nodes that are up have an ailment of this kind, so that moving cannot help."""
+    """Whether all nodes that are up have a condition of this kind, so that moving cannot help."""
 
 
 @frozen(kw_only=True)

@@ -199,7 +199,7 @@ class OriginKind(Enum):
     SNAPSHOT = "snapshot"
     """A kept snapshot in the pool: `SET/NAME`."""
     ASIDE = "aside"
-    """Replaced data in the pool: the id of the aside."""
+    """Replaced data in the pool: the id of the retained data."""
     REPLACED = "replaced"
     """Replaced data beside its volume or path: the id of the transfer."""
     FILE = "file"

@@ -86,7 +86,7 @@ class SaveOrder:
     before: Mapping[str, TaskCommand] = Factory(dict)
     """The command that writes a dump, by the name of the volume that gets the dump."""
     volume_sets: Mapping[str, str] = Factory(dict)
-    """The set of each volume that can be read from a snapshot."""
+    """The group of each volume that can be read from a snapshot."""
     rebuilt: tuple[str, ...] = ()
     """The data that a dump replaces, so that its files need not fit together."""
     images: tuple[str, ...] = ()
@@ -138,6 +138,6 @@ class Replaced:
     at_ms: int = 0
     size_bytes: int = 0
     paths: tuple[str, ...] = ()
-    """The only files and folders that it has; empty if it is whole."""
+    """The only files and folders that it has; empty if it is complete."""
     expires: bool = False
     """False for data that release 0.4 has replaced."""

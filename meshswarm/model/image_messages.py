@@ -58,7 +58,7 @@ class Duties:
     pinned: Mapping[str, tuple[str, ...]] = Factory(dict)
     """The blobs that must stay, by image."""
     unpinned: tuple[str, ...] = ()
-    """The blobs that stay while the cache has room."""
+    """The blobs that stay while the cache has space."""
 
 
 @frozen(kw_only=True)

@@ -10,12 +10,12 @@ from meshswarm.model.service import ServiceSpec
 
 
 class Concurrency(Enum):
-    """The rule for a job that fires while an earlier run is under way."""
+    """The rule for a scheduled run that is due while an earlier run is under way."""
 
     FORBID = "forbid"
-    """The fire is skipped."""
+    """The scheduled run is skipped."""
     QUEUE = "queue"
-    """One run follows when the present one has ended, however often the job fired meanwhile."""
+    """One run follows when the present one has ended, however many were due meanwhile."""
     ALLOW = "allow"
     """The new run starts beside the present one."""
     REPLACE = "replace"
@@ -23,7 +23,7 @@ class Concurrency(Enum):
 
 
 class MissedFires(Enum):
-    """The rule for fires that came due while the cluster had no leader."""
+    """The rule for scheduled runs that came due while the cluster had no leader."""
 
     ONE = "one"
     """One run makes up for all of them."""
@@ -41,8 +41,8 @@ class Schedule:
     concurrency: Concurrency = Concurrency.FORBID
     missed_fires: MissedFires = MissedFires.ONE
     starting_deadline_s: float | None = field(default=None, validator=optional(gt(0)))
-    """How late a fire may start; a later one is skipped. None: no limit, or one minute if missed
-    fires are skipped."""
+    """How late a scheduled run may start; a later one is skipped. None: no limit, or one minute if
+    missed runs are skipped."""
 
 
 @frozen(kw_only=True)
@@ -70,19 +70,19 @@ class Job:
     id: JobId
     spec: JobSpec
     edition: int = 1
-    """Grows by one with each change by a user. The store refuses fires that were decided on an
+    """Grows by one with each change by a user. The store refuses runs that were decided on an
     older edition."""
     is_paused: bool = False
     runs: int = 0
     """How many runs the job has had, which is the last run's number."""
     fired_until_ms: int
-    """All fires up to this instant are decided."""
+    """All scheduled runs up to this instant are decided."""
     next_fire_ms: int | None = None
-    """The next fire; None if it is not computed yet, or if there is none."""
+    """The time of the next scheduled run; None if it is not computed yet, or if there is none."""
     queued_ms: int | None = None
-    """The scheduled time of the fire that waits for the present run to end."""
+    """The scheduled time of the run that waits for the present run to end."""
     skipped: int = 0
-    """How many fires were skipped."""
+    """How many scheduled runs were skipped."""
     skip_message: str = ""
     """Why the last of them was skipped."""
     version: Version = Version(0)
@@ -91,7 +91,7 @@ class Job:
 
 
 class FireVerdict(Enum):
-    """The outcome of a fire."""
+    """The decision about a scheduled run."""
 
     RUN = "run"
     QUEUE = "queue"
@@ -131,7 +131,7 @@ class RunReason(Enum):
     DEADLINE = "deadline"
     """The run's active deadline passed before all its tasks had completed."""
     REPLACED = "replaced"
-    """The job fired again, and the new run replaces this one."""
+    """The next scheduled run was due, and replaces this one."""
     CANCELLED = "cancelled"
     """A user stopped the run."""
     DEPENDENCY = "dependency"
@@ -168,5 +168,5 @@ class Run:
     number: int = 0
     """1, 2, ... for the runs of a job; 0 for other services."""
     scheduled_ms: int | None = None
-    """The scheduled time of the fire that started the run; None if no fire did."""
+    """The scheduled time of the run; None if the schedule did not start it."""
     version: Version = Version(0)

@@ -22,7 +22,7 @@ class KeptLog:
     size_bytes: int = 0
     """0 if no lines are kept."""
     gap: str = ""
-    """Why lines are missing; empty if the log is whole."""
+    """Why lines are missing; empty if the log is complete."""
 
     def is_meant_by(self, target: str) -> bool:
         """Return whether the text names the task, its slot, its service or its stack."""

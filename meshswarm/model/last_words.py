@@ -12,7 +12,7 @@ MAX_BYTES = 4_096
 
 MAX_OF_SERVICE = 10
 MAX_OF_CLUSTER = 250
-"""The number of tasks whose last words are kept. The oldest failure makes room for a new one."""
+"""The number of tasks whose last words are kept. A new failure replaces the oldest one."""
 
 
 @frozen(kw_only=True)

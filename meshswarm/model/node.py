@@ -29,7 +29,7 @@ CLOCK_SET = "clock set"
 """The event of a leader that has set the cluster's time back."""
 
 SICK, WELL = "sick", "well"
-"""The events of a node that has got an ailment, and of one that has none any more."""
+"""The events of a node that has become unhealthy, and of one that has recovered."""
 UNHEALTHY = "unhealthy"  # `SICK` as people read it
 
 LEFT_OUT, REJOINED = "left out", "rejoined"
@@ -112,12 +112,12 @@ class NodeDescription:
 
     @property
     def keeps_sets(self) -> bool:
-        """Return whether the node can own volume sets, and be their standby."""
+        """Return whether the node can own volume groups, and be their standby."""
         return self.volume_pool is not None and not self.volume_pool.obstacle
 
     @property
     def low_volume_pool(self) -> str:
-        """Return how full the volume pool is, as a sentence; "" while it has enough room."""
+        """Return how full the volume pool is, as a sentence; "" while it has enough free space."""
         return self.volume_pool.low_space if self.volume_pool else ""
 
 
@@ -195,7 +195,7 @@ class Node:
 
     @property
     def is_sick(self) -> bool:
-        """Return whether tasks are better off on a node without this node's ailments."""
+        """Return whether tasks are better off on a node without this node's conditions."""
         return self.is_sick_for(RuntimeKind.DOCKER)
 
     def is_sick_for(self, runtime: RuntimeKind) -> bool:
@@ -206,15 +206,15 @@ class Node:
 
     @property
     def is_sick_for_sets(self) -> bool:
-        """Return whether volume sets should leave the node. Every kind of ailment counts."""
+        """Return whether volume groups should leave the node. Every kind of condition counts."""
         return not all(one.is_shared for one in self.ailments)
 
     @property
     def sickness(self) -> str:
-        """Return the ailments as a clause; "" if the node has none, or is down."""
+        """Return the conditions as a clause; "" if the node has none, or is down."""
         present = () if self.state is NodeState.DOWN else self.ailments
         return ", and ".join(one.message for one in present)
 
     def suffers(self, *kinds: AilmentKind) -> bool:
-        """Return whether the node has an ailment of one of these kinds."""
+        """Return whether the node has a condition of one of these kinds."""
         return any(one.kind in kinds for one in self.ailments)

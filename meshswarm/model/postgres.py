@@ -15,7 +15,7 @@ from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Task
 
 FOLLOW = "standby.follow"
-"""A standby's call with an `Ask`. The owner answers with a `Source` as payload, if it has one."""
+"""A standby's call with an `Ask`. The primary answers with a `Source` as payload, if it has one."""
 
 EXAMINE = "standby.examine"
 """A client's call with an `Examination`. The node raises `Conflict` if it finds a fault. From
@@ -42,13 +42,13 @@ class Server:
 
     @property
     def user(self) -> str:
-        """Return the owner of the files, as engines name a user."""
+        """Return the primary of the files, as engines name a user."""
         return f"{self.uid}:{self.gid}"
 
 
 @frozen(kw_only=True)
 class Ask:
-    """A standby's question how to follow the owner's server."""
+    """A standby's question how to follow the primary's server."""
 
     node_id: NodeId
     set_id: str
@@ -61,7 +61,7 @@ class Ask:
 
 @frozen(kw_only=True)
 class Source:
-    """The owner's answer to an `Ask`."""
+    """The primary's answer to an `Ask`."""
 
     server: Server
     task: Task | None = None
@@ -122,7 +122,7 @@ class Goal:
     position: int = 0
     """Takes precedence over `at_ms`, which is then only displayed."""
     snapshot: str = ""
-    """The name of the kept snapshot at `position`, if its set is about to return to it."""
+    """The name of the kept snapshot at `position`, if its volume group is about to return to it."""
 
 
 @frozen(kw_only=True)

@@ -41,8 +41,8 @@ class UpdatePolicy:
     """Pause between the moment when a new task counts as healthy and the next slot."""
     order: UpdateOrder = UpdateOrder.STOP_FIRST
     prefers_start_first: bool = False
-    """Whether `order` is only the fallback: a slot starts first if that is safe and a node has room
-    for both tasks. A Compose file that names no order gets this (`model.update_order`)."""
+    """Whether `order` is only the fallback: a slot starts first if that is safe and a node has
+    capacity for both tasks. A Compose file that names no order gets this (`model.update_order`)."""
     failure_action: FailureAction = FailureAction.PAUSE
     monitor_s: float = field(default=5.0, validator=ge(0))
     """A new task has failed if it ends within this time after its start, or before it was ever

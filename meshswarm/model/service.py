@@ -234,7 +234,7 @@ class TaskSpec:
 
     @property
     def shared(self) -> str:
-        """Return what the task shares with its anchor, for people; empty if nothing."""
+        """Return what the task shares with its main container, for people; empty if nothing."""
         given = {
             "network": self.network_service,
             "processes": self.pid_service,

@@ -1,4 +1,4 @@
-"""Define a volume set: volumes that are snapshotted together and copied to standby nodes.
+"""Define a volume group: volumes that are snapshotted together and copied to standby nodes.
 
 `docs/internals/standby.md` explains how the parts work together, and why two copies never serve.
 """
@@ -14,11 +14,11 @@ from meshswarm.formats.text_codes import DATA_GONE
 from meshswarm.ids import Index, NodeId, Version
 
 LEASE_S = 10.0
-"""How long a task with a volume set runs on when neither the leader nor its standbys hear its node.
-It outlasts an election."""
+"""How long a task with a volume group runs on when neither the leader nor its standbys hear its
+node. It outlasts an election."""
 
 STREAM_LEASE_S = 6.0
-"""The lease of a set that PostgreSQL streams. It can be shorter, since a takeover loses nothing."""
+"""The lease of a streamed volume group. It can be shorter, since a takeover loses nothing."""
 
 MAX_COPIES = 4
 """How many standbys a service may ask for."""
@@ -27,10 +27,10 @@ KEPT_PREFIX = "kept-"
 """The beginning of the names of the snapshots that users keep."""
 
 ASIDE_PREFIX = "aside-"
-"""A `base` of `aside-EPOCH` names the data of that epoch that a node has kept aside."""
+"""A `base` of `aside-EPOCH` names the data of that epoch that a node has retained."""
 
 MAX_HISTORY = 50
-"""How many takeovers of a set are on record. Those without a loss are forgotten first."""
+"""How many takeovers of a volume group are on record. Those without a loss are forgotten first."""
 
 _SNAPSHOT = re.compile(r"([0-9]{1,12})-([0-9]{1,15})-([0-9]{1,15})")
 _KEPT = re.compile(rf"{KEPT_PREFIX}[0-9]{{1,15}}-[0-9]{{1,15}}")
@@ -60,11 +60,11 @@ class StandbyPolicy:
     streams: bool = False
     """Whether PostgreSQL streams its WAL to the copy, in place of snapshots of btrfs."""
     is_joint: bool = False
-    """Whether the volumes form one set with those of the stack's other services that have this."""
+    """Whether the volumes form one volume group with those of the stack's other such services."""
 
     @property
     def lease_s(self) -> float:
-        """Return the lease of the set's tasks."""
+        """Return the lease of the volume group's tasks."""
         return STREAM_LEASE_S if self.streams else LEASE_S
 
     def bears(self, lacks_ms: int | None) -> bool:
@@ -74,30 +74,30 @@ class StandbyPolicy:
 
 @frozen(kw_only=True)
 class PoolFacts:
-    """A node's description of its volume pool: the btrfs file system for volume sets."""
+    """A node's description of its volume pool: the btrfs file system for volume groups."""
 
     obstacle: str = ""
-    """Why the node cannot keep volume sets, and what helps; empty if it can."""
+    """Why the node cannot keep volume groups, and what helps; empty if it can."""
     low_space: str = ""
-    """How full the pool is, as a sentence; empty while it has enough room."""
+    """How full the pool is, as a sentence; empty while it has enough free space."""
     stream_obstacle: str = ""
-    """Like `obstacle`, for the sets that PostgreSQL streams. Those lie in plain folders."""
+    """Like `obstacle`, for the groups that PostgreSQL streams. Those lie in plain folders."""
 
 
 class Change(Enum):
-    """Work that the owner has yet to do with one volume."""
+    """Work that the primary has yet to do with one volume."""
 
     CREATE = "create"
-    """Put the volume into the set, with the data that it may have."""
+    """Put the volume into the group, with the data that it may have."""
     ADOPT = "adopt"
-    """Put the volume into the set. Tasks have used it, so it must exist."""
+    """Put the volume into the group. Tasks have used it, so it must exist."""
     RELEASE = "release"
     """Make it a plain volume of the engine again, with its data."""
     DELETE = "delete"
 
     @property
     def joins(self) -> bool:
-        """Return whether the volume is in the set afterwards."""
+        """Return whether the volume is in the group afterwards."""
         return self in (Change.CREATE, Change.ADOPT)
 
 
@@ -108,8 +108,8 @@ class CopyState(Enum):
     """The standby has no snapshot from which tasks could start."""
     WHOLE = "whole"
     BEHIND = "behind"
-    """The copy is complete, but has not been renewed for a while, or lacks the room to run.
-    In a streamed set, this is a complete copy that is not synchronous."""
+    """The copy is complete, but has not been renewed for a while, or lacks the capacity to run.
+    In a streamed volume group, this is a complete copy that is not synchronous."""
 
 
 @frozen(kw_only=True)
@@ -123,7 +123,7 @@ class Offer:
 
 @frozen(kw_only=True)
 class Standby:
-    """A node that keeps a copy of a set."""
+    """A node that keeps a copy of a volume group."""
 
     node_id: NodeId
     state: CopyState = CopyState.COPYING
@@ -136,41 +136,41 @@ class Standby:
 
 
 class TakeoverKind(Enum):
-    """The reason why a set gets another owner, or other data."""
+    """The reason why a volume group gets another primary, or other data."""
 
     LOST = "lost"
-    """The owner is down, or too sick to send its last writes. They are lost."""
+    """The primary is down, or too unhealthy to send its last writes. They are lost."""
     PLANNED = "planned"
     """The tasks stop, and the standby gets the last difference."""
     RESTORE = "restore"
-    """The tasks stop, and the set returns to a kept snapshot or to data that is kept aside."""
+    """The tasks stop, and the volume group returns to a kept snapshot or to retained data."""
 
 
 @frozen(kw_only=True)
 class Takeover:
-    """A change of owner that is under way. Meanwhile no task starts with the set's volumes."""
+    """A change of primary that is under way. Meanwhile no task starts with the group's volumes."""
 
     number: int
-    """Counts the takeovers of a set, so that a late report cannot belong to a later one."""
+    """Counts the takeovers of a group, so that a late report cannot belong to a later one."""
     kind: TakeoverKind
     target: NodeId | None = None
-    """The next owner; None if the best offer decides."""
+    """The next primary; None if the best offer decides."""
     began_ms: int = 0
     last_seen_ms: int = 0
-    """When a manager last heard the lost owner, or when a sick owner has fenced its tasks."""
+    """When a manager last heard the lost primary, or when an unhealthy one fenced its tasks."""
     is_stopped: bool = False
-    """Whether all tasks with the set's volumes have ended, or are fenced."""
+    """Whether all tasks with the group's volumes have ended, or are fenced."""
     snapshot: str = ""
-    """The owner's last snapshot in a planned takeover, or the kept one to restore."""
+    """The primary's last snapshot in a planned takeover, or the kept one to restore."""
     is_accepted: bool = False
     """Whether a user has accepted a loss beyond `max_loss_s`."""
     cause: str = ""
-    """What is wrong with an owner that is up, as a clause."""
+    """What is wrong with a primary that is up, as a clause."""
     unheard_ms: int = 0
-    """How long the tasks of a lost owner may have confirmed writes after its last sign of life."""
+    """How long the tasks of a lost primary may have confirmed writes after it was last heard."""
     was_unused: bool = False
-    """Whether the set had no service when its owner fell silent. Docker Compose may then be using
-    the volumes, and holds no lease."""
+    """Whether the group had no service when its primary fell silent. Docker Compose may then be
+    using the volumes, and holds no lease."""
 
 
 @frozen(kw_only=True)
@@ -215,12 +215,12 @@ class KeptSnapshot:
     is_taken: bool = False
     backup: str = ""
     position: int = 0
-    """In a streamed set, the snapshot is `backup` with the WAL up to this position."""
+    """In a streamed volume group, the snapshot is `backup` with the WAL up to this position."""
 
 
 @frozen(kw_only=True)
 class SetPeer:
-    """The owner or a standby of a set, as the others reach it without a manager."""
+    """The primary or a standby of a volume group, as the others reach it without a manager."""
 
     public_key: bytes
     address: str
@@ -247,7 +247,7 @@ class Archive:
 
 @frozen(kw_only=True)
 class Stream:
-    """The state of a set that PostgreSQL streams. See `docs/internals/postgres.md`."""
+    """The state of a volume group that PostgreSQL streams. See `docs/internals/postgres.md`."""
 
     service: str = ""
     """The service that runs PostgreSQL."""
@@ -256,7 +256,7 @@ class Stream:
     round: int = 0
     """Grows with each decision about `sync`, so that a late report changes nothing."""
     alone_ms: int = 0
-    """When the set last had a synchronous standby, or else when it was created."""
+    """When the volume group last had a synchronous standby, or else when it was created."""
     heir: NodeId | None = None
     """The standby that the leader wants as `sync`."""
     network: str = ""
@@ -271,7 +271,7 @@ class Stream:
 
 @frozen(kw_only=True)
 class VolumeSet:
-    """A set in the store. It outlives its services, as their volumes do."""
+    """A volume group in the store. It outlives its services, as their volumes do."""
 
     id: str
     names: tuple[str, ...]
@@ -280,33 +280,33 @@ class VolumeSet:
     """The only node on which tasks may use the volumes."""
     policy: StandbyPolicy = StandbyPolicy()
     services: tuple[str, ...] = ()
-    """The services and jobs that move with the set."""
+    """The services and jobs that move with the volume group."""
     epoch: int = 1
     """Grows with each takeover. Data of an earlier epoch is never used again."""
     started_epoch: int = 0
-    """The last epoch whose data an owner has set up. If that data is gone, tasks wait."""
+    """The last epoch whose data a primary has set up. If that data is gone, tasks wait."""
     spare_epoch: int = 0
-    """An epoch whose data its owner may delete, because it is safe elsewhere or unwanted."""
+    """An epoch whose data its primary may delete, because it is safe elsewhere or unwanted."""
     base: str = ""
     """The snapshot with which this epoch began, unless the volumes have changed since."""
     revision: int = 1
     """Grows with the epoch and with each change of the volumes. Snapshots carry it in their names,
     and those of an earlier revision cannot take over."""
     is_ready: bool = False
-    """Whether the owner has done all work of this revision."""
+    """Whether the primary has done all work of this revision."""
     changes: Mapping[str, Change] = Factory(dict)
     changed_at: Index = Index(0)
     """The log index of the last change. Tasks from before it are restarted."""
     obstacle: str = ""
-    """Why the owner cannot do its work."""
+    """Why the primary cannot do its work."""
     standbys: tuple[Standby, ...] = ()
     start_obstacles: Mapping[NodeId, str] = Factory(dict)
-    """Why nodes could not start the set's services. Each node keeps checking until it can, also
+    """Why nodes could not start the group's services. Each node keeps checking until it can, also
     after it has been replaced as a standby."""
     dropped: tuple[NodeId, ...] = ()
-    """Former standbys and owners that have yet to remove their copies."""
+    """Former standbys and primaries that have yet to remove their copies."""
     moves_to: NodeId | None = None
-    """The node to which a user moves the set."""
+    """The node to which a user moves the volume group."""
     takeover: Takeover | None = None
     takeovers: int = 0
     """How many takeovers have begun."""
@@ -316,42 +316,42 @@ class VolumeSet:
     last_switch: Switch | None = None
     earlier_switches: tuple[Switch, ...] = ()
     former_switches: tuple[Switch, ...] = ()
-    """The takeovers of ended sets of the same services, as before a restore. They are only a
-    record, since their epochs are not those of this set."""
+    """The takeovers of ended groups of the same services, as before a restore. They are only a
+    record, since their epochs are not those of this volume group."""
     way_back: int = 0
-    """The epoch that was lost with its owner, as long as the tasks have not worked since."""
+    """The epoch that was lost with its primary, as long as the tasks have not worked since."""
     kept: tuple[KeptSnapshot, ...] = ()
     stream: Stream = Stream()
     version: Version = field(default=Version(0))
 
     @property
     def volumes(self) -> frozenset[str]:
-        """Return the set's volumes, including those that are leaving it."""
+        """Return the group's volumes, including those that are leaving it."""
         return frozenset((*self.names, *self.changes))
 
     @property
     def is_ended(self) -> bool:
-        """Return whether the set has no volume left, so that its copies are to be removed."""
+        """Return whether the group has no volume left, so that its copies are to be removed."""
         return not self.names and not self.changes
 
     @property
     def is_lost(self) -> bool:
-        """Return whether the standbys are to take over without the owner's last writes."""
+        """Return whether the standbys are to take over without the primary's last writes."""
         return self.takeover is not None and self.takeover.kind is TakeoverKind.LOST
 
     @property
     def is_seized(self) -> bool:
-        """Return whether they take over from an owner that is up, and must fence its tasks."""
+        """Return whether they take over from a primary that is up, and must fence its tasks."""
         return self.is_lost and self.takeover is not None and bool(self.takeover.cause)
 
     @property
     def is_gone(self) -> bool:
-        """Return whether the owner has reported that it lacks the data that it had set up."""
+        """Return whether the primary has reported that it lacks the data that it had set up."""
         return self.started_epoch == self.epoch and self.obstacle.startswith(DATA_GONE)
 
     @property
     def may_have_other_writer(self) -> bool:
-        """Return whether a program outside the cluster may be writing on the silent owner."""
+        """Return whether a program outside the cluster may be writing on the silent primary."""
         return self.takeover is not None and self.takeover.was_unused
 
     @property
@@ -361,7 +361,7 @@ class VolumeSet:
 
     @property
     def title(self) -> str:
-        """Return the set's volumes as a part of a sentence, which takes a singular verb."""
+        """Return the group's volumes as a part of a sentence, which takes a singular verb."""
         first, *others = sorted(self.volumes) or [f"the former volume set {self.id}"]
         return f"{first} (with {', '.join(others)})" if others else first
 
@@ -375,7 +375,7 @@ class VolumeSet:
         return in_sync if standby.state is CopyState.WHOLE else standby.state.value
 
     def concerns(self, node_id: NodeId) -> bool:
-        """Return whether the node has work with this set."""
+        """Return whether the node has work with this volume group."""
         is_owner = node_id == self.owner and not self.is_ended
         return is_owner or node_id in self.dropped or self.standby(node_id) is not None
 
@@ -385,7 +385,7 @@ class VolumeSet:
 
 
 def snapshot_name(revision: int, number: int, now_ms: int) -> str:
-    """Return the name of a snapshot. `now_ms` is the owner's wall clock, and serves people only."""
+    """Return the name of a snapshot. `now_ms` is the primary's wall clock, and is for people."""
     return f"{revision}-{number}-{max(0, now_ms)}"
 
 

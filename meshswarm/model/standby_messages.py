@@ -1,4 +1,4 @@
-"""Define the calls between the owner of volume sets, its standbys, and clients."""
+"""Define the calls between the primary of volume groups, its standbys, and clients."""
 
 from collections.abc import Mapping
 
@@ -7,7 +7,7 @@ from attrs import Factory, field, frozen
 from meshswarm.ids import NodeId
 
 POLL, SEND, STATUS = "standby.poll", "standby.send", "standby.status"
-"""The agents' methods. Standbys call the first two on the owner, and clients call the third."""
+"""The agents' methods. Standbys call the first two on the primary, and clients call the third."""
 
 ASIDES = "standby.asides"
 """A client's call without a body. The answer is a list of `Aside`, the newest first."""
@@ -25,7 +25,7 @@ REMOVE_ASIDE = "standby.remove_aside"
 
 @frozen(kw_only=True)
 class Holding:
-    """The snapshots that a standby has of one set."""
+    """The snapshots that a standby has of one volume group."""
 
     revision: int
     snapshots: tuple[str, ...]
@@ -33,8 +33,8 @@ class Holding:
 
 @frozen(kw_only=True)
 class Poll:
-    """A standby's question for the newest snapshots of some sets. The answer maps each set that is
-    ready to a `Listing`."""
+    """A standby's question for the newest snapshots of some groups. The answer maps each group that
+    is ready to a `Listing`."""
 
     node_id: NodeId
     sets: Mapping[str, Holding]
@@ -42,7 +42,7 @@ class Poll:
 
 @frozen(kw_only=True)
 class Listing:
-    """The snapshots that the owner has of one set."""
+    """The snapshots that the primary has of one volume group."""
 
     newest: str
     """The snapshot with all writes from before the poll."""
@@ -61,7 +61,7 @@ class SendOrder:
 
 @frozen(kw_only=True)
 class CopyStatus:
-    """A standby's present view of its copy. The answer to `STATUS` maps sets to these."""
+    """A standby's present view of its copy. The answer to `STATUS` maps groups to these."""
 
     snapshot: str = ""
     """The newest snapshot from which tasks could start."""
@@ -72,12 +72,12 @@ class CopyStatus:
 
 
 Statuses = Mapping[tuple[str, NodeId], CopyStatus]
-"""The status of copies, by the id of the set and the standby's node."""
+"""The status of copies, by the id of the volume group and the standby's node."""
 
 
 @frozen(kw_only=True)
 class Aside:
-    """A former owner's last data of a set."""
+    """A former primary's last data of a volume group."""
 
     id: str
     """Identifies it on its node."""
@@ -85,7 +85,7 @@ class Aside:
     epoch: int
     volumes: tuple[str, ...]
     at_ms: int
-    """When the node set it aside, by its wall clock."""
+    """Since when the node has retained it, by its wall clock."""
     size_bytes: int | None = None
     written_ms: int | None = None
     """The time of its last write. Both figures are None if it has too many files to look at."""
@@ -97,8 +97,8 @@ class Aside:
 
 @frozen(kw_only=True)
 class AsideOrder:
-    """A client's request about an aside. Its key must be allowed to use each of `volumes`."""
+    """A client's request about retained data. Its key must be allowed to use each of `volumes`."""
 
     id: str
     volumes: tuple[str, ...]
-    """The one volume to read; or all volumes of the aside, to remove it."""
+    """The one volume to read; or all volumes of the retained data, to remove it."""

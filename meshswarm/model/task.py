@@ -93,9 +93,9 @@ class Reason(Enum):
     WAITS_FOR_PREDECESSOR = "waits_for_predecessor"
     WAITS_FOR_DEPENDENCY = "waits_for_dependency"
     WAITS_FOR_ROOM = "waits_for_room"
-    """Tasks of smaller priority were asked to make way for this one."""
+    """Tasks of smaller priority are being preempted for this one."""
     PREEMPTED = "preempted"
-    """The task made way for one of greater priority."""
+    """The task was preempted by one of greater priority."""
     VOLUME_TRANSFER = "volume_transfer"
     """The task stops or waits because its volume is moved, restored or backed up."""
     PULLING_IMAGE = "pulling_image"
@@ -185,7 +185,7 @@ class Task:
     devices: tuple[DeviceGrant, ...] = ()
     """The devices of its node that the task has, from the moment it is placed there."""
     network_task: TaskId | None = None
-    """The anchor: the task on the same node whose network, processes or memory it shares."""
+    """The main container: the task whose network, processes or memory this sidecar shares."""
     addresses: Mapping[str, str] = field(default=Factory(dict), hash=False)
     """The task's address in each network that spans hosts, from the moment it is placed."""
     desired: DesiredState = DesiredState.RUNNING

@@ -15,7 +15,7 @@ ASIDE = re.compile(r"(.+)\.before-[a-z0-9]+-[0-9]+")
 """The names that `aside_name` gives."""
 
 BEGUN = "-begun"
-"""Ends the name of an empty volume beside a staged one, once the old data is kept aside."""
+"""Ends the name of an empty volume beside a staged one, once the old data is retained."""
 
 
 class TransferKind(Enum):

@@ -105,12 +105,12 @@ class CertificateRoute:
 
 @frozen(kw_only=True)
 class StreamRoute:
-    """The standbys of a set that PostgreSQL streams. They are in a network, but are not tasks."""
+    """The standbys of a streamed volume group. They are in a network, but are not tasks."""
 
     network: str
     addresses: Mapping[NodeId, str]
     held: str = ""
-    """The name of the service whose new connections wait, because the set moves."""
+    """The name of the service whose new connections wait, because its volumes move."""
 
 
 Route = (

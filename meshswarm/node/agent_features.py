@@ -199,7 +199,7 @@ def _add_volumes(agent: Agent, fetch: Fetch | None) -> VolumeData:
 def _add_standby(
     agent: Agent, keys: KeyPair, fetch: Fetch | None, logs: LogKeeper
 ) -> _Standby | None:
-    """Let the node keep volume sets. Without `fetch`, it has no engine."""
+    """Let the node keep volume groups. Without `fetch`, it has no engine."""
     if fetch is None:
         agent.describers.append(_without_pool)
         return None

@@ -93,7 +93,7 @@ def leader_parts(manager: ManagerNode, endpoint: Endpoint, agent: Agent) -> dict
     }
     if not agent.identity.is_witness:
         return parts
-    # A witness answers the features' calls, and does only the work that followers do too.
+    # A witness answers the features' calls, and does only the work of a manager that does not lead.
     links = LinkWatch(manager.identity.node_id, manager.membership, endpoint)
     agent.symptoms.of_links = links.symptoms
     return {"vitals": parts["vitals"], "alerts": notifier.life_signs.run, "links": links.run}

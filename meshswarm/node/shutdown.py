@@ -65,7 +65,7 @@ async def empty_if_shutdown(
 
 
 async def hand_sets_over_if_stop(settings: Settings, agent: Agent, roles: RoleWatch) -> None:
-    """Let standbys take this node's volume sets if it will stay away. Nobody would copy them."""
+    """Let standbys take this node's volume groups if it will stay away. Nobody would copy them."""
     limit_s, sets = settings.liveness.shutdown_ms / 1_000, agent.supervisor.volume_sets
     if not (limit_s and roles.is_asked_to_stop and sets is not None and sets.has_any()):
         return

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 FROZEN_S = 7
-"""How long a node with volume sets may be frozen. It must restart before a takeover."""
+"""How long a node with volume groups may be frozen. It must restart before a takeover."""
 
 
 def supply_home() -> None:

@@ -51,7 +51,7 @@ class Event:
     service: str | None = None
     stack: str | None = None
     members: tuple[str, ...] = ()
-    """The services that move with a volume set."""
+    """The services that move with a volume group."""
 
     def row(self) -> Mapping[str, object]:
         """Return the event as JSON has it. The keys are never renamed or removed."""
@@ -353,7 +353,7 @@ def _backups(view: View, runs: Iterable[Run]) -> Iterator[Event]:
 
 
 def _sets(before: View, view: View, *, with_former: bool = False) -> Iterator[Event]:
-    """Yield the events of volume sets, each under the name of its first volume."""
+    """Yield the events of volume groups, each under the name of its first volume."""
     for row in view.volume_sets.values():
         found = list(set_changes(before, view, row))
         if with_former and row.former_switches and not row.is_ended:

@@ -16,7 +16,7 @@ NAMED_DRIFT = 5
 """How many changed parts of a stack get a sentence."""
 
 MAX_QUOTED = 72
-"""The characters of an author or subject in a sentence. An alert must have room for the reason."""
+"""The characters of an author or subject in a sentence. The reason must fit into an alert too."""
 
 BRIEF_LINES = 6
 """How many lines of a reason a list shows."""

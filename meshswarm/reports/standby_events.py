@@ -1,4 +1,4 @@
-"""Put the changes of volume sets into words, for `events` and forecasts."""
+"""Put the changes of volume groups into words, for `events` and forecasts."""
 
 from collections.abc import Iterator
 
@@ -19,7 +19,7 @@ _NOUNS = {
 
 
 def set_changes(before: View, view: View, row: VolumeSet) -> Iterator[tuple[int, str, str]]:
-    """Yield the time, the name and the sentence of each event of the set since `before`."""
+    """Yield the time, the name and the sentence of each event of the group since `before`."""
     known = before.volume_sets.get(row.id) or VolumeSet(id=row.id, names=(), owner=row.owner)
     if known is row or row.is_ended:
         return

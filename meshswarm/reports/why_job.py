@@ -1,4 +1,4 @@
-"""Explain why a job does not run, or what went wrong: its schedule, its fires and its last run."""
+"""Explain why a job does not run, or what went wrong: its schedule and its last run."""
 
 from collections.abc import Iterator
 
@@ -58,7 +58,7 @@ def _schedule(view: View, job: Job, now_ms: int) -> Iterator[str]:
 
 
 def _fires(view: View, job: Job) -> Iterator[str]:
-    """Yield what happened to fires that did not start a run."""
+    """Yield what happened to scheduled runs that did not start."""
     active = active_runs(view, job.id)
     if job.queued_ms is not None and active:
         ahead = ", ".join(str(run.number) for run in active[:MAX_NAMED])

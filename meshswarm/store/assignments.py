@@ -43,7 +43,7 @@ class Assignment:
     kept_volumes: tuple[str, ...] = ()
     """Volumes and paths that have held data on this node. The task waits if one of them is gone."""
     volume_set: str = ""
-    """The set that has volumes of the task. The task starts only while this node owns the set."""
+    """The volume group with volumes of the task, which starts only on that group's primary."""
     route_ports: tuple[int, ...] = ()
     """The ports of its routes. A container without a check starts until it listens on them."""
 
@@ -62,7 +62,7 @@ class AssignmentChange:
     upserts: tuple[Assignment, ...] = ()
     removed: tuple[TaskId, ...] = ()
     volume_sets: tuple[SetAssignment, ...] | None = None
-    """All sets of the node; None if they are as before, which in a `full` change means none."""
+    """All groups of the node; None if they are as before, which in a `full` change means none."""
     retained: _Slots | None = None
     """The slots whose unnamed volumes stay on the node even without a task. None is as above."""
 
@@ -240,7 +240,7 @@ def concerns_all_nodes(before: View, after: View, changed: Iterable[Key]) -> boo
     """Return whether these rows may change assignments whose tasks are as they were.
 
     That is so if a user has forgotten volumes, or has changed a route's port or how a service
-    treats its data; and if a volume set, its images or its peers may have changed.
+    treats its data; and if a volume group, its images or its peers may have changed.
     """
     for table, key in changed:
         if table is Table.VOLUME_SETS or (table is Table.NODES and has_moved(before, after, key)):

@@ -1,4 +1,4 @@
-"""Tell an agent the volume sets with which its node has work."""
+"""Tell an agent the volume groups with which its node has work."""
 
 from collections.abc import Mapping
 
@@ -21,7 +21,7 @@ from meshswarm.store.view import View
 
 @frozen(kw_only=True)
 class SetAssignment:
-    """A volume set that a node owns, is a failover candidate for, or may have old data of."""
+    """A volume group that a node owns, is a failover candidate for, or may have old data of."""
 
     row: VolumeSet
     images: tuple[NeededImage, ...] = ()
@@ -34,7 +34,7 @@ class SetAssignment:
 
 
 def set_assignments_of(view: View, node_id: NodeId) -> tuple[SetAssignment, ...]:
-    """Return the node's sets, by id."""
+    """Return the node's volume groups, by id."""
     found, node = [], view.nodes.get(node_id)
     for row in sorted_sets(view):
         must_check = is_candidate(view, row, node_id)

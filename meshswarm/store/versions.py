@@ -93,7 +93,7 @@ WITH_ARCHITECTURES = (0, 6)
 """The first release whose backups record the CPU architecture of PostgreSQL's files."""
 
 WITH_PROTECTION = (0, 6)
-"""The first release that keeps all data of a stack in one set."""
+"""The first release that keeps all data of a stack in one volume group."""
 
 WITH_REHEARSALS = (0, 6)
 """The first release that runs a release on a copy of the data."""

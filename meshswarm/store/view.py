@@ -139,7 +139,7 @@ class View:
     restores: Map[str, Restore] = Map()
     """Restores and drills, by id."""
     volume_sets: Map[str, VolumeSet] = Map()
-    """The volumes that have a standby, by the id of their set."""
+    """The volumes that have a standby, by the id of their volume group."""
     stack_revisions: Map[str, StackRevision] = Map()
     """By `STACK/NUMBER`."""
     cluster_defaults: Map[str, ClusterDefaults] = Map()

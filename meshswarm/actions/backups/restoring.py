@@ -171,7 +171,7 @@ def _left_out(view: View, row: Restore) -> Iterator[str]:
 
 
 def _other_moments(view: View, row: Restore) -> Iterator[str]:
-    """Yield a line if the restore leaves the volumes of a set with data of different moments."""
+    """Yield a line if the restore leaves the volumes of a group with data of different moments."""
     own = next(filter(None, map(sets_by_volume(view).get, row.names)), None)
     if own is None or row.paths:
         return
@@ -239,9 +239,9 @@ async def restore(
 
 
 def _whole_snapshot(view: View, row: Restore) -> tuple[VolumeSet, str] | None:
-    """Return the set that this restore takes back to one of its snapshots, with that snapshot.
+    """Return the group that this restore takes back to one of its snapshots, with that snapshot.
 
-    The set can do that at once, and needs no room for it.
+    The volume group can do that at once, and needs no space for it.
     """
     if row.origin is None or row.origin.kind is not OriginKind.SNAPSHOT or row.sources or row.paths:
         return None

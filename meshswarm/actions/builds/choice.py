@@ -81,7 +81,7 @@ async def chosen_builds(
 ) -> list[Build]:
     """Return the `wanted_builds`, and warn of other images whose sources have changed.
 
-    These are not built unasked: the folder may hold work that is not meant for this stack.
+    These are built only on request: the folder may hold work that is not meant for this stack.
     """
     builds = builds_for(loaded, only)
     wanted = wanted_builds(view, evolve(loaded, builds=builds), rebuild, tell)

@@ -75,7 +75,7 @@ def warn_of_names(view: View, stack: str, known: Sequence[str] = (), *, tell: Te
 
 
 def warn_of_displaced(before: View, foreseen: View, *, tell: Tell) -> None:
-    """Warn of the tasks that would make way, also those of other stacks. The worst come first."""
+    """Warn of the tasks that would be preempted, also those of other stacks, the worst first."""
     ended = (foreseen.tasks.get(task.id) for task in before.tasks.values() if task.is_live)
     displaced = [task for task in ended if task and task.ending is Reason.PREEMPTED]
     healthy = (task for task in foreseen.tasks.values() if task.is_healthy and task.is_live)
@@ -90,7 +90,7 @@ def warn_of_displaced(before: View, foreseen: View, *, tell: Tell) -> None:
 
 
 def warn_of_full_standbys(before: View, foreseen: View, *, tell: Tell) -> None:
-    """Warn of the sets that would no longer fit on any standby, also those of other stacks."""
+    """Warn of the groups that would no longer fit on any standby, also those of other stacks."""
     found = [
         f"no standby could take over {row.title} after this deploy, since {lack}; "
         "see `meshswarm help standby`"
@@ -102,7 +102,7 @@ def warn_of_full_standbys(before: View, foreseen: View, *, tell: Tell) -> None:
 
 
 def _lack_on_standbys(view: View, row: VolumeSet) -> str:
-    """Return what the set's standbys lack for a takeover. A synchronous copy alone counts."""
+    """Return what the group's standbys lack for a takeover. A synchronous copy alone counts."""
     nodes = [row.stream.sync] if row.stream.sync else [x.node_id for x in takers_of(view, row)]
     return lack_everywhere(lack_after_loss(view, row, one) for one in nodes if one in view.nodes)
 

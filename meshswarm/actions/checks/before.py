@@ -57,7 +57,7 @@ def check_stack(view: View, stack: StackSpec, tell: Tell) -> None:
     """Check a stack that takes the place of all services and jobs with its name.
 
     :raises Invalid: if the entry would refuse a route.
-    :raises Conflict: if a port, a volume, a network, a tie or a standby cannot be as asked.
+    :raises Conflict: if a port, volume, network, co-location or standby cannot be as asked.
     """
     check_routes(view, stack, tell)
     refuse_clashes(view, specs_of(stack), stack.name)

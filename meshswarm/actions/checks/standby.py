@@ -46,7 +46,7 @@ HELP = "meshswarm help standby"
 
 
 class _Layout:
-    """The sets that all specs of a cluster ask for."""
+    """The volume groups that all specs of a cluster ask for."""
 
     def __init__(self, view: View, specs: Sequence[ServiceSpec]) -> None:
         found = groups_of(specs, view.networks.keys())
@@ -66,13 +66,13 @@ class _Layout:
         return not is_as_asked(spec.task, present.spec.task) if present else not spec.mode.is_job
 
     def joins(self) -> Iterator[tuple[VolumeSet, VolumeSet]]:
-        """Yield each set that is to hand its volumes over, with the set that adopts them."""
+        """Yield each group that is to hand its volumes over, with the group that adopts them."""
         for wanted in self.wishes.sets:
             rows = [row for row in sets_with(self.view, wanted) if _is_alike(row, wanted)]
             yield from ((row, rows[0]) for row in rows[1:])
 
     def rows_of(self, wanted: Wanted) -> list[VolumeSet]:
-        """Return the present sets that have some of these volumes."""
+        """Return the present groups that have some of these volumes."""
         return [row for row in sorted_sets(self.view) if not wanted.names.isdisjoint(row.names)]
 
     def faults(self) -> Iterator[tuple[Collection[str], Conflict]]:
@@ -164,7 +164,7 @@ class _Layout:
                 )
 
     def _can_gather(self, places: Sequence[tuple[str, NodeId]], wanted: Wanted) -> bool:
-        """Return whether each volume is on one node, which can put it into a set.
+        """Return whether each volume is on one node, which can put it into a volume group.
 
         No slot may have unnamed volumes that it would leave behind.
         """
@@ -178,7 +178,7 @@ class _Layout:
 
 
 def why_unfit(node: Node, members: Sequence[ServiceSpec]) -> str:
-    """Return why the node cannot own a set of these services; "" if it can."""
+    """Return why the node cannot own a volume group of these services; "" if it can."""
     if lack := why_no_sets(node, streams=bool(streamed(members))):
         return lack
     for spec in members:
@@ -205,7 +205,7 @@ def _is_alike(row: VolumeSet, wanted: Wanted) -> bool:
 
 
 def _faults_of_stream(wanted: Wanted) -> Iterator[Conflict]:
-    """Yield why a set cannot have `standby: postgres`, as far as the specs show it."""
+    """Yield why a volume group cannot have `standby: postgres`, as far as the specs show it."""
     for spec in streamed(wanted.members):
         said = f"{spec.name} cannot run with `standby: postgres`"
         if len(wanted.names) > 1:
@@ -225,7 +225,7 @@ def _faults_of_stream(wanted: Wanted) -> Iterator[Conflict]:
 
 
 def faults_of_member(spec: ServiceSpec) -> Iterator[tuple[str, str]]:
-    """Yield why the service cannot move with a set, each time with the hint."""
+    """Yield why the service cannot move with a volume group, each time with the hint."""
     task, own = spec.task, volumes_in(spec, 1)
     if task.runtime is not RuntimeKind.DOCKER:
         yield "is a plain process, which cannot have a standby", "run it in a container"
@@ -274,7 +274,7 @@ def _after(view: View, specs: Sequence[ServiceSpec], gone: Collection[str]) -> l
 def check_standby(
     view: View, specs: Sequence[ServiceSpec], gone: Collection[str], tell: Tell
 ) -> None:
-    """Check these specs, which replace the services in `gone`, and report what they do to sets.
+    """Check these specs, which replace the services in `gone`, and report on volume groups.
 
     :raises Conflict: if they bring a new fault. A present one only gives a warning, so that a
         running service can still be changed when a node has lost its pool.
@@ -323,7 +323,7 @@ def volumes_changing(view: View, specs: Sequence[ServiceSpec], gone: Collection[
 
 
 def _tell_of_units(new: _Layout, names: set[str], tell: Tell) -> None:
-    """Say what becomes of the sets of the named services, if they must share a node with others."""
+    """Report on the volume groups of the named services, if they must share a node with others."""
     for row, first in new.joins():
         if not names.isdisjoint((*row.services, *first.services)):
             lost, where = copies_in_words(new.view, row), name_of(new.view, first.owner)
@@ -352,7 +352,7 @@ def _possible_copies(view: View, wanted: Wanted) -> int:
 
 
 def _warn_of_few_nodes(view: View, wanted: Wanted, tell: Tell) -> None:
-    """Warn if a cluster of several nodes cannot keep all copies of a set."""
+    """Warn if a cluster of several nodes cannot keep all copies of a volume group."""
     possible, asked = _possible_copies(view, wanted), wanted.policy.copies
     if len(view.servers()) > 1 and possible < asked:
         gets = f"only {possible} of {asked} standbys" if possible else "no standby"

@@ -1,4 +1,4 @@
-"""Tell what ties new specs to a host or to each other, and refuse ties that cannot hold. Pure."""
+"""Say what binds new specs to a host or to each other, and refuse what cannot hold. Pure."""
 
 from collections.abc import Collection, Iterator, Sequence
 from itertools import combinations
@@ -82,7 +82,7 @@ def check_ties(
     A cluster on one host has nothing to report. Unless the specs are a whole stack, the members'
     constraints may disagree for a while: `docker stack deploy` changes them service by service.
 
-    :raises Conflict: if tied services cannot run on one node, unless they run apart already.
+    :raises Conflict: if co-located services cannot share a node, unless they run apart already.
     """
     if not has_several_hosts(view):
         return
@@ -92,7 +92,7 @@ def check_ties(
         is_known = present is not None and {*group.names} <= {*present.names}
         if not against:
             is_joint = all(one.standby and one.standby.is_joint for one in group.members)
-            if (is_whole or not is_known) and not is_joint:  # the verdict speaks of a joint set
+            if (is_whole or not is_known) and not is_joint:  # the verdict speaks of a joint group
                 tell(note(f"{who} are kept on one node, since they {group.reasons()}"))
             continue
         text = f"{who} must run on one node, since they {group.reasons()}; but {against}"
@@ -126,7 +126,7 @@ def changes_ties(old: ServiceSpec, new: ServiceSpec) -> bool:
 
 
 def warn_of_apart(view: View, stack: str, tell: Tell) -> None:
-    """Warn of tied services that still run where they ran before they were tied."""
+    """Warn of services that must share a node, but still run where they ran before."""
     for group in all_groups(view):
         nodes = {task.node_id for task in tasks_in(view, group) if task.is_live and task.node_id}
         is_own = any(one.stack == stack for one in group.members)
@@ -198,7 +198,7 @@ def _split_paths(specs: Sequence[ServiceSpec]) -> Iterator[str]:
 def _paths_of_other_stacks(view: View, specs: Sequence[ServiceSpec]) -> Iterator[str]:
     """Yield a sentence for each service that mounts the data of another stack.
 
-    Skip services that say where they run. Paths do not tie stacks to each other, since unrelated
+    Skip services that say where they run. Paths do not bind stacks to each other, since unrelated
     stacks often use the same path.
     """
     writers = [(other, path) for other in specs_in(view) for path in _binding(other)]

@@ -50,7 +50,7 @@ def check_git(facts: ClusterFacts) -> Iterator[Finding]:
 
 
 def check_standbys(facts: ClusterFacts) -> Iterator[Finding]:
-    """Judge the volume sets, and name each copy with its lag."""
+    """Judge the volume groups, and name each copy with its lag."""
     copies = check_copies(facts, problems_in(facts.view, facts.now_ms))
     return chain(_only("standby", facts.view, facts.now_ms), copies)
 

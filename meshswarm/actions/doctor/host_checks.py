@@ -126,7 +126,7 @@ def check_port(facts: HostFacts) -> Finding:
 
 
 def check_disk(disk: DiskFacts | NoAnswer, node: NodeFacts | None) -> Iterator[Finding]:
-    """Judge the room and the speed of the disk of the data directory."""
+    """Judge the free space and the speed of the disk of the data directory."""
     if isinstance(disk, NoAnswer):
         hint = "`dmesg | tail` shows errors of disks"
         yield error("disk", f"the disk did not answer within {disk.after_s:g} s", hint=hint)

@@ -138,7 +138,7 @@ def unrest(health: Health, before: View, rebooted: NodeId | None = None) -> Iter
             yield f"{row.title} lacks a copy that is in sync"
         elif warnings := start_warnings(view, row):
             yield warnings[0]
-        elif len(row.standbys) > row.policy.copies:  # no set moves to a drained node's copy
+        elif len(row.standbys) > row.policy.copies:  # no group moves to a drained node's copy
             yield f"a standby of {row.title} is being replaced"
     if restores_under_way(view):
         yield "a restore or a drill is under way"

@@ -156,7 +156,7 @@ def prepare(facts: Facts, goal: Goal) -> list[Step]:
     steps = []
     also = ", and upgrade OpenSSH to fit" if facts.installer == "dnf" else ""
     if facts.installer and (names := missing_packages(facts)):
-        # On Debian, wireguard-tools recommends a whole kernel.
+        # On Debian, wireguard-tools recommends a kernel package.
         script = _install(facts, names, "--no-install-recommends")
         words = f"install the packages {', '.join(names)}{also}"
         steps.append(Step(words, script, changes_facts=True))

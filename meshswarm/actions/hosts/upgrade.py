@@ -78,7 +78,7 @@ def _member(host: Host, health: Health) -> Member:
 
 
 def _rank(host: Host, health: Health) -> tuple[bool, bool, bool]:
-    """Order hosts: nodes that do not work, then workers, followers, and the leader."""
+    """Order hosts: nodes that do not work, then workers, other managers, and the leader."""
     member = _member(host, health)
     leads = health.leader is not None and health.leader.id == member.id
     return health.trouble_of(member.id) is None, member.role is MemberRole.MANAGER, leads
@@ -87,7 +87,7 @@ def _rank(host: Host, health: Health) -> tuple[bool, bool, bool]:
 def upgrade(hosts: Sequence[Host], job: Job, ask: Ask, timeout_s: float) -> None:
     """Put the build on all hosts, and then restart one node after the other.
 
-    :raises MeshswarmError: at the first failure, with the way back as its hint.
+    :raises MeshswarmError: at the first failure. Its hint says how to go back.
     """
     prepare_all(hosts, job)
     waiting, switched = list(hosts), list[Host]()

@@ -39,7 +39,7 @@ QUICK_S = 0.2
 """If a call takes longer, the link is slow, and calls have a single piece."""
 
 MAX_ASKED = 16
-"""How many nodes are asked at once, so that the bulk lane has room for the upload."""
+"""How many nodes are asked at once, so that the bulk lane has capacity for the upload."""
 
 
 class Blobs(Protocol):

@@ -156,7 +156,7 @@ class _Reader:
         fresh.sort(key=lambda task: task.created_at_ms)
         self._labels |= labels(view, fresh, self._labels.values())
         readable = self._readable(fresh)
-        # Kept logs are opened only when the output has reached their time, so they need no room.
+        # Kept logs are opened only when the output has reached their time, so they need no buffer.
         waiting = [one for one in readable if one.id in self._kept and not request.follow]
         readable = [one for one in readable if one.id not in self._kept or request.follow]
         room = TASKS_MAX - len(self._readers)

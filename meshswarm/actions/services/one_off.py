@@ -203,7 +203,7 @@ def _place(view: View, spec: ServiceSpec) -> tuple[Constraint, ...]:
     """Return a constraint to the node with the service's data or group, or else the spec's."""
     held, data = view.held_volumes.get(f"{spec.name}.1"), data_for(spec, spec.task, "1")
     if not data.keys().isdisjoint(sets_by_volume(view)):
-        return spec.task.constraints  # the task follows the set, also through a takeover
+        return spec.task.constraints  # the task follows the volume group, also through a takeover
     nodes = [on for name, on in (places_of(held) if held else {}).items() if data.get(name)]
     groups = (one for one in groups_with(view, [spec], ()) if spec.name in one.names)
     tasks = (task for one in groups for name in one.names for task in tasks_named(view, name))

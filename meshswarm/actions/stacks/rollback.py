@@ -69,7 +69,7 @@ class PlannedRollback:
     secrets: tuple[str, ...]
     """The secrets whose replaced contents would come back, or else such logins in variables."""
     sets: tuple[VolumeSet, ...] = ()
-    """The volume sets that return to a snapshot."""
+    """The volume groups that return to a snapshot."""
     loss: str = ""
     """The sentence that says which writes that gives up."""
 
@@ -85,7 +85,7 @@ def _changed_by_hand(view: View, revision: StackRevision) -> list[str]:
 
 
 def _check_room(view: View, rows: list[VolumeSet], spec: StackSpec) -> None:
-    """Raise `Conflict` if the tasks that a restore of these sets stops could not start again."""
+    """Raise `Conflict` if the tasks that a restore of these groups stops could not start again."""
     for row in (row for row in rows if row.owner in view.nodes):
         if lack := lack_for_stack(view, rows, spec, row.owner):
             raise Conflict(
@@ -106,7 +106,7 @@ async def plan_rollback(
 ) -> PlannedRollback:
     """Check the return to a revision, by default to the last one that succeeded before.
 
-    `with_data` includes the stack's volume sets, as they were when that revision was left.
+    `with_data` includes the stack's volume groups, as they were when that revision was left.
 
     :raises NotFound: if the stack or the revision does not exist.
     :raises Conflict: if there is no earlier revision, or if it no longer fits the cluster.

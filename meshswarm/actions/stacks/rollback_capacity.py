@@ -18,7 +18,7 @@ from meshswarm.store.view import View
 def lack_for_stack(
     view: View, rows: Collection[VolumeSet], stack: StackSpec, node_id: NodeId
 ) -> str:
-    """Return what the node lacks to restart the tasks of its sets with this stack's specs."""
+    """Return what the node lacks to restart the tasks of its groups with this stack's specs."""
     volumes = {name for row in rows if row.owner == node_id for name in row.volumes}
     specs = {spec.name: spec for spec in stack.services}
     present = tasks_beside(view, node_id, volumes, with_anchors=False)

@@ -1,1 +1,1 @@
-"""Ask for the state of standby copies, move and take over sets, and keep snapshots of them."""
+"""Ask for the state of standby copies; move, take over and snapshot volume groups."""

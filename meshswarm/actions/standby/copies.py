@@ -1,4 +1,4 @@
-"""Ask the nodes what only they know: the lag of their copies, and the data that they keep aside."""
+"""Ask the nodes what only they know: the lag of their copies, and their retained data."""
 
 import asyncio
 from collections.abc import AsyncGenerator, Iterable
@@ -30,13 +30,13 @@ ANSWER_S = 3.0
 """How long a node may take to answer a question."""
 
 REMOVE_S = 120.0
-"""How long a node may take to remove data that it has kept aside."""
+"""How long a node may take to remove retained data."""
 
 
 async def copy_statuses(client: Client, view: View, limit_s: float | None = None) -> Statuses:
     """Return the status of each copy whose node answers within `limit_s`, or `ANSWER_S`.
 
-    `view` needs the nodes and the volume sets. Without a set, no node is asked.
+    `view` needs the nodes and the volume groups. Without a group, no node is asked.
     """
     ids = {one.node_id for row in view.volume_sets.values() for one in row.standbys}
     nodes = (view.nodes[one] for one in ids if one in view.nodes)
@@ -45,7 +45,7 @@ async def copy_statuses(client: Client, view: View, limit_s: float | None = None
 
 
 async def asides(client: Client, view: View) -> tuple[list[tuple[Node, Aside]], dict[str, str]]:
-    """Return the data that nodes keep aside, the newest first, and why others gave no answer."""
+    """Return the nodes' retained data, the newest first, and why others gave no answer."""
     nodes = (node for node in view.nodes.values() if has_pool(node))
     answers, silent = await ask_nodes(client, nodes, ASIDES, list[Aside])
     found = [(view.nodes[on], one) for on, own in answers.items() for one in own]
@@ -55,7 +55,7 @@ async def asides(client: Client, view: View) -> tuple[list[tuple[Node, Aside]], 
 async def read_aside(
     client: Client, node: Node, aside: Aside, volume: str
 ) -> AsyncGenerator[bytes, None]:
-    """Yield the tar archive of a volume that is kept aside. Raises `Unavailable` if it is cut."""
+    """Yield the tar archive of a retained volume. Raises `Unavailable` if it is cut off."""
     order = codec.unstructure(AsideOrder(id=aside.id, volumes=(volume,)))
     length, announced = 0, None
     async with (await client.reach(node.id)).stream(READ_ASIDE, order) as chunks:
@@ -68,7 +68,7 @@ async def read_aside(
 
 
 async def remove_aside(client: Client, node: Node, aside: Aside) -> None:
-    """Delete data that is kept aside, with all of its volumes."""
+    """Delete retained data, with all of its volumes."""
     order = codec.unstructure(AsideOrder(id=aside.id, volumes=aside.volumes))
     await (await client.reach(node.id)).call(REMOVE_ASIDE, order, timeout_s=REMOVE_S)
 

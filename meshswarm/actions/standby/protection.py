@@ -257,7 +257,7 @@ def _choices_at_fault(
 
 
 def _joined(view: View, stack: str, specs: Specs, tell: Tell) -> Mapping[str, ServiceSpec]:
-    """Return the specs with one set for all snapshots, if their services can share a node."""
+    """Return the specs with one group for all snapshots, if their services can share a node."""
     joint = {
         name: evolve(one, standby=evolve(one.standby, is_joint=True))
         for name, one in specs.items()
@@ -272,7 +272,7 @@ def _joined(view: View, stack: str, specs: Specs, tell: Tell) -> Mapping[str, Se
 
 
 def _why_apart(view: View, stack: str, specs: Specs, joint: Sequence[ServiceSpec]) -> str:
-    """Return why these services cannot have one set; "" if they can."""
+    """Return why these services cannot have one volume group; "" if they can."""
     everyone, gone = [*specs.values()], names_in(view, stack)
     try:
         check_ties(view, everyone, gone, ignore)

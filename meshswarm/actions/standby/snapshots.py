@@ -1,4 +1,4 @@
-"""Keep snapshots of volume sets, by hand and before each release, and return to them."""
+"""Keep snapshots of volume groups, by hand and before each release, and return to them."""
 
 import math
 from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
@@ -34,7 +34,7 @@ from meshswarm.store.topics.standby import DropSnapshot, KeepSnapshot, RestoreSn
 from meshswarm.store.view import Table, View
 
 TAKE_S = 30.0
-"""How long an owner may take for a snapshot."""
+"""How long a primary may take for a snapshot."""
 
 
 class NoSnapshot(Conflict):
@@ -42,9 +42,9 @@ class NoSnapshot(Conflict):
 
 
 async def keep(client: Client, view: View, row: VolumeSet, command: KeepSnapshot) -> str:
-    """Take a snapshot of the set, and return its name.
+    """Take a snapshot of the volume group, and return its name.
 
-    :raises Conflict: if the owner cannot take it now. It is then not taken later either, when the
+    :raises Conflict: if the primary cannot take it now. It is then not taken later either, when the
         data may be another.
     """
     owner = name_of(view, row.owner)
@@ -68,7 +68,7 @@ async def keep(client: Client, view: View, row: VolumeSet, command: KeepSnapshot
 
 
 def newer_volumes(row: VolumeSet, kept: KeptSnapshot) -> list[str]:
-    """Return the volumes that have joined the set since the snapshot."""
+    """Return the volumes that have joined the volume group since the snapshot."""
     return [name for name in row.names if name not in kept.names]
 
 
@@ -85,7 +85,7 @@ def loss_in_words(row: VolumeSet, kept: KeptSnapshot) -> str:
 async def replayed(
     client: Client, snapshots: Iterable[tuple[VolumeSet, str]], tell: Tell
 ) -> AsyncIterator[None]:
-    """Let the owners of streamed sets have these snapshots ready during the block."""
+    """Let the primaries of streamed volume groups have these snapshots ready during the block."""
     from meshswarm.actions.backups.opening import opened  # most deploys need no backups
 
     async with AsyncExitStack() as stack:
@@ -112,7 +112,7 @@ async def replayed(
 async def restore(
     client: Client, row: VolumeSet, name: str, *, wait_s: float | None = WAIT_S, tell: Tell = ignore
 ) -> None:
-    """Stop the set's tasks, and start them with the data of a snapshot."""
+    """Stop the volume group's tasks, and start them with the data of a snapshot."""
     has_newer = bool(newer_volumes(row, find_kept(row, name)))
     async with replayed(client, [(row, name)], tell):
         await client.propose(RestoreSnapshot(id=row.id, name=name, empties_newer=has_newer))
@@ -126,7 +126,7 @@ async def restore(
 
 
 def sets_of_stack(view: View, stack: str) -> list[VolumeSet]:
-    """Return the sets with which a service or job of the stack moves."""
+    """Return the volume groups with which a service or job of the stack moves."""
     rows = (row for row in sorted_sets(view) if row.names)
     return [row for row in rows if any(one.stack == stack for one in members_of(view, row))]
 
@@ -142,7 +142,7 @@ def is_release(view: View, spec: ServiceSpec, versions: Mapping[str, Version]) -
 
 
 def keeps_standby(row: VolumeSet, specs: Iterable[ServiceSpec]) -> bool:
-    """Return whether the set remains, with its snapshots, once its stack has these specs."""
+    """Return whether the group remains, with its snapshots, once its stack has these specs."""
     own = [spec for spec in specs if spec.name in row.services]
     is_alike = any(one.standby for one in own) and bool(streamed(own)) == row.policy.streams
     return is_alike or not any(volumes_in(one, 1) for one in own)
@@ -151,7 +151,7 @@ def keeps_standby(row: VolumeSet, specs: Iterable[ServiceSpec]) -> bool:
 async def before_deploy(
     client: Client, view: View, stack: StackSpec, versions: Mapping[str, Version], tell: Tell
 ) -> None:
-    """Snapshot the stack's sets if the deploy starts other tasks: any of them may migrate the data.
+    """Snapshot the stack's volume groups if the deploy starts tasks, which may migrate data.
 
     :raises Conflict: if a snapshot cannot be taken.
     """
@@ -178,7 +178,7 @@ async def before_deploy(
 async def before_update(
     client: Client, view: View, specs: Sequence[ServiceSpec], tell: Tell
 ) -> None:
-    """Snapshot the sets whose services get other tasks. A failure is only a warning, since an
+    """Snapshot the groups whose services get other tasks. A failure is only a warning, since an
     update by hand may be the repair."""
     changed = {one.name: one for one in specs if view.volume_sets and is_release(view, one, {})}
     for row in sorted_sets(view):
@@ -199,7 +199,7 @@ _TABLES = (
 async def _before_release(
     client: Client, view: View, row: VolumeSet, stack: str, label: str, tell: Tell
 ) -> None:
-    """Take a release's snapshot. It belongs to the stack's revision only if the set's services
+    """Take a release's snapshot. It belongs to the stack's revision only if the group's services
     still run as that says, so that a rollback never pairs it with other code."""
     from meshswarm.features.backup.decide.copies import snapshot_name
 
@@ -216,12 +216,12 @@ async def _before_release(
 def snapshots_for(
     view: View, stack: StackSpec, number: int
 ) -> list[tuple[VolumeSet, KeptSnapshot]]:
-    """Return each set of the stack with its data from the end of this revision.
+    """Return each volume group of the stack with its data from the end of this revision.
 
-    :raises Conflict: if a set has no such snapshot, or the stack has no set.
+    :raises Conflict: if a group has no such snapshot, or the stack has no group.
     """
     found = []
-    # A set outlasts `stack rm`, after which the numbers of revisions begin again.
+    # A volume group outlasts `stack rm`, after which the numbers of revisions begin again.
     revisions = revisions_of(view, stack.name)
     began_ms = {one.number: one.created_at_ms for one in revisions}
     for row in sets_of_stack(view, stack.name):
@@ -265,6 +265,6 @@ def _revisions_in_words(numbers: Collection[int]) -> list[str]:
 
 
 async def drop(client: Client, volume: str, name: str) -> Outcome:
-    """Delete a snapshot of the volume's set on all nodes."""
+    """Delete a snapshot of the volume's group on all nodes."""
     row = set_with(await client.read(Table.NODES, Table.HELD_VOLUMES, Table.VOLUME_SETS), volume)
     return await client.propose(DropSnapshot(id=row.id, name=name))

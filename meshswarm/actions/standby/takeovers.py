@@ -1,4 +1,4 @@
-"""Move a volume set, let its standby take over with a greater loss, and wait for its tasks."""
+"""Move a volume group, let its standby take over with a greater loss, and wait for its tasks."""
 
 from collections.abc import Callable
 from contextlib import aclosing
@@ -47,11 +47,11 @@ from meshswarm.store.versions import WITH_AILMENTS, is_earlier
 from meshswarm.store.view import View
 
 Step = Callable[[View, VolumeSet], str]
-"""Returns what a set still waits for; "" once it is done. Raises if it never will be."""
+"""Returns what a volume group still waits for; "" once it is done. Raises if it never will be."""
 
 
 def set_with(view: View, volume: str) -> VolumeSet:
-    """Return the set of this volume. Raises `NotFound`."""
+    """Return the group of this volume. Raises `NotFound`."""
     sets = sets_by_volume(view)
     if volume not in sets:
         refuse_slot(view, volume)
@@ -61,14 +61,14 @@ def set_with(view: View, volume: str) -> VolumeSet:
 
 
 def accepted(row: VolumeSet, effect: str) -> Accepted:
-    """Return the event that names this effect for each volume of the set."""
+    """Return the event that names this effect for each volume of the group."""
     return Accepted(tuple((name, effect) for name in row.names))
 
 
 async def follow(
     client: Client, row: VolumeSet, step: Step, wait_s: float | None, tell: Tell
 ) -> View:
-    """Report each step of the set, and return the view at its end. `wait_s` None has no limit."""
+    """Report each step of the group, and return the view at its end. `wait_s` None has no limit."""
     said = ""
     try:
         async with time_limit(wait_s), aclosing(views(client)) as latest:
@@ -84,7 +84,7 @@ async def follow(
 
 
 def switched(row: VolumeSet) -> Step:
-    """Return the step that ends when the set has left the epoch of `row`."""
+    """Return the step that ends when the volume group has left the epoch of `row`."""
 
     def step(view: View, now: VolumeSet) -> str:
         if now.epoch > row.epoch:
@@ -119,14 +119,14 @@ def switched(row: VolumeSet) -> Step:
 async def follow_switch(
     client: Client, row: VolumeSet, effect: str, wait_s: float | None, tell: Tell
 ) -> None:
-    """Wait until the set is taken over, and its services run. Raises if that is given up."""
+    """Wait until the group is taken over, and its services run. Raises if that is given up."""
     view = await follow(client, row, switched(row), wait_s, tell)
     tell(accepted(row, effect))
     await _await_services(client, view, row, wait_s, tell)
 
 
 async def await_arrival(client: Client, row: VolumeSet, wait_s: float, tell: Tell) -> None:
-    """If the set has left the epoch of `row`, wait until its services run, and say where."""
+    """If the group has left the epoch of `row`, wait until its services run, and say where."""
     view = await client.read(*TABLES)
     now = view.volume_sets.get(row.id)
     if now is not None and now.last_switch is not None and now.epoch > row.epoch:
@@ -152,7 +152,7 @@ async def move(
     wait_s: float | None = None,
     tell: Tell = ignore,
 ) -> None:
-    """Move the volume's set to a node without loss. `force` gives unnamed volumes up."""
+    """Move the volume's group to a node without loss. `force` gives unnamed volumes up."""
     view = await client.read(*TABLES)
     row, target = set_with(view, volume), view.find_node(to, to_act=True)
     if target.id == row.owner and row.moves_to is None:
@@ -233,7 +233,7 @@ class PlannedTakeover:
 
 
 async def plan_takeover(client: Client, volume: str) -> PlannedTakeover:
-    """Return what a takeover of the volume's set would lose. Raises `Conflict` if none can be."""
+    """Return what a takeover of the volume's group would lose. Raises `Conflict` if none can be."""
     view = await client.read(*TABLES)
     row = set_with(view, volume)
     owner = name_of(view, row.owner)
@@ -291,7 +291,7 @@ async def _best_copy(client: Client, view: View, row: VolumeSet) -> tuple[NodeId
 
 
 async def plan_return(client: Client, volume: str) -> PlannedTakeover:
-    """Return what the way back to a lost owner's data gives up. Raises `Conflict` without one."""
+    """Return what a failback to a lost primary's data gives up. Raises `Conflict` without one."""
     view = await client.read(*TABLES)
     row = set_with(view, volume)
     if (lost := way_back_of(view, row)) is None:
@@ -309,7 +309,7 @@ async def plan_return(client: Client, volume: str) -> PlannedTakeover:
 
 
 def _no_way_back(view: View, row: VolumeSet) -> Conflict:
-    """Return the error that says why the set cannot return to a lost owner's data now."""
+    """Return the error that says why the group cannot return to a lost primary's data now."""
     cannot, hint = f"{row.title} has no takeover to undo", "meshswarm backup ls"
     last = next((one for one in row.history[::-1] if one.kind is TakeoverKind.LOST), None)
     if last is None:

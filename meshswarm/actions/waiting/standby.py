@@ -1,4 +1,4 @@
-"""Find the volume sets that a wait must include, because their tasks are yet to stop. Pure."""
+"""Find the volume groups that a wait must include, because their tasks are yet to stop. Pure."""
 
 from collections.abc import Collection, Iterator
 
@@ -15,7 +15,7 @@ from meshswarm.store.view import View
 def work_on_sets(view: View, service: Service) -> str:
     """Return what is still to be done with the volumes of the service's live tasks; "" if nothing.
 
-    Until a set's row says so, the tasks look as if they would keep running.
+    Until a volume group's row says so, the tasks look as if they would keep running.
     """
     if not view.volume_sets and service.spec.standby is None:
         return ""
@@ -42,7 +42,7 @@ def work_on_sets(view: View, service: Service) -> str:
 
 
 def sets_to_leave(view: View, nodes: Collection[NodeId]) -> Iterator[tuple[VolumeSet, str]]:
-    """Yield the sets that leave these nodes without a user's help, each with its prospect."""
+    """Yield the groups that leave these nodes without a user's help, each with its prospect."""
     for row in sorted_sets(view):
         if row.names and row.owner in nodes and not (way := prospect_of(view, row)).command:
             yield row, way.text

@@ -29,7 +29,7 @@ class Leased:
     can_be_cut: bool = True
     """Whether `Fence.obstacle` has nothing to say about the task."""
     must_be_cut: bool = False
-    """Whether the task is replaced before its grace period ends, as those of volume sets are."""
+    """Whether the task is replaced before its grace period ends, as those of volume groups are."""
     addresses: tuple[str, ...] = ()
     """The task's addresses in networks across hosts."""
 

@@ -107,7 +107,7 @@ class Renewals:
         return record.task_id in self._known and self._fence.has_cut(record.task_id)
 
     def why_wait(self, record: TaskRecord) -> str:
-        """Return why a task of a volume set may not start on this host; "" if it may."""
+        """Return why a task of a volume group may not start on this host; "" if it may."""
         assignment = record.assignment
         why = assignment and assignment.volume_set and self._fence.obstacle(assignment.spec)
         return f"its volumes have a standby, but it cannot be fenced: {why}" if why else ""
@@ -124,7 +124,7 @@ class Renewals:
             await self.before_start(self._records[task_id])
 
     def of_sets(self) -> dict[str, list[Leased]]:
-        """Return the running tasks with their present deadlines, by their volume set or ""."""
+        """Return the running tasks with their present deadlines, by their volume group or ""."""
         found: dict[str, list[Leased]] = {}
         for record in filter(None, map(self._records.get, sorted(self._known))):
             set_id = record.assignment.volume_set if record.assignment else ""

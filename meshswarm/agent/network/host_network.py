@@ -1,7 +1,7 @@
 """Make one pass over this host's network: devices, rules, names and ports.
 
 The pass changes nothing on a host until the cluster has a network or a published port, or the node
-has a volume set, or a client tries the overlay.
+has a volume group, or a client tries the overlay.
 """
 
 import logging

@@ -110,7 +110,7 @@ def _located(tunnel: str) -> set[str]:
 
 
 def _route(outlook: Outlook) -> None:
-    """Give the wire its addresses, and a way back to each other node."""
+    """Give the wire its addresses, and a return route to each other node."""
     pool = outlook.me.wire.pool
     _address(WIRE, node_address(pool, outlook.me.number), has_mac=True)
     rules = programs.listed("ip", "rule", "show")

@@ -112,7 +112,7 @@ class Survey:
             for device in programs.listed("ip", "-4", "address", "show")
             if any(one.get("local") == wire.address for one in device.get("addr_info", ()))
         ]
-        # There is room for WireGuard before it is installed, since a network keeps its MTU.
+        # The MTU allows for WireGuard before that is installed, since a network keeps its MTU.
         added = devices.VXLAN_BYTES + devices.TUNNEL_BYTES * self._settings.wireguard
         problems = tuple(filter(None, [self._overlap()]))
         return evolve(wire, mtu=min([USUAL_MTU, *mtus]) - added, public_key=key, problems=problems)

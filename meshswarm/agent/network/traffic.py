@@ -68,7 +68,7 @@ DRAIN_LOOK_S = 0.2
 """The time between two looks at the open requests of a task that leaves."""
 
 URGENT_S = 2.0
-"""How long a fenced task on a sick node waits for its traffic to end."""
+"""How long a fenced task on an unhealthy node waits for its traffic to end."""
 
 WAITING_S = 125.0
 """How long a task of the entry that leaves stays for the requests that wait in it."""
@@ -435,7 +435,7 @@ class Traffic:
                     log.debug("cannot ping the other nodes: %s", error)
                     self._is_doubted = True
             if silent != self._silent:
-                # The fault may be here. Repair it before the others take this node for sick.
+                # The fault may be here. Repair it before the others judge this node unhealthy.
                 self._is_doubted |= bool(silent - self._silent)
                 self._silent = silent
                 self._is_due.set()

@@ -36,7 +36,7 @@ class FakePipe:
         return Piece("stdout", data) if data else None
 
     async def room(self) -> None:
-        """Return at once, since there is always room."""
+        """Return at once, since the pipe is never full."""
 
     def put(self, data: bytes) -> None:
         """Store the data, or return it to the reader."""

@@ -20,7 +20,7 @@ METHOD = "task.logs"
 CHUNK_BYTES = 32 * 1024
 CHUNK_LINES = 256
 """The size of a chunk, unless a single line is longer. Each manager on the way, and the client,
-may hold a whole window of chunks for each task."""
+may hold a full window of chunks for each task."""
 
 FRAME_BYTES = 70
 """The bytes that Docker's driver `json-file` adds to the JSON text of each line."""

@@ -167,7 +167,7 @@ class VolumeData:
     async def reading(
         self, name: str | Path, *, is_still: bool = False, paths: Sequence[str] = ()
     ) -> AsyncIterator[AsyncIterator[bytes]]:
-        """Yield the pieces of the volume's archive. They end with an error unless it is whole.
+        """Yield the pieces of the volume's archive. They end with an error unless it is complete.
 
         With `is_still`, a file that is seen to change is an error too. A `Path` names a folder
         in place of a volume. With `paths`, the archive has only these files and folders.

@@ -29,7 +29,7 @@ _TAR = (
 )
 
 FILES_CHANGED = 1
-"""Tar's exit code for a whole archive of files that changed while they were read."""
+"""Tar's exit code for a complete archive of files that changed while they were read."""
 
 QUOTED_BYTES = 400
 
@@ -111,8 +111,8 @@ def mark(path: Path) -> None:
 def graft(folder: Path, source: Path, paths: Sequence[str], in_use: bool = False) -> None:
     """Copy `paths` from `source` into the folder, idempotently. Skip missing paths.
 
-    In a set, or if the folder is `in_use`, each path is replaced in one step. So neither a snapshot
-    nor a task sees half of it.
+    In a group, or if the folder is `in_use`, each path is replaced in one step. So neither a
+    snapshot nor a task sees half of it.
     """
     scratch = folder.with_name(f".{folder.name}.meshswarm-restore") if in_use else None
     if _IN_SET.fullmatch(str(folder)):
@@ -202,7 +202,7 @@ def replace(folder: Path, staged: Path, *, may_link: bool = True) -> None:
 
 
 def replace_in_set(folder: Path, staged: Path) -> None:
-    """Give a folder of a set the content of `staged` in one step, so no snapshot has a mixture."""
+    """Fill a volume group's folder from `staged` in one step, so no snapshot has a mixture."""
     scratch = folder.parents[1] / "scratch" / folder.name
     with _locked(folder) as lock:
         _run("rm", "-rf", str(scratch), stdin=lock)

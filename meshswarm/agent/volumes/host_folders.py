@@ -45,7 +45,7 @@ def check(path: Path, transfer_id: str) -> None:
 
 
 def swap(path: Path, transfer_id: str) -> None:
-    """Give the path its staged data, and keep its present data aside."""
+    """Give the path its staged data, and retain its present data."""
     staged, aside = (Path(named(str(path), transfer_id)) for named in (staged_name, aside_name))
     if not staged.exists():  # an earlier attempt has renamed it
         return
@@ -105,7 +105,7 @@ def has_changed(path: Path, since_ns: int, skipped: Sequence[str] = ()) -> bool:
 
 
 def require_room(folder: Path, what: str, size_bytes: int) -> None:
-    """Raise `Conflict` unless the bytes fit into the folder, and leave some room there."""
+    """Raise `Conflict` unless the bytes fit into the folder, and leave some space there."""
     folder.mkdir(parents=True, exist_ok=True)
     disk = shutil.disk_usage(folder)
     if disk.free - size_bytes < min(disk.total // 20, 1 << 30):

@@ -1,4 +1,4 @@
-"""Define what the agent asks of the feature that keeps volume sets, about each task of a set."""
+"""Define what the agent asks the feature that keeps volume groups about their tasks."""
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Protocol
@@ -13,25 +13,25 @@ why; "" if all could. Raises `Unavailable` if the engine does not answer."""
 
 
 class VolumeSets(Protocol):
-    """Keeps the volume sets of a node."""
+    """Keeps the volume groups of a node."""
 
     def take(self, sets: Sequence[SetAssignment]) -> None:
-        """Note all sets that concern this node, as a manager has sent them."""
+        """Note all volume groups that concern this node, as a manager has sent them."""
 
     def why_wait(self, set_id: str) -> str:
-        """Return why no task may start with the set's volumes now; "" if tasks may start."""
+        """Return why no task may start with the group's volumes now; "" if tasks may start."""
 
     def alone_ms(self, set_id: str) -> int | None:
-        """Return how long ago the set's standbys last promised; None if they never did.
+        """Return how long ago the volume group's standbys last promised; None if they never did.
 
-        The age is negative while the lease is renewed ahead, because the set has no standby.
+        The age is negative while the lease is renewed ahead, because the group has no standby.
         """
 
     def is_given_up(self, set_id: str) -> bool:
-        """Return whether the set is being taken from this node, so that no lease is renewed."""
+        """Return whether the group is being taken from this node, so that no lease is renewed."""
 
     def has_any(self) -> bool:
-        """Return whether this node owns a set that has a standby, or is a standby."""
+        """Return whether this node owns a volume group that has a standby, or is a standby."""
 
 
 def why_held_back(sets: VolumeSets | None, record: TaskRecord) -> str:
@@ -44,7 +44,7 @@ def why_held_back(sets: VolumeSets | None, record: TaskRecord) -> str:
 
 
 def is_given_up(sets: VolumeSets | None, record: TaskRecord) -> bool:
-    """Return whether the task must be cut off now, because its set is taken from this node."""
+    """Return whether the task must be cut off now, because its group is taken from this node."""
     return bool(sets and record.assignment and sets.is_given_up(record.assignment.volume_set))
 
 

@@ -39,7 +39,7 @@ class Chart:
     more_rows: int
     untouched: int
     standby: tuple[tuple[str, str], ...] = ()
-    """Services, each with the fate of its volume set."""
+    """Services, each with the fate of its volume group."""
 
 
 def named(names: Sequence[str], one: str, many: str) -> str:

@@ -126,7 +126,7 @@ class Logs:
         return has_room or feed.looked_at is not view.tasks
 
     def _follow(self, group: asyncio.TaskGroup, feed: _Feed, view: View, tasks: list[Task]) -> None:
-        """Make these the tasks that the feed reads, if the manager has room for them."""
+        """Make these the tasks that the feed reads, if the manager has the capacity for them."""
         feed.looked_at = view.tasks
         for task_id in feed.readers.keys() - {task.id for task in tasks}:
             feed.readers.pop(task_id).cancel()

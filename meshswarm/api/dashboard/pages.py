@@ -36,7 +36,7 @@ _BELOW = {
 
 
 def _dashboard(request: Request) -> Dashboard:
-    """Return the manager's dashboard, if it has room for another page."""
+    """Return the manager's dashboard, if it has the capacity for another page."""
     dashboard: Dashboard = request.app.state.dashboard
     dashboard.check_room()
     return dashboard

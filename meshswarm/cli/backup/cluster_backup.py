@@ -118,7 +118,7 @@ def opened(file: Path) -> BinaryIO:
 def read(
     data: BinaryIO, passphrase_file: Path | None, key_file: Path | None
 ) -> "tuple[BackupReader, list[bytes], View]":
-    """Read and check a whole backup. Returns its reader, and the state in slices and as a view.
+    """Read and check all of a backup. Returns its reader, and the state in slices and as a view.
 
     :raises Invalid: if it is not a backup, or damaged.
     :raises Denied: if it has another passphrase or key file.
@@ -127,7 +127,7 @@ def read(
 
 
 def read_with(data: BinaryIO, secret: "Secret") -> "tuple[BackupReader, list[bytes], View]":
-    """Read and check a whole backup, as `read` does, with a secret that is known already."""
+    """Read and check all of a backup, as `read` does, with a secret that is known already."""
     from meshswarm.features.backup.file import BackupReader
 
     try:

@@ -75,7 +75,7 @@ def begin_with(
 ) -> None:
     """Write the files of the first manager, and print how other hosts join.
 
-    The settings have another name until the data is whole. So no node starts on half of it, and
+    The settings have another name until the data is complete. So no node starts on half of it, and
     the next attempt knows what it may remove.
 
     :raises Conflict: if there are settings or data already.

@@ -1,4 +1,4 @@
-"""`meshswarm dev`: a whole cluster on this host, to try meshswarm and to test failures.
+"""`meshswarm dev`: a cluster of several nodes on this host, to try meshswarm and its failures.
 
 *Invariants:* each node is started like on any host (`node start --config`), as a process of its own
 that ends with its supervisor, however the supervisor ends. `dev stop` ends everything that was

@@ -158,7 +158,7 @@ class Copies:
         }
 
     def standby(self, row: VolumeSet, standby: Standby) -> Row:
-        """Return the state of one copy of a set."""
+        """Return the state of one copy of a volume group."""
         status = self._statuses.get((row.id, standby.node_id))
         return {
             "node": node_name(self._view, standby.node_id),

@@ -149,7 +149,7 @@ def _head(slot: Slot, *, is_scheduled: bool) -> Task | None:
 def _before(ended: Sequence[Task]) -> Row | None:
     """Return a summary of the earlier tasks that ended without being asked to.
 
-    A task that made way for one of greater priority counts among them.
+    A task that was preempted counts among them.
     """
     unasked = [task for task in ended if not _was_asked(task)]
     if not unasked:

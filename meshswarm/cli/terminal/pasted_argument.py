@@ -18,7 +18,7 @@ def payload_of(argument: str, kind: Kind) -> bytes:
 
     At a terminal, the command asks for the line and does not show it.
 
-    :raises Invalid: if the text is not a whole, undamaged line of this kind.
+    :raises Invalid: if the text is not a complete, undamaged line of this kind.
     """
     return decode(kind, _from_stdin(kind) if argument == "-" else argument)
 

@@ -119,7 +119,7 @@ async def moves(client: Client, view: View) -> Listing:
 
 
 def _set_row(view: View, row: VolumeSet) -> dict[str, object] | None:
-    """Return the move of a set that is under way, as a transfer."""
+    """Return the move of a volume group that is under way, as a transfer."""
     from meshswarm.actions.standby.takeovers import switched
 
     step = row.takeover if row.takeover and row.takeover.kind is TakeoverKind.PLANNED else None

@@ -1,4 +1,4 @@
-"""`meshswarm volume aside`: list, save and remove the data that nodes have kept aside."""
+"""`meshswarm volume aside`: list, save and remove the old data that nodes retain."""
 
 import asyncio
 from collections.abc import AsyncGenerator
@@ -68,7 +68,7 @@ def ls(
 
 
 def aside_row(node: Node, aside: Aside) -> Row:
-    """Return data that is kept aside, for programs."""
+    """Return retained data, for programs."""
     return {
         "name": aside.id,
         "volumes": list(aside.volumes),

@@ -34,7 +34,7 @@ class HeardReport:
     sessions: Mapping[NodeId, int]
     """The nodes that have their session with this manager, with their incarnations."""
     has_room: bool = True
-    """Whether the manager's disk has room for more of the log."""
+    """Whether the manager's disk has space for more of the log."""
     doubts_ms: Mapping[NodeId, int] = Factory(dict)
     """For each node to which a connection broke, the time since then."""
     sequence: int = 0
@@ -107,7 +107,7 @@ class LastHeard:
             self._incarnations[node_id] = max(incarnation, self._incarnations.get(node_id, 0))
 
     def has_room(self, manager: NodeId) -> bool:
-        """Return whether the other manager's disk had room at its last report."""
+        """Return whether the other manager's disk had space at its last report."""
         return manager in self._with_room
 
     def server_of(self, node_id: NodeId) -> NodeId | None:

@@ -326,7 +326,7 @@ class Driver:
 
     @property
     def has_room(self) -> bool:
-        """Whether this manager's disk has room for more of the log."""
+        """Whether this manager's disk has space for more of the log."""
         return not self._journal.disk.low_space
 
     def fail(self, error: Exception) -> None:

@@ -109,7 +109,7 @@ class LeaderFitness:
         self._warned = is_slow
 
     def _make_way(self) -> None:
-        """Transfer leadership to a voter with room on its disk. If there is none, keep leading for
+        """Transfer leadership to a voter with space on its disk. If there is none, keep leading for
         reads."""
         status = self._core.status()
         if status.leader != status.id or status.transferee is not None:

@@ -59,7 +59,7 @@ def recovered_core(
 async def seek_leader(driver: Driver, membership: Membership, endpoint: Endpoint) -> None:
     """Start an election as soon as enough managers are reachable after a start.
 
-    Otherwise managers that start together would all wait for a whole election timeout.
+    Otherwise managers that start together would all wait for a full election timeout.
     """
     voters = driver.core.status().conf.voters
     others = [peer for peer in membership.managers if peer.id in voters]

@@ -69,7 +69,7 @@ class Fingerprint:
 def state_fingerprint(
     view: View, paced: Callable[[Iterator[bytes]], Iterator[bytes]] = iter
 ) -> Fingerprint:
-    """Return the fingerprint of a whole view. This takes as long as encoding the view.
+    """Return the fingerprint of all tables of a view. This takes as long as encoding the view.
 
     `paced` passes on the encoded parts, and may pause between them. Of a refusal only the code
     counts: clients' sessions outlive an upgrade, and each release may word a refusal differently.

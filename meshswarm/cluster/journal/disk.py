@@ -118,7 +118,7 @@ class DiskWatch:
         self.pace.note(sync_ms)
 
     def until_it_fits(self, job: Callable[[], T]) -> T:
-        """Repeat `job` until the disk has room for it. A failed job must leave nothing behind.
+        """Repeat `job` until the disk has space for it. A failed job must leave nothing behind.
 
         Raises the error of a full disk only after `give_up`.
         """

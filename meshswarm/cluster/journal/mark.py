@@ -131,7 +131,7 @@ class MarkFile:
         )[_CRC_BYTES:]
         slot = zlib.crc32(slot).to_bytes(_CRC_BYTES, "big") + slot
         written = os.pwrite(self._descriptor, slot, counter % 2 * SLOT_BYTES)
-        if written < size:  # a file system that copies on write may need room even for this
+        if written < size:  # a file system that copies on write may need space even for this
             raise OSError(errno.ENOSPC, f"wrote {written} of {size} bytes of the mark")
         if sync:
             sync_data(self._descriptor)

@@ -86,7 +86,7 @@ class Renewal:
 
 
 def used_keys(directory: Path) -> set[bytes]:
-    """Return the ids of the data keys of all files in the directory, also of those moved aside."""
+    """Return the ids of the data keys of all files in the directory, also of retained ones."""
     moved = directory.glob("log.damaged-*/log-*")
     return _keys_of((*directory.glob("log-*"), *moved, *directory.glob("snapshot*")))
 

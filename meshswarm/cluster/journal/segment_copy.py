@@ -1,7 +1,7 @@
 """Copy a segment of the log, encrypted with another data key.
 
-The copy has the same commits. So any mixture of old and new segments that a crash leaves is a whole
-log.
+The copy has the same commits. So any mixture of old and new segments that a crash leaves is a
+complete log.
 """
 
 import logging

@@ -6,7 +6,7 @@ also tell each other the number, and the smaller one gives way:
 
 - A manager without data takes part in the larger epoch from then on.
 - A manager with data of a smaller epoch stops its node, since its history is not that of the
-  cluster any more. The next start moves the outdated data aside (`outdated_data`). The node then
+  cluster any more. The next start moves the outdated data away (`outdated_data`). The node then
   has no data, and gets everything from the others.
 
 Clusters that were never recovered have epoch 0, and send exactly what earlier releases send.

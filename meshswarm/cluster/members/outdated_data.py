@@ -1,4 +1,4 @@
-"""Move a manager's data aside if the cluster was recovered without this manager.
+"""Retain a manager's data elsewhere if the cluster was recovered without this manager.
 
 The data may have changes that the recovered manager never got, so nothing is deleted.
 """
@@ -20,7 +20,7 @@ class Outdated(Corrupt):
 
 
 def note_outdated(directory: Path, told_by: str) -> Outdated:
-    """Make the next start move the data aside. Returns the error with which the node stops.
+    """Make the next start move the data away. Returns the error with which the node stops.
 
     Raises `OSError` if the note cannot be written.
     """

@@ -39,7 +39,7 @@ KEPT = 2
 as the log reaches back to it."""
 
 SYNC_BYTES = 4 << 20
-"""How much is written between two syncs, so that the journal's own sync never waits for a whole
+"""How much is written between two syncs, so that the journal's own sync never waits for an entire
 snapshot."""
 
 MAX_FRAME_BYTES = 64 << 20

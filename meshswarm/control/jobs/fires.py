@@ -1,8 +1,8 @@
-"""Fire jobs on schedule: each fire starts a run, is queued behind the present run, or is skipped.
+"""Run jobs on schedule: each scheduled run starts, is queued behind the present run, or is skipped.
 
-Each decision is a command that names the fire's scheduled time, and the store accepts one decision
-for each time. So a change of leader neither repeats a fire nor loses one. The job's row holds the
-time of its next fire.
+Each decision is a command that names the scheduled time, and the store accepts one decision
+for each time. So a change of leader neither repeats a run nor loses one. The job's row holds the
+next scheduled time.
 """
 
 from itertools import islice
@@ -31,10 +31,10 @@ from meshswarm.store.topics.jobs import DecideFire, ForgetRun, PlanFire
 from meshswarm.store.view import View
 
 ON_TIME_MS = 60_000
-"""How late a fire may be before it counts as missed. A change of leader takes only seconds."""
+"""How late a scheduled run may be before it counts as missed. A change of leader takes seconds."""
 
 MAX_MISSED = 1_000
-"""How many missed fires a pass goes through to find the last one; the next pass continues there."""
+"""How many missed times a pass goes through to find the last one; the next pass continues there."""
 
 HELD = "the restored cluster was on hold"
 
@@ -43,7 +43,7 @@ STOPPING_MS = 200
 
 
 def fire_jobs(state: PassState) -> None:
-    """Decide the due fire of every job, and forget old runs."""
+    """Decide the scheduled run of every job that is due, and forget old runs."""
     for job_id in sorted(state.view.jobs):
         if state.is_full:
             state.wake(state.now_ms)
@@ -57,7 +57,7 @@ def fire_jobs(state: PassState) -> None:
 
 
 def next_fire_ms(job: Job) -> int | None:
-    """Return when the job fires next, after the fires that are decided; None if never."""
+    """Return the job's first scheduled time that is not decided yet; None if there is none."""
     schedule = job.spec.schedule
     if schedule is None or job.is_paused:
         return None
@@ -69,7 +69,7 @@ def next_fire_ms(job: Job) -> int | None:
 
 
 def _fire(state: PassState, job_id: JobId) -> None:
-    """Decide the job's due fire, and compute its next one."""
+    """Decide the job's scheduled run that is due, and compute the time of the next one."""
     job = state.view.jobs[job_id]
     schedule = job.spec.schedule
     if schedule is None or job.is_paused:
@@ -99,9 +99,9 @@ def _fire(state: PassState, job_id: JobId) -> None:
 
 
 def _last_due(schedule: Schedule, job: Job, now_ms: int) -> tuple[int, bool]:
-    """Return the last fire that is due, and whether all missed fires were gone through.
+    """Return the last scheduled time that is due, and whether the search reached the present.
 
-    One run makes up for all missed fires.
+    One run makes up for all missed runs.
     """
     assert job.next_fire_ms is not None, "a scheduled run is due"
     last_ms = job.next_fire_ms
@@ -116,7 +116,7 @@ def _last_due(schedule: Schedule, job: Job, now_ms: int) -> tuple[int, bool]:
 def _verdict(
     state: PassState, job: Job, schedule: Schedule, scheduled_ms: int
 ) -> tuple[FireVerdict, str]:
-    """Return what happens to the fire, and the reason if it is skipped."""
+    """Return what happens to the scheduled run, and the reason if it is skipped."""
     if is_held(state.view):
         return FireVerdict.SKIP, HELD
     late_ms = state.now_ms - scheduled_ms
@@ -141,7 +141,7 @@ def _verdict(
 
 
 def _deadline_ms(schedule: Schedule) -> int | None:
-    """Return how late the fire may start; None if there is no limit."""
+    """Return how late the scheduled run may start; None if there is no limit."""
     if schedule.starting_deadline_s is not None:
         return round(schedule.starting_deadline_s * 1_000)
     return ON_TIME_MS if schedule.missed_fires is MissedFires.SKIP else None

@@ -40,7 +40,7 @@ class Unlisted:
     under_way: int = 0
     """Open slots whose task needs nothing from this pass, or only a node."""
     missing: int = 0
-    """Open slots without a task, for which this pass has no room."""
+    """Open slots without a task, which wait because this pass is full."""
 
 
 @frozen(kw_only=True)
@@ -266,7 +266,7 @@ def _has_lasted(state: PassState, run: Run, seconds: float) -> bool:
 def _never_begins(view: View, service: Service, run: Run, tally: Tally) -> Unmet | None:
     """Return the dependency that will keep a job's run from ever starting; None if there is none.
 
-    Such a run fails, since the job would not fire again while the run waited. A service that was
+    Such a run fails, since it would block the job's schedule while it waited. A service that was
     deployed by itself keeps waiting: its user can repair the dependency.
     """
     if run.job_id is None or tally.more.complete or tally.more.under_way:

@@ -1,11 +1,11 @@
 """Judge what ails each node that is up, from the symptoms that all nodes report.
 
 A node that cannot serve a task gives it away: `misplaced_tasks` marks its tasks, and
-`standby.leaving` moves its sets. Nothing moves back when the node is well again.
+`standby.leaving` moves its volume groups. Nothing moves back when the node is well again.
 
 A node knows its own engine, disk and pool. But a bad link looks the same from both ends, so only
-the word of most other nodes counts. A cut between two nodes then makes neither of them sick. With
-only two nodes in the overlay, a witness gives the second opinion on lossy links.
+the word of most other nodes counts. A cut between two nodes then makes neither of them unhealthy.
+With only two nodes in the overlay, a witness gives the second opinion on lossy links.
 """
 
 from collections import Counter
@@ -32,7 +32,7 @@ _LOSSY = Ailment(AilmentKind.LINK, "its link loses many packets")
 
 
 def judge_ailments(state: PassState) -> None:
-    """Update the ailments of the nodes. A node that is down keeps its last ones."""
+    """Update the conditions of the nodes. A node that is down keeps its last ones."""
     nodes, nothing = state.view.nodes.values(), Symptoms()
     if state.is_quiet or not any(node.ailments or node.symptoms != nothing for node in nodes):
         return
@@ -56,7 +56,7 @@ def _matters(view: View, node: Node, ailment: Ailment) -> bool:
 
 
 def ailments_of(nodes: Sequence[Node]) -> list[tuple[Ailment, ...]]:
-    """Return the ailments of each of these nodes, which are all that are up."""
+    """Return the conditions of each of these nodes, which are all that are up."""
     wired = [node for node in nodes if node.is_wired and not node.restart_ms]
     witnesses = [node for node in nodes if node.is_witness]
     observers = wired + witnesses[:1] if len(wired) == LEAST_OBSERVERS else wired
@@ -81,7 +81,7 @@ def ailments_of(nodes: Sequence[Node]) -> list[tuple[Ailment, ...]]:
 
 
 def has_sound_place(state: PassState, spec: TaskSpec, name: str) -> bool:
-    """Return whether a node that is not sick would take a task of the named service."""
+    """Return whether a healthy node would take a task of the named service."""
     sound = (node for node in state.candidates(spec) if not node.is_sick_for(spec.runtime))
     occupancy = Occupancy(state, unit := single(state.view, name, spec))
     return any(fits(unit, node, occupancy.of(node.id)) for node in sound)

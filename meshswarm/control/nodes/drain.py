@@ -65,7 +65,7 @@ def _is_drained(view: View, task: Task) -> bool:
 
 
 def is_evacuated(view: View, task: Task) -> bool:
-    """Return whether the task's host shuts down or is sick, and nothing keeps the task there."""
+    """Return whether the task's host shuts down or is unhealthy, and the task can leave it."""
     node = view.nodes.get(task.node_id) if task.node_id is not None else None
     if node is None or not (node.is_shutting_down or node.is_sick) or not task.slot:
         return False
@@ -76,8 +76,8 @@ def is_evacuated(view: View, task: Task) -> bool:
 
 
 def is_misplaced(view: View, task: Task) -> bool:
-    """Return whether the task's host shuts down, is sick, or no longer meets its constraints,
-    affinities or ties."""
+    """Return whether the task's host shuts down, is unhealthy, or no longer meets its constraints,
+    affinities or co-location."""
     if is_evacuated(view, task):
         return True
     return not meets_constraints(view, task) or is_left_behind(view, task) or is_apart(view, task)
@@ -123,7 +123,7 @@ def moves(
         if task is None or not is_leaving(state.view, task) or slot.number == 0:
             continue
         if task.network_task is not None:
-            continue  # it moves with its anchor
+            continue  # it moves with its main container
         by_ms = goes_by_ms(state.view, task)
         if by_ms is not None and state.is_due(service.id, by_ms):
             found.append(Move(slot=slot, start_first=False))
@@ -162,7 +162,8 @@ class _MoveLimits:
 
         A slot that has two live tasks does not get a third one.
         """
-        # A sick or stopping host cannot wait for turns, and starting first takes no task away.
+        # An unhealthy or stopping host cannot wait for turns, and starting first takes no task
+        # away.
         hurries = not self._stops_first and is_evacuated(self._state.view, task)
         if (self._left < 1 and not hurries) or slot.surplus or obstacle(self._state.view, slot):
             return None
@@ -197,13 +198,13 @@ class _MoveLimits:
 
 
 def _has_no_better_node(state: PassState, task: Task) -> bool:
-    """Return whether the task could leave its sick node only for another sick one."""
+    """Return whether the task could leave its unhealthy node only for another such node."""
     node, spec = state.view.nodes[task.node_id or NodeId("")], state.view.spec_of(task).task
     return node.is_sick_for(spec.runtime) and not has_sound_place(state, spec, task.service_name)
 
 
 def obstacle(view: View, slot: Slot) -> str:
-    """Return why the slot's task stays until its deadline, even if other nodes have room; else
+    """Return why the slot's task stays until its deadline, even if other nodes have capacity; else
     empty.
 
     Either nothing would replace the task, so it may finish; or its volumes are on the node; or it

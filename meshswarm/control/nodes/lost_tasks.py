@@ -5,7 +5,7 @@ up only once that agent must have stopped it. So at most one task of its slot ru
 agent works.
 
 *Invariant:* a task is given up only together with a successor that has a node, or for which others
-make way. Otherwise the task stays as it is, and continues if its node returns.
+be preempted. Otherwise the task stays as it is, and continues if its node returns.
 """
 
 from collections.abc import Mapping, Set
@@ -72,7 +72,7 @@ def revisit_replaced(state: PassState) -> None:
     replaced.
 
     No agent will confirm these stops, so the next pass must come at once. The same holds if this
-    pass has stopped a task for which others made way: tasks of dead nodes may fit in its place.
+    pass has stopped a task that had preempted others: tasks of dead nodes may fit in its place.
     """
     view = state.view
     dead = {node.id for node in view.nodes.values() if node.state is NodeState.DOWN}
@@ -160,11 +160,11 @@ class _Places:
         spec = self._state.view.spec_of(task).task
         is_once = spec.restart.condition is RestartCondition.NONE
         if task.network_task is not None:
-            return False  # it moves only with its anchor
+            return False  # it moves only with its main container
         if task.slot == 0 or is_once or not self._state.may_replace(task):
             return False
         if priority_of(self._state.view, service) > self._least:
-            return True  # other tasks may make way
+            return True  # other tasks may be preempted
         return self._finds_node(service, task.revision)
 
     def _finds_node(self, service: Service, revision: int) -> bool:
@@ -176,7 +176,7 @@ class _Places:
 
     def _is_outdated(self, service: Service, task: Task) -> bool:
         """Return whether a rollout replaces the task. The rollout must not wait for a dead node,
-        unless it waits for room anyway."""
+        unless it waits for capacity anyway."""
         rollout = self._state.view.rollouts.get(service.id)
         is_paused = rollout is not None and rollout.phase.is_paused
         if task.revision == service.revision or is_paused:

@@ -1,5 +1,5 @@
 """Move tasks off nodes that no longer suit them: after a change of labels, when the host shuts
-down or is sick, or after a service that must run beside them has moved.
+down or is unhealthy, or after a service that must run beside them has moved.
 
 They leave like the tasks of a drained node (`drain`). A job's task may finish where it is.
 """
@@ -17,7 +17,7 @@ from meshswarm.store.commands import MoveTasks
 from meshswarm.store.view import Key, Table, View
 
 _OF_GROUPS = (Table.SERVICES, Table.JOBS, Table.NODES, Table.HELD_VOLUMES)
-"""The tables that decide where a group of tied services can run."""
+"""The tables that decide where a co-located group can run."""
 
 
 def move_misfits(state: PassState, changed: frozenset[Key] | None) -> None:
@@ -76,7 +76,7 @@ def _follow_company(state: PassState, changed: frozenset[Key] | None) -> None:
 
 
 def _join_groups(state: PassState, changed: frozenset[Key] | None) -> None:
-    """Mark tasks for replacement if the services that they are tied to cannot join them."""
+    """Mark tasks for replacement if the services that must run beside them cannot join them."""
     view = state.view
     is_of_groups = changed is None or any(table in _OF_GROUPS for table, _ in changed)
     if not is_of_groups and not _has_rejected_member(view, changed or ()):
@@ -89,7 +89,7 @@ def _join_groups(state: PassState, changed: frozenset[Key] | None) -> None:
 
 
 def _has_rejected_member(view: View, changed: Iterable[Key]) -> bool:
-    """Return whether a task has changed of a tied service that some node has rejected."""
+    """Return whether a task has changed of a co-located service that some node has rejected."""
     groups = groups_in(view)
     keys = (key for table, key in changed if table is Table.TASKS) if groups else ()
     names = {task.service_name for key in keys if (task := view.tasks.get(TaskId(key)))}

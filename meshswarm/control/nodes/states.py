@@ -211,8 +211,8 @@ def _wake(state: PassState, node: Node, silence: Silence, policy: LivenessPolicy
 def forgettable(view: View, after_ms: int, now_ms: int) -> Iterator[Node]:
     """Yield the workers that have been down for `after_ms` of log time, by name. 0 means never.
 
-    Nodes stay if a task or a volume set needs them, or if they have volumes of a present service or
-    job. Nodes of pools stay too: a pool would delete the host of a forgotten node.
+    Nodes stay if a task or a volume group needs them, or if they have volumes of a present service
+    or job. Nodes of pools stay too: a pool would delete the host of a forgotten node.
     """
     if not after_ms:
         return

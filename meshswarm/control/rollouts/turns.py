@@ -97,8 +97,8 @@ def policy_of(view: View, service: Service) -> UpdatePolicy:
 def with_order(view: View, spec: ServiceSpec, policy: UpdatePolicy) -> UpdatePolicy:
     """Return one of the service's policies with the order that its rollouts try first.
 
-    Followers stay with the old task until that stops, so their anchor gains nothing by starting
-    first: its new task would get traffic without them, or never become healthy.
+    Sidecars stay with the old task until that stops, so their main container gains nothing by
+    starting first: its new task would get traffic without them, or never become healthy.
     """
     if policy.prefers_start_first and followers_of(view, spec.name):
         return policy
@@ -288,7 +288,7 @@ def order_for(state: PassState, service: Service, slot: Slot) -> UpdateOrder:
 def _order_and_obstacle(state: PassState, service: Service, slot: Slot) -> tuple[bool, str]:
     """Return whether the slot starts first, and its `obstacle`.
 
-    A service that only prefers start-first stops first where no node has room for both tasks.
+    A service that only prefers start-first stops first where both tasks fit on no node.
     """
     start_first = starts_first(state.view, service, slot)
     against = _obstacle(state, service, slot, start_first)

@@ -1,4 +1,4 @@
-"""Place followers: each starts on the node of its anchor, or waits (see `followers`)."""
+"""Place sidecars: each starts on the node of its main container, or waits (see `followers`)."""
 
 from collections.abc import Collection
 
@@ -25,18 +25,18 @@ from meshswarm.store.view import View
 
 @frozen(kw_only=True)
 class Beside:
-    """The anchor beside which a follower would start, and whether it can."""
+    """The main container beside which a sidecar would start, and whether it can."""
 
     anchor: Task | None = None
-    """The anchor's task; None if no such task has a node."""
+    """The main container's task; None if no such task has a node."""
     node: Node | None = None
-    """The anchor's node. It counts as active here, even if it is paused or drained."""
+    """The main container's node. It counts as active here, even if it is paused or drained."""
     load: Load = Load()
-    """The node's load, without the tasks that the follower replaces."""
+    """The node's load, without the tasks that the sidecar replaces."""
     against: str = ""
-    """Why the follower cannot start there now; empty if it can."""
+    """Why the sidecar cannot start there now; empty if it can."""
     needs_user: bool = False
-    """Whether the follower waits until a user changes something."""
+    """Whether the sidecar waits until a user changes something."""
 
 
 def next_beside(view: View, service: Service, slot: Slot) -> Beside | None:
@@ -63,7 +63,7 @@ def place_beside(
     anchor = anchor_of(view, spec, slot.number, slot.node_id)
     if anchor is None or anchor.node_id is None:
         return _without_anchor(view, spec, slot)
-    # A paused or drained node takes no new tasks, but a follower must be beside its anchor.
+    # A paused or drained node takes no new tasks, but a sidecar must be beside its main container.
     node = evolve(view.nodes[anchor.node_id], availability=Availability.ACTIVE)
     load, found = judge_on(state, service, slot, spec, node, without)
     against = "" if found is None else f"it runs beside {anchor.name} on {node.name}, which {found}"
@@ -95,7 +95,7 @@ def judge_on(
 
 
 def _without_anchor(view: View, spec: TaskSpec, slot: Slot) -> Beside:
-    """Return why the slot has no anchor yet."""
+    """Return why the slot has no main container yet."""
     name = spec.anchor_service or ""
     anchor = view.service_named(name)
     whose = f"whose {spec.shared} it shares"
@@ -114,9 +114,9 @@ def _without_anchor(view: View, spec: TaskSpec, slot: Slot) -> Beside:
 
 
 def end_cut_off(state: PassState, service_id: ServiceId) -> None:
-    """Stop the service's tasks whose anchors have ended or are stopping.
+    """Stop the service's tasks whose main containers have ended or are stopping.
 
-    Their successors start beside the new anchors.
+    Their successors start beside the new main containers.
     """
     view = state.view
     for task_id in sorted(view.tasks_by_service.get(service_id, ())):

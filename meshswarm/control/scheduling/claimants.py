@@ -108,7 +108,7 @@ def moves_in(view: View, vacancies: Vacancies) -> Iterator[Request]:
 def ways_out_in(
     view: View, vacancies: Vacancies, returns: Callable[[NodeId], list[Claim]]
 ) -> Iterator[list[Request]]:
-    """Yield the alternatives of each set that other tasks have crowded out of its owner."""
+    """Yield the alternatives of each group that other tasks have crowded out of its primary."""
     for row in (one for one in _unsettled_sets(view, vacancies) if not is_lost(view, one.owner)):
         parts = unit_of(view, row.owner, row.volumes).essentials
         slots = {slot for one in parts for slot in one.slots}
@@ -124,7 +124,7 @@ def ways_out_in(
 
 
 def _unsettled_sets(view: View, vacancies: Vacancies) -> list[VolumeSet]:
-    """Return the sets that may lack a task on their owner, or are about to get another owner."""
+    """Return the volume groups that may lack a task on their primary, or will soon leave it."""
 
     def is_unsettled(row: VolumeSet) -> bool:
         ids = vacancies.families.keys() & map(view.service_ids.get, row.services)

@@ -1,9 +1,9 @@
 """Handle services whose tasks share the network, processes or memory of another service's tasks.
 
-That is `service:NAME` in Compose's `network_mode`, `pid` and `ipc`. A *follower* is such a task,
-its *anchor* is the task in the same slot of the other service. Both run on one node, and a follower
-ends with its anchor, because a container's namespaces end with the container. So the anchor's node
-must suit both; this module joins what they need of it.
+That is `service:NAME` in Compose's `network_mode`, `pid` and `ipc`. A *sidecar* is such a task,
+its *main container* is the task in the same slot of the other service. Both run on one node, and a
+sidecar ends with its main container, because a container's namespaces end with the container. So
+the main container's node must suit both; this module joins what they need of it.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -41,7 +41,7 @@ def followers_of(view: View, name: str) -> Sequence[Service]:
 
 
 def tasks_beside(view: View, name: str, slot: int) -> list[TaskId]:
-    """Return the followers' tasks in this slot of the service that have not ended.
+    """Return the sidecars' tasks in this slot of the service that have not ended.
 
     The resources that they hold on a node are free for their successors once the slot's next task
     runs there.
@@ -55,7 +55,7 @@ def tasks_beside(view: View, name: str, slot: int) -> list[TaskId]:
 
 
 def anchor_of(view: View, spec: TaskSpec, slot: int, node_id: NodeId | None) -> Task | None:
-    """Return the task beside which the next follower with this spec runs; None if none has a node.
+    """Return the task beside which the next sidecar with this spec runs; None if none has a node.
 
     `node_id` is the slot of a global service. During a move or a rollout a slot has two tasks: take
     the one that stays, then the healthy one.
@@ -83,7 +83,7 @@ def _rank(view: View, task: Task) -> tuple[bool, bool, int, str]:
 
 
 def is_cut_off(view: View, task: Task) -> bool:
-    """Return whether the task has lost what it shares with its anchor, or is about to lose it."""
+    """Return whether a sidecar has lost the namespaces that it shares, or is about to."""
     if task.network_task is None:
         return False
     anchor = view.tasks.get(task.network_task)
@@ -91,7 +91,7 @@ def is_cut_off(view: View, task: Task) -> bool:
 
 
 def _was_restarted_since(anchor: TaskStatus, follower: TaskStatus) -> bool:
-    """Return whether the anchor's container was restarted in place after the follower had started.
+    """Return whether the main container was restarted in place after its sidecar had started.
 
     A restarted container has new namespaces. A container that was never restarted has a start time
     before `since_ms`. So a clock that was set back between the two starts does not look like a
@@ -103,11 +103,11 @@ def _was_restarted_since(anchor: TaskStatus, follower: TaskStatus) -> bool:
 
 
 def with_followers(view: View, name: str, spec: TaskSpec, *, at_least: bool = False) -> TaskSpec:
-    """Return the spec by which to place the service's task: with all that its followers need.
+    """Return the spec by which to place the service's task: with all that its sidecars need.
 
-    The task's own devices come first. A global service is placed by its own spec; its followers run
-    on some of its nodes. With `at_least`, a follower counts with the reservations of the old
-    version that it may fall back to. A follower that some slot never had does not count for a
+    The task's own devices come first. A global service is placed by its own spec; its sidecars run
+    on some of its nodes. With `at_least`, a sidecar counts with the reservations of the old
+    version that it may fall back to. A sidecar that some slot never had does not count for a
     spec that has run before.
     """
     followers = followers_of(view, name)

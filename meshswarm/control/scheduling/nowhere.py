@@ -48,7 +48,7 @@ def why_nowhere(
 def spec_to_place(
     state: PassState, spec: TaskSpec, name: str, without: Collection[TaskId], home: Home | None
 ) -> TaskSpec:
-    """Return the spec `with_followers`. A follower's release that fits nowhere does not count."""
+    """Return the spec `with_followers`. A sidecar's release that fits nowhere does not count."""
     whole = with_followers(state.view, name, spec)
     if whole is spec or (least := with_followers(state.view, name, spec, at_least=True)) == whole:
         return whole

@@ -78,4 +78,4 @@ def watch_claims(state: PassState) -> None:
     ends_ms += [state.now_ms] if state.commands and state.has_met_claims else []
     if ends_ms:
         state.wake(min(ends_ms))
-        state.revisit.add((Table.VOLUME_SETS, ""))  # the change of any set makes them try
+        state.revisit.add((Table.VOLUME_SETS, ""))  # the change of any volume group makes them try

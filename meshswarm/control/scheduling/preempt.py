@@ -53,7 +53,7 @@ def make_room(
     waiting: Sequence[TaskId],
     only: Collection[NodeId] | None = None,
 ) -> None:
-    """Stop the tasks that must make way for the waiting ones, and keep their resources free.
+    """Preempt tasks for the waiting ones, and keep their resources free.
 
     `only` limits the search to these nodes. A global service has no waiting tasks: an id in
     `waiting` then stands for a slot.
@@ -219,7 +219,7 @@ class _Preemption:
         return fits(self._unit, node, self._occupancy.of(node.id, gone), self._filters)
 
     def _worth(self, task: Task) -> tuple[int, bool, int, str]:
-        """Sort tasks by who makes way first.
+        """Sort tasks in the order in which they are preempted.
 
         The order is: the smallest priority, then tasks that may start elsewhere, then the youngest.
         """

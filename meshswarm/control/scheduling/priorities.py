@@ -21,7 +21,7 @@ from meshswarm.store.view import View
 Links = Mapping[str, Sequence[str]]
 
 _recent: tuple[object, object, Mapping[str, int]] = (None, None, {})
-"""The last tables of services and sets, with the inherited priorities. A pass asks often."""
+"""The last tables of services and groups, with the inherited priorities. A pass asks often."""
 
 
 def priority_of(view: View, service: Service) -> int:
@@ -78,7 +78,7 @@ def _first_databases(specs: Iterable[ServiceSpec]) -> Links:
 
 
 def _companions(specs: Collection[ServiceSpec], sets: Iterable[VolumeSet]) -> Links:
-    """Return for each service those that move with it: by a shared namespace, or a volume set."""
+    """Return for each service those that move with it: by a shared namespace, or a volume group."""
     found: dict[str, list[str]] = {one.name: [] for one in specs}
     for one in specs:
         if (anchor := one.task.anchor_service or "") in found:
@@ -101,13 +101,13 @@ def _is_heir(spec: ServiceSpec) -> bool:
 
 
 def lesser(view: View, priority: int) -> frozenset[ServiceId]:
-    """Return the services that make way for this priority."""
+    """Return the services that this priority may preempt."""
     found = frozenset(s.id for s in view.services.values() if priority_of(view, s) < priority)
     return found and found.difference(immovable(view))
 
 
 def immovable(view: View) -> Iterator[ServiceId]:
-    """Yield the streamed databases that are about to get a synchronous copy, and their anchors.
+    """Yield the streamed databases that will soon be synchronous, and their main containers.
 
     A stream moves only to a synchronous copy, and gets one only while its server runs.
     """

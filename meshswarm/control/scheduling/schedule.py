@@ -48,7 +48,7 @@ from meshswarm.store.commands import AssignTask, CreateTask, ExplainTask
 from meshswarm.store.view import View, task_order
 
 WAITS_FOR_ROOM = "tasks of a lower priority are being preempted for it"
-"""The message of a task for which others make way."""
+"""The message of a task that preempts others."""
 
 Waiting = CreateTask | Task
 """A task that needs a node: one that is not created yet, or one that has waited before."""
@@ -117,7 +117,7 @@ def _wanting(state: PassState, service: Service, drafts: Sequence[CreateTask]) -
     """Return the service's tasks that may need something, and the tasks that the drafts replace.
 
     Of the waiting tasks, return no more than this pass can place, unless other tasks may have to
-    make way for them.
+    be preempted for them.
     """
     slots = state.slots_of(service.id)  # slots at rest need nothing
     most = state.room + 1
@@ -149,7 +149,7 @@ def _reason_of(home: Home | None) -> Reason:
 
 
 def _are_alike(view: View, service: Service) -> bool:
-    """Return whether no slot of the service has volumes or ties that decide where it goes."""
+    """Return whether neither volumes nor co-location decide where a slot of the service goes."""
     if service.spec.task.mounts or followers_of(view, service.spec.name) or group_of(view, service):
         return False
     return all(held.unnamed_of != service.id for held in view.held_volumes.values())
@@ -245,7 +245,7 @@ _NOBODY: frozenset[TaskId] = frozenset()
 
 
 def _by_claim(state: PassState, tasks: Sequence[Task]) -> list[Task]:
-    """Sort the tasks, starting with those for which others made way.
+    """Sort the tasks, starting with those that have preempted others.
 
     Otherwise other tasks could take the freed resources.
     """
@@ -324,7 +324,7 @@ class _Following:
         self._nodes, self._score = state.view.nodes, standing.score
         own = state.view.revisions[group.service.id][group.revision].task
         self._own_devices = len(own.devices)
-        """How many of the spec's devices are for the members. The rest are for followers, which get
+        """How many of the spec's devices are for the members. The rest are for sidecars, which get
         them when they start."""
         self._by_more, self._more = filters_by_more(spec, name), more_of(spec, name)
         self._loads: dict[NodeId, Load] = {}
@@ -374,7 +374,7 @@ def _bound(
 
 
 def _leave_waiting(state: PassState, group: Group, left: Sequence[Waiting]) -> None:
-    """Create the drafted tasks without a node, and let less important tasks make way.
+    """Create the drafted tasks without a node, and preempt less important tasks.
 
     `explain_waiting` explains the tasks that have waited before, and those that a full pass leaves.
     """

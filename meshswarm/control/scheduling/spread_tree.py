@@ -138,7 +138,7 @@ class EvenBranch(Branch):
     """A branch in which no value may get more than `most` tasks ahead of the one with the fewest.
 
     `tasks` has the tasks of every value that counts, even if no node with that value takes one. A
-    value that is too far ahead is set aside until the lowest one has caught up.
+    value that is too far ahead is skipped until the lowest one has caught up.
     """
 
     def __init__(

@@ -2,7 +2,7 @@
 
 A main container starts only with its sidecars. Beyond that, slots share a node if they share a
 volume or belong to one co-located group. `control.ties.finding` defines that relation for specs,
-and a volume set stores it as its services.
+and a volume group stores it as its services.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Set
@@ -101,7 +101,7 @@ def unit_of(view: View, node_id: NodeId, volumes: Collection[str]) -> Unit:
 
 
 def _slots_of_set(view: View, row: VolumeSet) -> Iterator[tuple[ServiceSpec, int]]:
-    """Yield the slots of the set's services. If each slot has its own volumes, only one does."""
+    """Yield the slots of the group's services. If each slot has its own volumes, only one does."""
     members = members_of(view, row)
     for spec in members:
         for number in _numbers_to_run(view, spec):

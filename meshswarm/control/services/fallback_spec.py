@@ -29,7 +29,7 @@ def old_spec(view: View, service: Service, slot: Slot) -> TaskSpec | None:
 
 
 def fallback_spec(view: View, service: Service, numbers: Collection[int] = ()) -> TaskSpec:
-    """Return the spec that a node must have room for, so that the service can start at all.
+    """Return the spec that must fit on a node, so that the service can start at all.
 
     That is the old spec if a release has reached no slot yet, and is paused or needs more.
     With `numbers`, only these slots count.
@@ -44,7 +44,7 @@ def fallback_spec(view: View, service: Service, numbers: Collection[int] = ()) -
 
 
 def needs_more(new: TaskSpec, old: TaskSpec) -> bool:
-    """Return whether a node with room for the old spec may lack room for the new one."""
+    """Return whether the new spec may not fit on a node on which the old spec fits."""
     return (
         new.reservations.nano_cpus > old.reservations.nano_cpus
         or new.reservations.memory_bytes > old.reservations.memory_bytes

@@ -147,7 +147,7 @@ def _replicated(
     """Return the slots that a replicated service should have, and the extra ones.
 
     `slots` are the slots to look at, `known` has all of them. Only as many missing or extra slots
-    are included as the pass has room for.
+    are included as the pass can take.
 
     `is_paired` says that the service follows another one, or is followed. It then has the slots
     from 1 to the number of replicas, so that each slot has its counterpart in the other service.

@@ -156,7 +156,7 @@ def draft(
     """Return the slot's next task; None if the task must be on a certain node and that node does
     not take it.
 
-    The scheduler chooses the node, except for global services and followers. `replaces` is a task
+    The scheduler chooses the node, except for global services and sidecars. `replaces` is a task
     that runs on until the new one is fetched, and then leaves its resources to it.
     """
     view, before = state.view, slot.stopping
@@ -170,7 +170,7 @@ def draft(
     leaving += [replaces.id] if replaces else []
     if spec.anchor_service is not None:
         if any(task.ending is Reason.PREEMPTED for task in before):
-            return None  # the node's free room is meant for the task for which this one makes way
+            return None  # the node's free capacity is meant for the task that preempts this one
         beside = place_beside(state, service, slot, spec, leaving)
         if beside.node is None or beside.against:
             if beside.node is not None:

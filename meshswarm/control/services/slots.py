@@ -111,7 +111,7 @@ def without_trials(slot: Slot) -> Slot:
 
 
 def was_interrupted(task: Task) -> bool:
-    """Return whether the task was stopped for a transfer of volumes, or to make room."""
+    """Return whether the task was stopped for a transfer of volumes, or was preempted."""
     return task.ending in (Reason.VOLUME_TRANSFER, Reason.PREEMPTED)
 
 

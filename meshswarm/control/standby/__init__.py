@@ -1,1 +1,1 @@
-"""Keep volumes on standby nodes: form their sets, choose the standbys, and decide takeovers."""
+"""Keep volumes on standby nodes: form their groups, choose the standbys, and decide takeovers."""

@@ -1,4 +1,4 @@
-"""Find the nodes that could own a volume set, and those to which it is about to move."""
+"""Find the nodes that could own a volume group, and those to which it is about to move."""
 
 from collections.abc import Callable, Iterator
 
@@ -16,11 +16,11 @@ STALL_MS = 120_000
 """How long a planned takeover may keep tasks stopped, beyond their grace period."""
 
 WAY_OUT_MS = 300_000
-"""How long a set that was crowded out claims another node, at least from that node's return."""
+"""How long a group that was crowded out claims another node, at least from that node's return."""
 
 
 def can_run(members: list[ServiceSpec], *, streams: bool = False) -> Callable[[Node], bool]:
-    """Return a function that tells whether a node could own a set of these services."""
+    """Return a function that tells whether a node could own a volume group of these services."""
     checks = [check for spec in members if (check := suits(spec.task)) is not None]
     streams |= bool(streamed(members))
     return lambda node: (
@@ -31,7 +31,7 @@ def can_run(members: list[ServiceSpec], *, streams: bool = False) -> Callable[[N
 
 
 def can_own(view: View, row: VolumeSet) -> Callable[[Node], bool]:
-    """Return a function that tells whether a node could own this set."""
+    """Return a function that tells whether a node could own this volume group."""
     fits = can_run(members_of(view, row), streams=row.policy.streams)
     if not row.policy.streams or row.owner not in view.nodes:
         return fits
@@ -44,7 +44,7 @@ def can_own(view: View, row: VolumeSet) -> Callable[[Node], bool]:
 
 
 def possible_copies(view: View, row: VolumeSet) -> int:
-    """Return how many of the copies that the set asks for the cluster's nodes could keep."""
+    """Return how many of the copies that the group asks for the cluster's nodes could keep."""
     others = (node for node in view.nodes.values() if node.id != row.owner)
     return min(row.policy.copies, sum(map(can_own(view, row), others)))
 
@@ -67,7 +67,7 @@ def takers_of(view: View, row: VolumeSet) -> list[Standby]:
 
 
 def next_owners(view: View, row: VolumeSet) -> list[NodeId]:
-    """Return the nodes to which the set is moving, the likeliest first."""
+    """Return the nodes to which the volume group is moving, the likeliest first."""
     if target := (row.takeover.target if row.takeover else row.moves_to):
         return [target] if can_start_sets(view, target) else []
     takers = (one.node_id for one in takers_of(view, row)) if row.takeover else ()
@@ -77,7 +77,7 @@ def next_owners(view: View, row: VolumeSet) -> list[NodeId]:
 
 
 def ways_out(view: View, row: VolumeSet, since_ms: int) -> Iterator[tuple[NodeId, int]]:
-    """Yield where a set may soon move that cannot start since `since_ms`, and until when."""
+    """Yield where a group may soon move that cannot start since `since_ms`, and until when."""
     has_failed = row.failure and row.failed_ms >= since_ms
     if row.takeover or not row.is_ready or row.obstacle or has_failed:
         return
@@ -90,7 +90,7 @@ def ways_out(view: View, row: VolumeSet, since_ms: int) -> Iterator[tuple[NodeId
 
 
 def _gets_copy(row: VolumeSet, node: Node) -> bool:
-    """Return whether the node has, or can get, the set's data while none of its tasks runs."""
+    """Return whether the node has, or can get, the group's data while none of its tasks runs."""
     if row.policy.streams:
         return node.id == row.stream.sync
     if (standby := row.standby(node.id)) is not None:

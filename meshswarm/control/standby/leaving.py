@@ -1,4 +1,4 @@
-"""Decide why a volume set must leave an owner that is up, and whether it has worked elsewhere."""
+"""Decide why a volume group must leave a primary that is up, and whether it has run elsewhere."""
 
 from collections.abc import Iterator
 
@@ -26,17 +26,17 @@ from meshswarm.store.versions import WITH_AILMENTS, managers_know
 from meshswarm.store.view import View
 
 FAILURES = 4
-"""After this many failures of a task in a row, its set tries another node."""
+"""After this many failures of a task in a row, its volume group tries another node."""
 
 TRIAL_MS = 86_400_000
-"""A set tries another node for that reason only once within this time."""
+"""A volume group tries another node for that reason only once within this time."""
 
 WORKED_MS = 120_000
 """Tasks that have been healthy for this time can work with their data."""
 
 
 def cause_to_leave(view: View, row: VolumeSet, now_ms: int) -> str:
-    """Return what keeps the owner from serving the set, as a clause; "" if nothing does."""
+    """Return what keeps the primary from serving the group, as a clause; "" if nothing does."""
     owner = view.nodes[row.owner]
     if owner.is_sick_for_sets:
         return owner.sickness
@@ -52,18 +52,18 @@ def cause_to_leave(view: View, row: VolumeSet, now_ms: int) -> str:
 
 
 def is_unsuited(view: View, row: VolumeSet) -> bool:
-    """Return whether the owner is drained, shuts down, or no longer meets the constraints."""
+    """Return whether the primary is drained, shuts down, or no longer meets the constraints."""
     owner = view.nodes[row.owner]
     if owner.availability is Availability.DRAIN or owner.is_shutting_down:
         return True
-    # An engine that does not answer is an ailment once that has lasted.
+    # An engine that does not answer makes its node unhealthy once that has lasted.
     has_pool = not why_no_sets(owner, streams=row.policy.streams)
     is_judged = has_pool and RuntimeKind.DOCKER in owner.description.runtimes
     return is_judged and not can_own(view, row)(owner)
 
 
 def stays_in_shutdown(view: View, row: VolumeSet) -> bool:
-    """Return whether the owner is the only manager, and shuts down without a drain or a move.
+    """Return whether the primary is the only manager, and shuts down without a drain or a move.
 
     On any other node, the tasks would lose their lease as soon as that host is off.
     """
@@ -73,7 +73,7 @@ def stays_in_shutdown(view: View, row: VolumeSet) -> bool:
 
 
 def _fails_here(view: View, row: VolumeSet, service: Service, slot: Slot) -> bool:
-    """Return whether the slot's last tasks have failed on the owner, outside of any release."""
+    """Return whether the slot's last tasks have failed on the primary, outside of any release."""
     rollout = view.rollouts.get(service.id)
     if failures(slot) < FAILURES or (rollout is not None and rollout.is_under_way):
         return False
@@ -86,7 +86,7 @@ def _fails_here(view: View, row: VolumeSet, service: Service, slot: Slot) -> boo
 
 
 def _slots(view: View, row: VolumeSet) -> Iterator[tuple[Service, Slot]]:
-    """Yield the slots that are meant to keep running with the set's volumes."""
+    """Yield the slots that are meant to keep running with the group's volumes."""
     for service in filter(None, map(view.service_named, row.services)):
         if service.spec.mode.is_job or runs_to_its_end(view, service):
             continue
@@ -96,7 +96,7 @@ def _slots(view: View, row: VolumeSet) -> Iterator[tuple[Service, Slot]]:
 
 
 def working_since_ms(view: View, row: VolumeSet, now_ms: int) -> int | None:
-    """Return since when all tasks with the set's volumes run; None unless all are healthy."""
+    """Return since when all tasks with the group's volumes run; None unless all are healthy."""
     tasks = (slot.live or slot.latest for _, slot in _slots(view, row))
     lasting = [one for one in tasks if one is None or one.status.state is not TaskState.COMPLETE]
     well = [one for one in lasting if one and one.is_healthy and one.node_id == row.owner]
@@ -106,14 +106,14 @@ def working_since_ms(view: View, row: VolumeSet, now_ms: int) -> int | None:
 
 
 def is_failing(view: View, row: VolumeSet) -> bool:
-    """Return whether the set cannot be set up, or one of its tasks has failed on the owner."""
+    """Return whether the group cannot be set up, or one of its tasks has failed on the primary."""
     is_blocked = bool(row.obstacle) and not row.is_ready
     failed = (last_failure(slot) for _, slot in _slots(view, row) if failures(slot))
     return is_blocked or any(task is not None and task.node_id == row.owner for task in failed)
 
 
 def users_of(view: View, row: VolumeSet) -> list[str]:
-    """Return the services that are meant to keep running with the set's volumes."""
+    """Return the services that are meant to keep running with the group's volumes."""
     return sorted({service.spec.name for service, _ in _slots(view, row)})
 
 
@@ -130,7 +130,7 @@ def awaits_copies(view: View, node_id: NodeId, *, must_go: bool) -> bool:
 
 
 def close_way_back(state: PassState, row: VolumeSet) -> None:
-    """Stop offering a lost owner's data once the tasks have worked without it."""
+    """Stop offering a lost primary's data once the tasks have worked without it."""
     since_ms = working_since_ms(state.view, row, state.now_ms) if row.way_back else None
     if since_ms is None or not managers_know(state.view, WITH_AILMENTS):
         return

@@ -1,4 +1,4 @@
-"""Say how a volume set gets off its owner, given the room that its standbys have for its tasks."""
+"""Say how a volume group gets off its primary, given the free capacity of its standbys."""
 
 from datetime import UTC, datetime
 from itertools import takewhile
@@ -20,7 +20,7 @@ from meshswarm.store.view import View
 
 
 def prospect_of(view: View, row: VolumeSet) -> Prospect:
-    """Return how the set gets another owner, if its present one is down or has to be emptied."""
+    """Return how the volume group gets another primary, if its own is down or being emptied."""
     if lost := last_retained(view, row):
         text = f"{prospect_of_data(view, row).text}, but {lost.source_name} has retained its data"
         command = f"meshswarm volume takeover {min(row.volumes)} --back"
@@ -29,7 +29,7 @@ def prospect_of(view: View, row: VolumeSet) -> Prospect:
 
 
 def last_retained(view: View, row: VolumeSet) -> Switch | None:
-    """Return the last takeover whose source is back with its data, if the present owner is lost
+    """Return the last takeover whose source is back with its data, if the present primary is lost
     and no node that is up has a copy."""
     if not all(is_lost(view, one) for one in (row.owner, *whole_copies(view, row))):
         return None
@@ -45,7 +45,7 @@ def writes_since(lost: Switch) -> str:
 
 
 def without_room(view: View, row: VolumeSet) -> Prospect | None:
-    """Return what helps if the set waits because its tasks fit on no standby; else None."""
+    """Return what helps if the group waits because its tasks fit on no standby; else None."""
     copies = whole_copies(view, row) if row.takeover else [one.node_id for one in row.standbys]
     nodes = sorted(one for one in copies if can_start_sets(view, one))
     if row.takeover and row.stream.sync in nodes:

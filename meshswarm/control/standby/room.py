@@ -1,7 +1,8 @@
-"""Find out whether a node has the capacity for the tasks of a volume set.
+"""Find out whether a node has the capacity for the tasks of a volume group.
 
-A standby reserves nothing, so its node may fill up. While the owner serves, all tasks of the set
-must fit. Otherwise one service with a standby is enough, since some tasks are better than none.
+A standby reserves nothing, so its node may fill up. While the primary serves, all tasks of the
+group must fit. Otherwise one service with a standby is enough, since some tasks are better than
+none.
 """
 
 from collections.abc import Iterable, Sequence
@@ -24,7 +25,7 @@ from meshswarm.store.view import View
 
 
 def lack_of_room(view: View, row: VolumeSet, node_id: NodeId) -> str:
-    """Return what another node lacks for the set's tasks, as a clause; "" if they fit."""
+    """Return what another node lacks for the volume group's tasks, as a clause; "" if they fit."""
     if (lack := _lack_of_company(view, row, node_id)) or not _may_lack(view, row):
         return lack
     unit = unit_of(view, row.owner, row.volumes)
@@ -42,9 +43,10 @@ def lack_of_room(view: View, row: VolumeSet, node_id: NodeId) -> str:
 
 
 def lack_after_loss(view: View, row: VolumeSet, node_id: NodeId) -> str:
-    """Return what the node would lack for a takeover if the owner were lost; "" if nothing.
+    """Return what the node would lack for a takeover if the primary were lost; "" if nothing.
 
-    The owner's other sets would be lost too. Those that come first and have no other standby count.
+    The primary's other groups would be lost too. Those that come first and have no other standby
+    count.
     """
     if (lack := _lack_of_company(view, row, node_id)) or not _may_lack(view, row):
         return lack
@@ -73,7 +75,7 @@ def lack_everywhere(found: Iterable[str]) -> str:
 
 
 def lack_on_owner(view: View, row: VolumeSet) -> str:
-    """Return what the owner lacks, if no service with a standby can start there; else ""."""
+    """Return what the primary lacks, if no service with a standby can start there; else ""."""
     waits = any(view.service_ids.get(name) in view.unplaced for name in row.services)
     if not waits or row.owner not in view.nodes:
         return ""
@@ -84,12 +86,12 @@ def lack_on_owner(view: View, row: VolumeSet) -> str:
 
 
 def _may_lack(view: View, row: VolumeSet) -> bool:
-    """Return whether other tasks, or other services of its company, can keep the set off a node."""
+    """Return whether other tasks, or co-located services, can keep the group off a node."""
     return needs_room(view, row) or len(company_of(view, row)[0]) > len(row.services)
 
 
 def _lack_of_company(view: View, row: VolumeSet, node_id: NodeId) -> str:
-    """Return which service that the set's tasks need neither runs on the node nor can follow."""
+    """Return which service that the group's tasks need neither runs on the node nor can follow."""
     node, there = view.nodes[node_id], (one for one in view.tasks_on(node_id) if one.is_live)
     if not (needed := needed_by(view, row.services)):
         return ""
@@ -107,13 +109,13 @@ def _lack_of_company(view: View, row: VolumeSet, node_id: NodeId) -> str:
 
 
 def _must_fit_whole(view: View, row: VolumeSet) -> bool:
-    """Return whether the set is better off on its owner than on a node for only some tasks."""
+    """Return whether the group is better off on its primary than on a node for only some tasks."""
     owner = view.nodes.get(row.owner)
     if owner is None or owner.state is not NodeState.READY:
         return False
     if owner.is_sick_for_sets or owner.is_shutting_down:
         return False
-    # A move stops the set's other tasks, so the owner seems free until they start again.
+    # A move stops the volume group's other tasks, so the primary seems free until they start again.
     is_crowded = row.takeover is not None and row.takeover.cause == CROWDED
     return not is_crowded and not lack_on_owner(view, row)
 

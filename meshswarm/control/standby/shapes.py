@@ -1,6 +1,6 @@
-"""Create volume sets where their data is, and let volumes join and leave them as the specs ask.
+"""Create volume groups where their data is, and let volumes join and leave them as the specs ask.
 
-Two sets become one on a common node: one releases its volumes, and the leading one adopts them.
+Two groups become one on a common node: one releases its volumes, and the leading one adopts them.
 """
 
 from collections.abc import Iterable, Sequence
@@ -41,7 +41,7 @@ from meshswarm.store.view import View
 
 
 def shape_sets(state: PassState) -> None:
-    """Bring the sets in line with the specs, and stop the tasks whose volumes change."""
+    """Bring the volume groups in line with the specs, and stop the tasks whose volumes change."""
     wishes = wishes_in(state.view)
     for wanted in (one for one in wishes.sets if not slots_to_carry(state.view, one)):
         rows = sets_with(state.view, wanted)
@@ -58,7 +58,7 @@ def shape_sets(state: PassState) -> None:
 
 
 def _gather(state: PassState, wanted: Wanted, leading: NodeId | None) -> None:
-    """Put the plain volumes on each other node into a set, which brings them to the leading one.
+    """Put the plain volumes on each other node into a group, which brings them to the leading one.
 
     A stack has such volumes before it is protected, and after a takeover in the middle of a join.
     """
@@ -124,7 +124,7 @@ def _is_ready(view: View, node_id: NodeId) -> bool:
 
 
 def _create(state: PassState, wanted: Wanted) -> None:
-    """Create the set on the node that has its volumes. Without a pool there, they stay plain."""
+    """Create the group on the node that has its volumes. Without a pool there, they stay plain."""
     view, nodes = state.view, nodes_with(state, wanted)
     if len(nodes) != 1 or len(view.volume_sets) >= MAX_SETS or len(wanted.names) > MAX_VOLUMES:
         return
@@ -142,14 +142,14 @@ def _create(state: PassState, wanted: Wanted) -> None:
 
 
 def _former_switches(view: View, services: Iterable[str]) -> tuple[Switch, ...]:
-    """Return the last takeovers of these services' ended sets, the oldest first."""
+    """Return the last takeovers of these services' ended groups, the oldest first."""
     ended = (row for row in sorted_sets(view) if row.is_ended and {*row.services} & {*services})
     found = {one.at_ms: one for row in ended for one in (*row.former_switches, *row.history)}
     return tuple(found[at_ms] for at_ms in sorted(found)[-MAX_HISTORY:])
 
 
 def _joining(state: PassState, owner: NodeId, names: Iterable[str]) -> dict[str, Change]:
-    """Return how each of these volumes joins a set of the owner; leave out those that cannot."""
+    """Return how each of these volumes joins a volume group; leave out those that cannot."""
     found: dict[str, Change] = {}
     for name in sorted(names):
         holders = holders_of(state, name)
@@ -159,9 +159,9 @@ def _joining(state: PassState, owner: NodeId, names: Iterable[str]) -> dict[str,
 
 
 def _reshape(state: PassState, row: VolumeSet, wishes: Wishes) -> None:
-    """Change one set. A volume that no service mounts any more stays in it."""
+    """Change one group. A volume that no service mounts any more stays in it."""
     own = [one for one in wishes.sets if not one.names.isdisjoint(row.volumes)]
-    # Volumes that are to be copied in another way first leave the set, and then form a new one.
+    # Volumes that are to be copied in another way first leave the group, and then form a new one.
     unlike = [one for one in own if one.policy.streams != row.policy.streams]
     own = [] if unlike else own
     names = {name for one in own for name in one.names}
@@ -181,7 +181,7 @@ def _reshape(state: PassState, row: VolumeSet, wishes: Wishes) -> None:
         changes |= dict.fromkeys(sorted(leaving), Change.RELEASE)
     policy = own[0].policy if own else row.policy
     members = {spec.name for one in own for spec in one.members}
-    if len(led) == len(own):  # the leading set's tasks must not count as moving to their own node
+    if len(led) == len(own):  # the leading group's tasks must not count as moving to their own node
         members &= set(row.services)
     services = tuple(sorted(members))
     if changes or (policy, services) != (row.policy, row.services):
@@ -193,9 +193,9 @@ def _reshape(state: PassState, row: VolumeSet, wishes: Wishes) -> None:
 
 
 def _can_join(view: View, row: VolumeSet, first: VolumeSet, wanted: Wanted) -> bool:
-    """Return whether the leading set could adopt this set's volumes now.
+    """Return whether the leading group could adopt this group's volumes now.
 
-    A set that has copies waits until the leading set can get new ones, unless it never could.
+    A group that has copies waits until the leading group can get new ones, unless it never could.
     """
     owner = view.nodes[row.owner]
     is_low = owner.description.low_disk or owner.description.low_volume_pool

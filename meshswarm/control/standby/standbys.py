@@ -1,6 +1,6 @@
-"""Choose the nodes that keep the copies of each volume set.
+"""Choose the nodes that keep the copies of each volume group.
 
-*Invariant:* a whole copy is dropped only when enough better ones are whole.
+*Invariant:* a complete copy is dropped only when enough better ones are complete.
 """
 
 from collections import Counter
@@ -33,7 +33,7 @@ ZONE_LABEL = "zone"
 ANSWERING = (NodeState.READY, NodeState.UNSTABLE)
 
 PATIENCE_MS = 300_000
-"""How long a standby with a whole copy may be down before another node gets a copy. A reboot
+"""How long a standby with a complete copy may be down before another node gets a copy. A reboot
 should not cost a copy of everything."""
 
 SHORT_PATIENCE_MS = 45_000
@@ -41,14 +41,14 @@ SHORT_PATIENCE_MS = 45_000
 shorter."""
 
 HOLD_MS = 20_000
-"""How long new connections wait for a streamed set that moves."""
+"""How long new connections wait for a streamed volume group that moves."""
 
 FOLLOW_AGAIN_MS = 60_000
-"""The pause after a set has failed to follow its leading set."""
+"""The pause after a volume group has failed to follow its leading group."""
 
 
 def choose_standbys(state: PassState) -> None:
-    """Give each set its standbys, unless its owner cannot send them anything now."""
+    """Give each volume group its standbys, unless its primary cannot send them anything now."""
     for set_id, first in leaders_in(state.view).items():
         _follow(state, state.view.volume_sets[set_id], first)
     rows = sorted_sets(state.view)
@@ -64,13 +64,13 @@ def choose_standbys(state: PassState) -> None:
                 copies.update(chosen - before)
                 state.do(SetStandbys(id=row.id, node_ids=tuple(sorted(chosen))))
         if state.commands and needs_room(state.view, row):
-            state.wake(state.now_ms)  # a takeover may wait for the room that this pass has freed
+            state.wake(state.now_ms)  # a takeover may wait for capacity that this pass has freed
         if row.policy.streams and row.id in state.view.volume_sets:
             _guide(state, state.view.volume_sets[row.id], heir)
 
 
 def _follow(state: PassState, row: VolumeSet, first: VolumeSet) -> None:
-    """Move the set to the node of its leading set, once that has a node where it stays."""
+    """Move the volume group to the node of its leading group, once that group stays there."""
     node = state.view.nodes.get(first.owner)
     stays = node and is_open(node) and not (first.takeover or first.moves_to)
     is_due = node and stays and node.id != row.owner and can_own(state.view, row)(node)
@@ -83,7 +83,7 @@ def _follow(state: PassState, row: VolumeSet, first: VolumeSet) -> None:
 
 
 def _guide(state: PassState, row: VolumeSet, heir: NodeId | None) -> None:
-    """Keep the heir and the addresses of a streamed set current, and end a hold that lasts."""
+    """Keep a streamed group's failover candidate and addresses current; end a hold that lasts."""
     view, stream = state.view, row.stream
     uses = (use for spec in streamed(members_of(view, row)) for use in spec.task.networks)
     names = [use.name for use in uses if use.name in view.networks and not use.why_local]
@@ -102,10 +102,10 @@ def _guide(state: PassState, row: VolumeSet, heir: NodeId | None) -> None:
 def _chosen(
     state: PassState, row: VolumeSet, copies: Counter[NodeId]
 ) -> tuple[set[NodeId], NodeId | None]:
-    """Return the set's standbys, and the one that should take over next."""
+    """Return the volume group's standbys, and the one that should take over next."""
     view = state.view
     is_able = can_own(view, row)
-    # A former standby first removes its copy. Otherwise it could take over from an owner that has
+    # A former standby first removes its copy. Otherwise it could take over from a primary that has
     # not learned of its return, and so does not need its promises.
     taken = {row.owner, *row.dropped}.union(*(holders_of(state, name) for name in row.volumes))
     able = [node for node in view.sorted_nodes() if node.id not in taken and is_able(node)]
@@ -137,8 +137,8 @@ def _chosen(
 
 
 def _parting(view: View, row: VolumeSet, nodes: list[Node]) -> dict[NodeId, tuple[bool, bool]]:
-    """Return for each node whether it is unfit for the services that must run beside the set, and
-    whether it lacks the leading set's data."""
+    """Return for each node whether it is unfit for the services that must run beside the group, and
+    whether it lacks the leading volume group's data."""
     company, (first, *_) = company_of(view, row)
     fits = can_run(list(company), streams=row.policy.streams)
     near = () if first.id == row.id else (first.owner, *(one.node_id for one in first.standbys))
@@ -146,7 +146,7 @@ def _parting(view: View, row: VolumeSet, nodes: list[Node]) -> dict[NodeId, tupl
 
 
 def may_have_to_take_over(view: View, row: VolumeSet, node_id: NodeId) -> bool:
-    """Return whether the set is moving to this node's copy, or its owner is failing."""
+    """Return whether the volume group is moving to this node's copy, or its primary is failing."""
     own, owner = row.standby(node_id), view.nodes.get(row.owner)
     if own is None or owner is None or not row.names or own.state is CopyState.COPYING:
         return False
@@ -158,7 +158,7 @@ def _fails(owner: Node) -> bool:
 
 
 def is_being_replaced(view: View, row: VolumeSet, node_id: NodeId) -> bool:
-    """Return whether the node has a copy that the set needs until another one is whole."""
+    """Return whether the node has a copy that the group needs until another one is complete."""
     own, owner = row.standby(node_id), view.nodes.get(row.owner)
     if own is None or owner is None or not row.names or _fails(owner):
         return False
@@ -173,9 +173,9 @@ def is_being_replaced(view: View, row: VolumeSet, node_id: NodeId) -> bool:
 
 
 def _is_worth_keeping(view: View, row: VolumeSet, standby: Standby) -> bool:
-    """Return whether the standby has data that it should keep until its replacement is whole.
+    """Return whether the standby should keep its data until its replacement is complete.
 
-    After a planned takeover, the former owner has the only other data, also before it says so.
+    After a planned takeover, the former primary has the only other data, also before it says so.
     """
     if standby.state is not CopyState.COPYING:
         return True
@@ -186,7 +186,7 @@ def _is_worth_keeping(view: View, row: VolumeSet, standby: Standby) -> bool:
 
 
 def _lacks_room_everywhere(view: View, row: VolumeSet) -> bool:
-    """Return whether the replacement of a copy lacks room too, so that more would fill all
+    """Return whether the replacement of a copy lacks capacity too, so that more would fill all
     pools."""
     nodes = (view.nodes.get(one.node_id) for one in row.standbys)
     is_low = (node and is_open(node) and node.description.low_volume_pool for node in nodes)
@@ -225,14 +225,14 @@ def _counts_until_ms(row: VolumeSet, standby: Standby, node: Node) -> int | None
 def _rank(
     row: VolumeSet, node: Node, zones: set[str | None], vital: set[NodeId], copies: Counter[NodeId]
 ) -> tuple[bool, bool, bool, bool, int, str]:
-    """Prefer another zone, a node that is not `vital`, a whole copy, and a node with few copies.
+    """Prefer another zone, a node that is not `vital`, a complete copy, and a node with few copies.
 
     The loss of a vital node ends the majority. If it is a standby too, nobody renews the lease.
     """
     standby = row.standby(node.id)
     zone = node.labels.get(ZONE_LABEL)
     is_whole = standby is not None and standby.state is not CopyState.COPYING
-    if row.policy.streams:  # after a move, the former owner can follow at once
+    if row.policy.streams:  # after a move, the former primary can follow at once
         is_whole = node.id == (row.stream.sync or (row.last_switch and row.last_switch.source))
     others = copies[node.id] if standby is None else 0
     is_near = zone is None or zone in zones

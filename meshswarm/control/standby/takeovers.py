@@ -1,9 +1,9 @@
-"""Decide when a standby takes a volume set over.
+"""Decide when a standby takes a volume group over.
 
-*Invariant:* a lost owner is replaced only when both sources of its lease have run dry. The leader
-has not heard it for longer than the lease, and the new owner has stopped promising for as long, or
-it would not have made its offer. An owner that is heard but sick is replaced only after it has
-reported that it has let its leases run out.
+*Invariant:* a lost primary is replaced only when both sources of its lease have run dry. The leader
+has not heard it for longer than the lease, and the new primary has stopped promising for as long,
+or it would not have made its offer. A primary that is heard but unhealthy is replaced only after it
+has reported that it has let its leases run out.
 """
 
 from collections.abc import Mapping
@@ -67,17 +67,17 @@ from meshswarm.store.versions import WITH_AILMENTS, is_earlier, managers_know
 from meshswarm.store.view import View
 
 SICK_MS, LOSSY_MS = 15_000, 60_000
-"""How long a sick owner, and one on a lossy link, may take for its last snapshot, beyond the grace
-period. Then it is fenced."""
+"""How long an unhealthy primary, and one on a lossy link, may take for its last snapshot, beyond
+the grace period. Then it is fenced."""
 
 PAUSE_MS = 300_000
 """The time after a failed takeover before the leader stops the tasks for another one."""
 
 SHORT_PAUSE_MS = 10_000
-"""The pause if the owner cannot start the tasks anyway."""
+"""The pause if the primary cannot start the tasks anyway."""
 
 TOGETHER_MS = 2_000
-"""How long the sets of a stopping node stay, in case its standbys are being stopped too."""
+"""How long the groups of a stopping node stay, in case its standbys are being stopped too."""
 
 OFFERS_MS = 20_000
 """How long a takeover whose loss a user has accepted waits for the offers of newer copies."""
@@ -87,7 +87,7 @@ KERNEL_SLACK_MS = 500
 
 
 def sets_rest(state: PassState) -> bool:
-    """Return whether a pass can skip the sets: no row has changed, and none waits for a time."""
+    """Return whether a pass can skip the groups: no row has changed, and none waits for a time."""
     view = state.view
     if not state.is_quiet:
         return False
@@ -108,7 +108,7 @@ def sets_rest(state: PassState) -> bool:
 def drive_takeovers(
     state: PassState, silent_ms: Mapping[NodeId, int], liveness: Liveness, policy: LivenessPolicy
 ) -> None:
-    """Take the next steps for each set. `silent_ms` has the nodes that are down."""
+    """Take the next steps for each volume group. `silent_ms` has the nodes that are down."""
     rows = sorted(state.view.volume_sets.values(), key=partial(turn_of, state.view))
     for set_id in (one.id for one in rows):
         before = None
@@ -127,11 +127,11 @@ def drive_takeovers(
         close_way_back(state, row)
 
 
-# --- a lost owner -------------------------------------------------------------------------------
+# --- a lost primary -------------------------------------------------------------------------------
 
 
 def patience_ms(view: View, row: VolumeSet, policy: LivenessPolicy) -> int:
-    """Return how long the owner must be silent before a standby takes over."""
+    """Return how long the primary must be silent before a standby takes over."""
     owner = view.nodes.get(row.owner)
     asked_ms = (round(1_000 * (one.task.lost_after_s or 0)) for one in members_of(view, row))
     return max(_fenced_ms(row, policy, owner.restart_ms if owner else 0), policy.down_ms, *asked_ms)
@@ -160,7 +160,7 @@ def _replace_owner(
         return
     if row.owner not in state.view.nodes:
         silent_ms = state.now_ms - takeover.began_ms
-    # An earlier leader may have answered the owner later than this manager knows.
+    # An earlier leader may have answered the primary later than this manager knows.
     left_ms = patience_ms(state.view, row, policy) - min(silent_ms, liveness.leading_ms)
     if left_ms > 0:
         state.wake(state.now_ms + left_ms)
@@ -169,14 +169,14 @@ def _replace_owner(
 
 
 def _is_unused(view: View, row: VolumeSet) -> bool:
-    """Return whether no service, job or task has one of the set's volumes."""
+    """Return whether no service, job or task has one of the group's volumes."""
     wishes = wishes_in(view)
     mounted = wishes.plain.union(*(one.names for one in wishes.sets))
     return mounted.isdisjoint(row.volumes) and not tasks_using(view, row.owner, row.volumes)
 
 
 def _unheard_ms(view: View, row: VolumeSet, policy: LivenessPolicy) -> int:
-    """Return how long the tasks of a silent owner may have served on. Nobody can tell a power cut
+    """Return how long the tasks of a silent primary may have served on. Nobody can tell a power cut
     from a pulled cable. The store itself counts the time of an announced restart."""
     has_announced = row.owner in view.nodes and view.nodes[row.owner].restart_ms > 0
     may_run = not has_announced and tasks_using(view, row.owner, row.volumes)
@@ -184,7 +184,7 @@ def _unheard_ms(view: View, row: VolumeSet, policy: LivenessPolicy) -> int:
 
 
 class Wait(Enum):
-    """What a takeover from a lost owner waits for."""
+    """What a takeover from a lost primary waits for."""
 
     OFFER = auto()
     """A standby is about to offer its copy, or a newer one."""
@@ -193,13 +193,13 @@ class Wait(Enum):
     CONSENT = auto()
     """The best copy may lack more writes than the policy allows."""
     FENCE = auto()
-    """A person must rule out that something still writes on the owner."""
+    """A person must rule out that something still writes on the primary."""
     COPY = auto()
     """No node that is up has a copy that may take over by itself."""
 
 
 def wait_of(view: View, row: VolumeSet, takeover: Takeover) -> Wait | None:
-    """Return why the best offer cannot take over once the owner is fenced; None if it can."""
+    """Return why the best offer cannot take over once the primary is fenced; None if it can."""
     if without_room(view, row):
         return Wait.CAPACITY
     best = best_offer(view, row)
@@ -260,14 +260,14 @@ def _is_up(view: View, node_id: NodeId) -> bool:
     return can_start_sets(view, node_id) and view.nodes[node_id].state in ANSWERING
 
 
-# --- a sick owner that cannot hand over ---------------------------------------------------------
+# --- an unhealthy primary that cannot hand over ---------------------------------------------------
 
 
 def _may_seize(view: View, row: VolumeSet, now_ms: int) -> bool:
-    """Return whether the owner is so sick, and a standby so well, that it is worth a loss.
+    """Return whether the primary is so unhealthy, and a standby so well, that a loss is better.
 
     A seizure ends tasks that may still serve, so it needs a copy that is likely to be bearable.
-    It would not stop Docker Compose, which may use a set that has no service.
+    It would not stop Docker Compose, which may use a volume group that has no service.
     """
     owner = view.nodes[row.owner]
     is_ill = owner.is_sick_for_sets and not owner.suffers(AilmentKind.STOPPING)
@@ -278,7 +278,7 @@ def _may_seize(view: View, row: VolumeSet, now_ms: int) -> bool:
 
 
 def _is_new(row: VolumeSet, standby: Standby, now_ms: int) -> bool:
-    """Return whether the copy is whole, or was so within half of `max_loss`."""
+    """Return whether the copy is in sync, or was so within half of `max_loss`."""
     if row.policy.streams:
         return standby.node_id == row.stream.sync
     is_recent = now_ms - standby.since_ms < 1_000 * row.policy.max_loss_s / 2
@@ -291,7 +291,7 @@ def _seize(state: PassState, row: VolumeSet) -> None:
 
 
 def _take_from_sick(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
-    """Switch once the owner has fenced its tasks. This never keeps them stopped for a person."""
+    """Switch once the primary has fenced its tasks. This never keeps them stopped for a person."""
     view, cancel = state.view, CancelTakeover(id=row.id, takeover=takeover.number)
     best, is_down = best_offer(view, row), is_lost(view, row.owner)
     is_well = not is_down and not view.nodes[row.owner].ailments
@@ -312,7 +312,7 @@ def _take_from_sick(state: PassState, row: VolumeSet, takeover: Takeover) -> Non
 
 
 def _plan(state: PassState, row: VolumeSet) -> None:
-    """Begin a takeover if the set must leave its owner, and a standby is close enough to it."""
+    """Begin a takeover if the group must leave its primary, and a standby is close enough to it."""
     view = state.view
     owner, cause = view.nodes[row.owner], cause_to_leave(view, row, state.now_ms)
     if row.moves_to is None and not cause and not is_unsuited(view, row):
@@ -353,18 +353,18 @@ def _cannot_serve(view: View, row: VolumeSet) -> bool:
 
 
 def _takes_set(view: View, row: VolumeSet, node: Node) -> bool:
-    """Return whether the set may move to the node. A drained one is better than an outage."""
+    """Return whether the group may move to the node. A drained one is better than an outage."""
     is_needed = _cannot_serve(view, row)
     opened = evolve(node, availability=Availability.ACTIVE) if is_needed else node
     return is_open(opened) and not _why_kept_off(view, row, node.id)
 
 
 def _why_kept_off(view: View, row: VolumeSet, node_id: NodeId) -> str:
-    """Return why the set must not move to the node, where its tasks could not start; else "".
+    """Return why the group must not move to the node, where its tasks could not start; else "".
 
-    If the owner is about to go off, such a node is better than a loss of the last writes. The set
-    moves on from there once another node can start the tasks. A streamed set stays, since its
-    synchronous copy has the last writes already.
+    If the primary is about to go off, such a node is better than a loss of the last writes. The
+    group moves on from there once another node can start the tasks. A streamed group stays, since
+    its synchronous copy has the last writes already.
     """
     owner = view.nodes[row.owner]
     if not row.policy.streams and (owner.is_shutting_down or owner.suffers(AilmentKind.STOPPING)):
@@ -376,7 +376,7 @@ def _why_kept_off(view: View, row: VolumeSet, node_id: NodeId) -> str:
 
 
 def _stream_stays(state: PassState, row: VolumeSet, cause: str) -> bool:
-    """Return whether a move would now cost a streamed set its archive, or its synchronous copy."""
+    """Return whether a move would now cost a streamed group its archive or synchronous copy."""
     owner = state.view.nodes[row.owner]
     if owner.is_shutting_down or owner.suffers(AilmentKind.STOPPING):
         return not users_of(state.view, row)  # without a server, no copy becomes synchronous again
@@ -391,7 +391,7 @@ def _dropped_out(view: View, target: NodeId) -> str:
 
 
 def _cannot_hand_over(view: View, row: VolumeSet) -> bool:
-    """Return whether the owner can neither run the tasks nor bring a copy up to date."""
+    """Return whether the primary can neither run the tasks nor bring a copy up to date."""
     owner = view.nodes[row.owner]
     if gives_no_snapshot(owner, row):
         return True
@@ -401,7 +401,7 @@ def _cannot_hand_over(view: View, row: VolumeSet) -> bool:
 
 
 def target_of(view: View, row: VolumeSet) -> NodeId | None:
-    """Return the standby to which the set can move now. Jobs and restores finish first."""
+    """Return the standby to which the volume group can move now. Jobs and restores finish first."""
     users = tasks_using(view, row.owner, row.volumes) if can_start_sets(view, row.owner) else ()
     has_job = any(task.service_id in view.runs for task in users)
     if not row.is_ready or has_job or is_being_restored(view, row):
@@ -426,14 +426,14 @@ def target_of(view: View, row: VolumeSet) -> NodeId | None:
 
 
 def _is_ready_to_follow(view: View, row: VolumeSet, target: NodeId) -> bool:
-    """Return whether the sets that follow this one have been copied to the target, and checked."""
+    """Return whether the groups that follow this one are copied to the target, and checked."""
     first, *others = company_of(view, row)[1]
     copies = (one.standby(target) for one in others if first.id == row.id)
     return not any(one and one.state is CopyState.COPYING and not one.obstacle for one in copies)
 
 
 def _seized_after_ms(view: View, row: VolumeSet, takeover: Takeover, grace_ms: int) -> int:
-    """Return how long a sick owner may take to hand over.
+    """Return how long an unhealthy primary may take to hand over.
 
     If that seems hopeless, the wait ends before the copy has grown too old to take over.
     """
@@ -478,7 +478,7 @@ def _hand_over(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
         state.do(CancelTakeover(id=row.id, takeover=takeover.number, message=message))
         return
     if is_move and (why := _why_kept_off(view, row, target)):
-        # Without a message there is no pause, so the set may go to another standby at once.
+        # Without a message there is no pause, so the group may go to another standby at once.
         message = "" if target_of(view, row) else why
         state.do(CancelTakeover(id=row.id, takeover=takeover.number, message=message))
         return

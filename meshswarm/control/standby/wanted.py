@@ -1,8 +1,8 @@
 """Find the volumes that must have a standby together, from the specs of services and jobs.
 
-If one of the slots that must share a node asks for a standby, all their volumes form one set:
-otherwise a takeover would leave some behind. Where they are in several sets, one set leads. The
-others follow it to its node, and hand their volumes over to it unless the sets must stay apart.
+If one of the slots that must share a node asks for a standby, all their volumes form one group:
+otherwise a takeover would leave some behind. Where they are in several groups, one group leads. The
+others follow it to its node, and hand their volumes over to it unless the groups must stay apart.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -24,7 +24,7 @@ from meshswarm.store.view import View
 
 @frozen(kw_only=True)
 class Wanted:
-    """Volumes that are to form one set."""
+    """Volumes that are to form one volume group."""
 
     names: frozenset[str]
     members: tuple[ServiceSpec, ...]
@@ -34,7 +34,7 @@ class Wanted:
     company: tuple[ServiceSpec, ...] = ()
     """The members, and the services without volumes that affinities keep on their node."""
     parts: tuple["Wanted", ...] = ()
-    """If only affinities join some of the volumes: the sets that they would form without these."""
+    """If only affinities join some of the volumes: the groups that they would otherwise form."""
 
     @property
     def is_joint(self) -> bool:
@@ -50,10 +50,10 @@ class Wishes:
     plain: frozenset[str] = frozenset()
     """The volumes that services mount without a standby."""
     units: Sequence[Wanted] = ()
-    """Like `sets`, but the sets that stay apart on one node count as one."""
+    """Like `sets`, but the volume groups that stay apart on one node count as one."""
 
     def settled(self, view: View, is_released: Callable[[ServiceSpec], bool]) -> "Wishes":
-        """Return the wishes with the parts of those sets that cannot become one now."""
+        """Return the wishes with the parts of those volume groups that cannot become one now."""
         apart = [x for x in self.sets if x.parts and _stays_apart(view, x, is_released)]
         if not apart:
             return self
@@ -78,7 +78,7 @@ def wishes_in(view: View) -> Wishes:
 
 
 def wishes_of(specs: Sequence[ServiceSpec], groups: Mapping[str, Group]) -> Wishes:
-    """Return the wishes of these specs. `groups` has the group of each tied service."""
+    """Return the volume groups that these specs ask for. `groups` has the co-located groups."""
     able = list(filter(_can_move, specs))
     sets: list[Wanted] = []
     for unit in units_of(able, groups) if any(spec.standby for spec in able) else ():
@@ -96,7 +96,7 @@ def wishes_of(specs: Sequence[ServiceSpec], groups: Mapping[str, Group]) -> Wish
 
 
 def _wanted(slots: Sequence[tuple[ServiceSpec, int]]) -> Iterator[Wanted]:
-    """Yield the set of these slots, if one of them asks for a standby."""
+    """Yield the volume group of these slots, if one of them asks for a standby."""
     members = tuple(spec for _, spec in sorted({spec.name: spec for spec, _ in slots}.items()))
     if asked := [spec.standby for spec in members if spec.standby]:
         copies, loss_s = max(p.copies for p in asked), min(p.max_loss_s for p in asked)
@@ -108,8 +108,8 @@ def _wanted(slots: Sequence[tuple[ServiceSpec, int]]) -> Iterator[Wanted]:
 
 
 def _stays_apart(view: View, whole: Wanted, is_released: Callable[[ServiceSpec], bool]) -> bool:
-    """Return whether the parts keep their sets. Joining them restarts tasks, so it waits for a
-    release. From then on, the leading set names all members."""
+    """Return whether the parts keep their groups. Joining them restarts tasks, so it waits for a
+    release. From then on, the leading group names all members."""
     rows, members = sets_with(view, whole), {spec.name for spec in whole.members}
     pooled = (whole.names & row.volumes for row in rows)
     is_parted = all(any(names <= part.names for part in whole.parts) for names in pooled)
@@ -129,12 +129,12 @@ def _is_released(view: View, spec: ServiceSpec) -> bool:
 
 
 def has_own_snapshots(row: VolumeSet) -> bool:
-    """Return whether the set has snapshots that a user has taken by hand."""
+    """Return whether the volume group has snapshots that a user has taken by hand."""
     return any(not one.stack_revision for one in row.kept)
 
 
 def sets_with(view: View, wanted: Wanted) -> list[VolumeSet]:
-    """Return the present sets that have some of these volumes, the leading one first."""
+    """Return the present groups that have some of these volumes, the leading one first."""
     rows = {row.id: row for row in map(sets_by_volume(view).get, wanted.names) if row}
 
     def rank(row: VolumeSet) -> tuple[object, ...]:
@@ -148,33 +148,33 @@ def sets_with(view: View, wanted: Wanted) -> list[VolumeSet]:
 
 
 def company_of(view: View, row: VolumeSet) -> tuple[tuple[ServiceSpec, ...], list[VolumeSet]]:
-    """Return the services and the sets that must share this set's node, the leading set first."""
+    """Return the services and groups that must share this group's node, the leading one first."""
     unit = next((one for one in wishes_in(view).units if not one.names.isdisjoint(row.names)), None)
     return ((), [row]) if unit is None else (unit.company, sets_with(view, unit))
 
 
 def leaders_in(view: View) -> dict[str, VolumeSet]:
-    """Return, by their ids, which set the other sets must follow to its node."""
+    """Return, by their ids, which volume group the other groups must follow to its node."""
     units = (one for one in wishes_in(view).units if not slots_to_carry(view, one))
     rows = (sets_with(view, unit) for unit in units)
     return {row.id: some[0] for some in rows for row in some[1:]}
 
 
 def slots_to_carry(view: View, wanted: Wanted) -> list[str]:
-    """Return the slots whose data is still in unnamed volumes. The set's shape waits for them."""
+    """Return the slots whose data is still in unnamed volumes. The group's shape waits for them."""
     slots = ((spec, slot) for spec in wanted.members for slot in slots_in(spec))
     return [f"{spec.name}.{slot}" for spec, slot in slots if awaits_carrying(view, spec, slot)]
 
 
 def is_being_joined(view: View, row: VolumeSet) -> bool:
-    """Return whether the set has just reached its leading set, or hands its volumes over to it."""
+    """Return whether the group has just reached its leading group, or is merging with it."""
     sets = wishes_in(view).sets if row.changes or is_switching(row) else ()
     firsts = (sets_with(view, one)[0] for one in sets if not one.names.isdisjoint(row.volumes))
     return any(first.id != row.id and first.owner == row.owner for first in firsts)
 
 
 def volumes_in(spec: ServiceSpec, slot: int) -> list[str]:
-    """Return the slot's volumes that can be in a set: named ones that the engine itself keeps."""
+    """Return the slot's volumes that can be in a group: named ones that the engine itself keeps."""
     mounts = (one for one in spec.task.mounts if one.kind is MountKind.VOLUME and one.source)
     own = (one for one in mounts if not is_shared(one) and not one.driver_options)
     names = (name_for(one.source or "", spec.name, str(slot)) for one in own)

@@ -1,7 +1,7 @@
 """Define which services must share a node.
 
 The scheduler follows volumes, namespaces and affinities by rules of its own. It places a `Group` as
-a whole. `units_of` gives the result of both, slot by slot.
+one. `units_of` gives the result of both, slot by slot.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -38,7 +38,7 @@ class Tie:
     reason: str
     """The end of a sentence that begins with "they"."""
     is_of_host: bool = True
-    """Whether they meet at a path, network, address or volume set of their host."""
+    """Whether they meet at a path, network, address or volume group of their host."""
 
 
 @frozen(kw_only=True)
@@ -61,7 +61,7 @@ class Group:
         return any(one.is_of_host for one in self.ties)
 
     def reasons(self, name: str | None = None) -> str:
-        """Return the reasons of all ties, or of those of one member, as a part of a sentence."""
+        """Return why the group, or one member, is co-located, as a part of a sentence."""
         return " and ".join(list(self._reasons.get(name, ()))[:3])
 
     @cached_property
@@ -109,7 +109,7 @@ def _follows_takeovers(specs: Sequence[ServiceSpec]) -> bool:
 def units_of(
     specs: Sequence[ServiceSpec], groups: Mapping[str, Group], *, by_affinity: bool = True
 ) -> list[list[tuple[ServiceSpec, int]]]:
-    """Return each list of slots that must share a node. `groups` has each tied service's group."""
+    """Return each list of slots that must share a node. `groups` has the co-located groups."""
     slots = {f"{spec.name} {slot:05}": (spec, slot) for spec in specs for slot in slots_in(spec)}
     single = {(_stack_of(one), one.name) for one in specs if by_affinity and _is_single(one)}
     ties = []
@@ -150,7 +150,7 @@ def _defined_networks(specs: Iterable[ServiceSpec]) -> set[str]:
 
 
 def _by_networks(specs: Sequence[ServiceSpec], spanning: Collection[str]) -> Iterator[Tie]:
-    """Yield a tie for each network within one host that several services use, in any stack."""
+    """Yield a `Tie` for each network within one host that several services use, in any stack."""
     users: dict[str, list[str]] = {}
     obstacles: dict[str, str] = {}
     for spec in specs:
@@ -167,7 +167,7 @@ def _by_networks(specs: Sequence[ServiceSpec], spanning: Collection[str]) -> Ite
 
 
 def _by_paths(stack: Sequence[ServiceSpec]) -> Iterator[Tie]:
-    """Yield a tie for each path that one service writes, and others mount wholly or in part."""
+    """Yield a `Tie` for each path that one service writes, and others mount wholly or in part."""
     at: dict[str, set[str]] = {}
     below: dict[str, set[str]] = {}
     for spec in stack:
@@ -191,9 +191,9 @@ def _folders_of(path: str) -> Iterator[str]:
 
 
 def _by_host_network(stack: Sequence[ServiceSpec]) -> Iterator[Tie]:
-    """Yield the ties of services that find each other at the addresses of their host.
+    """Yield a `Tie` for services that find each other at the addresses of their host.
 
-    A service with several replicas was written for several hosts, so it has no such tie.
+    A service with several replicas was written for several hosts, so it is left out.
     """
     single = [one for one in stack if _is_single(one)]
     inside = [one.name for one in single if _has_host_network(one)]
@@ -210,7 +210,7 @@ def _by_host_network(stack: Sequence[ServiceSpec]) -> Iterator[Tie]:
 
 
 def _by_joint_data(stack: Sequence[ServiceSpec]) -> Iterator[Tie]:
-    """Yield the tie of the services whose volumes are copied as one state."""
+    """Yield the `Tie` of the services whose volumes are copied as one state."""
     names = tuple(one.name for one in stack if one.standby and one.standby.is_joint)
     if len(names) > 1:
         yield Tie(services=names, reason="have their data copied at one moment")
@@ -222,7 +222,7 @@ def _has_host_network(spec: ServiceSpec) -> bool:
 
 
 def _by_other_rules(stack: Sequence[ServiceSpec]) -> Iterator[Tie]:
-    """Yield the ties by shared namespaces, required affinities and named volumes."""
+    """Yield a `Tie` for each shared namespace, required affinity and named volume."""
     names, single = {one.name for one in stack}, {one.name for one in stack if _is_single(one)}
     volumes: dict[str, dict[str, None]] = {}
     tie = partial(Tie, is_of_host=False)
@@ -258,7 +258,7 @@ def most_replicas(spec: ServiceSpec) -> int:
 
 
 def _connected(ties: Sequence[Tie]) -> list[tuple[set[str], list[Tie]]]:
-    """Return the services that ties connect, directly or through others, each with these ties."""
+    """Return the co-located groups, joined directly or through others, each with its reasons."""
     sets: dict[str, set[str]] = {}
     for tie in ties:
         touched = [sets.setdefault(name, {name}) for name in tie.services]

@@ -64,7 +64,7 @@ def specs_in(view: View) -> list[ServiceSpec]:
 def group_of(view: View, service: Service) -> Group | None:
     """Return the group whose node the service's tasks must have; None if they may run anywhere.
 
-    A service that may not run on the group's node gets None, so that no tie keeps it from running.
+    A service that may not run on the group's node gets None, so that it can run elsewhere.
     """
     groups = groups_in(view)
     group = groups.get(owner_of(view, service)) if groups else None

@@ -1,4 +1,4 @@
-"""Define `Home`: the nodes to which data or ties lead a slot."""
+"""Define `Home`: the nodes to which data or co-location lead a slot."""
 
 from attrs import frozen
 
@@ -23,4 +23,4 @@ class Home:
     transfer: str = ""
     """The transfer of these volumes for which the slot waits, in words."""
     company: str = ""
-    """If a tie leads the slot to these nodes: with which services it runs and why, in words."""
+    """If co-location leads the slot to these nodes: with which services it runs, and why."""

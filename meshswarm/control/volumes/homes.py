@@ -2,7 +2,7 @@
 
 A slot goes back to the node whose volumes it used last, and waits for that node until a user
 forgets the volumes. The first slot of another service that mounts the same volume goes there too.
-Further slots start anywhere: each node has its own volume of that name. Tied services
+Further slots start anywhere: each node has its own volume of that name. Co-located services
 (`control.ties`) have one home together.
 """
 
@@ -85,7 +85,7 @@ def _group_home(
     """Return the node of the named member's group. `liked` is where the slot would rather start."""
     view, company = state.view, company_in_words(group, name)
     if data := data_of(view, group):
-        # There are several nodes only if the members ran apart before they were tied.
+        # There are several nodes only if the members ran apart before they formed a group.
         suited = suits(spec) or bool
         able = [one for one in data if not is_lost(view, one) and suited(view.nodes[one])]
         node_id = min(able or data)
@@ -101,7 +101,7 @@ def _group_home(
 
 
 def _data_home(state: PassState, service: Service, slot: int, spec: TaskSpec) -> Home | None:
-    """Return the nodes that have the data of a slot and of its followers."""
+    """Return the nodes that have the data of a slot and of its sidecars."""
     own = _own_home(state, service, slot, spec)
     followers = followers_of(state.view, service.spec.name)
     if not followers:
@@ -342,7 +342,7 @@ def waits_there(view: View, task: Task) -> str:
 
 
 def _in_sets_of_node(view: View, task: Task) -> tuple[str, ...]:
-    """Return the task's volumes that are in its node's sets, even if it has not used them yet."""
+    """Return the task's volumes that are in its node's groups, even if it has not used them yet."""
     service, sets = view.services.get(task.service_id), sets_by_volume(view)
     names = data_for(service.spec, view.spec_of(task).task, slot_of(task)) if service else ()
     return tuple(one for one in sorted(names) if one in sets and sets[one].owner == task.node_id)

@@ -246,7 +246,7 @@ def was_forgotten(view: View, key: str) -> bool:
 
 
 def held_by(view: View, task: Task) -> tuple[str, ...]:
-    """Return the volumes that keep a task on its node, including those of its followers and group.
+    """Return the volumes that keep a task on its node, including those of its sidecars and group.
 
     The slot's name stands for its unnamed volumes. These keep the task there only until the node is
     down.

@@ -54,7 +54,7 @@ def _stop_on_replaced(state: PassState, row: VolumeTransfer) -> None:
 
 
 def _stop_left_behind(state: PassState, row: VolumeTransfer) -> None:
-    """Stop the tied tasks whose unnamed volumes would keep them on the source of a move."""
+    """Stop the co-located tasks whose unnamed volumes would keep them on the source of a move."""
     if row.kind is not TransferKind.MOVE or row.phase is not TransferPhase.CLEANING:
         return
     view, left = state.view, []
@@ -101,9 +101,9 @@ def _lack_on_target(view: View, row: VolumeTransfer) -> str:
 
 
 def _clash_with_set(view: View, row: VolumeTransfer) -> str:
-    """Return why a volume set forbids the transfer to begin copying; empty if none does.
+    """Return why a volume group forbids the transfer to begin copying; empty if none does.
 
-    The store refuses such a transfer. But the leader may change the set just after the transfer
+    The store refuses such a transfer. But the leader may change the group just after the transfer
     was committed, in a pass that had not seen it.
     """
     for name in row.names if row.phase is not TransferPhase.COPYING else ():

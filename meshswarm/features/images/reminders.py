@@ -71,7 +71,7 @@ class ImageReminders:
 
     def _take(self, view: View) -> None:
         self._index, self._awaited = view.index, awaited_images(view)
-        # A fetch that failed may succeed once a node is back, or a disk has room again.
+        # A fetch that failed may succeed once a node is back, or a disk has space again.
         nodes = {(one.id, one.state, bool(one.description.low_disk)) for one in engine_nodes(view)}
         self._duties = {one: (kept, nodes) for one, kept in needed_by_keeper(view).items()}
         self._reminded = {key: one for key, one in self._reminded.items() if key in self._duties}

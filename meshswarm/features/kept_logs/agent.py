@@ -100,7 +100,7 @@ class _Known:
 
 
 class LogKeeper:
-    """The kept logs of one node. `low_disk` says why the disk has no room for more, or is empty.
+    """The kept logs of one node. `low_disk` says why the disk can take no more, or is empty.
 
     `limit_bytes` is the size at which the runtimes drop the oldest lines of a log.
     """
@@ -300,7 +300,7 @@ def _meant(rows: Iterable[KeptLog], wanted: KeptRequest) -> list[KeptLog]:
 
 
 def _by_worth(rows: Iterable[KeptLog]) -> list[KeptLog]:
-    """Sort the logs so that the oldest ones of the stack that takes the most room come last."""
+    """Sort the logs so that the oldest ones of the stack that takes the most space come last."""
     shares, ranked = defaultdict[str | None, float](float), []
     for row in sorted(rows, key=lambda one: -one.kept_at_ms):
         shares[row.task.stack] += 1 / KEPT_TASKS + row.size_bytes / KEPT_BYTES

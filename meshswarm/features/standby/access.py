@@ -1,4 +1,4 @@
-"""Say who may read volume sets: their standbys, and the clients whose stacks own the volumes."""
+"""Say who may read volume groups: their standbys, and the clients whose stacks own the volumes."""
 
 from meshswarm.cluster.agents.node_method import NodeCall, NodeMethod
 from meshswarm.errors import Denied
@@ -20,7 +20,7 @@ from meshswarm.store.view import View
 
 
 def _speaks_for_itself(view: View, call: NodeCall) -> None:
-    """The owner checks that the named node is a standby, by the rows that it has saved."""
+    """The primary checks that the named node is a standby, by the rows that it has saved."""
     if not isinstance(call.body, dict) or call.body.get("node_id") != call.peer.id:
         raise Denied(f"{call.peer.name} may only ask for its own copies")
 

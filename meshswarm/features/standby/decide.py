@@ -7,13 +7,13 @@ from meshswarm.model.standby import KEPT_PREFIX, CopyState, TakeoverKind, Volume
 from meshswarm.model.standby_messages import Listing
 
 BEHIND_MS = 30_000
-"""A copy that is older than this, or than the set's `max_loss_s`, is behind."""
+"""A copy that is older than this, or than the volume group's `max_loss_s`, is behind."""
 
 UNANSWERED_MS = 10_000
-"""If its owner does not answer, a copy is behind after this shorter time."""
+"""If its primary does not answer, a copy is behind after this shorter time."""
 
 FROZEN_MS = 22_000
-"""How long a standby waits for a silent owner that systemd is expected to restart."""
+"""How long a standby waits for a silent primary that systemd is expected to restart."""
 
 
 def newest_copy(row: VolumeSet, snapshots: Collection[str]) -> str:
@@ -67,7 +67,7 @@ def is_ahead(row: VolumeSet, epoch: int | None, snapshots: Collection[str]) -> b
 def room_to_run(used_bytes: int) -> int:
     """Return the free space that tasks need to start from a copy in a pool with this much data.
 
-    The snapshot keeps its blocks, so all that a database rewrites in its recovery takes new room.
+    The snapshot keeps its blocks, so all that a database rewrites in its recovery takes new space.
     """
     return min(used_bytes // 3, 2 << 30)
 
@@ -85,13 +85,13 @@ def needs_takeover(row: VolumeSet, me: NodeId) -> bool:
 
 
 def without_standby(rows: Mapping[str, VolumeSet], me: NodeId) -> set[str]:
-    """Return the ids of this node's sets that no other node could take over."""
+    """Return the ids of this node's volume groups that no other node could take over."""
     return {key for key, row in rows.items() if row.owner == me and not row.standbys}
 
 
 def with_first_standby(
     saved: Mapping[str, VolumeSet], rows: Mapping[str, VolumeSet], me: NodeId
 ) -> set[str]:
-    """Return the ids of this node's sets that have standbys, unless their saved rows have some."""
+    """Return the ids of this node's volume groups that have standbys, but none saved yet."""
     known = {key for key, row in saved.items() if row.standbys}
     return {key for key, row in rows.items() if row.owner == me and row.standbys} - known

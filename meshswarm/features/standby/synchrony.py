@@ -2,7 +2,7 @@
 
 *Invariant:* the server waits for the standby that the log calls synchronous, and for any standby
 that a report of this round could still make synchronous. So the server begins to wait before the
-owner reports a standby, and it stops only after the log has begun a later round without it.
+primary reports a standby, and it stops only after the log has begun a later round without it.
 """
 
 from collections.abc import Collection, Mapping
@@ -75,7 +75,7 @@ def next_step(
     stalled: Collection[str],
     settled: int | None,
 ) -> Waiting | Name | Settle | None:
-    """Return the owner's next step. `settled` is the result of `Settle` for this `waiting`."""
+    """Return the primary's next step. `settled` is the result of `Settle` for this `waiting`."""
     stream = row.stream
     own = (link_name(row, stream.sync),) if stream.sync else ()
     is_unsafe = sight is not None and bool(sight.unsafe)
@@ -97,7 +97,7 @@ def next_step(
 
 
 def _candidate(row: VolumeSet, sight: Sight, stalled: Collection[str]) -> str | None:
-    """Return the standby that should join: the heir, or any while none is synchronous."""
+    """Return the standby that should join: `heir`, or any while none is synchronous."""
     stream = row.stream
     for one in sorted(row.standbys, key=lambda one: one.node_id != stream.heir):
         link = sight.links.get(name := link_name(row, one.node_id))
@@ -148,8 +148,8 @@ def advancing(before: Sight | None, now: Sight) -> list[str]:
 def wal_to_keep(lag_bytes: int | None, room_bytes: int) -> int:
     """Return how many bytes of WAL a server keeps for a reader with this lag, or an unknown one.
 
-    That is at most a quarter of the room for WAL, so that no reader fills the disk. The result is a
-    power of two, so it rarely changes.
+    That is at most a quarter of the space for WAL, so that no reader fills the disk. The result is
+    a power of two, so it rarely changes.
     """
     most = 1 << (max(room_bytes // 4, 32 * MIB).bit_length() - 1)
     if lag_bytes is None:

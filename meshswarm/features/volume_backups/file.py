@@ -65,7 +65,7 @@ class Packer:
         return packed
 
     def tail(self) -> bytes:
-        """Return the end of the backup. Raises `MeshswarmError` if the archive was not whole."""
+        """Return the end of the backup. Raises `MeshswarmError` if the archive was not complete."""
         if not self._has_ended:
             raise self._broken()
         return _tail(self._hash.hexdigest())

@@ -22,10 +22,10 @@ from meshswarm.formats.durable_file import replace_file
 from meshswarm.formats.encryption.data_keys import DataKey, KeyRing, derived
 
 COPY_BYTES = 4096
-"""The size of one copy, with room for `MAX_KEYS` keys."""
+"""The size of one copy, with space for `MAX_KEYS` keys."""
 
 MAX_KEYS = 32
-"""How many keys a file holds. The oldest ones are given up: only files moved aside need them."""
+"""How many keys a file holds. The oldest ones are given up: only retained files need them."""
 
 _MAGIC = b"meshkeys"
 _HEAD = struct.Struct(">8sII")

@@ -71,7 +71,7 @@ class Writer(Protocol):
         """Append data. Raises `OSError`."""
 
     def finish(self) -> None:
-        """Write what was held back for a whole block."""
+        """Write what was held back for a full block."""
 
 
 class PlainWriter:
@@ -295,7 +295,7 @@ def _read_head(descriptor: int) -> SealedHead | None:
 
 
 def _stored_bytes() -> int:
-    """Return the size of a whole block on disk."""
+    """Return the size of a full block on disk."""
     return BLOCK_BYTES + _EXTRA_BYTES
 
 

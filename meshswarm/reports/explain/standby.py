@@ -1,4 +1,4 @@
-"""Put the copies of volume sets into words. The view needs `TABLES`."""
+"""Put the copies of volume groups into words. The view needs `TABLES`."""
 
 from meshswarm.control.standby.candidates import takers_of
 from meshswarm.control.standby.leaving import is_failing
@@ -21,7 +21,7 @@ TABLES = (
 
 
 def is_deputised(view: View, row: VolumeSet) -> bool:
-    """Return whether the owner's node stays stopped, while its standbys still hear its deputy."""
+    """Return whether the primary's node stays stopped, while its standbys still hear its deputy."""
     owner, takers = view.nodes.get(row.owner), takers_of(view, row)
     if owner is None or not owner.restart_ms or owner.is_shutting_down or not takers:
         return False
@@ -32,7 +32,7 @@ def is_deputised(view: View, row: VolumeSet) -> bool:
 
 
 def if_silent(view: View, row: VolumeSet) -> str:
-    """Return the future of a task whose set is on a silent node."""
+    """Return the future of a task whose volume group is on a silent node."""
     if is_deputised(view, row):
         return "it keeps running while its node is stopped"
     if is_lost(view, row.owner) or without_room(view, row):
@@ -45,7 +45,7 @@ def if_silent(view: View, row: VolumeSet) -> str:
 
 
 def takers_in_words(view: View, row: VolumeSet) -> str:
-    """Return the nodes that could take the set over: `b or c`."""
+    """Return the nodes that could take the volume group over: `b or c`."""
     return listed(sorted(name_of(view, one.node_id) for one in takers_of(view, row)), " or ")
 
 
@@ -55,7 +55,7 @@ def has_sync(view: View, row: VolumeSet) -> bool:
 
 
 def _awaits_database(view: View, row: VolumeSet) -> bool:
-    """Return whether no copy can be made, because PostgreSQL has no room or fails to start."""
+    """Return whether no copy can be made, because PostgreSQL does not fit or fails to start."""
     if not row.policy.streams:
         return False
     states = (one.status.state for one in tasks_using(view, row.owner, row.names))

@@ -1,4 +1,4 @@
-"""Say how the volumes of services that must share a node differ from one set."""
+"""Say how the volumes of services that must share a node differ from one volume group."""
 
 from collections.abc import Iterator
 

@@ -91,13 +91,13 @@ def recent_losses(row: VolumeSet, now_ms: int) -> list[Switch]:
 
 
 def short_title(row: VolumeSet) -> str:
-    """Return the set's title, or count its further volumes if their names are long."""
+    """Return the volume group's title, or count its further volumes if their names are long."""
     is_short = len(row.title) <= MAX_TITLE or len(row.volumes) < 2
     return row.title if is_short else f"{min(row.volumes)} (with {len(row.volumes) - 1} more)"
 
 
 def app_title(view: View, row: VolumeSet) -> str:
-    """Return the name of the set's stack if the stack has no other set; else `short_title`."""
+    """Return the name of the group's stack if the stack has no other group; else `short_title`."""
     stacks = {one.spec.stack for one in filter(None, map(view.service_named, row.services))}
     own = (one.spec.name for one in view.services.values() if one.spec.stack in stacks)
     is_only = len(stacks) == 1 and all(x.id == row.id for one in own for x in sets_of(view, one))
@@ -111,7 +111,7 @@ def total_ms(lost: Sequence[Switch]) -> int | None:
 
 
 def loss_sentence(view: View, row: VolumeSet, now_ms: int) -> str:
-    """Return what the set's takeovers of the last day have lost; "" without such a loss."""
+    """Return what the group's takeovers of the last day have lost; "" without such a loss."""
     lost = recent_losses(row, now_ms)
     return losses_in_words(view, row, lost) if lost else ""
 
@@ -137,7 +137,7 @@ def way_back(view: View, row: VolumeSet) -> Prospect | None:
 
 
 def return_in_words(view: View, row: VolumeSet, lost: Switch) -> str:
-    """Return what the way back gives up, and whether the services work without it."""
+    """Return what a failback gives up, and whether the services work without it."""
     said = (
         f"{row.title} returns to the data that {name_of(view, lost.source)} had before "
         f"{_time(lost.at_ms)}; any later writes are given up, and {name_of(view, row.owner)} "

@@ -121,7 +121,7 @@ def _waiting(view: View, outage: Outage) -> Iterator[Remedy]:
 
 
 def _from_repository(view: View, outage: Outage) -> Iterator[Remedy]:
-    """Yield a restore for each service that mounts the data. Tied services wait for each other."""
+    """Yield a restore for each service that mounts the data. Co-located ones wait together."""
     owned: dict[str, list[backups.Data]] = {}
     for one in backups.data_in(view) if view.backups else ():
         if one.node_id == outage.node_id and one.name in outage.data and one.services:

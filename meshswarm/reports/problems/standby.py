@@ -51,10 +51,10 @@ from meshswarm.store.lookups.volumes import owner_of, places_of, unnamed_home
 from meshswarm.store.view import View
 
 CATCH_UP_MS = 60_000
-"""How long a copy may be behind without an alert. A restart of its owner's node takes less."""
+"""How long a copy may be behind without an alert. A restart of its primary's node takes less."""
 
 ALONE_MS = 15_000
-"""How long a streamed set may lack a synchronous copy without an alert. A move takes less."""
+"""How long a streamed group may lack a synchronous copy without an alert. A move takes less."""
 
 LEAST_LOSS_S = LEASE_S + 10
 """The loss that a takeover after a power cut must allow for: the lease, and a copy's usual lag."""
@@ -64,7 +64,7 @@ HELP = Code.STANDBY_MISSING.command
 
 @frozen
 class SetFinding(Problem):
-    """A problem of a set. Its subject is the first of the set's volumes."""
+    """A problem of a group. Its subject is the first of the group's volumes."""
 
     @property
     def volume(self) -> str:
@@ -78,7 +78,7 @@ class SetFinding(Problem):
 
 
 def findings(view: View, now_ms: int, service: str | None = None) -> Iterator[SetFinding]:
-    """Yield the problems of all sets, or of those that move with the named service."""
+    """Yield the problems of all volume groups, or of those that move with the named service."""
 
     def of(names: tuple[str, ...], found: Iterator[SetFinding]) -> Iterator[SetFinding]:
         if service in (None, *names):
@@ -99,14 +99,14 @@ def findings(view: View, now_ms: int, service: str | None = None) -> Iterator[Se
 
 
 def findings_of(view: View, service: Service, now_ms: int) -> list[SetFinding]:
-    """Return the problems of a service's sets."""
+    """Return the problems of a service's volume groups."""
     if not view.volume_sets and service.spec.standby is None:
         return []
     return list(findings(view, now_ms, owner_of(view, service)))
 
 
 def tell_sets(view: View, service: Service, now_ms: int) -> list[str]:
-    """Return the problems of a service's sets as sentences."""
+    """Return the problems of a service's volume groups as sentences."""
     return [str(one) for one in findings_of(view, service, now_ms)]
 
 
@@ -165,7 +165,7 @@ def _of_set(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
 
 
 def _of_only_node(row: VolumeSet) -> Iterator[SetFinding]:
-    """Yield the problems of a set in a cluster of one node."""
+    """Yield the problems of a volume group in a cluster of one node."""
     yield from _remarks(row)
     yield SetFinding(
         Code.STANDBY_MISSING,
@@ -234,7 +234,7 @@ def _is_away_since(view: View, switch: Switch) -> bool:
 
 
 def _of_sick_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:
-    """Yield why the set has not left an unhealthy owner."""
+    """Yield why the volume group has not left an unhealthy primary."""
     owner, volume = view.nodes[row.owner], min(row.volumes)
     if not owner.is_sick_for_sets or owner.suffers(AilmentKind.STOPPING):
         return
@@ -257,7 +257,7 @@ def _take_over(row: VolumeSet, takers: str, harm: str) -> Remedy:
 
 
 def _of_full_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:
-    """Yield what helps if the set's tasks wait for capacity on its own node."""
+    """Yield what helps if the volume group's tasks wait for capacity on its own node."""
     if lack := lack_on_owner(view, row):
         where = owner = name_of(view, row.owner)
         if not row.policy.streams:
@@ -276,7 +276,7 @@ def _of_full_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:
 
 
 def weaknesses(view: View, row: VolumeSet) -> Iterator[str]:
-    """Yield the ways in which the loss of one host would stop the set's tasks for long."""
+    """Yield the ways in which the loss of one host would stop the volume group's tasks for long."""
     yield from _crowding(view, row)
     yield from _weak_setup(view, row)
 
@@ -300,7 +300,7 @@ def _weak_setup(view: View, row: VolumeSet) -> Iterator[str]:
             f"no standby could take {row.title} over if {name_of(view, row.owner)} went down, "
             f"since the majority needs its vote; {cure}"
         )
-    # Without a majority, the owner of a streamed set cannot stop waiting for its standby.
+    # Without a majority, the primary of a streamed group cannot stop waiting for its standby.
     if len(managers) < 3 and (row.policy.streams or not is_on_manager):
         for node in (one for one in managers if row.standby(one.id)):
             yield (
@@ -349,7 +349,7 @@ def under_way(view: View, row: VolumeSet, takeover: Takeover) -> SetFinding:
 
 
 def _awaiting_person(view: View, row: VolumeSet, wait: Wait) -> tuple[str, tuple[Remedy, ...]]:
-    """Return the reason of a takeover that waits for a person, and what helps beside the owner."""
+    """Return why a takeover waits for a person, and what helps apart from the primary's return."""
     best = best_offer(view, row)
     if wait is Wait.CONSENT and best is not None:
         taker, lack = name_of(view, best[0]), losses.lack_of(row, best[1])
@@ -432,7 +432,7 @@ def _gets_new_copy(view: View, row: VolumeSet) -> bool:
 
 
 def _of_stream(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
-    """Yield the problems of the copies of a streamed set."""
+    """Yield the problems of the copies of a streamed volume group."""
     volume, stream = min(row.volumes), row.stream
     yield from _remarks(row)
     sync, found = row.standby(stream.sync), list(_of_copies(view, row, now_ms))
@@ -456,7 +456,7 @@ def _of_stream(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
 
 
 def _unformed(view: View, wanted: Wanted) -> Iterator[SetFinding]:
-    """Yield why volumes with data are in no set, unless the leader is about to put them there."""
+    """Yield why volumes with data are in no group, unless the leader is about to put them there."""
     sets = sets_by_volume(view)
     if not (outside := sorted(wanted.names - sets.keys())):
         return

@@ -131,7 +131,7 @@ def announce_restart(transaction: Transaction, command: AnnounceRestart) -> Effe
 
 
 def report_symptoms(transaction: Transaction, command: ReportSymptoms) -> Effects:
-    """Record a node's observations: one ailment of each kind, and only nodes that exist."""
+    """Record a node's observations: one condition of each kind, and only nodes that exist."""
     node, said, known = _announcer(transaction, command), command.symptoms, transaction.view.nodes
     ailments = {one.kind: Ailment(one.kind, one.message[:MAX_MESSAGE]) for one in said.ailments}
     symptoms = Symptoms(

@@ -322,7 +322,7 @@ def advance_restore(transaction: Transaction, command: commands.AdvanceRestore) 
 
 
 def _swap(transaction: Transaction, row: Restore) -> None:
-    """Begin the transfer. A set whose owner is lost ends here, and is formed anew afterwards."""
+    """Begin the transfer. A volume group whose primary is lost ends, and is formed anew later."""
     view = transaction.view
     check_target(view, row)
     if row.replaces is not None:
@@ -344,7 +344,7 @@ def _swap(transaction: Transaction, row: Restore) -> None:
 
 
 def _of(volumes: frozenset[str], row: Restore) -> frozenset[str]:
-    """Return all volumes of a set if the restore has one of them."""
+    """Return all volumes of a group if the restore has one of them."""
     return frozenset() if volumes.isdisjoint(row.names) else volumes
 
 

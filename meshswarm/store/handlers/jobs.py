@@ -1,7 +1,7 @@
-"""Carry out commands about jobs: change, run and pause them, and decide the fires of schedules.
+"""Carry out commands about jobs: change, run and pause them, and decide their scheduled runs.
 
 Each run of a job is a service named `JOB-NUMBER`, with a row in the table of runs. Its id is
-computed from the job and the fire, so a fire cannot start two runs.
+computed from the job and the scheduled time, so one time cannot start two runs.
 """
 
 from attrs import evolve
@@ -23,13 +23,13 @@ MAX_JOBS = 10_000
 """How many jobs the cluster may have. Further ones are refused."""
 
 MAX_RUNS = 100
-"""How many runs of one job may be under way. Further ones are refused, and fires are skipped."""
+"""How many runs of one job may be under way. Further ones are refused, or skipped if scheduled."""
 
 MAX_KEPT = 1_000
 """How many successful runs, and how many failed ones, a job may keep."""
 
 MAX_MESSAGE = 1_000
-"""The longest reason for a skipped fire, in characters. Longer ones are cut."""
+"""The longest reason for a skipped run, in characters. Longer ones are cut."""
 
 
 # --- users ------------------------------------------------------------------------------------
@@ -74,7 +74,7 @@ def run_job(transaction: Transaction, command: RunJob) -> Effects:
 
 
 def pause_job(transaction: Transaction, command: PauseJob) -> Effects:
-    """Stop the schedule, and drop a fire that waits in the queue."""
+    """Stop the schedule, and drop a scheduled run that waits in the queue."""
     job = _scheduled(transaction, command.job_id)
     if job.is_paused:
         return ((job.spec.name, "unchanged"),)
@@ -83,7 +83,7 @@ def pause_job(transaction: Transaction, command: PauseJob) -> Effects:
 
 
 def resume_job(transaction: Transaction, command: ResumeJob) -> Effects:
-    """Restart the schedule from now on. Missed fires are not made up for."""
+    """Restart the schedule from now on. Missed runs are not made up for."""
     job = _scheduled(transaction, command.job_id)
     if not job.is_paused:
         return ((job.spec.name, "unchanged"),)
@@ -95,14 +95,14 @@ def resume_job(transaction: Transaction, command: ResumeJob) -> Effects:
 
 
 def plan_fire(transaction: Transaction, command: PlanFire) -> Effects:
-    """Record when the job fires next."""
+    """Record the time of the job's next scheduled run."""
     job = _edition(transaction, command.job_id, command.edition)
     transaction.put_job(evolve(job, next_fire_ms=command.next_fire_ms))
     return ()
 
 
 def decide_fire(transaction: Transaction, command: DecideFire) -> Effects:
-    """Start, queue or skip the run of a fire."""
+    """Start, queue or skip a scheduled run."""
     job = _edition(transaction, command.job_id, command.edition)
     fire_ms = command.scheduled_ms
     is_queued = job.queued_ms == fire_ms

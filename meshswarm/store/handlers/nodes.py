@@ -51,7 +51,7 @@ def remove_node(transaction: Transaction, node: Node, keeps_results: bool = Fals
     """Delete a node and the rows of its tasks, except for the results that are to be kept.
 
     :raises Conflict: if one of these tasks is live and has volumes on the node, or if a volume
-        set needs the node.
+        group needs the node.
     """
     for reason in sets_keeping(transaction.view, node.id):
         hint = reason.command or "try again then; `meshswarm doctor` names any obstacle"
@@ -125,7 +125,7 @@ def record_event(transaction: Transaction, command: RecordNodeEvent) -> Effects:
 
 
 def set_ailments(transaction: Transaction, command: SetAilments) -> Effects:
-    """Record the verdict, with an event if the node has other ailments than before."""
+    """Record the verdict, with an event if the node has other conditions than before."""
     before = transaction.view.nodes.get(command.node_id)
     if before is None:
         raise NotFound(f"there is no node {command.node_id!r}")

@@ -45,7 +45,7 @@ TABLES = (
 RESUME = "once the original cluster is gone: meshswarm backup resume"
 
 GRACE_MS = 3_600_000
-"""A backup is old this long after the second scheduled time that gave no whole backup."""
+"""A backup is old this long after the second scheduled time that gave no complete backup."""
 
 
 @frozen(kw_only=True)

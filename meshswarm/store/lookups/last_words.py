@@ -18,7 +18,7 @@ def forgotten_tasks(view: View, service_id: ServiceId) -> list[Task]:
 
 
 def next_to_go(view: View, service_id: ServiceId) -> Task | None:
-    """Return the task whose words must go before this service adds any; None if there is room."""
+    """Return the task whose words must go before this service adds any; None if none must."""
     own = words_of(view, service_id)
     if len(own) >= MAX_OF_SERVICE:
         return own[0].task

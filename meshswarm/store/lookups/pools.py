@@ -19,7 +19,7 @@ def holder_of(view: View, token_id: str) -> tuple[NodePool, PoolNode] | None:
 
 
 def why_kept(view: View, node_id: NodeId) -> str:
-    """Return what the cluster would lose with this node, apart from room; empty if nothing.
+    """Return what the cluster would lose with this node, apart from capacity; empty if nothing.
 
     Stored logs replay by these rules, so new ones belong in `features.pools.decide.kept_nodes`.
     """

@@ -80,7 +80,7 @@ def _goes_off(view: View, task: Task) -> bool:
 
 
 def _was_stopped(view: View, task: Task) -> bool:
-    """Return whether the task makes way for a successor, or has ended with a reboot."""
+    """Return whether the task stops for a successor, or has ended with a reboot."""
     if task.status.state is TaskState.FAILED:
         return task.status.reason in STOPPED_OUTSIDE
     node = view.nodes.get(task.node_id or NodeId(""))

@@ -1,4 +1,4 @@
-"""Find the set of a volume or a task, and the specs that move with a set."""
+"""Find the group of a volume or a task, and the specs that move with a group."""
 
 from collections.abc import Collection, Iterable, Mapping
 from ipaddress import IPv4Address, IPv4Network
@@ -19,11 +19,11 @@ from meshswarm.store.versions import WITH_START_CHECKS, is_earlier
 from meshswarm.store.view import View
 
 _recent: tuple[object, Mapping[str, VolumeSet]] = (None, {})
-"""The last table that was indexed, with its index. Each task with a volume asks for its set."""
+"""The last table that was indexed, with its index. Each task with a volume asks for its group."""
 
 
 def sets_by_volume(view: View) -> Mapping[str, VolumeSet]:
-    """Return the set of each volume that is in one."""
+    """Return the group of each volume that is in one."""
     global _recent
     table, found = _recent
     if table is not view.volume_sets:
@@ -33,17 +33,17 @@ def sets_by_volume(view: View) -> Mapping[str, VolumeSet]:
 
 
 def sorted_sets(view: View) -> list[VolumeSet]:
-    """Return all sets, by id."""
+    """Return all volume groups, by id."""
     return [view.volume_sets[key] for key in sorted(view.volume_sets)]
 
 
 def sets_of(view: View, service: str) -> list[VolumeSet]:
-    """Return the sets that move with the named service or job."""
+    """Return the volume groups that move with the named service or job."""
     return [row for row in sorted_sets(view) if row.names and service in row.services]
 
 
 def find_set(view: View, set_id: str) -> VolumeSet:
-    """Return the set with this id. Raises `NotFound`."""
+    """Return the volume group with this id. Raises `NotFound`."""
     row = view.volume_sets.get(set_id)
     if row is None:
         raise NotFound(f"there is no volume group {set_id:.100}", hint="meshswarm volume ls")
@@ -51,7 +51,7 @@ def find_set(view: View, set_id: str) -> VolumeSet:
 
 
 def set_of(view: View, task: Task) -> VolumeSet | None:
-    """Return the set whose volumes the task mounts on its node; None if it mounts none."""
+    """Return the group whose volumes the task mounts on its node; None if it mounts none."""
     if not view.volume_sets:
         return None
     sets, values = sets_by_volume(view), {".Service.Name": task.service_name}
@@ -65,23 +65,23 @@ def set_of(view: View, task: Task) -> VolumeSet | None:
 
 
 def set_among(view: View, volumes: Iterable[str], nodes: Collection[NodeId]) -> VolumeSet | None:
-    """Return the first set that has one of these volumes on one of these nodes, if any."""
+    """Return the first group that has one of these volumes on one of these nodes, if any."""
     rows = filter(None, map(sets_by_volume(view).get, volumes))
     return next((row for row in rows if row.owner in nodes), None)
 
 
 def is_switching(row: VolumeSet) -> bool:
-    """Return whether a takeover is under way, or the new owner has yet to set up its data."""
+    """Return whether a takeover is under way, or the new primary has yet to set up its data."""
     return row.takeover is not None or (bool(row.base) and row.started_epoch < row.epoch)
 
 
 def just_arrived(view: View) -> list[VolumeSet]:
-    """Return the sets whose takeover has ended, and whose owner has yet to set up the data."""
+    """Return the groups whose takeover has ended, and whose primary has yet to set up the data."""
     return [row for row in sorted_sets(view) if row.takeover is None and is_switching(row)]
 
 
 def copied_ms(row: VolumeSet, snapshot: str) -> int:
-    """Return when the present owner took this snapshot, by its wall clock; 0 if another did."""
+    """Return when the present primary took this snapshot, by its wall clock; 0 if another did."""
     revision, _, taken_ms = order_of(snapshot)
     return taken_ms if revision == row.revision else 0
 
@@ -95,7 +95,7 @@ def can_start_sets(view: View, node_id: NodeId) -> bool:
 
 
 def why_cannot_start(view: View, row: VolumeSet, node_id: NodeId) -> str:
-    """Return why the node could not start the set's services, as a clause with what helps.
+    """Return why the node could not start the volume group's services, as a clause with what helps.
 
     The result is "" unless the node has reported an obstacle. Only standbys begin to check.
     """
@@ -112,14 +112,14 @@ def is_candidate(view: View, row: VolumeSet, node_id: NodeId) -> bool:
 
 
 def gives_no_snapshot(owner: Node, row: VolumeSet) -> bool:
-    """Return whether the owner is unable to take the last snapshot of a planned takeover."""
+    """Return whether the primary is unable to take the last snapshot of a planned takeover."""
     return row.is_gone or owner.suffers(AilmentKind.BROKEN_POOL)
 
 
 def drain_by_ms(view: View, node: Node, service: str) -> int:
     """Return the deadline of the node's drain for a service; 0 if there is none.
 
-    A set that came during the drain had no other copy to go to. It runs until it can move on.
+    A group that came during the drain had no other copy to go to. It runs until it can move on.
     """
     for row in view.volume_sets.values() if node.drain_by_ms else ():
         is_here = row.owner == node.id and service in row.services
@@ -130,7 +130,7 @@ def drain_by_ms(view: View, node: Node, service: str) -> int:
 
 def way_back_of(view: View, row: VolumeSet) -> Switch | None:
     """Return the takeover that can be undone now: the tasks have not worked since, and the lost
-    owner is back with its data."""
+    primary is back with its data."""
     lost = next((one for one in row.history if one.epoch == row.way_back and one.is_measured), None)
     return lost if lost and row.takeover is None and can_start_sets(view, lost.source) else None
 
@@ -152,7 +152,7 @@ def spare_epochs(row: VolumeSet, node_id: NodeId) -> tuple[int, ...]:
 
 
 def members_of(view: View, row: VolumeSet) -> list[ServiceSpec]:
-    """Return the specs of the services and jobs that move with the set."""
+    """Return the specs of the services and jobs that move with the volume group."""
     found = []
     for name in row.services:
         if (job := view.job_named(name)) is not None:
@@ -169,7 +169,7 @@ def takes_capacity(spec: TaskSpec) -> bool:
 
 
 def needs_room(view: View, row: VolumeSet) -> bool:
-    """Return whether other tasks could keep those of the set off a node."""
+    """Return whether other tasks could keep those of the volume group off a node."""
     if any(takes_capacity(one.task) for one in members_of(view, row)):
         return True
     rules = (rule for one in view.services.values() for rule in one.spec.task.placement.affinities)
@@ -183,18 +183,18 @@ def specs_standing_by(view: View, node_id: NodeId) -> list[TaskSpec]:
 
 
 def peers_of(view: View, row: VolumeSet) -> tuple[SetPeer, ...]:
-    """Return the set's owner and standbys, as far as they are in the overlay."""
+    """Return the volume group's primary and standbys, as far as they are in the overlay."""
     found = (_peer(view, one) for one in (row.owner, *(one.node_id for one in row.standbys)))
     return tuple(filter(None, found))
 
 
 def follower_addresses(view: View) -> list[str]:
-    """Return the addresses that the standbys of streamed sets have in networks of tasks."""
+    """Return the addresses that the standbys of streamed groups have in networks of tasks."""
     return [one for row in view.volume_sets.values() for one in row.stream.addresses.values()]
 
 
 def addresses_in(view: View, row: VolumeSet, name: str) -> dict[NodeId, str]:
-    """Return the addresses that the set's present standbys have in the named network."""
+    """Return the addresses that the volume group's present standbys have in the named network."""
     network = view.networks.get(name)
     return {
         node_id: address
@@ -204,7 +204,7 @@ def addresses_in(view: View, row: VolumeSet, name: str) -> dict[NodeId, str]:
 
 
 def has_moved(before: View, after: View, node_id: str) -> bool:
-    """Return whether the other nodes of some volume set may reach this node in another way now."""
+    """Return whether the other nodes of a volume group may now reach this node in another way."""
     return bool(after.volume_sets) and len({_peer(v, NodeId(node_id)) for v in (before, after)}) > 1
 
 

@@ -1,4 +1,4 @@
-"""Say how a volume set gets off its owner, and which sets keep a node in the cluster."""
+"""Say how a volume group gets off its primary, and which groups keep a node in the cluster."""
 
 from collections.abc import Callable, Iterator
 from itertools import islice
@@ -27,12 +27,12 @@ IF_ROOM = "provided that it has capacity for the tasks"
 """Qualifies the promise of a takeover. A limited key may not see the tasks that fill a node."""
 
 MOST_CAUSES = 2
-"""How many nodes' failed checks are named for one set."""
+"""How many nodes' failed checks are named for one volume group."""
 
 
 @frozen
 class Prospect:
-    """A sentence about a set, and the command that helps; none if the cluster goes on by itself."""
+    """A sentence about a volume group, and the command that helps, if a person must act."""
 
     text: str
     command: str = ""
@@ -49,9 +49,9 @@ class Prospect:
 
 
 def prospect_of_data(view: View, row: VolumeSet) -> Prospect:
-    """Return how the set gets another owner, assuming that its standbys have room for its tasks.
+    """Return how the group gets another primary, assuming that its tasks fit on its standbys.
 
-    Only the controllers can judge that room; see `control.standby.prospects`.
+    Only the controllers can judge that capacity; see `control.standby.prospects`.
     """
     if is_lost(view, row.owner):
         return _without_owner(view, row)
@@ -102,7 +102,7 @@ def _without_owner(view: View, row: VolumeSet) -> Prospect:
 
 
 def prospect_if_room(view: View, row: VolumeSet) -> Prospect:
-    """Return the prospect of the data, and name room as a condition if it could be lacking."""
+    """Return the prospect of the data, and name capacity as a condition if it could be lacking."""
     way = prospect_of_data(view, row)
     if way.command or not needs_room(view, row):
         return way
@@ -116,7 +116,7 @@ def start_warnings(view: View, row: VolumeSet) -> list[str]:
 
 
 def failed_checks(view: View, row: VolumeSet) -> list[str]:
-    """Return the causes if failed checks leave the set with too few copies that can take over."""
+    """Return the causes if failed checks leave the group with too few copies that can take over."""
     copies = [one.node_id for one in row.standbys if one.state is not CopyState.COPYING]
     if sum(not why_cannot_start(view, row, one) for one in copies) >= row.policy.copies:
         return []
@@ -147,7 +147,7 @@ def sets_keeping(
     node_id: NodeId,
     prospect_of: Callable[[View, VolumeSet], Prospect] = prospect_if_room,
 ) -> Iterator[Prospect]:
-    """Yield a sentence for each set that would lose its data if the node left the cluster now."""
+    """Yield a sentence for each group that would lose its data if the node left the cluster now."""
     name = name_of(view, node_id)
     for row in (row for row in sorted_sets(view) if row.names):
         if row.owner == node_id:
@@ -166,7 +166,7 @@ def sets_keeping(
 
 
 def check_restore(view: View, volume: str, node_id: NodeId) -> None:
-    """Raise `Conflict` if a backup that is restored on this node would miss the volume's set."""
+    """Raise `Conflict` if a backup that is restored on this node would miss the volume's group."""
     row = sets_by_volume(view).get(volume)
     if row is not None and (row.owner != node_id or is_switching(row)):
         said = f"{volume} has a standby, so it is restored only on its node, between takeovers"
@@ -178,7 +178,7 @@ def check_restore(view: View, volume: str, node_id: NodeId) -> None:
 
 
 def copies_in_words(view: View, row: VolumeSet) -> str:
-    """Return what is deleted when a set ends, as a part of a sentence; "" if nothing is."""
+    """Return what is deleted when a group ends, as a part of a sentence; "" if nothing is."""
     copies = _names(view, [one.node_id for one in row.standbys], " and ")
     parts = copies and f"the copy on {copies}", row.kept and count(len(row.kept), "snapshot")
     return " and ".join(str(part) for part in parts if part)

@@ -1,4 +1,4 @@
-"""Answer questions about the sets that PostgreSQL streams, and about their archives."""
+"""Answer questions about the volume groups that PostgreSQL streams, and about their archives."""
 
 from collections.abc import Iterable
 
@@ -29,12 +29,12 @@ def why_no_sets(node: Node, *, streams: bool) -> str:
 
 
 def can_keep(node: Node, specs: Iterable[ServiceSpec]) -> bool:
-    """Return whether the node can keep the kind of set that these services ask for."""
+    """Return whether the node can keep the kind of volume group that these services ask for."""
     return not why_no_sets(node, streams=bool(streamed(specs)))
 
 
 def has_pool(node: Node) -> bool:
-    """Return whether the node can keep any kind of set."""
+    """Return whether the node can keep any kind of volume group."""
     return node.description.keeps_sets or not why_no_sets(node, streams=True)
 
 
@@ -47,7 +47,7 @@ def is_archiving(view: View) -> bool:
 def archived_by_ms(view: View, row: VolumeSet) -> int:
     """Return until when a move waits for the archive; 0 if it need not wait.
 
-    A new copy may lack the WAL from before its start. As the owner, it could never archive that.
+    A new copy may lack the WAL from before its start. As the primary, it could never archive that.
     """
     archive, sync = row.stream.archive, row.standby(row.stream.sync)
     if sync is None or not archive.line or archive.failure or not is_archiving(view):
@@ -56,7 +56,7 @@ def archived_by_ms(view: View, row: VolumeSet) -> int:
 
 
 def newest_base(view: View, row: VolumeSet) -> tuple[Backup, Part] | None:
-    """Return the newest backup from which the set's archive leads to its present data."""
+    """Return the newest backup from which the volume group's archive leads to its present data."""
     for backup in sorted(view.backups.values(), key=lambda one: one.order, reverse=True):
         for part in backup.parts:
             if part.snapshot and part.recovery and part.recovery.line == row.stream.archive.line:

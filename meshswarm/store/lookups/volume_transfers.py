@@ -64,7 +64,7 @@ def tasks_using(view: View, node_id: NodeId, names: Collection[str]) -> list[Tas
 
 
 def tasks_to_stop(view: View, row: VolumeTransfer) -> list[Task]:
-    """Return the users of the volumes with their followers, and in a move their anchors too."""
+    """Return the users of the volumes with their sidecars; in a move, also main containers."""
     return tasks_beside(view, row.source, row.names, with_anchors=row.kind is TransferKind.MOVE)
 
 
@@ -88,7 +88,7 @@ def may_keep_running(view: View, node_id: NodeId, paths: Mapping[str, Sequence[s
 def tasks_beside(
     view: View, node_id: NodeId, names: Collection[str], *, with_anchors: bool
 ) -> list[Task]:
-    """Return the node's users of these volumes with their followers, unless they have ended."""
+    """Return the node's users of these volumes with their sidecars, unless they have ended."""
     here = [task for task in view.tasks_on(node_id) if not task.status.state.is_terminal]
     found = {task.id for task in tasks_using(view, node_id, names)}
     pairs = [(task.id, task.network_task) for task in here if task.network_task is not None]
@@ -119,7 +119,7 @@ def specs_moving_to(view: View, node_id: NodeId) -> list[TaskSpec]:
 
 
 def is_being_restored(view: View, row: VolumeSet) -> bool:
-    """Return whether a backup is being put in place of a volume of the set."""
+    """Return whether a backup is being put in place of a volume of the group."""
     return any(transfer_using(view, row.owner, name) for name in row.names)
 
 

@@ -59,7 +59,7 @@ NEWS |= News(
     attributes=dict.fromkeys((EntrySettings, HttpEntry), frozenset({"dns"})),
 )
 
-# One set for all data of a stack.
+# One volume group for all data of a stack.
 NEWS |= News(attributes={StandbyPolicy: frozenset({"is_joint"})})
 
 # The restore of single files while their tasks run.

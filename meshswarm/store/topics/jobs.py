@@ -62,7 +62,7 @@ class SetRun:
 
 @frozen(kw_only=True)
 class PlanFire:
-    """Record when the schedule fires next. Refused if a user has changed the job since."""
+    """Record the time of the next scheduled run. Refused if a user has changed the job since."""
 
     job_id: JobId
     edition: int
@@ -71,10 +71,10 @@ class PlanFire:
 
 @frozen(kw_only=True)
 class DecideFire:
-    """Record whether a fire of the schedule starts a run, waits in the queue or is skipped.
+    """Record whether a scheduled run starts, waits in the queue or is skipped.
 
-    Each fire is decided once. Refused if a user has changed the job since, or if the fire is not
-    later than `Job.fired_until_ms`, except for the fire in the queue.
+    Each time is decided once. Refused if a user has changed the job since, or if the time is not
+    later than `Job.fired_until_ms`, except for the run in the queue.
     """
 
     job_id: JobId

@@ -20,7 +20,7 @@ class RollBackStack:
     builds_on: int | None = None
     message: str = ""
     snapshots: Mapping[str, str] = Factory(dict)
-    """The kept snapshot to which each of these volume sets returns, in the same log entry."""
+    """The kept snapshot to which each of these volume groups returns, in the same log entry."""
     with_names: bool = False
     empties_newer: bool = False
     """As in `RestoreSnapshot`."""

@@ -1,4 +1,4 @@
-"""Define the commands about volume sets, by who proposes them."""
+"""Define the commands about volume groups, by who proposes them."""
 
 from collections.abc import Mapping
 
@@ -12,7 +12,7 @@ from meshswarm.model.standby import Archive, Change, CopyState, StandbyPolicy, S
 
 @frozen(kw_only=True)
 class MoveSet:
-    """Move a set to a node without loss. Without a node, cancel the move."""
+    """Move a volume group to a node without loss. Without a node, cancel the move."""
 
     id: str
     node_id: NodeId | None
@@ -28,7 +28,7 @@ class AcceptLoss:
 
 @frozen(kw_only=True)
 class SeizeSet:
-    """Fence the tasks of a sick owner, and let a standby take over, however old its copy is."""
+    """Fence an unhealthy primary's tasks, and let a standby take over, however old its copy is."""
 
     id: str
     epoch: int
@@ -36,7 +36,7 @@ class SeizeSet:
 
 @frozen(kw_only=True)
 class ReturnSet:
-    """Return to the data of this epoch on its former owner. The present data is kept aside."""
+    """Return to the data of this epoch on its former primary. The present data is retained."""
 
     id: str
     epoch: int
@@ -44,7 +44,7 @@ class ReturnSet:
 
 @frozen(kw_only=True)
 class KeepSnapshot:
-    """Let the owner take a snapshot and keep it. The effect has the snapshot's name."""
+    """Let the primary take a snapshot and keep it. The effect has the snapshot's name."""
 
     id: str
     label: str = ""
@@ -62,12 +62,12 @@ class DropSnapshot:
 
 @frozen(kw_only=True)
 class RestoreSnapshot:
-    """Stop the set's tasks, and return to a kept snapshot. The present data is kept aside."""
+    """Stop the group's tasks, and return to a kept snapshot. The present data is retained."""
 
     id: str
     name: str
     empties_newer: bool = False
-    """Whether volumes that have joined the set since the snapshot may start empty."""
+    """Whether volumes that have joined the volume group since the snapshot may start empty."""
 
 
 # --- controllers --------------------------------------------------------------------------------
@@ -75,7 +75,7 @@ class RestoreSnapshot:
 
 @frozen(kw_only=True)
 class ShapeSet:
-    """Create a set on `node_id`, or change its volumes, services or policy."""
+    """Create a volume group on `node_id`, or change its volumes, services or policy."""
 
     id: str
     node_id: NodeId
@@ -87,7 +87,7 @@ class ShapeSet:
 
 @frozen(kw_only=True)
 class SetStandbys:
-    """Name a set's standbys. The other nodes remove their copies."""
+    """Name a volume group's standbys. The other nodes remove their copies."""
 
     id: str
     node_ids: tuple[NodeId, ...]
@@ -95,7 +95,7 @@ class SetStandbys:
 
 @frozen(kw_only=True)
 class GuideStream:
-    """Name the heir of a streamed set, and give its standbys addresses in this network."""
+    """Name a streamed group's failover candidate, and give its standbys addresses in a network."""
 
     id: str
     heir: NodeId | None
@@ -111,7 +111,7 @@ class DoubtStreams:
 
 @frozen(kw_only=True)
 class BeginTakeover:
-    """Begin a takeover. One for a lost owner replaces any other."""
+    """Begin a takeover. One for a lost primary replaces any other."""
 
     id: str
     kind: TakeoverKind
@@ -124,7 +124,7 @@ class BeginTakeover:
 
 @frozen(kw_only=True)
 class NoteStopped:
-    """Record that no task uses the set any more, so that its owner takes the last snapshot."""
+    """Record that no task uses the group any more, so that its primary takes the last snapshot."""
 
     id: str
     takeover: int
@@ -132,7 +132,7 @@ class NoteStopped:
 
 @frozen(kw_only=True)
 class CancelTakeover:
-    """Let the owner's tasks start again. `message` says why a planned takeover has failed."""
+    """Let the primary's tasks start again. `message` says why a planned takeover has failed."""
 
     id: str
     takeover: int
@@ -141,7 +141,7 @@ class CancelTakeover:
 
 @frozen(kw_only=True)
 class SwitchOwner:
-    """End a takeover: the node owns the set in a new epoch."""
+    """End a takeover: the node owns the volume group in a new epoch."""
 
     id: str
     takeover: int
@@ -154,7 +154,7 @@ class SwitchOwner:
 
 @frozen(kw_only=True)
 class CloseWayBack:
-    """Record that the set's tasks have worked since its owner was lost."""
+    """Record that the volume group's tasks have worked since its primary was lost."""
 
     id: str
 
@@ -164,19 +164,19 @@ class CloseWayBack:
 
 @frozen(kw_only=True)
 class ReportOwner:
-    """Report that the owner has done the work of a revision, or why it cannot."""
+    """Report that the primary has done the work of a revision, or why it cannot."""
 
     id: str
     node_id: NodeId
     revision: int
     obstacle: str = ""
     kept: tuple[str, ...] = ()
-    """The kept snapshots that the owner has."""
+    """The kept snapshots that the primary has."""
     takeover: int = 0
     snapshot: str = ""
     """The last snapshot in this planned takeover."""
     positions: Mapping[str, int] = Factory(dict)
-    """In a streamed set, the position of each snapshot that is new in `kept`."""
+    """In a streamed volume group, the position of each snapshot that is new in `kept`."""
 
 
 @frozen(kw_only=True)
@@ -193,12 +193,12 @@ class ReportStandby:
     age_ms: int | None = None
     """How long ago the snapshot was known to have all writes; None if that is not known."""
     silent_ms: int = 0
-    """How long ago the standby last heard the owner."""
+    """How long ago the standby last heard the primary."""
 
 
 @frozen(kw_only=True)
 class ReportStartCheck:
-    """Report whether a node could start the services of a set."""
+    """Report whether a node could start the services of a volume group."""
 
     id: str
     node_id: NodeId
@@ -208,7 +208,7 @@ class ReportStartCheck:
 
 @frozen(kw_only=True)
 class ReportDropped:
-    """Report that a former standby or owner has removed its copy."""
+    """Report that a former standby or primary has removed its copy."""
 
     id: str
     node_id: NodeId
@@ -216,7 +216,7 @@ class ReportDropped:
 
 @frozen(kw_only=True)
 class ReportFenced:
-    """Report that a sick owner has renewed no lease of the set for longer than a lease lasts."""
+    """Report that an unhealthy primary has renewed no lease for longer than a lease lasts."""
 
     id: str
     node_id: NodeId
@@ -227,7 +227,7 @@ class ReportFenced:
 
 @frozen(kw_only=True)
 class ReportLastWrite:
-    """Report that a former owner has retained the data of a lost epoch."""
+    """Report that a former primary has retained the data of a lost epoch."""
 
     id: str
     node_id: NodeId
@@ -248,7 +248,7 @@ class ReportSync:
 
 @frozen(kw_only=True)
 class ReportServer:
-    """Report that the owner's PostgreSQL takes connections, and what no copy protects."""
+    """Report that the primary's PostgreSQL takes connections, and what no copy protects."""
 
     id: str
     node_id: NodeId
@@ -258,7 +258,7 @@ class ReportServer:
 
 @frozen(kw_only=True)
 class ReportArchive:
-    """Report how much WAL the owner has sent to the repository."""
+    """Report how much WAL the primary has sent to the repository."""
 
     id: str
     node_id: NodeId

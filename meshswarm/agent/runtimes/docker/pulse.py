@@ -28,10 +28,10 @@ TICK_S = 1.0
 
 ASK_TICKS, TRAITS_TICKS = 2, 30
 SICK_TICKS = 10
-"""An engine is sick after this many ticks without an answer. A restart takes fewer."""
+"""An engine is unhealthy after this many ticks without an answer. A restart takes fewer."""
 
 CRASHES, CRASH_TICKS = 3, 60
-"""It is also sick while it has ended this often within this many ticks."""
+"""It is also unhealthy while it has ended this often within this many ticks."""
 
 SILENT = Ailment(AilmentKind.ENGINE, "its engine does not answer")
 CRASHING = Ailment(AilmentKind.ENGINE, "its engine keeps restarting")
@@ -73,7 +73,7 @@ class Pulse:
     async def version(self, calls: Calls, timeout_s: float) -> str:
         """Ask for the engine's version. Raises `RuntimeFailure`, which withdraws the runtime.
 
-        A busy or restarting engine may miss one question, as long as it is not sick.
+        A busy or restarting engine may miss one question, as long as it is not unhealthy.
         """
         known, self._version = self._version, ""
         try:

@@ -89,7 +89,7 @@ MAX_STATS = 64
 """How many containers are measured at once. Docker 20.10 answers all together, once a second."""
 
 ENDED_STREAMS = 4
-"""Further streams for the logs of ended tasks, so that followers cannot keep them from a copy."""
+"""Further streams for the logs of ended tasks, so that `logs -f` cannot keep them from a copy."""
 
 MAX_STREAMS = 16
 """How many logs and commands may be open at once; further ones are refused as busy."""
@@ -205,7 +205,7 @@ class DockerRuntime:
         self._images.require_space, self._images.sync = require_space, sync
 
     async def version(self) -> str:
-        """Return the engine's version; fail if it is sick, or misses two questions in a row."""
+        """Return the engine's version; fail if it is unhealthy, or misses two requests in a row."""
         return await self.watch.pulse.version(self._lists, VERSION_TIMEOUT_S)
 
     async def refresh(self) -> None:

@@ -167,7 +167,7 @@ def _turn_on(parent: Path, controllers: list[str]) -> None:
 def _emptied(own: Path) -> Path:
     """Return a cgroup without processes for the tasks' cgroups: `own`, or the one above it.
 
-    All processes of `own` are moved aside, including tasks without limits and a user's shell. Only
+    All processes of `own` are moved out, including tasks without limits and a user's shell. Only
     the root of the tree may keep its processes.
     """
     if own.name == ASIDE and not _processes(own.parent):

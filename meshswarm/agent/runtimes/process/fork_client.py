@@ -49,7 +49,7 @@ BEGIN_TIMEOUT_S = 10.0
 """How long to wait from a request until its command is executed."""
 
 TITLE_ROOM = 64
-"""Extra bytes in the server's command line, as room for the names that the keepers give
+"""Extra bytes in the server's command line, as space for the names that the keepers give
 themselves."""
 
 

@@ -117,7 +117,7 @@ def _node(view: View, node_id: NodeId) -> Cell:
 
 
 def _copies(view: View, data: backups.Data) -> tuple[Tone, str]:
-    """Return the standbys of a volume in words; with a warning if too few have a whole copy."""
+    """Return the standbys of a volume in words; with a warning if too few are in sync."""
     row = set_among(view, [data.name], [data.node_id] if data.node_id else [])
     if row is None:
         return Tone.OK, "none"

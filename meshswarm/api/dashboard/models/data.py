@@ -36,7 +36,7 @@ MAX_RISKS = 20
 def about_losses(
     view: View, sets: Sequence[VolumeSet], now_ms: int, within_ms: int = LOSS_ALERT_MS
 ) -> Iterator[Sentence]:
-    """Yield a sentence for each set whose takeover has lost writes within this time."""
+    """Yield a sentence for each volume group whose takeover has lost writes within this time."""
     volumes = {name for row in sets for name in row.volumes}
     for one in findings(view, now_ms):
         if one.is_loss and one.subject in volumes and now_ms < one.since_ms + within_ms:
@@ -149,7 +149,7 @@ def about_last_backup(view: View) -> Iterator[Sentence]:
 
 
 def _limits(view: View, used: Sequence[backups.Data]) -> Iterator[Sentence]:
-    """Yield what the owner has chosen not to protect."""
+    """Yield what the primary has chosen not to protect."""
     if names := in_words(never_saved(view)):
         yield Sentence(Tone.OK, (), f"No backup saves the unnamed volumes of {names}.")
     single = (one for one in used if one.node_id and one.name not in sets_by_volume(view))

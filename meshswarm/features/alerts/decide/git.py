@@ -23,7 +23,7 @@ def is_of_commit(view: View, alert: Alert) -> bool:
     rollout, revisions = view.rollouts.get(service.id), revisions_of(view, row.name)
     has_worked = last_succeeded(revisions) is not None
     if has_worked and rollout is not None and rollout.phase.goes_back and rollout.phase.is_paused:
-        return False  # the way back has failed too
+        return False  # the rollback has failed too
     change = view.runs.get(service.id) or rollout
     began_ms = change.started_at_ms if change else service.created_at_ms
     for revision in reversed(revisions):

@@ -19,7 +19,7 @@ MAX_LATENCY_RATIO = 2.0
 """Latency grows much faster than load, so it asks for at most this many times the replicas."""
 
 MIN_LATENCY_RATIO = 0.75
-"""A low latency does not show how much room is left, so it asks for at least this share of the
+"""A low latency does not show how much capacity is left, so it asks for at least this share of the
 replicas, rounded down."""
 
 

@@ -19,7 +19,7 @@ EARLY_S, EARLY_DEVIATIONS = 30.0, 2.7
 """A step comes early if the load this far ahead, with this much noise, exceeds the tolerance."""
 
 KEPT_S, KEPT_DEVIATIONS = 45.0, 3.0
-"""A step leaves room for the load this far ahead, with this much noise. Both are larger than
+"""A step leaves headroom for the load this far ahead, with this much noise. Both are larger than
 for an early step, so that one step does not cause the next."""
 
 

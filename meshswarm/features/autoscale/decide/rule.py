@@ -27,10 +27,10 @@ SETTLE_MS = 15_000
 
 QUIET_SHARE, QUIET_SHARE_WITH_TRENDS = 0.3, 0.1
 """The share of the window for which the load must have been low before a step down. It is shorter
-if all targets have a trend, since their outlook leaves room for noise."""
+if all targets have a trend, since their outlook leaves headroom for noise."""
 
 CAREFUL_WINDOWS = 4
-"""After a step down had to be undone, the load must be low for a whole window. This lasts for this
+"""After a step down had to be undone, the load must be low for a full window. This lasts for this
 many windows."""
 
 SATURATED = 95.0

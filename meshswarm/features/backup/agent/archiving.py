@@ -89,7 +89,7 @@ class Archiver:
         """Save batches until the archive has reached the mark."""
         databases, sent = self._databases, self._sent[order.volume]
         folder, part = databases.batch_of(row), Part(kind=PartKind.DATA, name=order.volume)
-        # The former owner may have archived WAL that its standby never got.
+        # The former primary may have archived WAL that its standby never got.
         start = min(archive.position, dict(mark.forks).get(archive.timeline, archive.position))
         if start > mark.position:
             raise _Gap("the database is older than its archive")

@@ -38,7 +38,7 @@ Pieces = AsyncGenerator[bytes, None]
 
 
 class InPool(Protocol):
-    """The snapshots and asides in a node's volume pool."""
+    """The snapshots and the retained data in a node's volume pool."""
 
     async def folder_of(self, origin: Origin, volume: str) -> Path:
         """Return the folder that a volume has in a copy."""
@@ -51,7 +51,7 @@ class InPool(Protocol):
         """Delete an opened copy, if there is one."""
 
     async def expire(self, before_ms: int) -> None:
-        """Delete the data that was set aside before this time."""
+        """Delete the data that was retained before this time."""
 
 
 @frozen(kw_only=True)

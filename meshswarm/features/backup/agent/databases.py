@@ -14,13 +14,13 @@ class Databases(Protocol):
     """Calls raise `MeshswarmError`, `RuntimeFailure` or `OSError`."""
 
     def row_of(self, volume: str) -> VolumeSet:
-        """Return the set of a volume. Raises `Unavailable` unless this node serves it."""
+        """Return the group of a volume. Raises `Unavailable` unless this node serves it."""
 
     async def report(self, row: VolumeSet, archive: Archive) -> None:
         """Record the state of the archive, and wait until `row_of` shows it."""
 
     async def server_of(self, row: VolumeSet) -> Server | None:
-        """Return the server that runs on the set; None if no task runs."""
+        """Return the server that runs on the volume group; None if no task runs."""
 
     async def commits(self, row: VolumeSet) -> str:
         """Return a text that changes with each commit."""
@@ -54,4 +54,4 @@ class Databases(Protocol):
         """Turn a base into a database that has shut down at the goal. The WAL must reach `end`."""
 
     async def stage_snapshot(self, row: VolumeSet, name: str, volume: Path, server: Server) -> None:
-        """Copy a replayed database into the pool, so that the set can return to it."""
+        """Copy a replayed database into the pool, so that the volume group can return to it."""

@@ -198,7 +198,7 @@ async def _read_all(restic: Restic, row: Restore) -> None:
 
 
 async def _read(restic: Restic, part: Part) -> None:
-    """Let restic read a whole snapshot. It checks each piece against its hash."""
+    """Let restic read all of a snapshot. It checks each piece against its hash."""
     async with restic.running(*_READING, "dump", part.snapshot, "/") as process:
         async for _ in pieces_of(process):
             pass

@@ -1,7 +1,7 @@
 """Keep track of the data that restores have replaced on this node.
 
 The transfer of a restore leaves that data under `aside_name`. Before the transfer begins, the node
-saves the restore's row, which says where the data lies and whether it is whole.
+saves the restore's row, which says where the data lies and whether it is complete.
 """
 
 import asyncio

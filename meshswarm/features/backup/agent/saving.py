@@ -38,7 +38,7 @@ class Saver:
     data: VolumeData
     runtime_of: Callable[[TaskId], Runtime | None]
     snapshot_of: Callable[[str], AbstractAsyncContextManager[Path]] | None = None
-    """Yields the folder with the volumes of a set, as they were at one instant."""
+    """Yields the folder with the volumes of a group, as they were at one instant."""
     blobs_of: Callable[[Sequence[str]], AbstractAsyncContextManager[Blobs]] | None = None
     archiver: Archiver | None = None
 

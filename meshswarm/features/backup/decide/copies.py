@@ -58,7 +58,7 @@ class Copy:
     goal: Goal | None = None
     """How far the WAL of streamed databases is replayed; None for the end of the backup."""
     base: str = ""
-    """For a snapshot of a streamed set, the backup from which `goal` is reached."""
+    """For a snapshot of a streamed volume group, the backup from which `goal` is reached."""
 
     @property
     def name(self) -> str:
@@ -133,7 +133,7 @@ def _of_snapshot(
 
 
 def snapshot_name(row: VolumeSet, name: str) -> str:
-    """Return the short name of a set's snapshot."""
+    """Return the short name of a volume group's snapshot."""
     return _of_snapshot(row, KeptSnapshot(name=name), {}).name
 
 

@@ -45,7 +45,7 @@ def _next(plan: BackupPlan, schedule: str, last_ms: int) -> int | None:
 
 
 def connected(data: Iterable[Data], ties: Callable[[Data], Iterable[str]]) -> list[list[Data]]:
-    """Group the data. Two items of one node are in one group if they share a slot or a tie."""
+    """Group the data. Items of one node form a group if they share a slot or are co-located."""
     groups: list[tuple[set[tuple[NodeId | None, str]], list[Data]]] = []
     for one in data:
         marks = {(one.node_id, mark) for mark in (*one.slots, *ties(one))}
@@ -57,7 +57,7 @@ def connected(data: Iterable[Data], ties: Callable[[Data], Iterable[str]]) -> li
 
 
 def sets_with(view: View, data: Data) -> list[str]:
-    """Return the id of the volume set that has this data, if there is one."""
+    """Return the id of the volume group that has this data, if there is one."""
     row = set_among(view, [data.name], [data.node_id]) if data.node_id else None
     return [row.id] if row else []
 

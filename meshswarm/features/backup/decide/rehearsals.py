@@ -101,7 +101,7 @@ def _slots(view: View, specs: Sequence[ServiceSpec]) -> dict[str, str]:
 
 
 def source_for(view: View, specs: Sequence[ServiceSpec]) -> VolumeSet | Copy | None:
-    """Return the set with all data that the services write, or else the newest backup of it.
+    """Return the group with all data that the services write, or else the newest backup of it.
 
     Return None if there is no such data. Raises `Conflict` if nothing has all of it.
     """

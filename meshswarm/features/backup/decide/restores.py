@@ -89,7 +89,7 @@ def is_stranded(view: View, data: Data) -> bool:
 
 
 def groups_of(view: View, data: Sequence[Data]) -> list[list[Data]]:
-    """Group the data by restore. From a lost node, all data that is tied to it comes along."""
+    """Group the data by restore. From a lost node, all co-located data comes along."""
     tied = groups_in(view)
 
     def ties(one: Data) -> Iterator[str]:

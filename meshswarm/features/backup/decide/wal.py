@@ -114,7 +114,7 @@ def can_share(earlier: Part, server: Server, archive: Archive, batches: Sequence
 
 
 def archived_sets(view: View) -> list[VolumeSet]:
-    """Return the sets whose WAL goes to the repository."""
+    """Return the volume groups whose WAL goes to the repository."""
 
     def is_wanted(row: VolumeSet) -> bool:
         service = view.service_named(row.stream.service)
@@ -127,7 +127,7 @@ def archived_sets(view: View) -> list[VolumeSet]:
 
 
 def lacks_base(view: View, row: VolumeSet) -> bool:
-    """Return whether the set's WAL reaches the repository, but its newest backup cannot use it."""
+    """Return whether the group's WAL is archived, but its newest backup cannot use it."""
     archive = row.stream.archive
     runs = archive.line and not archive.failure and tasks_using(view, row.owner, row.names)
     parts = (x for one in newest_first(view) for x in one.parts if x.name in row.names)

@@ -28,7 +28,7 @@ LOOK_S = 1.0
 """How often a manager checks whether it leads, and whether something is due."""
 
 MAX_RESTORES, MAX_DRILLS = 4, 1
-"""How many are carried out at a time. Drills take room and processor time from running tasks."""
+"""How many are carried out at a time. Drills take space and processor time from running tasks."""
 
 Work = Callable[[], Awaitable[None]]
 

@@ -1,4 +1,4 @@
-"""Let the owners of streamed databases send their WAL, and begin a backup if a base is missing."""
+"""Let the primaries of streamed databases send their WAL, and back up if a base is missing."""
 
 import asyncio
 import logging
@@ -24,7 +24,7 @@ BASE_AGAIN_S = 3_600.0
 
 
 async def ship(session: Session, row: VolumeSet, *, is_forced: bool = False) -> bool:
-    """Let the set's owner send its new WAL. Return whether that has worked."""
+    """Let the volume group's primary send its new WAL. Return whether that has worked."""
     view = session.view
     if is_lost(view, row.owner) or is_being_restored(view, row):
         return False
@@ -38,7 +38,7 @@ async def ship(session: Session, row: VolumeSet, *, is_forced: bool = False) -> 
         session.shipments.add(token := object())
     try:
         await session.order(row.owner, SHIP, order)
-    except MeshswarmError as error:  # the owner records a failure that does not pass by itself
+    except MeshswarmError as error:  # the primary records a failure that does not pass by itself
         level = logging.DEBUG if isinstance(error, Unavailable) else logging.WARNING
         log.log(level, "the WAL of %s was not archived: %s", row.title, error.message)
         return False
@@ -48,7 +48,7 @@ async def ship(session: Session, row: VolumeSet, *, is_forced: bool = False) -> 
 
 
 async def keep_shipping(session: Session, set_id: str) -> None:
-    """Keep the archive of one set current, until cancelled."""
+    """Keep the archive of one volume group current, until cancelled."""
     clock, due_s, state = asyncio.get_running_loop().time, 0.0, None
     tried, again_s, is_owed = "", 0.0, False
     while (row := session.view.volume_sets.get(set_id)) is not None and row.names:

@@ -36,7 +36,7 @@ MAX_IMAGES = 500
 """How many names and digests of images a low node reports. Those of its tasks come first."""
 
 FAULT_LOOK_S, FAULT_LOOKS = 2.0, 3
-"""A disk is an ailment once this many looks in a row have found it full, read-only or silent."""
+"""After this many checks in a row, a full, read-only or silent disk makes a node unhealthy."""
 
 
 class DiskWatch:

@@ -68,7 +68,7 @@ class BlobCache:
 
     @asynccontextmanager
     async def writing(self, blob: Blob) -> AsyncIterator[PartialBlob | None]:
-        """Wait for other writers of a blob, and open it. Yields None if the blob is whole."""
+        """Wait for other writers of a blob, and open it. Yields None if the blob is complete."""
         async with self._writers.setdefault(blob.digest, asyncio.Lock()):
             if await self.has(blob):
                 yield None

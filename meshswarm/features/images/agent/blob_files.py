@@ -93,7 +93,7 @@ class BlobFiles:
         self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
 
     def path(self, digest: str) -> Path:
-        """Return the path of a whole blob."""
+        """Return the path of a complete blob."""
         if not DIGEST.fullmatch(digest):
             raise Invalid(f"{digest!r:.100} is not a digest")
         return self.folder / digest.removeprefix("sha256:")
@@ -124,7 +124,7 @@ class BlobFiles:
         return total
 
     def drop_if_damaged(self, blob: Blob) -> None:
-        """Hash a whole blob, and remove it if its digest is wrong."""
+        """Hash a complete blob, and remove it if its digest is wrong."""
         path = self.path(blob.digest)
         with suppress(FileNotFoundError), path.open("rb") as file:
             if hashlib.file_digest(file, "sha256").hexdigest() != path.name:
@@ -160,7 +160,7 @@ class BlobFiles:
         return True
 
     def read(self, blob: Blob, offset: int, count: int) -> list[bytes]:
-        """Return up to `count` pieces of a whole or partial blob; none if it ends at `offset`."""
+        """Return up to `count` pieces of a blob, even if partial; none if it ends at `offset`."""
         whole = self.path(blob.digest)
         # The partial file may get its final name between two attempts.
         for path in (whole, whole.with_suffix(".part"), whole):

@@ -71,7 +71,7 @@ class EngineStore:
     async def present_layers(self, manifest: Manifest) -> int:
         """Return how many layers a load may leave out. One counts only above the same lower ones.
 
-        A containerd store ties unpacked layers to an image only if it unpacks at least one. Else
+        A containerd store links unpacked layers to an image only if it unpacks at least one. Else
         they go with the older image, and the new one needs its own files to unpack them again.
         """
         wanted = [layer.digest for layer in manifest.layers]

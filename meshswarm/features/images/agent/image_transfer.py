@@ -98,7 +98,7 @@ class Transfer:
         image = self.download.image
         blobs = image.manifest.blobs(above=present)
         with self._cache.expecting(blobs):
-            # The engine needs room for a copy of the archive, and for the unpacked layers.
+            # The engine needs space for a copy of the archive, and for the unpacked layers.
             await self._get(blobs, image_bytes=2 * sum(blob.size for blob in blobs))
             self._step = "unpacks"
             try:

@@ -340,7 +340,7 @@ class Archives:
 
     @asynccontextmanager
     async def fetched(self, digest: str, index: int, report: Report) -> AsyncIterator[Path | None]:
-        """Yield the file of a whole and checked archive, or None if a user has discarded it.
+        """Yield the file of a complete and checked archive, or None if a user has discarded it.
 
         The cluster's state must have the log entry `index`. Raises only `RuntimeFailure`.
         """

@@ -38,7 +38,7 @@ class Uploads:
         return None
 
     async def receive(self, part: PartialBlob, count: Callable[[int], None]) -> None:
-        """Write what clients send until the blob is whole. Raises `Unavailable` if they stall."""
+        """Write what clients send until the blob is complete; raise `Unavailable` on a stall."""
         upload = self._open[part.blob.digest] = _Upload(part, part.size)
         try:
             while part.size < part.blob.size:

@@ -16,7 +16,7 @@ from meshswarm.store.view import View
 
 
 def why_node_stays(view: View, node_id: NodeId) -> str:
-    """Return what the cluster would lose with this node, apart from room; empty if nothing."""
+    """Return what the cluster would lose with this node, apart from capacity; empty if nothing."""
     node = view.nodes.get(node_id)
     held = node and (_backups_on(view, node) or _last_image_on(view, node) or _set_on(view, node))
     return held or why_kept(view, node_id)

@@ -31,7 +31,7 @@ _WIRE = Wire(address="192.0.2.1", pool=DEFAULT_POOL, public_key="A" * 43 + "=")
 
 @frozen(kw_only=True)
 class Demand:
-    """The demand on a pool, from the tasks that have no room."""
+    """The demand on a pool, from the tasks that fit on no node."""
 
     tasks: int = 0
     """The tasks that need further nodes, and that such nodes would take."""
@@ -75,7 +75,7 @@ def imagined(offer: NodeOffer, name: str) -> Node:
 
 
 class Room:
-    """Answers questions about the room for tasks in one view."""
+    """Answers questions about the free capacity for tasks in one view."""
 
     def __init__(self, view: View, now_ms: int) -> None:
         self._view, self._now_ms = view, now_ms
@@ -162,7 +162,7 @@ class Room:
 
     def _is_placed_alone(self, task: Task) -> bool:
         """Return whether the scheduler chooses the task's node: it is neither global nor a
-        follower."""
+        sidecar."""
         return task.slot > 0 and self._view.spec_of(task).task.anchor_service is None
 
     def _has_successor(self, task: Task) -> bool:

@@ -160,7 +160,7 @@ def _why_closed(node: Node) -> str:
 
 
 def _why_wanted(draft: Draft, room: Room, demand: Demand, node: Node) -> str:
-    """Return why the cluster needs the room on this node; empty if it does not."""
+    """Return why the cluster needs the capacity on this node; empty if it does not."""
     if why := room.why_needed(node):
         return why
     if demand.tasks and not _surplus(draft):
@@ -240,7 +240,7 @@ def _why_held(draft: Draft) -> str:
     """Return why no node of the pool may begin to drain; empty if one may."""
     if len(_open(draft)) <= draft.spec.min_nodes:
         return f"the pool's minimum is {draft.spec.min_nodes}"
-    for _, pool in sorted(draft.view.node_pools.items()):  # two drains would count on the same room
+    for _, pool in sorted(draft.view.node_pools.items()):  # two drains count on the same capacity
         for one in pool.state.nodes:
             if one.phase is PoolPhase.DRAINING:
                 return f"{one.name} goes first"

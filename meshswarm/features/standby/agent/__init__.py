@@ -1,1 +1,1 @@
-"""Do this node's work as the owner or a standby of volume sets."""
+"""Do this node's work as the primary or a standby of volume groups."""

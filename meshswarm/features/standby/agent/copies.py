@@ -1,4 +1,4 @@
-"""Do a standby's work: poll the owners, fetch their snapshots, and offer them in a takeover."""
+"""Do a standby's work: poll the primaries, fetch their snapshots, and offer them in a takeover."""
 
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -41,7 +41,7 @@ parent, in case its copy of the parent is damaged."""
 
 @define
 class _Copy:
-    """A standby's knowledge of one revision of a set. Times are those of the boot clock."""
+    """A standby's knowledge of one revision of a group. Times are those of the boot clock."""
 
     revision: int
     began_ms: int
@@ -60,7 +60,7 @@ class _Copy:
 
 
 class Copies:
-    """The standby's part for all sets of a node."""
+    """The standby's part for all volume groups of a node."""
 
     def __init__(
         self, me: NodeId, pool: Pool, reach: Reach, promises: Promises, boot_ms: Callable[[], int]
@@ -79,7 +79,7 @@ class Copies:
         return self._copies[row.id]
 
     def forget(self, set_id: str) -> None:
-        """Forget a set of which this node is no longer a standby."""
+        """Forget a volume group of which this node is no longer a standby."""
         self._copies.pop(set_id, None)
 
     async def status(self, row: VolumeSet) -> CopyStatus:
@@ -92,7 +92,7 @@ class Copies:
         )
 
     async def poll(self, owner: NodeId, rows: Sequence[VolumeSet]) -> None:
-        """Ask the owner about its sets that are not being fetched. `work` fetches them."""
+        """Ask the primary about its groups that are not being fetched. `work` fetches them."""
         asked: dict[str, tuple[_Copy, Holding]] = {}
         for row in rows:
             copy = self._copy(row)
@@ -140,7 +140,7 @@ class Copies:
             copy.is_checked = True
 
     async def _retire(self, row: VolumeSet) -> frozenset[str]:
-        """End the live data of a time when this node was the owner. Return the snapshots."""
+        """End the live data of a time when this node was the primary. Return the snapshots."""
         found = await self._pool.contents(row.id)
         if decide.is_ahead(row, found.epoch, found.snapshots):
             raise Conflict(AHEAD)
@@ -153,7 +153,7 @@ class Copies:
         return found.snapshots
 
     async def drop(self, row: VolumeSet) -> None:
-        """Remove this node's copy. Writes that no other node has are kept aside."""
+        """Remove this node's copy. Writes that no other node has are retained."""
         await self._pool.delete(row.id, await self._retire(row))
 
     async def _fetch_all(self, row: VolumeSet, copy: _Copy, listing: Listing) -> None:
@@ -219,7 +219,7 @@ class Copies:
         return takeover.snapshot if takeover.target == self._me and needed <= have else ""
 
     def _awaits_owner(self, row: VolumeSet) -> bool:
-        """Return whether the owner may still serve, or is about to return with all writes."""
+        """Return whether the primary may still serve, or is about to return with all writes."""
         promises = self._promises
         if row.takeover is None or promises.binding_ms(row.id):
             return True

@@ -60,7 +60,7 @@ class OverlayDatagrams:
         return bool(self._address and self._ways)
 
     def take(self, sets: Sequence[SetAssignment]) -> None:
-        """Note the nodes of all sets that concern this node."""
+        """Note the nodes of all volume groups that concern this node."""
         peers = sorted({peer for one in sets for peer in one.peers}, key=lambda p: p.public_key)
         if peers != self._peers:
             self._know(peers)

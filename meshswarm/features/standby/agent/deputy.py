@@ -1,6 +1,6 @@
 """The deputy: a process that exchanges promises, and renews leases, while its node is stopped.
 
-A restart may fail, and then nobody is left to hand a set over. A takeover would lose all writes
+A restart may fail, and then nobody is left to hand a group over. A takeover would lose all writes
 since the stop. So the tasks serve on, uncopied, until the node returns or a user asks for the
 takeover. The deputy decides nothing, and the next node ends it before it promises anything itself.
 """
@@ -41,19 +41,19 @@ end."""
 
 @frozen(kw_only=True)
 class Charge:
-    """The sets of a node that stops."""
+    """The volume groups of a node that stops."""
 
     node_id: NodeId
     incarnation: int
     rows: dict[str, VolumeSet]
     tasks: dict[str, list[Leased]]
-    """The running tasks of each set. Other tasks with a lease have the key "", and no renewal."""
+    """The running tasks of each group. Other tasks with a lease have the key "", and no renewal."""
 
 
 async def stand_in(
     charge: Charge, datagrams: Datagrams, fence: Fence, boot_ms: Callable[[], int], folder: Path
 ) -> None:
-    """Work until all leases have run out, and no owner asks for promises any more."""
+    """Work until all leases have run out, and no primary asks for promises any more."""
     promises = Promises(charge.node_id, charge.incarnation, lambda: charge.rows, boot_ms, datagrams)
     promises.is_deputy = True
     while True:

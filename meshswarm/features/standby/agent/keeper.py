@@ -1,7 +1,7 @@
-"""Look after the volume sets of a node: one coroutine for each set, and one for each owner to poll.
+"""Look after a node's volume groups: one coroutine for each, and one for each primary to poll.
 
 *Invariant:* the node acts on a row only after it has saved it. But a row that forbids the start of
-tasks does so at once. An owner saves a set's first standby only after the fence has the lease.
+tasks does so at once. A primary saves a group's first standby only after the fence has the lease.
 """
 
 import asyncio
@@ -55,10 +55,10 @@ from meshswarm.store.topics.standby import (
 log = logging.getLogger(__name__)
 
 POLL_S = 2.0
-"""The time between two snapshots of a set that changes."""
+"""The time between two snapshots of a volume group that changes."""
 
 HURRY_S = 0.2
-"""The time between two attempts while tasks wait for a set."""
+"""The time between two attempts while tasks wait for a volume group."""
 
 ASK_S = 1.0
 """The time between two questions for promises."""
@@ -68,18 +68,18 @@ UNVOUCHED_MS = 3_000
 healthy cluster, that lease gets two seconds old."""
 
 UNLIMITED_MS = 10 * 365 * 86_400_000
-"""How far ahead the lease of a set without a standby is renewed. No node can take such a set over,
-so its tasks run on while their node is stopped, frozen or dead."""
+"""How far ahead the lease of a group without a standby is renewed. No node can take such a group
+over, so its tasks run on while their node is stopped, frozen or dead."""
 
 IMAGES_AGAIN_S = 60.0
-"""The time between two looks at whether a standby has the images of its sets."""
+"""The time between two looks at whether a standby has the images of its volume groups."""
 
 Fetch = Callable[[NeededImage], Awaitable[object]]
 Work = Callable[[], Coroutine[None, None, None]]
 
 
 class _Parts(NamedTuple):
-    """The parts that work on one kind of set."""
+    """The parts that work on one kind of volume group."""
 
     pool: LivePool
     owner: Owner | StreamOwner
@@ -87,9 +87,9 @@ class _Parts(NamedTuple):
 
 
 class SetKeeper:
-    """The agent's part for volume sets. `fetch` gets an image onto this node.
+    """The agent's part for volume groups. `fetch` gets an image onto this node.
 
-    Without `servers`, the node must not offer to keep streamed sets.
+    Without `servers`, the node must not offer to keep streamed groups.
     """
 
     def __init__(
@@ -111,11 +111,11 @@ class SetKeeper:
         """The rows that a manager has last sent to this process."""
         self._saved = self._load()
         self._unlimited = decide.without_standby(self._saved, me)
-        """The sets whose lease does not run out."""
+        """The volume groups whose lease does not run out."""
         self.on_sets: Callable[[Sequence[SetAssignment]], None] = lambda sets: None
-        """Is called with the sets that a manager sends."""
+        """Is called with the volume groups that a manager sends."""
         self.spare: list[tuple[str, int]] = []
-        """The sets and epochs whose old data may give way, as a manager has told this process."""
+        """The groups and epochs whose old data may give way, as a manager has told this process."""
         self._images: tuple[NeededImage, ...] = ()
         self._news, self._new_images = asyncio.Event(), asyncio.Event()
         self._seizures = asyncio.Event()
@@ -136,7 +136,7 @@ class SetKeeper:
         serve_call(agent.endpoint, STATUS, self._tell_status)
         agent.symptoms.sources.append(self._ailment)
         self._parts = {False: _Parts(pool, self._owner, self._copies)}
-        """The parts for sets that are copied by snapshots, and for those that are streamed."""
+        """The parts for groups that are copied by snapshots, and for those that are streamed."""
         if servers is not None:
             self._parts[True] = self._for_streams(servers)
 
@@ -155,7 +155,7 @@ class SetKeeper:
     # --- for the agent ----------------------------------------------------------------------------
 
     def take(self, sets: Sequence[SetAssignment]) -> None:
-        """Note all sets that concern this node, as a manager has sent them."""
+        """Note all volume groups that concern this node, as a manager has sent them."""
         self._starts.take(sets)
         self.spare = [(one.row.id, epoch) for one in sets for epoch in one.spare_epochs]
         sets = [one for one in sets if one.row.concerns(self._me)]  # the others are only checked
@@ -169,7 +169,7 @@ class SetKeeper:
             self._new_images.set()
 
     def why_wait(self, set_id: str) -> str:
-        """Return why no task may start with the set's volumes now; "" if tasks may start."""
+        """Return why no task may start with the group's volumes now; "" if tasks may start."""
         row = self._latest.get(set_id)
         if row is None or row.owner != self._me or row.takeover is not None:
             return "it waits for the takeover of its volumes"
@@ -179,9 +179,9 @@ class SetKeeper:
         return f"it waits until {row.title} is set up{row.obstacle and f': {row.obstacle}'}"
 
     def alone_ms(self, set_id: str) -> int | None:
-        """Return how long ago the set's standbys last promised; None if they never did.
+        """Return how long ago the volume group's standbys last promised; None if they never did.
 
-        The age is negative while the lease is renewed ahead, because the set has no standby.
+        The age is negative while the lease is renewed ahead, because the group has no standby.
         """
         if (row := self._saved.get(set_id)) and row.owner == self._me and not row.standbys:
             return -UNLIMITED_MS if set_id in self._unlimited else 0
@@ -189,16 +189,16 @@ class SetKeeper:
         return None if renewed_ms is None else max(0, self._boot_ms() - renewed_ms)
 
     def is_given_up(self, set_id: str) -> bool:
-        """Return whether the set is being taken from this node, so that no lease is renewed."""
+        """Return whether the group is being taken from this node, so that no lease is renewed."""
         row = self._latest.get(set_id)
         return row is not None and row.is_seized
 
     def has_any(self) -> bool:
-        """Return whether this node owns a set that has a standby, or is a standby."""
+        """Return whether this node owns a volume group that has a standby, or is a standby."""
         return any(row.standbys for row in self._latest.values())
 
     def owns_any(self) -> bool:
-        """Return whether this node owns a set that has a standby."""
+        """Return whether this node owns a volume group that has a standby."""
         return any(row.owner == self._me and row.standbys for row in self._latest.values())
 
     def _ailment(self) -> Ailment | None:
@@ -275,7 +275,7 @@ class SetKeeper:
             nudge.set()
         self._agent.supervisor.look_at_leased()
 
-    # --- one set ----------------------------------------------------------------------------------
+    # --- one group --------------------------------------------------------------------------------
 
     async def _care_for(self, set_id: str) -> None:
         failures, nudge = 0, self._nudges[set_id]
@@ -337,7 +337,7 @@ class SetKeeper:
         except MeshswarmError as error:  # the row still lacks it, so the next round repeats it
             log.info("group=%s cannot report: %s", report.id, error.message)
 
-    # --- all sets ---------------------------------------------------------------------------------
+    # --- all groups -------------------------------------------------------------------------------
 
     def _polled(self, owner: NodeId) -> list[VolumeSet]:
         rows = (row for _, row in sorted(self._saved.items()) if row.owner == owner)
@@ -366,7 +366,7 @@ class SetKeeper:
                 await self._disk.finish(self._save_renewals, dict(self._promises.renewed_ms))
 
     async def _keep_giving_up(self) -> None:
-        """Cut off the tasks of seized sets, and report that a lease later. This needs no disk."""
+        """Cut off the tasks of seized groups, and report that a lease later. This needs no disk."""
         while True:
             await self._seizures.wait()
             self._seizures.clear()
@@ -437,9 +437,9 @@ class SetKeeper:
             asyncio.get_running_loop().call_later(POLL_S, self._news.set)
 
     async def _with_leases(self, rows: dict[str, VolumeSet]) -> dict[str, VolumeSet]:
-        """Limit the leases of the sets that get their first standby, and return the rows to save.
+        """Limit the leases of the groups that get their first standby, and return the rows to save.
 
-        If the fence does not answer, those sets keep their saved rows, so no node gets a copy.
+        If the fence does not answer, those groups keep their saved rows, so no node gets a copy.
         """
         first = decide.with_first_standby(self._saved, rows, self._me)
         self._unlimited -= first
@@ -456,8 +456,8 @@ class SetKeeper:
         except OSError as error:
             if error.errno != errno.ENOSPC:
                 raise
-            # A full disk must not keep the sets here. Without a file, the next process waits for a
-            # manager, and so cannot act on outdated rows either.
+            # A full disk must not keep the groups here. Without a file, the next process waits for
+            # a manager, and so cannot act on outdated rows either.
             (self._folder / "sets").unlink(missing_ok=True)
             sync_folder(self._folder)
         for path in self._folder.glob("*.renewed"):

@@ -1,4 +1,4 @@
-"""Do the owner's work: set up the live data of a set, and give its standbys snapshots."""
+"""Do the primary's work: set up the live data of a group, and give its standbys snapshots."""
 
 import asyncio
 import logging
@@ -32,7 +32,7 @@ AHEAD = (
 
 
 class Owner:
-    """The owner's part for all sets of a node. `rows` returns the rows that the node has saved."""
+    """The primary's part for all volume groups of a node. `rows` returns the saved rows."""
 
     def __init__(
         self,
@@ -43,23 +43,23 @@ class Owner:
     ) -> None:
         self._me, self._pool, self._rows, self._wall_ms = me, pool, rows, wall_ms
         self.prepared: dict[str, int] = {}
-        """The revision of each set whose volumes this process has seen in place."""
+        """The revision of each group whose volumes this process has seen in place."""
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._parents: defaultdict[str, dict[NodeId, frozenset[str]]] = defaultdict(dict)
-        """For each set, the snapshots that each standby has or is about to fetch."""
+        """For each volume group, the snapshots that each standby has or is about to fetch."""
         self._sending: Counter[tuple[str, str | None]] = Counter()
         self._last: dict[str, tuple[int, str]] = {}
-        """The last snapshot of each set's planned takeover, after the takeover's number."""
+        """The last snapshot of each group's planned takeover, after the takeover's number."""
         self._refusals: dict[str, Conflict] = {}
-        """Why the last poll of each set got no snapshot."""
+        """Why the last poll of each volume group got no snapshot."""
 
     def forget(self, set_id: str) -> None:
-        """Forget a set that this node no longer owns."""
+        """Forget a volume group that this node no longer owns."""
         for known in (self.prepared, self._locks, self._parents, self._last, self._refusals):
             known.pop(set_id, None)
 
     async def work(self, row: VolumeSet) -> ReportOwner | None:
-        """Do what the row asks of its owner. Return the report, unless the row says it already."""
+        """Do what the row asks of its primary. Return the report, unless the row has it."""
         async with self._locks[row.id]:
             if self.prepared.get(row.id) != row.revision:
                 await set_up(self._pool, row)
@@ -120,7 +120,7 @@ class Owner:
     # --- the calls of standbys --------------------------------------------------------------------
 
     def _served(self, set_id: str, node_id: NodeId) -> VolumeSet | None:
-        """Return the row if this node owns the set, is ready, and has the other node as standby."""
+        """Return the row if this node is the ready primary, and the other node its standby."""
         row = self._rows().get(set_id)
         if row is None or row.owner != self._me or row.standby(node_id) is None:
             return None
@@ -128,7 +128,7 @@ class Owner:
         return row if row.is_ready and self.prepared.get(set_id) == row.revision else None
 
     async def answer_poll(self, request: Request) -> Reply:
-        """Snapshot the sets that have changed, and list the snapshots of each."""
+        """Snapshot the volume groups that have changed, and list the snapshots of each."""
         poll: Poll = codec.structure(request.body, Poll, lenient=True)
         newest: dict[str, str] = {}
         for set_id, holding in poll.sets.items():
@@ -153,7 +153,7 @@ class Owner:
         return Reply(codec.unstructure(listings, dict[str, Listing]))
 
     async def _list(self, set_id: str, node_id: NodeId, holding: Holding, current: str) -> Listing:
-        """Return the listing of a set. Without a `current` snapshot, take one."""
+        """Return the listing of a volume group. Without a `current` snapshot, take one."""
         async with self._locks[set_id]:
             row = self._served(set_id, node_id)
             if row is None or row.revision != holding.revision:
@@ -193,7 +193,7 @@ async def set_up(pool: LivePool, row: VolumeSet) -> None:
     found = await pool.contents(row.id)
     if decide.is_ahead(row, found.epoch, found.snapshots):
         raise Conflict(AHEAD)
-    # Volumes that never got into a set must be able to leave it, even if no pool can be made.
+    # Volumes that never got into a group must be able to leave it, even if no pool can be made.
     if found.epoch != row.epoch and (row.names or row.started_epoch):
         await _begin(pool, row, found)
     if row.started_epoch < row.epoch:  # a kept snapshot may have volumes that have left since

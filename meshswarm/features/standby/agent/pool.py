@@ -1,4 +1,4 @@
-"""Define `Pool`: the storage of volume sets on one node. The simulator replaces it."""
+"""Define `Pool`: the storage of volume groups on one node. The simulator replaces it."""
 
 from collections.abc import AsyncIterable, AsyncIterator, Collection, Mapping
 from contextlib import AbstractAsyncContextManager
@@ -12,16 +12,16 @@ from meshswarm.model.standby_messages import Aside
 
 @frozen(kw_only=True)
 class Contents:
-    """The data that a node has of one set."""
+    """The data that a node has of one volume group."""
 
     epoch: int | None = None
     """The epoch of the live data, to which tasks write; None if the node has no live data."""
     snapshots: frozenset[str] = frozenset()
-    """The snapshots that are whole and durable."""
+    """The snapshots that are complete and durable."""
 
 
 class LivePool(Protocol):
-    """Keeps the live data and the copies of sets, and shows live data to the engine as volumes.
+    """Keeps the live data and the copies of groups, and shows live data to the engine as volumes.
 
     All errors are `MeshswarmError`s. A call may be cancelled, and the process may be killed, at any
     time. The change is then made wholly or not at all, or repeating the call completes it.
@@ -32,23 +32,23 @@ class LivePool(Protocol):
         """Return what was last found out about the pool."""
 
     async def contents(self, set_id: str) -> Contents:
-        """Return the node's data of a set. This is cheap enough to be called every second."""
+        """Return the node's data of a group. This is cheap enough to be called every second."""
 
     async def begin(self, set_id: str, epoch: int, base: str | None) -> None:
         """Create the live data, from the snapshot `base` or empty. There must be none yet.
 
-        `base` may also name data that is kept aside (`ASIDE_PREFIX`), which is then aside no more.
+        `base` may also name retained data (`ASIDE_PREFIX`), which then becomes the live data.
         """
 
     async def retire(self, set_id: str, *, keeps: bool) -> None:
         """End the live data, and remove the engine's volumes that show it.
 
-        If the node `keeps` it, the data is set aside until a user drops it. Raises `Unavailable`
+        If the node `keeps` it, the data is retained until a user drops it. Raises `Unavailable`
         while a running container uses the data.
         """
 
     async def aside(self, set_id: str, epoch: int) -> Aside | None:
-        """Return the data of this epoch that is kept aside; None if there is none."""
+        """Return the retained data of this epoch; None if there is none."""
 
     async def attach(self, set_id: str, volume: str, *, adopts: bool, must_exist: bool) -> None:
         """Let the engine's volume show its folder of the live data.
@@ -78,7 +78,7 @@ class Pool(LivePool, Protocol):
     """A pool that also takes snapshots, and sends them to other nodes."""
 
     async def changed(self, snapshots: Mapping[str, str]) -> set[str]:
-        """Return the sets whose live data may differ from the snapshot that is given for each."""
+        """Return the groups whose live data may differ from the snapshot that is given for each."""
 
     async def snapshot(self, set_id: str, name: str) -> None:
         """Take a snapshot of the live data, with all writes that were made before the call."""
@@ -92,4 +92,4 @@ class Pool(LivePool, Protocol):
     async def receive(
         self, set_id: str, name: str, parent: str | None, pieces: AsyncIterable[bytes]
     ) -> None:
-        """Create a snapshot from the pieces of `sending`. It appears only if it is whole."""
+        """Create a snapshot from the pieces of `sending`. It appears only if it is complete."""

@@ -1,10 +1,10 @@
-"""Exchange promises: a standby tells the owner that it will not take over for the next lease.
+"""Exchange promises: a standby tells the primary that it will not take over for the next lease.
 
-The promises of all its standbys renew the lease of a set as the leader's word does. They go
+The promises of all its standbys renew the lease of a group as the leader's word does. They go
 directly from node to node, so that a cluster without a majority stops no task.
 
 *Invariant:* a standby promises only by a row that it has saved, and makes an offer only after a
-whole lease without a promise. The owner counts the lease from before its question.
+whole lease without a promise. The primary counts the lease from before its question.
 """
 
 import logging
@@ -27,7 +27,7 @@ BINDING_MS = LEASE_MS + LEASE_MS // CLOCKS_APART + KERNEL_SLACK_MS
 """How long a promise binds the standby that gave it, at most."""
 
 SETS_AT_ONCE = 25
-"""How many sets one message names, so that it fits into one packet."""
+"""How many groups one message names, so that it fits into one packet."""
 
 
 class Datagrams(Protocol):
@@ -42,21 +42,21 @@ class Datagrams(Protocol):
 
 @frozen(kw_only=True)
 class Question:
-    """An owner's question for promises. The answer is the same, with the sets that are promised."""
+    """A primary's request for promises. The answer is the same, with the promised groups."""
 
     incarnation: int
     asked_ms: int
-    """When the owner asked, by its boot clock."""
+    """When the primary asked, by its boot clock."""
     epochs: Mapping[str, int]
     is_answer: bool = False
     is_supervised: bool = False
-    """Whether the owner's host starts a new node if this one freezes or dies."""
+    """Whether the primary's host starts a new node if this one freezes or dies."""
     is_deputy: bool = False
-    """Whether the owner's node was stopped, and has left its tasks to `deputy`."""
+    """Whether the primary's node was stopped, and has left its tasks to `deputy`."""
 
 
 def binding_of(row: VolumeSet) -> int:
-    """Return for how many milliseconds a promise about this set binds."""
+    """Return for how many milliseconds a promise about this volume group binds."""
     lease_ms = round(1_000 * row.policy.lease_s)
     return lease_ms + lease_ms // CLOCKS_APART + KERNEL_SLACK_MS
 
@@ -75,7 +75,7 @@ class Promises:
         self._me, self._incarnation, self._rows = me, incarnation, rows
         self._boot_ms, self._datagrams = boot_ms, datagrams
         self.renewed_ms: dict[str, int] = {}
-        """For each own set, the last time from which all its standbys were bound for a lease."""
+        """For each own group, the last time from which all its standbys were bound for a lease."""
         self._answered_ms: dict[tuple[str, int, NodeId], int] = {}
         self._started_ms = boot_ms()
         self._heard_ms: dict[str, int] = {}
@@ -85,12 +85,12 @@ class Promises:
         self.is_vital: Callable[[], bool] = lambda: False
         """Returns whether the cluster can decide no takeover without this node's vote."""
         self.supervised: set[NodeId] = set()
-        """The owners whose last question had `is_supervised` set."""
+        """The primaries whose last question had `is_supervised` set."""
         if datagrams is not None:
             datagrams.on_message = self._receive
 
     def ask(self) -> None:
-        """Ask the standbys of this node's sets for their promises."""
+        """Ask the standbys of this node's volume groups for their promises."""
         rows, now_ms = self._rows(), self._boot_ms()
         own = [row for _, row in sorted(rows.items()) if row.owner == self._me]
         keys = {(row.id, row.epoch, one.node_id) for row in own for one in row.standbys}
@@ -98,7 +98,7 @@ class Promises:
         self._heard_ms = {key: ms for key, ms in self._heard_ms.items() if key in rows}
         self._promised_ms = {key: ms for key, ms in self._promised_ms.items() if key in rows}
         self.renewed_ms = {key: ms for key, ms in self.renewed_ms.items() if key in rows}
-        # A node gets a copy only from an owner that has saved it as a standby.
+        # A node gets a copy only from a primary that has saved it as a standby.
         self.renewed_ms |= {row.id: now_ms for row in own if not row.standbys}
         self.renewed_ms |= {row.id: now_ms for row in own if self.is_vital() and not row.is_lost}
         for node_id in sorted({node_id for _, _, node_id in keys}):
@@ -115,15 +115,15 @@ class Promises:
                 self._send(node_id, question)
 
     def heard(self, set_id: str) -> None:
-        """Note a sign of life of the owner. It may have renewed its lease until now."""
+        """Note a sign of life of the primary. It may have renewed its lease until now."""
         self._heard_ms[set_id] = self._boot_ms()
 
     def silent_ms(self, set_id: str) -> int:
-        """Return how long the owner has not been heard. An earlier process may have heard it."""
+        """Return how long the primary has not been heard. An earlier process may have heard it."""
         return self._boot_ms() - self._heard_ms.get(set_id, self._started_ms)
 
     def binding_ms(self, set_id: str) -> int:
-        """Return how much longer this node's promises keep it from taking the set over."""
+        """Return how much longer this node's promises keep it from taking the volume group over."""
         row = self._rows().get(set_id)
         return max(0, (binding_of(row) if row else BINDING_MS) - self.silent_ms(set_id))
 

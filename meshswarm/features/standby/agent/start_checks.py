@@ -1,4 +1,4 @@
-"""Check regularly whether this node could start the services of a set, and report the result."""
+"""Check regularly whether this node could start the services of a group, and report the result."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -20,7 +20,7 @@ RETRY_S = 5
 
 
 class StartChecks:
-    """The checks of all sets for which this node is a failover candidate."""
+    """The checks of all volume groups for which this node is a failover candidate."""
 
     def __init__(
         self,
@@ -31,10 +31,10 @@ class StartChecks:
         self._me, self._check, self._propose = me, check, propose
         self.sets: dict[str, SetAssignment] = {}
         self._checked: dict[str, Mapping[str, TaskSpec]] = {}
-        """The specs of each set's last check."""
+        """The specs of each volume group's last check."""
 
     def take(self, sets: Sequence[SetAssignment]) -> None:
-        """Note all sets that a manager has sent."""
+        """Note all volume groups that a manager has sent."""
         due = (one for one in sets if one.specs or self._me in one.row.start_obstacles)
         self.sets = {one.row.id: one for one in due if self._check is not None}
 
@@ -50,7 +50,7 @@ class StartChecks:
         return is_new and not report.snapshot
 
     async def keep_checking(self, one: SetAssignment) -> None:
-        """Check one version of a set's services until cancelled."""
+        """Check one version of a volume group's services until cancelled."""
         assert self._check is not None, "a node without the check takes no volume groups"
         set_id = one.row.id
         try:

@@ -31,7 +31,7 @@ from meshswarm.model.volume_transfer import (
 
 Reach = Callable[[NodeId], Awaitable[NodeLink]]
 Require = Callable[[str, int], Awaitable[None]]
-"""Raises if the engine's disk has no room for the named data of this size in bytes."""
+"""Raises if the engine's disk has no space for the named data of this size in bytes."""
 Fetch = Callable[[NeededImage], Awaitable[object]]
 """Gets an image onto this node, or raises `RuntimeFailure`."""
 
@@ -96,7 +96,7 @@ class Step:
                     f"{self._data.node_name} cannot get an image: {failure.message}",
                     hint="no task was stopped",
                 ) from failure
-        await self._require(f"volume {self._row.names[0]}", self.size_bytes)  # images take room too
+        await self._require(f"volume {self._row.names[0]}", self.size_bytes)  # images take space
 
     async def _move(self, name: str) -> None:
         match self._row.phase:
@@ -142,7 +142,7 @@ class Step:
                     await data.remove(mark)
 
     async def _check_room_aside(self, name: str) -> None:
-        """Check the room for a copy of a set's volume. Other volumes are kept by hard links."""
+        """Check the space for a copy of a group's volume. Other volumes are kept by hard links."""
         if self._row.keeps_aside and await self._data.is_in_set(name):
             await self._require(f"the present data of {name}", await self._data.size(name) or 0)
 
@@ -166,7 +166,7 @@ class Step:
             await asyncio.to_thread(work, folder, row.id)
 
     async def _restore_paths(self, name: str, paths: Sequence[str]) -> None:
-        """Replace single files and folders, and keep only these aside."""
+        """Replace single files and folders, and retain only these."""
         data, row = self._data, self._row
         live, is_volume = row.folders.get(name, name), name not in row.folders
         staged, aside = staged_name(live, row.id), aside_name(live, row.id)

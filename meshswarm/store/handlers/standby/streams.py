@@ -1,6 +1,6 @@
-"""Carry out the commands about the sets that PostgreSQL streams.
+"""Carry out the commands about the volume groups that PostgreSQL streams.
 
-*Invariant:* `sync` does not change during a takeover. So the owner either learns that it may stop
+*Invariant:* `sync` does not change during a takeover. So the primary either learns that it may stop
 waiting for a standby, or that standby takes over, but never both.
 """
 
@@ -30,7 +30,7 @@ ROUNDS_OF_LOST_LOG = 1 << 32
 
 
 def guide(transaction: Transaction, command: GuideStream) -> Effects:
-    """Record the heir, and give each standby an address."""
+    """Record the failover candidate, and give each standby an address."""
     view = transaction.view
     row = find_set(view, command.id)
     network = view.networks.get(command.network)
@@ -108,13 +108,13 @@ def without_archive(view: View, row: VolumeSet) -> VolumeSet:
 
 
 def replace_data(transaction: Transaction, row: VolumeSet) -> None:
-    """Give up the copies and the line of a set whose data is about to be restored."""
+    """Give up the copies and the line of a volume group whose data is about to be restored."""
     row = without_archive(transaction.view, revised(transaction.view, row))
     put_set(transaction, evolve(row, base="", way_back=0))
 
 
 def doubt_all(transaction: Transaction, _: DoubtStreams) -> Effects:
-    """Clear `sync` in all sets, since lost log entries may have changed it."""
+    """Clear `sync` in all volume groups, since lost log entries may have changed it."""
     view = transaction.view
     for row in (one for one in sorted_sets(view) if one.policy.streams):
         alone = with_sync(view, row, None)

@@ -1,7 +1,7 @@
-"""Carry out the commands that give a volume set another owner, or earlier data.
+"""Carry out the commands that give a volume group another primary, or earlier data.
 
-*Invariant:* the entry that names a new owner also binds the slots to it and gives up the tasks of
-the former owner. It needs the new owner's offer for this very takeover.
+*Invariant:* the entry that names a new primary also binds the slots to it and gives up the tasks of
+the former primary. It needs the new primary's offer for this very takeover.
 """
 
 from typing import Any
@@ -60,11 +60,11 @@ from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import View
 
 UNHEARD_MS = round(1_000 * LEASE_S) // 10
-"""How long an owner may have lived after its last sign of life: it gives ten in each lease."""
+"""How long a primary may have lived after its last sign of life: it gives ten in each lease."""
 
 
 def move(transaction: Transaction, command: MoveSet) -> Effects:
-    """Record where a user wants the set. The leader makes that node a standby first."""
+    """Record where a user wants the volume group. The leader makes that node a standby first."""
     view = transaction.view
     row = find_set(view, command.id)
     if row.takeover and (command.node_id or row.takeover.kind is not TakeoverKind.PLANNED):
@@ -84,7 +84,7 @@ def accept_loss(transaction: Transaction, command: AcceptLoss) -> Effects:
 
 
 def seize(transaction: Transaction, command: SeizeSet) -> Effects:
-    """Begin a takeover from a sick owner, whose loss is accepted."""
+    """Begin a takeover from an unhealthy primary, whose loss is accepted."""
     view = transaction.view
     row = find_set(view, command.id)
     cause = view.nodes[row.owner].sickness if row.owner in view.nodes else ""
@@ -94,7 +94,7 @@ def seize(transaction: Transaction, command: SeizeSet) -> Effects:
 
 
 def go_back(transaction: Transaction, command: ReturnSet) -> Effects:
-    """Begin the return to the data that a lost owner has kept aside."""
+    """Begin the return to the data that a lost primary has retained."""
     view = transaction.view
     row = find_set(view, command.id)
     lost = way_back_of(view, row)
@@ -107,7 +107,7 @@ def go_back(transaction: Transaction, command: ReturnSet) -> Effects:
 
 
 def close_way_back(transaction: Transaction, command: CloseWayBack) -> Effects:
-    """Stop offering the data that a lost owner has kept aside."""
+    """Stop offering the data that a lost primary has retained."""
     return put_set(transaction, evolve(find_set(transaction.view, command.id), way_back=0))
 
 
@@ -189,13 +189,13 @@ def _with_takeover(row: VolumeSet, takeover: Takeover | None) -> VolumeSet:
 
 
 def note_stopped(transaction: Transaction, command: NoteStopped) -> Effects:
-    """Let the owner take the last snapshot."""
+    """Let the primary take the last snapshot."""
     row, takeover = _under_way(transaction.view, command.id, command.takeover)
     return put_set(transaction, evolve(row, takeover=evolve(takeover, is_stopped=True)))
 
 
 def report_fenced(transaction: Transaction, command: ReportFenced) -> Effects:
-    """Let the standbys make their offers to take over from a sick owner."""
+    """Let the standbys make their offers to take over from an unhealthy primary."""
     view = transaction.view
     row, takeover = _under_way(view, command.id, command.takeover)
     if row.owner != command.node_id or not row.is_seized or takeover.is_stopped:
@@ -205,7 +205,7 @@ def report_fenced(transaction: Transaction, command: ReportFenced) -> Effects:
 
 
 def report_last_write(transaction: Transaction, command: ReportLastWrite) -> Effects:
-    """Record that a lost owner is back with its data. Only a loss of release 0.5 can shrink."""
+    """Record that a lost primary is back with its data. Only a loss of release 0.5 can shrink."""
     row = find_set(transaction.view, command.id)
 
     def corrected(one: Switch) -> Switch:
@@ -223,7 +223,7 @@ def report_last_write(transaction: Transaction, command: ReportLastWrite) -> Eff
 
 
 def cancel(transaction: Transaction, command: CancelTakeover) -> Effects:
-    """End a takeover, or a move that has not begun (`takeover` is 0), and leave the owner."""
+    """End a takeover, or a move that has not begun (`takeover` is 0), and leave the primary."""
     view = transaction.view
     row = find_set(view, command.id)
     if command.takeover != (row.takeover.number if row.takeover else 0):
@@ -269,7 +269,7 @@ def _offer(view: View, row: VolumeSet, command: ReportStandby) -> Offer | None:
         return Offer(snapshot=snapshot, lacks_ms=0 if is_sync else None)
     age_ms, last = command.age_ms, row.last_switch
     if snapshot == row.base and last is not None and last.epoch:
-        # The owner has begun with this very snapshot. The standby may have learned that late, and
+        # The primary has begun with this very snapshot. The standby may have learned that late, and
         # log time pauses before a leader with a late clock.
         age_ms = max(age_ms or 0, view.clock_ms - last.at_ms)
     owner = view.nodes.get(row.owner)

@@ -1,6 +1,6 @@
-"""Carry out the commands about the volumes, standbys and kept snapshots of sets.
+"""Carry out the commands about the volumes, standbys and kept snapshots of volume groups.
 
-`takeovers` has the commands that change a set's owner.
+`takeovers` has the commands that change a group's primary.
 """
 
 import re
@@ -44,25 +44,25 @@ from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
 
 MAX_SETS = 500
-"""How many volume sets a cluster may have."""
+"""How many volume groups a cluster may have."""
 
 MAX_VOLUMES = 64
-"""How many volumes one set may have."""
+"""How many volumes one group may have."""
 
 MAX_KEPT = 32
-"""How many snapshots of a set users may keep, besides those of releases."""
+"""How many snapshots of a volume group users may keep, besides those of releases."""
 
 KEPT_RELEASES = 5
-"""How many snapshots from before releases are kept of a set."""
+"""How many snapshots from before releases are kept of a volume group."""
 
 MAX_LABEL, MAX_MESSAGE = 200, 600
 
 NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}")
-"""The names of sets and of their volumes. Nodes use both as names of folders."""
+"""The names of volume groups and of their volumes. Nodes use both as names of folders."""
 
 
 def put_set(transaction: Transaction, row: VolumeSet) -> Effects:
-    """Write the row. A set without volumes drops all copies, and goes once they are removed."""
+    """Write the row. A group without volumes drops all copies, and goes once they are removed."""
     if row.is_ended:
         row = evolve(row, takeover=None, moves_to=None, kept=())
         row = with_standbys(transaction.view, row, ())
@@ -84,7 +84,7 @@ def with_standbys(view: View, row: VolumeSet, node_ids: Iterable[NodeId]) -> Vol
 
 
 def with_sync(view: View, row: VolumeSet, sync: NodeId | None) -> VolumeSet:
-    """Return a streamed set in its next round. Only the synchronous copy counts as whole."""
+    """Return a streamed group in its next round. Only the synchronous copy counts as whole."""
     if not row.policy.streams:
         return row
     is_new = row.stream.sync is not None or not row.stream.round
@@ -100,7 +100,7 @@ def with_sync(view: View, row: VolumeSet, sync: NodeId | None) -> VolumeSet:
 
 
 def streamed_state(row: VolumeSet, copy: Standby | ReportStandby) -> CopyState:
-    """Return the state of a copy in a streamed set. Its node only knows whether it is complete."""
+    """Return the state of a streamed copy. Its node only knows whether it is complete."""
     if copy.state is CopyState.COPYING:
         return copy.state
     is_fit = copy.node_id == row.stream.sync and not (copy.obstacle or row.may_have_other_writer)
@@ -115,7 +115,7 @@ def revised(view: View, row: VolumeSet) -> VolumeSet:
 
 
 def shape(transaction: Transaction, command: ShapeSet) -> Effects:
-    """Create a set or change it."""
+    """Create a volume group or change it."""
     view = transaction.view
     row = view.volume_sets.get(command.id)
     _check_shape(view, row, command)
@@ -170,7 +170,7 @@ def set_standbys(transaction: Transaction, command: SetStandbys) -> Effects:
 
 
 def report_owner(transaction: Transaction, command: ReportOwner) -> Effects:
-    """Record the owner's work on the present revision."""
+    """Record the primary's work on the present revision."""
     row = find_set(transaction.view, command.id)
     if row.is_ended or (row.owner, row.revision) != (command.node_id, command.revision):
         raise Conflict(f"this report on {row.title} is outdated")
@@ -180,7 +180,7 @@ def report_owner(transaction: Transaction, command: ReportOwner) -> Effects:
     kept = [
         evolve(one, position=one.position or command.positions.get(one.name, 0)) for one in kept
     ]
-    if row.started_epoch < row.epoch:  # a new owner may lack the latest ones
+    if row.started_epoch < row.epoch:  # a new primary may lack the latest ones
         kept = [one for one in kept if one.name in command.kept or not one.is_taken]
     takeover = row.takeover
     if takeover and takeover.number == command.takeover and is_snapshot_name(command.snapshot):
@@ -189,13 +189,13 @@ def report_owner(transaction: Transaction, command: ReportOwner) -> Effects:
             takeover = evolve(takeover, snapshot=command.snapshot)
     row = evolve(row, kept=tuple(kept), takeover=takeover, obstacle="", changes={})
     row = evolve(row, is_ready=True, started_epoch=row.epoch)
-    if row.is_ended:  # each volume has left the set, or was deleted
+    if row.is_ended:  # each volume has left the group, or was deleted
         row = evolve(row, spare_epoch=row.epoch, dropped=(*row.dropped, row.owner))
     return put_set(transaction, row)
 
 
 def report_start_check(transaction: Transaction, command: ReportStartCheck) -> Effects:
-    """Record why a node could not start the set's services, or that it could."""
+    """Record why a node could not start the volume group's services, or that it could."""
     view = transaction.view
     row = find_set(view, command.id)
     found = {**row.start_obstacles, command.node_id: command.obstacle[:MAX_MESSAGE]}
@@ -211,7 +211,7 @@ def report_dropped(transaction: Transaction, command: ReportDropped) -> Effects:
 
 
 def keep_snapshot(transaction: Transaction, command: KeepSnapshot) -> Effects:
-    """Ask the owner for a snapshot. That of a release replaces the oldest of its kind."""
+    """Ask the primary for a snapshot. That of a release replaces the oldest of its kind."""
     view = transaction.view
     row = find_set(view, command.id)
     if row.is_ended or row.takeover is not None or not row.is_ready:
@@ -238,7 +238,7 @@ def keep_snapshot(transaction: Transaction, command: KeepSnapshot) -> Effects:
 
 
 def _base_of(view: View, row: VolumeSet) -> str:
-    """Return the backup from which a new snapshot of a streamed set can be reached."""
+    """Return the backup from which a new snapshot of a streamed volume group can be reached."""
     said = "a snapshot of PostgreSQL is a point in its archived WAL"
     if not is_archiving(view):
         raise Conflict(f"{said}, and backups are off", hint="meshswarm help backup")
@@ -270,9 +270,9 @@ def drop_snapshot(transaction: Transaction, command: DropSnapshot) -> Effects:
 def without_volumes(
     view: View, node_id: NodeId, names: Set[str], *, deletes: bool, force: bool
 ) -> list[VolumeSet]:
-    """Return the changed sets after a user has removed (`deletes`) or forgotten these volumes.
+    """Return the changed groups after a user has removed (`deletes`) or forgotten these volumes.
 
-    The owner keeps forgotten data aside.
+    The primary retains forgotten data.
 
     :raises Conflict: if that would give up data for which a standby can take over.
     """

@@ -193,7 +193,7 @@ class Inputs:
         """Yield the pieces up to the last one. The thread calls this."""
         while data := self._pieces.get():
             yield data
-            with contextlib.suppress(RuntimeError):  # the loop is closed: nobody waits for room
+            with contextlib.suppress(RuntimeError):  # the loop is closed: nobody waits to write
                 self._loop.call_soon_threadsafe(self._count, -1)
 
     def _count(self, change: int) -> None:

@@ -255,7 +255,7 @@ def join_networks(assignment: Assignment, config: dict[str, Any], api_version: s
 
 
 def _shared_modes(task: Task, spec: TaskSpec) -> dict[str, str]:
-    """Return the modes in which the container shares processes and memory with its anchor."""
+    """Return how a sidecar shares processes and memory with its main container."""
     owners = {"PidMode": spec.pid_service, "IpcMode": spec.ipc_service}
     return {mode: _anchor_of(task, spec) for mode, owner in owners.items() if owner is not None}
 

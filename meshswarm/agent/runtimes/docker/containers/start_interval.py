@@ -1,7 +1,7 @@
 """Run health checks at their `start_interval` for engines that do not support it (before version
 25).
 
-Such an engine checks for the first time after a whole `interval`. Until then, and within the start
+Such an engine checks for the first time after a full `interval`. Until then, and within the start
 period, the agent runs the same command. Once it succeeds the container is healthy, and the engine
 continues the checks. After a restart of the agent, only the engine checks.
 """

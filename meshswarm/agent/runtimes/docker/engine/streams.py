@@ -122,7 +122,7 @@ def frames_of(
 ) -> Iterator[Frame]:
     """Yield the frames of a container's log as the engine sends them.
 
-    A connection that breaks gives a `BROKEN` frame, except to a follower, which reads again anyway.
+    A connection that breaks gives a `BROKEN` frame, except with `follow`, which reads again anyway.
     """
     try:
         yield from terminal_frames(_pieces(response)) if has_terminal else _multiplexed(response)

@@ -13,7 +13,7 @@ from meshswarm.agent.runtimes.docker.images.pull import message_of
 from meshswarm.model.task import Reason
 
 SILENCE_S = 1_800.0
-"""How long a save or load may be silent. Engines say nothing while they copy a whole image."""
+"""How long a save or load may be silent. Engines say nothing while they copy an image."""
 
 
 @frozen(kw_only=True)

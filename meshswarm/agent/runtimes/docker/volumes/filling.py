@@ -100,7 +100,7 @@ class Filling:
         return any(map(self._engine.is_running, listed))
 
     def _fill_set(self, folder: Path, pieces: Callable[[], Iterator[bytes]]) -> None:
-        """Fill a folder of a set in one step, since the marker would not reach the standbys."""
+        """Fill a folder of a group in one step, since the marker would not reach the standbys."""
         engine, helper = self._engine, f"{self._helper}-set"
         scratch = folder.parents[1] / "scratch" / helper
         engine.remove(helper)

@@ -1,1 +1,1 @@
-"""Keep the volume sets of a node on btrfs, and show them to its engine."""
+"""Keep the volume groups of a node on btrfs, and show them to its engine."""

@@ -10,26 +10,26 @@ from attrs import evolve
 from meshswarm.model.standby_messages import Aside
 
 MOST_FILES = 100_000
-"""An aside with more files has no known size and no known last write."""
+"""Retained data with more files has no known size and no known last write."""
 
 EXPIRES = "expires"
-"""The file that marks an aside which its node deletes after `REPLACED_DAYS`."""
+"""The file that marks retained data which its node deletes after `REPLACED_DAYS`."""
 
 _ID = re.compile(r"(.+)\.([0-9]+)\.([0-9]+)")
 
 
 def asides_in(folder: Path) -> list[Aside]:
-    """Return the asides in this folder, the newest first."""
+    """Return the retained data in this folder, the newest first."""
     found = (_described(one) for one in folder.glob("*"))
     return sorted(filter(None, found), key=lambda one: -one.at_ms)
 
 
 def aside_of(folder: Path, set_id: str, epoch: int) -> Aside | None:
-    """Return the data of this epoch of a set; None if the folder lacks it."""
+    """Return the data of this epoch of a volume group; None if the folder lacks it."""
     return next(map(_described, folder.glob(f"{set_id}.{epoch}.*")), None)
 
 
-@lru_cache(maxsize=1_000)  # nothing writes to an aside
+@lru_cache(maxsize=1_000)  # nothing writes to retained data
 def _described(path: Path) -> Aside | None:
     if (parts := _ID.fullmatch(path.name)) is None:
         return None

@@ -1,4 +1,4 @@
-"""Let clients list, read and remove the data that this node has set aside."""
+"""Let clients list, read and remove the data that this node has retained."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -42,7 +42,7 @@ class AsidePool(Protocol):
 
 
 async def pool_with(pools: Sequence[AsidePool], aside_id: str) -> AsidePool:
-    """Return the pool that has this aside, or else the first one."""
+    """Return the pool that has this retained data, or else the first one."""
     for pool in pools[1:]:
         if aside_id in await asyncio.to_thread(names_in, pool.root / "asides"):
             return pool
@@ -63,7 +63,7 @@ class Asides:
         serve_call(endpoint, REMOVE_ASIDE, self.remove)
 
     async def listed(self, request: Request) -> Reply:
-        """Answer with the asides, the newest first."""
+        """List the retained data, the newest first."""
         found: list[Aside] = []
         for pool in self._pools:
             async with pool.used():
@@ -98,7 +98,7 @@ class Asides:
         yield Chunk(length)
 
     async def remove(self, request: Request) -> Reply:
-        """Delete an aside, unless it is gone already."""
+        """Delete retained data, unless it is gone already."""
         order = codec.structure(request.body, AsideOrder)
         pool = await pool_with(self._pools, order.id)
         async with pool.used():

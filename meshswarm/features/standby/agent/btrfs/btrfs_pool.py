@@ -1,8 +1,8 @@
 """Implement `Pool` on btrfs.
 
-A set has the folder `sets/ID`, with the subvolumes `live` and `snapshots/NAME/data`. Each is built
-elsewhere and then renamed, or is created in one step. The kernel cannot move a read-only subvolume,
-so each snapshot has a folder around it.
+A group has the folder `sets/ID`, with the subvolumes `live` and `snapshots/NAME/data`. Each is
+built elsewhere and then renamed, or is created in one step. The kernel cannot move a read-only
+subvolume, so each snapshot has a folder around it.
 """
 
 import asyncio
@@ -43,20 +43,20 @@ from meshswarm.pacing.timeouts import time_limit
 log = logging.getLogger(__name__)
 
 LOOK_S = 0.5
-"""The time between two measurements of the room. No disk fills a file's headroom in that time."""
+"""The time between two measurements of free space. No disk fills a file's headroom in that time."""
 
 EMPTY_LOOKS = 60
 """After this many measurements without data, the pool is removed."""
 
 LOW_S = 120.0
-"""How long a pool counts as low after it was. A copy that does not fit frees its room again and
+"""How long a pool counts as low after it was. A copy that does not fit frees its space again and
 again, and the facts must not change each time."""
 
 SWEEP_S = 60.0
 """The time between two attempts to finish deletions that were interrupted."""
 
 CHECK_BYTES = 8 * MIB
-"""How much of a snapshot arrives between two checks of the room."""
+"""How much of a snapshot arrives between two checks of the free space."""
 
 THREADS = 8
 
@@ -69,8 +69,8 @@ def names_in(folder: Path) -> list[str]:
 class BtrfsPool:
     """The pool of a node. It exists on the disk only while it has data.
 
-    `labels_of` returns the labels for a new volume, `require` checks the room on the engine's disk,
-    and `on_facts` is called when `facts` have changed.
+    `labels_of` returns the labels for a new volume, `require` checks the space on the engine's
+    disk, and `on_facts` is called when `facts` have changed.
     """
 
     def __init__(
@@ -136,7 +136,7 @@ class BtrfsPool:
                 self._is_open.set()
 
     async def run(self) -> None:
-        """Keep room in the pool while it exists, until cancelled."""
+        """Keep free space in the pool while it exists, until cancelled."""
         try:
             await self._keep_tending()
         finally:
@@ -191,7 +191,7 @@ class BtrfsPool:
             self._on_facts()
 
     async def _require_room(self, what: str, more_bytes: int) -> None:
-        """Raise unless the bytes fit. Some room is spared for the tasks that write to this pool."""
+        """Raise unless the bytes fit. Some space is kept for the tasks that write to this pool."""
         await self._grow(more_bytes)
         if self._storage.free_bytes - more_bytes < self._storage.low_bytes // 2:
             raise Conflict(f"there is no space for {what}", hint="see `meshswarm help sick-hosts`")
@@ -234,7 +234,7 @@ class BtrfsPool:
 
     @asynccontextmanager
     async def _changing(self, set_id: str, *, creates: bool = False) -> AsyncIterator[Path]:
-        """Yield the set's folder, and forget its contents afterwards."""
+        """Yield the volume group's folder, and forget its contents afterwards."""
         try:
             async with self.used(creates=creates):
                 yield self.root / "sets" / set_id
@@ -243,7 +243,7 @@ class BtrfsPool:
             self._contents.pop(set_id, None)
 
     async def contents(self, set_id: str) -> Contents:
-        """Return the node's data of a set."""
+        """Return the node's data of a volume group."""
         if (found := self._contents.get(set_id)) is None:
             async with self.used():
                 changes = self._changes
@@ -253,7 +253,7 @@ class BtrfsPool:
         return found
 
     async def begin(self, set_id: str, epoch: int, base: str | None) -> None:
-        """Create the live data, empty or from `base`, which is a snapshot or an aside."""
+        """Create the live data, empty or from `base`, which is a snapshot or retained data."""
         async with self._changing(set_id, creates=True) as folder:
             new = folder / "new"
             await self.discard(new)
@@ -271,7 +271,7 @@ class BtrfsPool:
         return self.root / "asides" / aside.id
 
     async def aside(self, set_id: str, epoch: int) -> Aside | None:
-        """Return the data of this epoch that is kept aside; None if there is none."""
+        """Return the retained data of this epoch; None if there is none."""
         async with self.used():
             return await self._do(aside_of, self.root / "asides", set_id, epoch)
 
@@ -304,7 +304,7 @@ class BtrfsPool:
             )
 
     async def show(self, set_id: str, volumes: Collection[str]) -> None:
-        """Make sure that the engine sees those of these volumes that are in the set.
+        """Make sure that the engine sees those of these volumes that are in the volume group.
 
         A user may have pruned one, and the engine may have restarted in a new mount namespace.
         """
@@ -353,7 +353,7 @@ class BtrfsPool:
         return Path(self.root, "sets", set_id, "snapshots", snapshot, "data")
 
     async def changed(self, snapshots: Mapping[str, str]) -> set[str]:
-        """Return the sets whose live data may differ from the snapshot that is given for each."""
+        """Return the groups whose live data may differ from the snapshot that is given for each."""
 
         def compare() -> set[str]:
             system.sync(self.root)  # a generation shows only writes that are committed
@@ -380,7 +380,7 @@ class BtrfsPool:
 
     @asynccontextmanager
     async def frozen(self, set_id: str) -> AsyncIterator[Path]:
-        """Yield the folder of the set's volumes in a new snapshot, which ends with the block.
+        """Yield the folder of the group's volumes in a new snapshot, which ends with the block.
 
         The snapshot lies in the trash, so that it is swept away if this process dies.
         """
@@ -403,7 +403,7 @@ class BtrfsPool:
             )
 
     async def delete(self, set_id: str, snapshots: Collection[str]) -> None:
-        """Delete these snapshots, and the set's folder if it has no other data."""
+        """Delete these snapshots, and the volume group's folder if it has no other data."""
         async with self._changing(set_id) as folder:
             for name in snapshots:
                 await self.discard(folder / "snapshots" / name)

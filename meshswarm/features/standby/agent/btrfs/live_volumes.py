@@ -1,4 +1,4 @@
-"""Move volumes into the live data of a set and out of it, so that a kill at any time loses nothing.
+"""Move volumes into and out of a volume group's live data, so that a kill loses nothing.
 
 The subvolume has `volumes/NAME` with the data, `labels/NAME`, and a marker `moving/NAME`.
 
@@ -18,17 +18,17 @@ from meshswarm.features.standby.agent.btrfs import system
 from meshswarm.features.standby.agent.btrfs.engine import PoolEngine
 
 Require = Callable[[str, int], Awaitable[None]]
-"""Raises unless there is room for the named data with this many bytes."""
+"""Raises unless there is space for the named data with this many bytes."""
 
 
 def is_of_set(volume: Json, set_id: str) -> bool:
-    """Return whether the volume shows data of the set. Several nodes may share an engine."""
+    """Return whether the volume shows data of the group. Several nodes may share an engine."""
     folder = folders.in_set(volume)
     return folder is not None and folder.parents[2].name == set_id
 
 
 def taken(name: str) -> Conflict:
-    """Return the error for a volume that is in the way of a set."""
+    """Return the error for a volume that is in the way of a volume group."""
     return Conflict(
         f"the engine has another volume {name}, which is not part of the volume group",
         hint=f"if its data is not needed, run `docker volume rm {name}` on that node",
@@ -138,7 +138,7 @@ class LiveVolume:
         found, has_folder = await self._do(self._look)
         if has_folder and keeps:
             await self._do(self._check_way, found)
-            if found is not None and folders.is_plain(found):  # an interrupted copy takes room
+            if found is not None and folders.is_plain(found):  # an interrupted copy takes space
                 await self._do(self._make_way, found)
             await require(f"the volume {self._name}", await self._do(folders.size_of, self._folder))
             await self._copy(self._folder, await self._do(self._make_plain))

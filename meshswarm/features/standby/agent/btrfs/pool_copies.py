@@ -1,4 +1,4 @@
-"""Let restores use the snapshots and asides of a pool."""
+"""Let restores use the snapshots and the retained data of a pool."""
 
 import asyncio
 import logging
@@ -51,7 +51,7 @@ class PoolCopies:
             await self._pool.discard(self._asides / f"opened-{staging}")
 
     async def expire(self, before_ms: int) -> None:
-        """Delete the data that was set aside before this time."""
+        """Delete the data that was retained before this time."""
         for pool in self._pools:
             async with pool.used():
                 for aside in await asyncio.to_thread(asides_in, pool.root / "asides"):

@@ -14,13 +14,13 @@ from meshswarm.model.ailment import Ailment, AilmentKind
 from meshswarm.model.disk_use import LIVE_DATA, OLD_DATA, SNAPSHOTS
 
 FULL_BYTES, FULL_S = 32 << 20, 3.0
-"""A pool is full once it has had less room for this time. Deleted snapshots free theirs late."""
+"""A pool is full once it has had less free space for this time. Deleted snapshots free it late."""
 
 HANGS_S = 20.0
 """A pool is broken if a small write takes longer. A busy disk may need many seconds."""
 
 FAILED_READS = 2
-"""A pool is unreadable once this many copies of one set in a row have ended with an I/O error."""
+"""A pool is unreadable once this many copies of one group in a row have ended with an I/O error."""
 
 FULL = Ailment(AilmentKind.POOL, "its volume pool is full")
 HANGING = Ailment(AilmentKind.POOL, "its volume pool does not answer")

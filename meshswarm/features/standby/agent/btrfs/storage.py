@@ -45,7 +45,7 @@ def headroom(total_bytes: int) -> int:
 
 
 def lack_for_folders() -> str:
-    """Return why this host cannot keep streamed sets, which need no btrfs; "" if it can."""
+    """Return why this host cannot keep streamed groups, which need no btrfs; "" if it can."""
     if os.geteuid() != 0:
         return "the node does not run as root"
     missing = [PACKAGES[one] for one in ("nft", "setpriv") if not find(one)]
@@ -74,7 +74,7 @@ class Storage:
         """Whether the device is known to have this node's pool."""
         self._is_blank = False
         self.free_bytes = self.low_bytes = 0
-        """The room at the last measurement, with possible growth; and how little of it is low."""
+        """The free space when last measured, with possible growth; and the amount that is low."""
         self.used_bytes, self.is_read_only = 0, False
 
     async def obstacle(self) -> str:
@@ -212,7 +212,7 @@ class Storage:
         return max(0, room // MIB * MIB)
 
     async def grow(self, more_bytes: int = 0) -> None:
-        """Measure the room. Grow a file that would be short of it after `more_bytes`."""
+        """Measure the free space. Grow a file that would be short of it after `more_bytes`."""
         if total := await asyncio.to_thread(self._measure, more_bytes):
             await asyncio.to_thread(_allocate, self._file, total)
             loops = ("--noheadings", "--output", "NAME", "--associated", self._file)

@@ -25,7 +25,7 @@ from meshswarm.store.lookups.volumes import name_for, slot_of
 def add_pool(agent: Agent, *others: AsidePool) -> BtrfsPool:
     """Create the pool of an agent that has an engine, and let the agent run and describe it.
 
-    Clients also reach the asides of the `others`.
+    Clients also reach the retained data of the `others`.
     """
     pool = BtrfsPool(
         agent.settings,

@@ -58,7 +58,7 @@ class PostgresDatabases:
         self._do = servers.containers.calls.finish
 
     def row_of(self, volume: str) -> VolumeSet:
-        """Return the set of a volume. Raises `Unavailable` unless this node serves it."""
+        """Return the group of a volume. Raises `Unavailable` unless this node serves it."""
         for row in self._rows().values():
             is_own = row.owner == self._agent.identity.node_id and row.policy.streams
             if is_own and row.names == (volume,) and row.is_ready and row.takeover is None:
@@ -79,7 +79,7 @@ class PostgresDatabases:
         raise Unavailable("the managers have not confirmed the state of the archive")
 
     async def server_of(self, row: VolumeSet) -> Server | None:
-        """Return the server that runs on the set; None if no task runs."""
+        """Return the server that runs on the volume group; None if no task runs."""
         primary = self._servers.primary(row.id)
         if not primary.runs(row):
             return None
@@ -185,7 +185,7 @@ class PostgresDatabases:
             await finish_recovery(containers, name, data)
 
     async def stage_snapshot(self, row: VolumeSet, name: str, volume: Path, server: Server) -> None:
-        """Copy a replayed database into the pool, so that the set can return to it."""
+        """Copy a replayed database into the pool, so that the volume group can return to it."""
         pool, (own_name,) = self._pool, row.names
         if all(one.name != name for one in row.kept):
             raise NotFound(f"{row.title} no longer has that snapshot")

@@ -34,7 +34,7 @@ def lacking(data: DataFolder, archive: Archive, source: Source) -> range:
     if not archive.line or archive.system != source.server.system:
         return range(0)
     size = data.segment_bytes()
-    # The former owner may have archived WAL that its standby never got.
+    # The former primary may have archived WAL that its standby never got.
     start = min(archive.position, dict(source.forks).get(archive.timeline, archive.position))
     return range(start, min(start_of(one, size) for one in data.names("pg_wal") if len(one) == 24))
 

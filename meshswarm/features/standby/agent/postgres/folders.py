@@ -1,7 +1,7 @@
-"""Keep the folders of streamed sets. This pool needs no special file system.
+"""Keep the folders of streamed volume groups. This pool needs no special file system.
 
-A set has `sets/ID/live` on its owner, and `sets/ID/copy` on a standby. Each is built elsewhere, and
-then renamed. Calls raise `OSError`, `RuntimeFailure` or `MeshswarmError`.
+A group has `sets/ID/live` on its primary, and `sets/ID/copy` on a standby. Each is built elsewhere,
+and then renamed. Calls raise `OSError`, `RuntimeFailure` or `MeshswarmError`.
 """
 
 import os
@@ -24,7 +24,7 @@ from meshswarm.features.standby.agent.postgres.set_folder import SetFolder
 
 
 class Folders:
-    """The pool of a node for the sets that PostgreSQL streams."""
+    """The pool of a node for the volume groups that PostgreSQL streams."""
 
     def __init__(self, settings: AgentSettings, me: AgentIdentity, containers: Containers) -> None:
         self._settings, self._containers, self._do = settings, containers, containers.calls.finish
@@ -43,7 +43,7 @@ class Folders:
             yield
 
     def folder(self, set_id: str, name: str) -> SetFolder:
-        """Return one of a set's folders."""
+        """Return one of a volume group's folders."""
         return SetFolder(self.root / "sets" / set_id / name)
 
     def volume(self, set_id: str, name: str) -> LiveVolume:
@@ -78,7 +78,7 @@ class Folders:
             yield trash
             if await self._do(trash.exists):
                 await system.run("rm", "-rf", "--one-file-system", trash)
-        except BaseException:  # also a cancellation would leave a whole database on the disk
+        except BaseException:  # also a cancellation would leave a complete database on the disk
             self.half_deleted.append(trash)
             raise
 
@@ -89,7 +89,7 @@ class Folders:
                 await self._do(SetFolder(path).move, trash)
 
     async def set_aside(self, folder: SetFolder) -> None:
-        """Keep a folder of a set among the asides."""
+        """Retain a folder of a volume group as old data."""
         await self._do(self._move_aside, folder)
 
     def _move_aside(self, folder: SetFolder) -> None:
@@ -101,7 +101,7 @@ class Folders:
     async def give_up(
         self, copy: SetFolder, system_id: int | None = None, successor: SetFolder | None = None
     ) -> None:
-        """Delete a copy. Keep it aside if it has files outside `PGDATA`, or another database.
+        """Delete a copy. Retain it if it has files outside `PGDATA`, or another database.
 
         `successor` takes its place. A takeover that cancels this call finds one of the two there.
         """
@@ -138,7 +138,7 @@ class Folders:
             incoming.move(copy.path)
 
     async def tend(self) -> None:
-        """Note the health of the disk, while a set has data on it."""
+        """Note the health of the disk, while a volume group has data on it."""
 
         def probe() -> None:
             if not any(self.root.glob("sets/*")):

@@ -61,7 +61,7 @@ SILENT_COPY_S = 30
 
 
 class CopyServer:
-    """The `Follower` of one set."""
+    """The `Follower` of one volume group."""
 
     def __init__(self, me: NodeId, containers: Containers, pool: Folders, set_id: str) -> None:
         self._me, self._containers, self._pool, self._set_id = me, containers, pool, set_id
@@ -153,7 +153,7 @@ class CopyServer:
             await containers.ended(name)
 
     async def _add_earlier_wal(self, row: VolumeSet, source: Source, address: str) -> None:
-        """Fetch the WAL that the archive lacks. The new copy is whole without it."""
+        """Fetch the WAL that the archive lacks. The new copy is complete without it."""
         data, room_bytes = await self._do(lambda: (self._incoming.data(), self._pool.room_bytes()))
         lacking = await self._do(earlier_wal.lacking, data, row.stream.archive, source)
         if not 0 < len(lacking) <= min(earlier_wal.MOST_BYTES, room_bytes // 4):
@@ -228,7 +228,7 @@ class CopyServer:
                     raise Unavailable(own.complaint_in(output))
 
     def _configure(self, primary: str, lag_bytes: int | None) -> bool:
-        """Write the settings. The copy keeps the WAL that it would have to archive as the owner."""
+        """Write the settings. The copy keeps the WAL that it would archive as the primary."""
         kept = f"{wal_to_keep(lag_bytes, self._copy.data().wal_room()) >> 20}MB"
         settings = {**_FOLLOWING, "primary_conninfo": primary, "wal_keep_size": kept}
         return own.write_replaying(self._copy.path / "settings", self._copy.server(), settings)

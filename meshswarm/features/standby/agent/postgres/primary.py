@@ -50,7 +50,7 @@ MOUNTED = "/etc/meshswarm-postgres"
 OWN_FILE = f"{MOUNTED}/standby.conf"
 
 MEASURE_S = 10.0
-"""The time between two measurements of the room for WAL."""
+"""The time between two measurements of the space for WAL."""
 
 RECORD_BYTES = 200
 """An upper bound for the size of a checkpoint record in the WAL."""

@@ -99,7 +99,7 @@ async def session(
 async def _login_from_files(containers: Containers, container: str) -> list[str]:
     """Read the login's files as the entrypoint's user, and return the variables that replace them.
 
-    `psql` runs as the owner of the data, for peer authentication, and may be unable to read them.
+    `psql` runs as the primary of the data, for peer authentication, and may be unable to read them.
     """
     variables: list[str] = []
     try:

@@ -1,4 +1,4 @@
-"""Implement `Servers`: join the folders of streamed sets with the servers that run on them."""
+"""Implement `Servers`: join the folders of streamed groups with the servers that run on them."""
 
 import asyncio
 import logging
@@ -41,20 +41,20 @@ class PostgresServers:
         self._agent, self.containers, self.pool, self._volumes = agent, containers, pool, volumes
         self._do = self.containers.calls.finish
         self.spare: Callable[[], Collection[tuple[str, int]]] = tuple
-        """Returns the sets and epochs whose old data has no commit that the present data lacks."""
+        """Returns the groups and epochs whose old data has no commit that the live data lacks."""
         self._primaries: dict[str, TaskServer] = {}
         self._followers: dict[str, CopyServer] = {}
         self._locks = defaultdict[str, asyncio.Lock](asyncio.Lock)
 
     def primary(self, set_id: str) -> TaskServer:
-        """Return the server of a set that this node owns."""
+        """Return the server of a volume group that this node owns."""
         if set_id not in self._primaries:
             live = self.pool.folder(set_id, "live")
             self._primaries[set_id] = TaskServer(self._agent, self.containers, live)
         return self._primaries[set_id]
 
     def follower(self, set_id: str) -> CopyServer:
-        """Return the server of a set whose standby this node is."""
+        """Return the server of a volume group whose standby this node is."""
         if set_id not in self._followers:
             me = self._agent.identity.node_id
             self._followers[set_id] = CopyServer(me, self.containers, self.pool, set_id)
@@ -82,7 +82,7 @@ class PostgresServers:
                             is_swept = True
                         while pool.half_deleted:
                             await pool.discard(pool.half_deleted.pop())
-                except MeshswarmError as error:  # the node's ailments say that
+                except MeshswarmError as error:  # the node's conditions say that
                     log.debug("%s", error.message)
         finally:
             for set_id in list(self._primaries):
@@ -105,7 +105,7 @@ class PostgresServers:
                 await self.pool.discard(path)
 
     async def contents(self, set_id: str) -> Contents:
-        """Return the node's data of a set."""
+        """Return the node's data of a volume group."""
         live, copy = (self.pool.folder(set_id, name) for name in ("live", "copy"))
 
         def look() -> Contents:
@@ -117,7 +117,7 @@ class PostgresServers:
             return await self.containers.calls.run(look)
 
     async def begin(self, set_id: str, epoch: int, base: str | None) -> None:
-        """Create the live data: empty, or from the copy, a replayed snapshot or an aside."""
+        """Create the live data: empty, or from the copy, a replayed snapshot or retained data."""
         pool, copy = self.pool, self.pool.folder(set_id, "copy")
         await self._forget_primary(set_id)
         async with pool.used(creates=True):
@@ -154,7 +154,7 @@ class PostgresServers:
                 await pool.discard(live.path)
 
     async def aside(self, set_id: str, epoch: int) -> Aside | None:
-        """Return the data of this epoch that is kept aside; None if there is none."""
+        """Return the retained data of this epoch; None if there is none."""
         async with self.pool.used():
             return await self._do(aside_of, self.pool.root / "asides", set_id, epoch)
 
@@ -189,7 +189,7 @@ class PostgresServers:
         await self._volumes.check_unused(volumes)
 
     async def delete(self, set_id: str, snapshots: Collection[str]) -> None:
-        """Give up the node's copy, and delete the set's folder unless it has live data."""
+        """Give up the node's copy, and delete the volume group's folder unless it has live data."""
         copy = self.pool.folder(set_id, "copy")
         async with self.pool.used():
             await self.follower(set_id).stop()
@@ -200,7 +200,7 @@ class PostgresServers:
             known.pop(set_id, None)
 
     async def tidy(self, row: VolumeSet) -> None:
-        """Delete unused snapshots, and all but the last aside of takeovers that lost nothing."""
+        """Delete unused snapshots, and all but the last old data of takeovers that lost nothing."""
         root, top = self.pool.root, self.pool.folder(row.id, "").path
         is_owner = row.owner == self._agent.identity.node_id and not row.is_ended
         moves = (one for one in row.history if one.kind is not TakeoverKind.RESTORE)

@@ -1,4 +1,4 @@
-"""Describe the folder of one database in a pool: live data, a copy, or an aside. Calls block.
+"""Describe the folder of one database in a pool: live data, a copy, or old data. Calls block.
 
 It has the layout of `live_volumes`, and these files beside that:
 

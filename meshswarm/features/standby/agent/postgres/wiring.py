@@ -32,7 +32,7 @@ Rows = Callable[[], Mapping[str, VolumeSet]]
 
 
 def add_servers(agent: Agent, servers: PostgresServers, rows: Rows) -> None:
-    """Let the agent run the servers, and start the tasks of streamed sets with their settings."""
+    """Let the agent run the servers, and start the tasks of streamed groups with their settings."""
     docker = cast(DockerRuntime, agent.runtimes[RuntimeKind.DOCKER])
     show_other = docker.volumes.show_set
 
@@ -59,7 +59,7 @@ def add_servers(agent: Agent, servers: PostgresServers, rows: Rows) -> None:
 
 
 async def _wrap(servers: PostgresServers, rows: Rows, assignment: Assignment, config: Json) -> None:
-    """Give the node's settings to each container that starts PostgreSQL on a streamed set."""
+    """Give the node's settings to each container that starts PostgreSQL on a streamed group."""
     row, containers = rows().get(assignment.volume_set), servers.containers
     if row is None or not row.policy.streams:
         return

@@ -1,1 +1,1 @@
-"""The work of owners and standbys on the sets that PostgreSQL streams."""
+"""The work of primaries and standbys on the volume groups that PostgreSQL streams."""

@@ -1,7 +1,7 @@
-"""Do a standby's work on a streamed set: keep a server that follows, and offer its data.
+"""Do a standby's work on a streamed volume group: keep a server that follows, and offer its data.
 
-*Invariant:* a copy is replaced only after the owner has said, while the copy's server was stopped,
-that no commit waits for it. Without a server, the copy cannot become synchronous again.
+*Invariant:* a copy is replaced only after the primary has said, while the copy's server was
+stopped, that no commit waits for it. Without a server, the copy cannot become synchronous again.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ from meshswarm.store.topics.standby import ReportStandby
 log = logging.getLogger(__name__)
 
 ASK_S, ANSWER_S = 1.0, 3.0
-"""The time between two questions to the owner, and how long an answer may take."""
+"""The time between two questions to the primary, and how long an answer may take."""
 
 LONGEST_PAUSE_S = 300.0
 """The longest time between two attempts at a new copy. Each reads the whole database."""
@@ -35,7 +35,7 @@ LONGEST_PAUSE_S = 300.0
 
 @define
 class _Copy:
-    """A standby's knowledge of one revision of a set."""
+    """A standby's knowledge of one revision of a volume group."""
 
     revision: int
     is_checked: bool = False
@@ -49,7 +49,7 @@ class _Copy:
 
 
 class StreamCopies:
-    """The standby's part for all streamed sets of a node. `rows` returns the saved rows."""
+    """The standby's part for all streamed groups of a node. `rows` returns the saved rows."""
 
     def __init__(
         self,
@@ -70,7 +70,7 @@ class StreamCopies:
         return self._copies[row.id]
 
     def forget(self, set_id: str) -> None:
-        """Forget a set of which this node is no longer a standby."""
+        """Forget a volume group of which this node is no longer a standby."""
         self._copies.pop(set_id, None)
 
     async def status(self, row: VolumeSet) -> CopyStatus:
@@ -83,7 +83,7 @@ class StreamCopies:
         )
 
     async def drop(self, row: VolumeSet) -> None:
-        """Remove this node's copy, but not before the new owner has set its data up."""
+        """Remove this node's copy, but not before the new primary has set its data up."""
         if row.started_epoch < row.epoch and not row.is_ended:
             if decide.unmeasured(row, self._me):  # that primary may be lost too
                 await self._retire(row)
@@ -92,11 +92,11 @@ class StreamCopies:
         await self._servers.delete(row.id, (await self._servers.contents(row.id)).snapshots)
 
     async def _retire(self, row: VolumeSet) -> None:
-        """Retire the live data that is left from this node's time as the owner."""
+        """Retire the live data that is left from this node's time as the primary."""
         servers, found = self._servers, await self._servers.contents(row.id)
         if decide.is_ahead(row, found.epoch, found.snapshots):
             raise Conflict(AHEAD)
-        # A dropped node deletes its copy. So its data goes aside if the owner has no other copy.
+        # A dropped node deletes its copy. So it retains the data if the primary has no other copy.
         may_demote = row.standby(self._me) is not None or row.stream.sync is not None
         if found.epoch == row.spare_epoch and row.base and may_demote and not row.is_ended:
             await servers.follower(row.id).demote(row.base)
@@ -145,7 +145,7 @@ class StreamCopies:
         return True
 
     async def keep_following(self, set_id: str, nudge: Callable[[], None]) -> None:
-        """Keep a server that follows one revision of a set, until cancelled."""
+        """Keep a server that follows one revision of a volume group, until cancelled."""
         while (row := self._rows().get(set_id)) is not None and row.standby(self._me):
             copy = self._copy(row)
             try:
@@ -191,7 +191,7 @@ class StreamCopies:
         return True
 
     async def _ask(self, row: VolumeSet) -> Source | None:
-        """Ask the owner. A synchronous copy goes on without an answer."""
+        """Ask the primary. A synchronous copy goes on without an answer."""
         files = self._servers.follower(row.id).files
         ask = Ask(node_id=self._me, set_id=row.id, revision=row.revision, files=files)
         ask = evolve(ask, is_well=not self._copy(row).failures)

@@ -1,4 +1,4 @@
-"""Do the owner's work on a streamed set: watch its server, and carry out `synchrony`'s steps."""
+"""Do the primary's work on a streamed group: watch its server, and follow `synchrony`'s steps."""
 
 import asyncio
 import logging
@@ -33,7 +33,7 @@ CUT_OFF_MS = 60_000
 """How long commits wait if the fault is probably this host's. The standby takes over meanwhile."""
 
 BLIND_MS = 15_000
-"""How long queries of a server's state may fail before the owner reports an obstacle."""
+"""How long queries of a server's state may fail before the primary reports an obstacle."""
 
 REMARKS_MS = 600_000
 """The time between two searches for data that no copy protects."""
@@ -41,7 +41,7 @@ REMARKS_MS = 600_000
 
 @define
 class _Watch:
-    """The owner's knowledge of one server. Times are those of the boot clock."""
+    """The primary's knowledge of one server. Times are those of the boot clock."""
 
     seen_ms: int
     """When the server's state was last known."""
@@ -58,7 +58,7 @@ class _Watch:
 
 
 class StreamOwner:
-    """The owner's part for all streamed sets of a node. `rows` returns the saved rows."""
+    """The primary's part for all streamed groups of a node. `rows` returns the saved rows."""
 
     def __init__(
         self,
@@ -71,17 +71,17 @@ class StreamOwner:
         self._me, self._servers, self._rows = me, servers, rows
         self._boot_ms, self._propose = boot_ms, propose
         self.prepared: dict[str, int] = {}
-        """The revision of each set whose volumes this process has seen in place."""
+        """The revision of each group whose volumes this process has seen in place."""
         self.is_cut_off: Callable[[], Awaitable[bool]] | None = None
         """Returns whether several other nodes are up, and this host reaches none of them."""
         self._watches: dict[str, _Watch] = {}
 
     def forget(self, set_id: str) -> None:
-        """Forget a set that this node no longer owns."""
+        """Forget a volume group that this node no longer owns."""
         self.prepared.pop(set_id, None)
 
     async def work(self, row: VolumeSet) -> ReportOwner | None:
-        """Do what the row asks of its owner. Return the report, unless the row says it already."""
+        """Do what the row asks of its primary. Return the report, unless the row has it."""
         if self.prepared.get(row.id) != row.revision:
             await set_up(self._servers, row)
             self.prepared[row.id] = row.revision
@@ -103,7 +103,7 @@ class StreamOwner:
         return report if row.obstacle else None
 
     async def keep_watching(self, set_id: str) -> None:
-        """Watch the server of one revision of a set, until cancelled."""
+        """Watch the server of one revision of a volume group, until cancelled."""
         watch = self._watches[set_id] = _Watch(self._boot_ms())
         try:
             async with asyncio.TaskGroup() as group:

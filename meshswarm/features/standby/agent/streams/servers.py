@@ -1,4 +1,4 @@
-"""Define a node's PostgreSQL servers, as owners and standbys use them. The simulator replaces them.
+"""Define a node's PostgreSQL servers for primaries and standbys. The simulator replaces them.
 
 All errors are `MeshswarmError`s. A call may be cancelled, and the process killed, at any time.
 """
@@ -17,7 +17,7 @@ def copy_name(row: VolumeSet) -> str:
 
 
 class Primary(Protocol):
-    """The server that a task runs on a set's live data."""
+    """The server that a task runs on a volume group's live data."""
 
     async def waiting(self) -> Waiting:
         """Return the standbys for which the server waits, also after its next start."""
@@ -26,7 +26,7 @@ class Primary(Protocol):
         """Store this durably, and tell a running server. It takes effect a little later."""
 
     async def keep_wal(self, lag_bytes: int | None) -> None:
-        """Keep the WAL for a reader with this lag, or an unknown one, as far as there is room."""
+        """Keep the WAL for a reader with this lag, or an unknown one, as far as there is space."""
 
     async def look(self, row: VolumeSet) -> Sight | None:
         """Return the server's state; None unless it takes connections. Raises if a query fails."""
@@ -76,13 +76,13 @@ class Follower(Protocol):
 
 
 class Servers(LivePool, Protocol):
-    """The pool of streamed sets. Given a copy, `begin` promotes it to be the live data."""
+    """The pool of streamed volume groups. Given a copy, `begin` promotes it to be the live data."""
 
     def primary(self, set_id: str) -> Primary:
-        """Return the server of a set that this node owns."""
+        """Return the server of a volume group that this node owns."""
 
     def follower(self, set_id: str) -> Follower:
-        """Return the server of a set whose standby this node is."""
+        """Return the server of a volume group whose standby this node is."""
 
     async def tidy(self, row: VolumeSet) -> None:
-        """Delete the set's data that nobody needs any more."""
+        """Delete the volume group's data that nobody needs any more."""
