@@ -1,10 +1,10 @@
 """Add, promote, demote and remove the nodes of a cluster, and manage their join tokens."""
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 
-from meshswarm.actions.events import Effects, Tell, info, warning
+from meshswarm.actions.events import Effects, Tell, info, warn, warning
 from meshswarm.actions.waiting.wait import TABLES
 from meshswarm.calls.status_request import ask_each
 from meshswarm.client import Client, manager_peers
@@ -12,6 +12,7 @@ from meshswarm.cluster.members.join_token import JoinToken
 from meshswarm.control.nodes.kept_tasks import why_node_stays
 from meshswarm.errors import Conflict, MeshswarmError, Unavailable, WaitTimedOut
 from meshswarm.formats.text_codes import REFUSED
+from meshswarm.formats.wording import count
 from meshswarm.ids import NodeId
 from meshswarm.mesh.links import Link
 from meshswarm.mesh.peers import Lane
@@ -78,6 +79,8 @@ async def set_role(
         await refuse_unreached(client, view, nodes)
     commands = [SetMemberRole(node_id=node_id, role=role) for node_id in nodes.values()]
     effects = await _propose(client, commands, tell)
+    if role is NodeRole.WORKER:
+        warn(tell, lost_tolerance(view, nodes.values()))
     if wait_s is not None:
         await _await_role(client, nodes, role, wait_s)
     return effects
@@ -100,11 +103,24 @@ async def remove_nodes(
     nodes = {name: node_named(view, name) for name in names}
     commands = [removal_of(view, key, force=force, is_willing=is_willing) for key in nodes.values()]
     effects = await _propose(client, commands, tell)
+    warn(tell, lost_tolerance(view, nodes.values()))
     leaving = (node_named(view, name) for name, effect in effects if effect == "leaving")
     tell_kept([line for one in leaving for line in why_node_stays(view, one)], wait_s is None, tell)
     if wait_s is not None:
         await _await_role(client, nodes, None, wait_s)
     return effects
+
+
+def lost_tolerance(view: View, going: Iterable[NodeId]) -> Iterator[str]:
+    """Yield a warning if the cluster survives a manager's loss now, but not without these nodes."""
+    staying = (one for one in view.members.values() if not (one.leaves or one.is_removed))
+    managers = {one.id for one in staying if one.role is MemberRole.MANAGER}
+    if len(managers) >= 3 > len(left := managers.difference(going)):
+        yield (
+            f"with {count(len(left), 'manager')} left, no standby takes over and no task is "
+            "replaced if a manager is lost; for three, use `meshswarm node promote NAME` or "
+            "`meshswarm node add --witness USER@HOST`"
+        )
 
 
 def removal_of(view: View, node_id: NodeId, *, force: bool, is_willing: bool = False) -> Command:

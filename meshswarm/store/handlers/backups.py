@@ -291,7 +291,8 @@ def renew(transaction: Transaction, command: commands.RenewOpening) -> Effects:
 def close(transaction: Transaction, command: commands.CloseRestore) -> Effects:
     """Let the leader remove the trials and the staged data."""
     row = _open_restore(transaction.view, command.id)
-    failure = "" if row.is_opened else CANCELLED
+    has_lapsed = row.opening is not None and row.opening.until_ms < transaction.view.clock_ms
+    failure = "" if row.is_opened and not (row.rehearsal and has_lapsed) else CANCELLED
     for one in row.rehearsal.results if row.rehearsal else ():
         failure = failure or one.failure[:MAX_MESSAGE]
     return _put(transaction, evolve(row, phase=RestorePhase.CLEANING, failure=failure))

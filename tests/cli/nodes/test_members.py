@@ -74,6 +74,14 @@ def test_a_complete_change_is_shown_as_complete(
     assert [{"name": command[-1], "effect": begun}] == json.loads(printed("-o", "json"))
 
 
+@pytest.mark.parametrize("command", [["demote"], ["rm", "--force"]])
+@pytest.mark.parametrize(("nodes", "worker", "warns"), [(3, "", 1), (4, "", 0), (4, "n3", 0)])
+def test_it_warns_if_the_cluster_stops_surviving_a_loss(capsys, command, nodes, worker, warns):
+    client = members_of(cluster_of(*(f"n{x + 1}" for x in range(nodes))), worker)
+    assert 0 == main(["node", *command, "--no-wait", "n3"], client.connect)
+    assert warns == capsys.readouterr().err.count("with 2 managers left, no standby takes over")
+
+
 @pytest.mark.parametrize("is_willing", [False, True])
 async def test_a_node_is_expelled_unless_it_leaves_at_its_own_wish(is_willing):
     client = two_managers_and_a_worker()

@@ -19,7 +19,7 @@ from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.assignments import _assignment_of
 from meshswarm.store.command_access import check_command
-from meshswarm.store.topics.backups import BeginRestores, CloseRestore
+from meshswarm.store.topics.backups import BeginRestores, CloseRestore, MarkOpened
 from meshswarm.store.topics.standby import KeepSnapshot
 from tests.features.backup.test_copies import SHOP, of
 from tests.features.backup.test_decisions import World
@@ -159,6 +159,18 @@ def test_the_leader_drops_only_the_snapshot_that_a_dead_client_has_left():
     (drop,) = rehearsals.unused_snapshots(world.view, world.now_ms + 2 * OPEN_MS)
     world.do(drop)
     assert ["mine"] == [one.label for one in world.row.kept]
+
+
+@pytest.mark.parametrize(("after_ms", "failure"), [(0, ""), (2 * OPEN_MS, "it was cancelled")])
+def test_a_rehearsal_that_its_client_has_abandoned_is_no_success(after_ms, failure):
+    world = World(DB)
+    world.back_up()
+    row = planned(world, DB, copy=rehearsals.source_for(world.view, [DB]))
+    world.do(BeginRestores(restores=(row,)))
+    world.do(MarkOpened(id=row.id, attempt=row.attempt))
+    world.now_ms += after_ms
+    world.do(CloseRestore(id=row.id))
+    assert failure == world.view.restores[row.id].failure
 
 
 def test_a_limited_key_rehearses_only_what_it_may_deploy():
