@@ -91,7 +91,7 @@ class PreStart:
         try:
             yield
         finally:
-            self._promised[task_id] -= 1
+            self._promised -= Counter([task_id])
 
     def labels_of(self, task_id: TaskId, number: int) -> dict[str, str]:
         """Return the labels of the task's `number`-th `pre_start` container."""

@@ -127,7 +127,7 @@ class Volumes:
                 if assignment.task.stack is None or not (written or named):
                     self._without_data.add(assignment.task.id)
             finally:
-                self._promised.subtract(names)
+                self._promised -= Counter(names)
 
     async def check_sources(self, assignment: Assignment, moving: Collection[str]) -> None:
         """Make the checks of `promised` that hold before the volumes in `moving` have arrived."""
