@@ -34,7 +34,7 @@ class Member:
     """The role that the member is meant to have. `cluster.members.member_changes` makes Raft
     follow."""
     public_key: bytes
-    """40 bytes of Z85."""
+    """40 bytes of Z85; empty once a pool has removed the node. Only the latest such rows stay."""
     address: str = ""
     """The "host:port" on which others reach the member; empty if it only dials out."""
     access: Access = Access()

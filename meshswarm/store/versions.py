@@ -113,6 +113,9 @@ WITH_FILES_IN_USE = (0, 6)
 WITH_DNS = (0, 6)
 """The first release whose DNS records follow the nodes."""
 
+WITH_RETENTION = (0, 6)
+"""The first release that forgets old builds of removed services, and old keys of pools' nodes."""
+
 WITH_START_CHECKS = (0, 6)
 """The first release whose nodes check whether they could start a service that may move to them."""
 

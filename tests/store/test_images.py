@@ -62,3 +62,21 @@ def test_a_removed_image_stays_for_a_rollback():
     view = commit(view, RemoveImage(name="app:1")).view
     assert image_named(view, "app:1", None) is None
     assert ONE.digest in view.images
+
+
+def test_only_the_newest_builds_of_removed_services_stay(monkeypatch):
+    monkeypatch.setattr(images, "KEPT_OF_REMOVED", 2)
+    view = pushed(View(), TWO, "base")  # no deploy has built it
+    builds = [ONE, *(manifest_of(b"x%d" % number) for number in range(4))]
+    for number, one in enumerate(builds):
+        view = commit(view, PutImage(manifest=one, nodes=()), at_ms=number).view
+        naming = NameImage(digest=one.digest, name="app", stack=f"pr{number}", sources=one.digest)
+        view = commit(view, naming).view
+    view, later_ms = deployed(view, ONE), 2 * images.GRACE_MS
+
+    def gone(at_ms, **fields):
+        after = commit(view, PutImage(manifest=manifest_of(), nodes=(), **fields), at_ms=at_ms).view
+        return set(view.images) - set(after.images)
+
+    assert {builds[1].digest, builds[2].digest} == gone(later_ms, limits_builds=True)
+    assert set() == gone(later_ms) == gone(images.GRACE_MS, limits_builds=True)

@@ -102,6 +102,7 @@ def _size(value: int) -> str:
 
 
 REFUSED = "The command is refused"
+OLDEST = "The oldest is removed"
 STREAMED = "The file or folder is streamed to the nodes"
 FAULT = "The file is refused, with the line"
 UNREAD = "The poll fails"
@@ -180,6 +181,7 @@ LIMITS = {
         Limit(
             "Unused images of a repository", _number(images.KEPT_UNUSED), "The oldest is removed"
         ),
+        Limit("Built images of removed services", _number(images.KEPT_OF_REMOVED), OLDEST),
         Limit("Layers of an image", _number(images.MAX_LAYERS), REFUSED),
         Limit("Names of an image", _number(images.MAX_NAMES), "The oldest is removed"),
         Limit("Images that a node receives at once", _number(MAX_IMAGE_TRANSFERS), REFUSED),
@@ -264,6 +266,8 @@ LIMITS = {
         Limit("Characters of a revision's message", _number(stack_revisions.MAX_MESSAGE), REFUSED),
         Limit("Ended tasks of a slot", _number(HISTORY), "The oldest is forgotten, with its log"),
         Limit("Events of a node", _number(node.MAX_EVENTS), "The oldest is forgotten"),
+        Limit("Keys of nodes and clients, removed ones too", _number(members.MAX_MEMBERS), REFUSED),
+        Limit("Keys of nodes that pools have removed", _number(members.KEPT_POOL_KEYS), OLDEST),
     ),
     "Compose files": (
         Limit("Size of a file", _size(yaml_source.MAX_BYTES), FAULT),

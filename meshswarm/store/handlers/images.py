@@ -21,6 +21,7 @@ from meshswarm.model.service import ServiceSpec
 from meshswarm.model.volume import MountKind
 from meshswarm.store.lookups.images import (
     image_named,
+    irreplaceable,
     mounts_of,
     pinned_digests,
     present_specs,
@@ -43,6 +44,9 @@ MAX_NAMES = 100
 
 KEPT_UNUSED = 10
 """How many images of one repository are kept although no service, job or rollback needs them."""
+
+KEPT_OF_REMOVED = 50
+"""How many images are kept that deploys have built for services which no longer exist."""
 
 GRACE_MS = 6 * 3_600_000
 """How long an image without a name is kept, so that its push or deploy can end."""
@@ -69,6 +73,8 @@ def put_image(transaction: Transaction, command: PutImage) -> Effects:
     if not are_valid or not re.fullmatch(r"\w{0,32}/\w{0,32}", manifest.platform):
         raise Invalid("the image's manifest has an invalid digest, size or platform")
     digest, outdated = manifest.digest, _outdated(view)
+    if command.limits_builds:
+        outdated = sorted({*outdated, *_of_removed(view)[KEPT_OF_REMOVED:]})
     if digest not in view.images and len(view.images) - len(outdated) >= MAX_IMAGES:
         message = f"the cluster has {MAX_IMAGES} images, its limit"
         raise Invalid(message, hint="meshswarm image ls, then meshswarm image rm IMAGE")
@@ -97,6 +103,18 @@ def _outdated(view: View) -> list[str]:
         if is_surplus or (not current and view.clock_ms - image.pushed_at_ms > GRACE_MS):
             outdated.append(image.digest)
     return outdated
+
+
+def _of_removed(view: View) -> list[str]:
+    """Return the builds in repositories that no spec uses, newest first. `up` can repeat them."""
+    needed = (one for image in irreplaceable(view) for one in image.names)
+    used = {(repository_of(one.name), one.stack) for one in needed}
+    return [
+        image.digest
+        for image in sorted(view.images.values(), key=lambda one: (-one.pushed_at_ms, one.digest))
+        if image.names and view.clock_ms - image.pushed_at_ms > GRACE_MS
+        if all(x.sources and (repository_of(x.name), x.stack) not in used for x in image.names)
+    ]
 
 
 def name_image(transaction: Transaction, command: NameImage) -> Effects:

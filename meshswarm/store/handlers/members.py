@@ -31,6 +31,9 @@ from meshswarm.store.view import Table, View
 MAX_MEMBERS = 30_000
 """How many keys the cluster remembers, including those that were removed."""
 
+KEPT_POOL_KEYS = 250
+"""How many of the nodes that pools have removed stay among the members."""
+
 MAX_TOKENS = 1_000
 
 MAX_MANAGERS = 9
@@ -105,6 +108,18 @@ def expel_worker(transaction: Transaction, node_id: NodeId, keeps_results: bool 
     member = transaction.view.members.get(node_id)
     if member is not None and not member.is_removed:
         _finish(transaction, member, keeps_results)
+
+
+def retire_pool_key(transaction: Transaction, node_id: NodeId) -> None:
+    """Keep only the id of a node that its pool has removed, and forget the oldest of those ids.
+
+    Unknown keys are refused too. No settings file lists such a key, so no leader imports it again.
+    """
+    if (member := transaction.view.members.get(node_id)) is not None:
+        transaction.put_row(Table.MEMBERS, member.id, evolve(member, public_key=b""))
+    retired = (one for one in transaction.view.members.values() if not one.public_key)
+    for old in sorted(retired, key=lambda one: (one.version, one.id))[:-KEPT_POOL_KEYS]:
+        transaction.drop_row(Table.MEMBERS, old.id)
 
 
 def put_client_key(transaction: Transaction, command: PutClientKey) -> Effects:

@@ -20,7 +20,7 @@ from meshswarm.model.node_pool import (
     PoolPhase,
     PoolSpec,
 )
-from meshswarm.store.handlers.members import expel_worker, put_join_token
+from meshswarm.store.handlers.members import expel_worker, put_join_token, retire_pool_key
 from meshswarm.store.lookups.pools import why_kept
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.members import PutJoinToken
@@ -115,6 +115,8 @@ def step_pool(transaction: Transaction, command: StepPool) -> Effects:
         old = before.get(one.name)
         if old is not None and old.phase is not one.phase:
             _enter(transaction, pool, old, one.phase, command.keeps_results)
+            if command.limits_keys and one.phase is PoolPhase.REMOVING and old.node_id:
+                retire_pool_key(transaction, old.node_id)
     nodes = tuple(
         one if one.phase.is_coming else evolve(one, token_ids=()) for one in command.state.nodes
     )

@@ -15,6 +15,8 @@ from meshswarm.store.topics.backups import MarkOpened
 from meshswarm.store.topics.clock import SetClockBack
 from meshswarm.store.topics.cluster_defaults import SetDefaults
 from meshswarm.store.topics.entry import ConfigureDns, PutDnsReport
+from meshswarm.store.topics.images import PutImage
+from meshswarm.store.topics.pools import StepPool
 from meshswarm.store.topics.standby import ReportStartCheck, ShapeSet, SwitchOwner
 from meshswarm.store.topics.volume_transfers import ReportTransfer
 from meshswarm.store.topics.volumes import HoldVolumes
@@ -83,3 +85,7 @@ NEWS |= News(
 
 # A manager that only votes.
 NEWS |= News(attributes={NodeDescription: frozenset({"is_witness"})})
+
+# The retention of builds, and of the keys of pools' nodes.
+NEWS |= News(attributes={PutImage: frozenset({"limits_builds"})})
+NEWS |= News(attributes={StepPool: frozenset({"limits_keys"})})

@@ -12,6 +12,8 @@ class PutImage:
 
     manifest: Manifest
     nodes: tuple[NodeId, ...]
+    limits_builds: bool = False
+    """Whether the oldest builds of removed services count as outdated."""
 
 
 @frozen(kw_only=True)

@@ -35,6 +35,8 @@ class StepPool:
     events: tuple[PoolEvent, ...] = ()
     keeps_results: bool = False
     """As in `ForgetNode`."""
+    limits_keys: bool = False
+    """Whether only the latest keys of removed nodes stay among the members."""
 
 
 @frozen(kw_only=True)

@@ -14,7 +14,8 @@ from meshswarm.model.resources import Resources
 from meshswarm.model.service import Mode, RuntimeKind
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.commands import UpdateNode
-from meshswarm.store.topics.members import RemoveMember, SetMemberRole
+from meshswarm.store.handlers import members
+from meshswarm.store.topics.members import PutClientKey, RemoveMember, SetMemberRole
 from meshswarm.store.topics.pools import PutPool, RemovePool, StepPool
 from tests.support.builders import node
 from tests.support.one_host import Hosts, docker_node
@@ -269,3 +270,23 @@ def test_a_pool_grows_for_tied_services_that_no_node_takes():
     )
     hosts.propose(PutPool(name="p", spec=spec))
     assert 1 == Room(hosts.view, hosts.now_ms).demand(hosts.view.node_pools["p"]).nodes
+
+
+@pytest.mark.parametrize(("version", "kept"), [("0.6.0", 2), ("0.5.13", 4)])
+def test_only_the_latest_removed_nodes_stay_among_the_members(version, kept, monkeypatch):
+    monkeypatch.setattr(members, "KEPT_POOL_KEYS", 2)
+    world, names = World(), []
+    manager = world.view.node_named("m")
+    manager = evolve(manager, description=evolve(manager.description, meshswarm_version=version))
+    world.view = evolve(world.view, nodes=world.view.nodes.set(manager.id, manager))
+    world.do(PutClientKey(name="revoked", public_key=b"r" * 40))
+    world.do(RemoveMember(member_id=next(iter(world.view.members))))
+    for _ in range(4):
+        world.serve(1, constraints=constrained("p"))
+        world.provide()
+        names += world.names
+        world.scale(0)
+        world.look()
+        world.look(after_ms=IDLE_MS)
+        world.provide()
+    assert {"revoked", *names[-kept:]} == {one.name for one in world.view.members.values()}
