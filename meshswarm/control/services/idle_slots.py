@@ -408,6 +408,8 @@ class IdleSlots:
                     touched.add(task.service_id)
             elif table is Table.SERVICES:
                 touched.add(ServiceId(name))
+        if len(self._known) > len(view.services) + len(view.tasks_by_service):
+            touched.update(self._known)  # a task that a pass has deleted leads to no service
         for service_id in touched.intersection(self._known):
             if service_id not in view.services and service_id not in view.tasks_by_service:
                 self._known.pop(service_id).forget()
