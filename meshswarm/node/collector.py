@@ -1,7 +1,8 @@
-"""Run the garbage collector by hand on Python 3.14.0 to 3.14.4.
+"""Run the garbage collector by hand: over frozen objects, and on Python 3.14.0 to 3.14.4.
 
-Their collector is incremental. While a node's state grows, each of its automatic runs can take time
-in proportion to that state, and stops every thread. A run over the young objects alone is short.
+The collector of those versions is incremental. While a node's state grows, each of its automatic
+runs can take time in proportion to that state, and stops every thread. A run over the young objects
+alone is short.
 """
 
 import asyncio
@@ -15,6 +16,21 @@ LOOK_S = 0.25
 
 FULL_AFTER = 10_000_000
 """The number of new objects after which all objects are inspected, as on other Pythons."""
+
+THAW_S, THAW_GROWTH = 86_400, 1.25
+"""The time between two looks at the node's memory, and the growth after which all is inspected."""
+
+
+async def collect_frozen() -> None:
+    """Free the garbage that managers freeze together with their rows at each snapshot."""
+    blocks = sys.getallocatedblocks()
+    while True:
+        await asyncio.sleep(THAW_S)
+        if sys.getallocatedblocks() > THAW_GROWTH * blocks:
+            gc.unfreeze()
+            gc.collect()
+            gc.freeze()
+            blocks = sys.getallocatedblocks()
 
 
 async def collect_by_hand() -> None:

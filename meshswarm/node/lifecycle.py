@@ -37,7 +37,7 @@ from meshswarm.model.node import NodeRole
 from meshswarm.model.roster import Roster
 from meshswarm.node import heap, systemd
 from meshswarm.node.agent_features import add_agent_features
-from meshswarm.node.collector import IS_INCREMENTAL, collect_by_hand
+from meshswarm.node.collector import IS_INCREMENTAL, collect_by_hand, collect_frozen
 from meshswarm.node.datadir import DataDir
 from meshswarm.node.leader_features import leader_parts, serve_features
 from meshswarm.node.leave_request import LeaveRequests
@@ -95,7 +95,11 @@ SPARE_S = 5.0
 """The time that systemd leaves a removed node beyond `STOP_TASKS_S` and `HAND_OVER_S`. If systemd
 killed the node first, tasks would stay behind that nobody stops."""
 
-MEMORY_PARTS = {"collector": collect_by_hand, "heap": heap.return_free_pages}
+MEMORY_PARTS = {
+    "collector": collect_by_hand,
+    "thaw": collect_frozen,
+    "heap": heap.return_free_pages,
+}
 
 
 def run(settings: Settings) -> int:
