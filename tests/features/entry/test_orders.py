@@ -31,6 +31,20 @@ def test_a_certificate_is_renewed_well_before_its_end(life: int, day: int) -> No
     assert [row] == orders.due(rows, rows, evolve(SETTINGS, authority="https://other.test"), 0)
 
 
+def test_a_certificate_is_valid_for_three_years_although_orders_fail_for_weeks() -> None:
+    row, obtained = orders.succeeded(NEW, issued(90), 0), 0
+    for now_ms in range(0, 3 * 365 * DAY_MS, DAY_MS // 4):
+        assert now_ms < row.issued.not_after_ms
+        if orders.due([row.name], {row.name: row}, SETTINGS, now_ms):
+            row = orders.begun(row, now_ms)
+            if now_ms // DAY_MS % 28 < 25:
+                row = orders.failed(row, "the authority is away", now_ms)
+            else:
+                new = evolve(issued(90), not_before_ms=now_ms, not_after_ms=now_ms + 90 * DAY_MS)
+                row, obtained = orders.succeeded(row, new, now_ms), obtained + 1
+    assert 13 == obtained
+
+
 def test_failures_back_off_and_keep_the_old_certificate() -> None:
     row, minutes = evolve(NEW, issued=issued(30)), []
     for _ in range(5):
