@@ -28,8 +28,9 @@ from meshswarm.cli.tasks.port_forward import forward_row
 from meshswarm.cli.terminal import rows
 from meshswarm.cli.volume_transfers import commands as volume_move
 from meshswarm.forecast.forecast import ServiceForecast
+from meshswarm.forecast.imported_cluster import Assumptions
 from meshswarm.forecast.outage_log import TimelineEvent
-from meshswarm.forecast.pool_forecast import PoolForecast
+from meshswarm.forecast.pool_forecast import AssumedProvider, PoolForecast
 from meshswarm.model.job import Concurrency, MissedFires, RunPhase, Trigger
 from meshswarm.model.node import Availability, NodeRole, NodeState
 from meshswarm.model.rollout import RolloutPhase, UpdateOrder
@@ -462,11 +463,13 @@ SECTIONS = (
         {
             "index": "Log entry on whose state the forecast is based",
             "span_ms": "How far it looks ahead",
-            "assumed": "Assumptions about starts, health checks and silent nodes",
+            "assumed": "Assumptions about starts, health checks and silent nodes: "
+            f"{_listed(fields_of(Assumptions))}, `down_ms`",
             "timeline": f"What would happen: {_listed(fields_of(TimelineEvent))}",
             "left_out": "Number of events that the timeline leaves out",
             "services": f"Effect on each service: {_listed(fields_of(ServiceForecast))}",
-            "pools": f"Effect on each pool: {_listed(fields_of(PoolForecast))}",
+            "pools": f"Effect on each pool: {_listed(fields_of(PoolForecast))}. Its `assumed` has "
+            f"{_listed(fields_of(AssumedProvider))}; `basis` is `given`, `history` or `default`",
         },
     ),
     *(Section(*one) for of in (entry_keys, volume_backup_keys, alert_keys) for one in of.SECTIONS),

@@ -219,6 +219,9 @@ def docker(
 ) -> None:
     """Run nodes as containers on a host with an engine.
 
+    The containers must reach the managers. The engine shows the used token in their environment.
+    To limit the CPUs that a node reports, use `--run-option=--cpuset-cpus=0-3`.
+
     Example: `meshswarm node provider docker --image meshswarm:1 --host ssh://big-host list`
     """
     _serve(verb, ContainerHosts(image, host, run_options or ()))
