@@ -154,7 +154,7 @@ def _add_images(agent: Agent) -> "ImageService | None":
         agent.settings.image_cache_bytes,
     )
     service.serve(agent.endpoint)
-    pinned.supply = service.supply
+    pinned.supply, pinned.before_pull = service.supply, service.pulled.note
     seeds.fetched = service.archives.fetched
     agent.parts["images"] = service.run
     return service

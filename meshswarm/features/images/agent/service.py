@@ -21,6 +21,7 @@ from meshswarm.features.images.agent.cluster_calls import ClusterCalls
 from meshswarm.features.images.agent.engine_store import EngineStore
 from meshswarm.features.images.agent.image_transfer import Transfer, disk_error
 from meshswarm.features.images.agent.image_transfers import Transfers
+from meshswarm.features.images.agent.pulled import PulledImages
 from meshswarm.features.images.agent.supply import Report, Supply, follow
 from meshswarm.formats import codec
 from meshswarm.mesh.endpoint import Endpoint
@@ -54,9 +55,10 @@ class Upkeep:
         cluster: ClusterCalls,
         transfers: Transfers,
         limit_bytes: int,
+        pulled: PulledImages | None = None,
     ) -> None:
         self._cache, self._store, self._cluster = cache, store, cluster
-        self._transfers, self._limit_bytes = transfers, limit_bytes
+        self._transfers, self._limit_bytes, self._pulled = transfers, limit_bytes, pulled
         self._incomplete: list[str] = []
         self.due = asyncio.Event()
         """Set to begin the next round at once."""
@@ -80,6 +82,8 @@ class Upkeep:
             location = await self._cluster.find(digest)
             if location.image is not None:
                 await self._transfers.start(location.image, location, loads=False).settled.wait()
+        if self._pulled is not None:
+            await self._pulled.expire()
 
     async def tidy(
         self, *, is_thorough: bool = False, is_dry: bool = False
@@ -133,7 +137,10 @@ class ImageService:
         """The folder of the whole blobs. Each file's name is its SHA-256."""
         self._store = EngineStore(engine, self._cache, space, folder / "names", identity.cluster_id)
         self._transfers = Transfers(self._cache, self._store, cluster, space, self._node)
-        self.upkeep = Upkeep(self._cache, self._store, cluster, self._transfers, cache_bytes)
+        self.pulled = PulledImages(engine, cluster, folder / "pulled")
+        self.upkeep = Upkeep(
+            self._cache, self._store, cluster, self._transfers, cache_bytes, self.pulled
+        )
         own = f"linux/{platform.machine()}"
         self.supply = Supply(self._store, cluster, self._transfers, self._node, own)
         self.archives = Archives(self._cache, cluster, self._transfers, space, self._node)

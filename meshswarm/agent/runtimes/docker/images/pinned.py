@@ -40,6 +40,7 @@ class PinnedImages:
         self, engine: Engine, change: Callable[..., Awaitable[Any]], images: Images
     ) -> None:
         self.supply: Supply | None = None
+        self.before_pull: Callable[[str], Awaitable[None]] | None = None
         self._engine, self._change, self._images = engine, change, images
         self._known: dict[tuple[str | None, ...], tuple[str, str]] = {}
 
@@ -68,6 +69,8 @@ class PinnedImages:
         if not await self._change(self._engine.has_image, pulled, spec.platform):
             if supply and (found := await supply.pushed(spec, report)):
                 return found
+            if self.before_pull is not None:
+                await self.before_pull(pulled)
             try:
                 await self._images.get(evolve(spec, image=pulled), report)
             except RuntimeFailure as failure:
