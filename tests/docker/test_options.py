@@ -144,6 +144,25 @@ async def test_what_a_node_lacks_is_a_clear_refusal(
     assert words in failure.message
 
 
+@pytest.mark.parametrize(
+    ("logging", "options"),
+    [
+        ({"driver": "json-file"}, {"max-size": "1048576", "max-file": "2"}),
+        ({"options": {"max-file": "5"}}, {"max-size": "1048576", "max-file": "5"}),
+        ({"driver": "local"}, {}),  # this driver has limits of its own
+    ],
+)
+async def test_a_log_has_a_limit_also_if_its_service_sets_none(
+    ground: DockerGround, logging: dict[str, object], options: dict[str, str]
+) -> None:
+    async with ground.running() as runtime:
+        await started(runtime, ground.spec(SLEEP, options={"logging": logging}))
+        held = runtime.board.look(T1)
+        assert held is not None
+        host = ground.client.api.inspect_container(held.runtime_id)["HostConfig"]
+    assert options == host["LogConfig"]["Config"]
+
+
 async def test_a_log_that_nobody_can_read_says_so(ground: DockerGround) -> None:
     async with ground.running() as runtime:
         await started(runtime, ground.spec(SLEEP, options={"logging": {"driver": "none"}}))

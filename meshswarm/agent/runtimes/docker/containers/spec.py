@@ -199,11 +199,23 @@ def config_of(
         config["Healthcheck"] = _health_config(spec.healthcheck)
     config["ExposedPorts"] |= {key: {} for port in spec.exposed for key in _exposed(port)}
     add_options(config, spec.options)
+    _limit_own_log(host, traits.log_driver, log_bytes)
     if spec.is_one_off:  # stdin closes with the client's, and only the client gets output
         config["StdinOnce"], host["LogConfig"] = True, {"Type": "none"}
     host |= _shared_modes(assignment.task, spec)
     _place_mac_address(config, traits.api_version)
     return config
+
+
+def _log_limits(log_bytes: int) -> dict[str, str]:
+    return {"max-size": str(log_bytes), "max-file": "2"}
+
+
+def _limit_own_log(host: dict[str, Any], default_driver: str, log_bytes: int) -> None:
+    """Add the node's limits if a service's `logging` would let a file grow without end."""
+    own = host.get("LogConfig")
+    if own and (own["Type"] or default_driver) == "json-file" and "max-size" not in own["Config"]:
+        own["Config"] = _log_limits(log_bytes) | dict(own["Config"])
 
 
 def _place_mac_address(config: dict[str, Any], api_version: str) -> None:
@@ -297,8 +309,7 @@ def _host_config(spec: TaskSpec, log_driver: str, log_bytes: int) -> dict[str, A
         "Mounts": [mount_of(mount) for mount in spec.mounts if not _is_bind_text(mount)],
     }
     if log_driver in BOUNDED_LOGS:
-        options = {"max-size": str(log_bytes), "max-file": "2"}
-        host["LogConfig"] = {"Type": log_driver, "Config": options}
+        host["LogConfig"] = {"Type": log_driver, "Config": _log_limits(log_bytes)}
     if spec.limits.nano_cpus:
         host["NanoCpus"] = spec.limits.nano_cpus
     if spec.limits.memory_bytes:
