@@ -1,15 +1,25 @@
-"""On real btrfs, a pool notices damaged data, and lets replaced data expire."""
+"""On real btrfs, a pool notices damaged data, lets replaced data expire, and does not grow."""
 
+import asyncio
+import errno
+import itertools
 import mmap
+import os
 import secrets
+from pathlib import Path
+from random import Random
 
 import pytest
 
 from meshswarm.errors import MeshswarmError
+from meshswarm.features.standby.agent.btrfs import storage, system
 from meshswarm.features.standby.agent.btrfs.pool_copies import PoolCopies
 from meshswarm.features.standby.agent.btrfs.pool_health import UNREADABLE
+from meshswarm.pacing.timeouts import time_limit
 from tests.features.standby import test_btrfs_pool
-from tests.support.btrfs_pools import MIB, SET
+from tests.support.btrfs_pools import MIB, SET, sh
+from tests.support.patience import PATIENCE_S
+from tests.support.seeds import sampled
 
 pytestmark = pytest.mark.docker
 
@@ -45,3 +55,113 @@ async def test_an_aside_expires_unless_an_earlier_release_has_left_it(host):
     assert new.exists()
     await PoolCopies(pool).expire(at_ms + 1)
     assert [old] == list(new.parent.iterdir())
+
+
+def settled_use(pool):
+    """Return the bytes of the pool's file, chunks, data and metadata, and its subvolumes."""
+    sh("btrfs", "filesystem", "sync", pool.root)  # this also wakes the cleaner of deleted snapshots
+    sh("btrfs", "subvolume", "sync", "-s1", pool.root)
+    system.sync(pool.root)
+    name = sh("findmnt", "--noheadings", "--first-only", "--output=UUID", pool.root)
+    counters = Path("/sys/fs/btrfs", name, "allocation")
+    return {
+        "file": pool.root.with_suffix(".img").stat().st_size,
+        "chunks": system.allocation(pool.root)[0],
+        "data": int((counters / "data/bytes_used").read_text()),
+        "metadata": int((counters / "metadata/bytes_used").read_text()),
+        "subvolumes": len(sh("btrfs", "subvolume", "list", pool.root).splitlines()),
+    }
+
+
+@pytest.mark.parametrize("rounds", sampled([20, 1_500]))
+async def test_three_times_as_many_copies_leave_both_pools_as_large_as_before(host, rounds):
+    """Each round rewrites pages of a table, replaces a file, and copies the difference."""
+    owner = await host.owner(volume_pool_max_bytes=0)
+    standby, random = host.pool("b", volume_pool_max_bytes=0), Random(1)
+    (table := host.data(owner) / "table").write_bytes(random.randbytes(MIB))
+    seen, parent = [], None
+    for number in range(1, 3 * rounds + 1):
+        with table.open("r+b") as file:
+            for page in random.sample(range(128), 32):
+                file.seek(8_192 * page)
+                file.write(random.randbytes(8_192))
+        table.with_name(f"upload-{number}").write_bytes(random.randbytes(200_000))
+        table.with_name(f"upload-{number - 10}").unlink(missing_ok=True)
+        await test_btrfs_pool.copy(owner, standby, name := f"1.{number}", parent)
+        for pool in (owner, standby):
+            await pool.delete(SET, [parent] if parent else [])
+            await pool._tend()
+        parent = name
+        if number in (rounds, 3 * rounds):
+            seen.append([await asyncio.to_thread(settled_use, one) for one in (owner, standby)])
+
+    for early, late in zip(*seen, strict=True):
+        assert late.pop("chunks") - early.pop("chunks") < early["file"] // 9  # one may be spare
+        assert pytest.approx(early, rel=0.4) == late
+
+
+async def fragmented_pool(host):
+    """Return a pool that was full once. Few files are left, but they lie in all of its chunks."""
+    pool = await host.owner(volume_pool_max_bytes=400 * MIB)
+    folder = host.data(pool)
+
+    def fill():
+        for number in itertools.count():
+            with (folder / f"large-{number}").open("wb") as file:
+                os.posix_fallocate(file.fileno(), 0, 2 * MIB)
+
+    with pytest.raises(OSError, match=os.strerror(errno.ENOSPC)):
+        fill()
+    system.sync(folder)
+    for path in folder.glob("large-*[1-9]"):
+        path.unlink()
+    system.sync(folder)
+    return pool
+
+
+def add_small_files(pool, folder):
+    """Write 500 files whose content btrfs keeps in its metadata."""
+    for _ in range(500):
+        (folder / secrets.token_hex(8)).write_bytes(b"x" * 2_000)
+    system.sync(pool.root)
+
+
+async def test_a_pool_without_space_for_metadata_is_full_although_df_shows_free_space(host):
+    pool = await fragmented_pool(host)
+
+    def fill():
+        while True:
+            add_small_files(pool, host.data(pool))
+
+    with pytest.raises(OSError, match=os.strerror(errno.ENOSPC)):
+        fill()
+    system.sync(pool.root)
+    await pool._tend()
+
+    assert 0 == pool._storage.free_bytes
+    assert pool.facts.low_space
+
+
+async def test_a_pool_that_cannot_grow_gives_sparse_chunks_to_its_metadata(host, monkeypatch):
+    monkeypatch.setattr(storage, "COMPACT_S", 0.01)
+    pool = await fragmented_pool(host)
+    first_bytes = system.metadata_chunks(pool.root)[1]
+
+    async def has_space():
+        await pool._tend()
+        free, whole = system.metadata_chunks(pool.root)
+        allocated, total = system.allocation(pool.root)
+        return free >= whole // 4 + 8 * MIB or total - allocated >= total // 20
+
+    async with asyncio.TaskGroup() as group:
+        compacting = group.create_task(pool.keep_compacting(), name="compaction")
+        for _ in range(first_bytes // MIB):
+            add_small_files(pool, host.data(pool))
+            async with time_limit(PATIENCE_S):
+                while not await has_space():  # noqa: ASYNC110 -- the kernel sends no event
+                    await asyncio.sleep(0.05)
+        compacting.cancel()
+
+    free, whole = system.metadata_chunks(pool.root)
+    assert whole - free > first_bytes
+    assert "" == pool.facts.low_space

@@ -87,6 +87,7 @@ class BtrfsPool:
         self._do = self._calls.finish
         self._storage = Storage(settings, me, lambda: self._do(self._engine.pid))
         self.root, self._where = self._storage.root, f"the volume pool of {me.name}"
+        self.keep_compacting = self._storage.keep_compacting
         self.facts = PoolFacts()
         self.health = PoolHealth()
         self.sees_containers: Callable[[], bool] = lambda: False

@@ -27,6 +27,12 @@ MIB, GIB = 1 << 20, 1 << 30
 
 SMALLEST_BYTES = 256 * MIB
 
+LEAST_METADATA_BYTES = 8 * MIB
+"""A pool with less space for metadata counts as full."""
+
+COMPACT_S = 20.0
+"""The time between two looks at whether a pool must be compacted."""
+
 PACKAGES = {
     "btrfs": "btrfs-progs",
     "mkfs.btrfs": "btrfs-progs",
@@ -76,6 +82,8 @@ class Storage:
         self.free_bytes = self.low_bytes = 0
         """The free space when last measured, with possible growth; and the amount that is low."""
         self.used_bytes, self.is_read_only = 0, False
+        self._sparse_percent = 0
+        """A chunk of data that is less full must be given up for metadata; 0 if none must."""
 
     async def obstacle(self) -> str:
         """Return why this host cannot have a pool, and what helps; "" if it can."""
@@ -241,7 +249,42 @@ class Storage:
                 self._fill_holes(file.st_size)
         self.free_bytes = system.free_bytes(self.root) + growth
         self.low_bytes = min((disk.total + growth) // 10, 2 * GIB)
+        if os.path.ismount(self.root):  # the host's own btrfs is left to its administrator
+            self._measure_metadata(growth)
         return wanted
+
+    def _measure_metadata(self, growth: int) -> None:
+        """Notice that metadata runs out because all space belongs to chunks of data.
+
+        btrfs takes a chunk back only once it is empty. Until then, writes can fail although `df`
+        shows much free space.
+        """
+        self._sparse_percent, (allocated, total) = 0, system.allocation(self.root)
+        chunk_bytes, unallocated = min(GIB, total // 10), total - allocated + growth
+        if unallocated >= chunk_bytes // 2:
+            return
+        free, whole = system.metadata_chunks(self.root)
+        data_free, data_whole = system.data_chunks(self.root)
+        if free + unallocated // 2 < LEAST_METADATA_BYTES:  # metadata is stored twice
+            self.free_bytes = 0
+        is_short = free < LEAST_METADATA_BYTES + min(GIB, whole // 4)
+        # The other chunks must have space for the data that moves, and for new writes.
+        if is_short and data_free >= 2 * chunk_bytes:
+            self._sparse_percent = 101 - 100 * data_free // data_whole
+
+    async def keep_compacting(self) -> None:
+        """Free a chunk of data whenever metadata needs its space, until cancelled."""
+        while True:
+            await asyncio.sleep(COMPACT_S)
+            percent, self._sparse_percent = self._sparse_percent, 0
+            if percent:
+                log.info("the volume pool is compacted, since its metadata needs space")
+                try:
+                    await system.run(
+                        "btrfs", "balance", "start", f"-dusage={percent},limit=1", self.root
+                    )
+                except OSError as error:  # a pool that runs out of metadata is reported as full
+                    log.warning("cannot compact the volume pool: %s", error)
 
     def _fill_holes(self, total_bytes: int) -> None:
         """Reserve the blocks again that `fstrim` has taken from the file."""

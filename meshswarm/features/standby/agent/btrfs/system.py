@@ -145,11 +145,29 @@ def unwritten_bytes(path: Path) -> int:
     A write is first cached, then has blocks reserved, and counts as used after the next commit.
     The counters are read in that order, so bytes that advance meanwhile are not missed.
     """
+    return sum(_counters(path, "data/bytes_may_use", "data/bytes_reserved"))
+
+
+def _counters(path: Path, *names: str) -> list[int]:
+    """Return these figures of the kernel about the file system's chunks."""
     with opened(path) as descriptor:
         answer = fcntl.ioctl(descriptor, _FS_INFO, bytes(_FILE_SYSTEM_INFO.size))
     name = uuid.UUID(bytes=_FILE_SYSTEM_INFO.unpack(answer)[0])
-    counters = Path(f"/sys/fs/btrfs/{name}/allocation/data")
-    return sum(int((counters / one).read_text()) for one in ("bytes_may_use", "bytes_reserved"))
+    return [int(Path(f"/sys/fs/btrfs/{name}/allocation", one).read_text()) for one in names]
+
+
+def data_chunks(path: Path) -> tuple[int, int]:
+    """Return how many bytes of the chunks for data are free, and how many they have."""
+    total, used = _counters(path, "data/total_bytes", "data/bytes_used")
+    return total - used, total
+
+
+def metadata_chunks(path: Path) -> tuple[int, int]:
+    """Return the same for metadata. The kernel's own reserve does not count as free."""
+    total, *taken = _counters(
+        path, "metadata/total_bytes", "metadata/bytes_used", "global_rsv_size"
+    )
+    return total - sum(taken), total
 
 
 def free_bytes(path: Path) -> int:

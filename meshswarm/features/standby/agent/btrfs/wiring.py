@@ -52,6 +52,7 @@ def add_pool(agent: Agent, *others: AsidePool) -> BtrfsPool:
     Asides(pool, *others).serve(agent.endpoint)
     agent.describers.append(described)
     agent.parts["volume pool"] = pool.run
+    agent.parts["pool compaction"] = pool.keep_compacting
     agent.parts["pool use"] = use.run
     return pool
 
