@@ -2,6 +2,8 @@
 
 The data is random, so it cannot be compressed. Half of it is one file, and half is files of 1 MB.
 Both repositories are folders that begin as copies, so they cut files at the same places.
+
+With `--years`, compare the times of a new repository with those of an old one instead.
 """
 
 import argparse
@@ -17,6 +19,7 @@ from meshswarm.features.backup.repository import save_path
 from meshswarm.features.backup.restic import Restic
 from meshswarm.model.backup import Part, PartKind
 from meshswarm.model.backup_messages import Repository
+from tools.bench._backup_ages import compare_ages
 
 MB, PAGE = 10**6, 8 << 10
 
@@ -76,8 +79,14 @@ def main() -> None:
     """Run the benchmark."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--size-mb", type=int, default=2_000, help="The size of the data.")
+    parser.add_argument("--years", type=int, help="The age of the old repository; needs Docker.")
+    parser.add_argument("--runs", type=int, default=3, help="The runs of each case of --years.")
+    options = parser.parse_args()
     with tempfile.TemporaryDirectory() as root:
-        measure(Path(root), parser.parse_args().size_mb // 2)
+        if options.years:
+            compare_ages(Path(root), options.size_mb, options.years, options.runs)
+        else:
+            measure(Path(root), options.size_mb // 2)
 
 
 if __name__ == "__main__":

@@ -54,14 +54,14 @@ class Lab:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
 
-    def run(self, *arguments: str) -> str:
+    def run(self, *arguments: str, timeout_s: float = PATIENCE_S) -> str:
         """What `meshswarm ARGUMENTS` prints; raises with its stderr if it fails."""
         done = subprocess.run(
             command(*arguments),
             env={**os.environ, "MESHSWARM_CONTEXT": str(self.context)},
             capture_output=True,
             text=True,
-            timeout=PATIENCE_S,
+            timeout=timeout_s,
             check=False,
         )
         if done.returncode != 0:

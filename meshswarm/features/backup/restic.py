@@ -42,6 +42,9 @@ STALL_S, STALL_BYTES = 600.0, 64 << 10
 STOP_S = 5.0
 """How long an interrupted restic may take to remove its lock."""
 
+CACHE_DAYS = 30
+"""How long restic's cache keeps a snapshot, and the files of a repository that is not used."""
+
 MAX_OUTPUT_BYTES = 64 << 20
 MAX_OBJECT_BYTES = 4 << 20
 PIECE_BYTES = 256 << 10
@@ -124,6 +127,8 @@ class Restic:
 
         restic ends with a block that fails, and with this process.
         """
+        if "backup" in arguments or "snapshots" in arguments:  # these cache all snapshots
+            await asyncio.to_thread(_expire_cache, self.folder / "cache")
         with ExitStack() as files:
             errors, failure = _Errors(cwd or Path("/")), None
             ssh_log = files.enter_context(in_memory(b""))  # restic can lose ssh's last words
@@ -304,6 +309,18 @@ class _Errors:
                 hint="`restic check --read-data` says how to repair the repository",
             )
         return Conflict(f"restic failed on {url}: {quote}")
+
+
+def _expire_cache(cache: Path) -> None:
+    """Delete old files of the cache. Older versions of restic keep forgotten snapshots for ever."""
+    oldest_ns = time.time_ns() - CACHE_DAYS * 86_400 * 10**9
+    with suppress(OSError):  # another call is deleting them too, or the next one tries again
+        for folder in cache.glob("?" * 64):
+            if folder.stat().st_mtime_ns < oldest_ns:  # restic sets this time at each use
+                shutil.rmtree(folder)
+        for file in cache.glob("*/snapshots/*/*"):
+            if file.stat().st_mtime_ns < oldest_ns:
+                file.unlink()
 
 
 def _message(line: str) -> str:

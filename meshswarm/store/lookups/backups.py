@@ -47,6 +47,9 @@ RESUME = "once the original cluster is gone: meshswarm backup resume"
 GRACE_MS = 3_600_000
 """A backup is old this long after the second scheduled time that gave no complete backup."""
 
+UNTIDIED_DAYS = 21
+"""How long WAL may pile up after the last backup if no schedule makes the next one."""
+
 
 @frozen(kw_only=True)
 class Data:
@@ -278,13 +281,16 @@ def troubles(view: View, now_ms: int) -> Iterator[Trouble]:
         return
     ended = [row for row in newest_first(view) if row.ended_at_ms]
     if ended:
-        yield from _troubles_of(ended[0], f"the backup of {time_of(view, ended[0].started_at_ms)}")
+        title = f"the backup of {time_of(view, ended[0].started_at_ms)}"
+        yield from _troubles_of(ended[0], title, plan)
     if (at_ms := old_at_ms(view)) is not None and now_ms >= at_ms:
         last = next((row for row in ended if row.is_whole), None)
         since = time_of(view, last.started_at_ms if last else plan.since_ms)
         said = f"no complete backup was made since {since}"
         yield Trouble(kind="old", subject="backup", headline=said, command="meshswarm backup run")
     yield from _troubles_of_wal(view, now_ms)
+    if ended and not plan.schedule:
+        yield from _piles_of_wal(view, ended[0].started_at_ms)
     for _, row in sorted(view.restores.items()):
         if row.is_drill and row.is_over and row.failure:
             yield Trouble(
@@ -315,11 +321,32 @@ def _troubles_of_wal(view: View, now_ms: int) -> Iterator[Trouble]:
         )
 
 
-def _troubles_of(backup: Backup, title: str) -> Iterator[Trouble]:
+def _piles_of_wal(view: View, last_backup_ms: int) -> Iterator[Trouble]:
+    late_ms, since = last_backup_ms + UNTIDIED_DAYS * 86_400_000, time_of(view, last_backup_ms)
+    for row in (x for x in sorted_sets(view) if x.names and x.stream.archive.until_ms > late_ms):
+        yield Trouble(
+            kind="old",
+            subject=row.names[0],
+            headline=f"the WAL of {row.title} has piled up in the repository since {since}",
+            reason="only a backup makes a new base and removes old WAL, and none is scheduled",
+            command="meshswarm backup run",
+        )
+
+
+def _troubles_of(backup: Backup, title: str, plan: BackupPlan) -> Iterator[Trouble]:
     again = "meshswarm backup run"
     if backup.failures:
         said, why = f"{title} failed", backup.summary
         yield Trouble(kind="failed", subject="backup", headline=said, reason=why, command=again)
+    elif backup.untidy and plan.keep is None:
+        # This may last for weeks. Its own subject lets a failed backup raise a new alert meanwhile.
+        yield Trouble(
+            kind="failed",
+            subject="repository",
+            headline=f"{title} is complete, but the repository needs attention",
+            reason=backup.untidy,
+            command="meshswarm help backup",
+        )
     elif backup.untidy:
         said, why = f"{title} is complete, but old backups cannot be removed", backup.untidy
         only_appends = "403 Forbidden" in backup.untidy or "Access Denied" in backup.untidy

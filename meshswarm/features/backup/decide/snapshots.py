@@ -1,5 +1,6 @@
 """Tag the snapshots of a backup, and decide which backups stay."""
 
+import math
 from collections.abc import Sequence
 from datetime import datetime
 from urllib.parse import quote
@@ -28,6 +29,9 @@ MARK = "meshswarm"
 
 MAX_LISTED = 500_000
 """The limit of a `Listing`, which takes about 500 bytes for each snapshot."""
+
+MANY_SUPERSEDED = 10_000
+"""With more superseded batches of WAL, a cluster that deletes nothing asks its user to do that."""
 
 SHRUNK = 10
 """Data has shrunk if it is empty, or this many times smaller than it was."""
@@ -189,11 +193,16 @@ def _left(view: View, listed: Sequence[Snapshot]) -> set[str]:
 def _spare_wal(
     view: View, keep: Keep, staying: set[str], listed: Sequence[Snapshot]
 ) -> list[Snapshot]:
-    """Return the WAL that no backup needs. A backup that the cluster does not list may need any."""
+    """Return the WAL that no backup needs.
+
+    A backup that the cluster does not list may need any WAL up to its time. A further week stays,
+    since clocks differ, and since the cluster that made the backup may still run.
+    """
     batches = [one.batch for one in listed if one.batch]
     needed = wal.staying(view, keep.daily, staying, batches)
-    if any(one.is_state and one.backup not in view.backups for one in listed):
-        needed = {one.id for one in wal.current(batches)}
+    if times := [one.saved for one in listed if one.is_state and one.backup not in view.backups]:
+        last_s = datetime.fromisoformat(max(times)).timestamp() if all(times) else math.inf
+        needed |= {one.id for one in wal.up_to(batches, 1_000 * last_s + 7 * wal.DAY_MS)}
     return [one for one in listed if one.batch and one.id not in needed]
 
 
@@ -215,6 +224,17 @@ def tidying(view: View, listed: Sequence[Snapshot]) -> Tidying:
         backups=tuple(sorted(set(view.backups) - staying)),
         snapshots=tuple(one.id for one in spare if plan.keep and _short(one.id) not in short),
         lost=tuple(sorted(one for one in used if _short(one) not in present)),
+    )
+
+
+def clutter(listed: Sequence[Snapshot]) -> str:
+    """Return a complaint if many batches of WAL are superseded; "" otherwise."""
+    batches = [one.batch for one in listed if one.batch]
+    if len(batches) - len(wal.current(batches)) <= MANY_SUPERSEDED:
+        return ""
+    return (
+        f"more than {MANY_SUPERSEDED:,} superseded snapshots of WAL slow down backups and "
+        "restores, and with `--keep all` only you can delete them"
     )
 
 

@@ -73,6 +73,16 @@ def current(batches: Iterable[Batch]) -> list[Batch]:
     return list({one.key: one for one in sorted(batches, key=lambda one: one.order)}.values())
 
 
+def up_to(batches: Iterable[Batch], at_ms: float) -> Iterator[Batch]:
+    """Yield the batches with the WAL of each line up to this time."""
+    reached = set[str]()
+    for one in current(batches):
+        if one.line not in reached:
+            yield one
+            if one.until_ms > at_ms:
+                reached.add(one.line)
+
+
 def chain_of(recovery: Recovery, batches: Iterable[Batch]) -> Iterator[Batch]:
     """Yield the batches that follow the base, up to the first gap."""
     reached = recovery.start

@@ -14,7 +14,7 @@ from attrs import evolve
 from meshswarm.errors import Conflict, MeshswarmError, Unavailable
 from meshswarm.features.backup import repository
 from meshswarm.features.backup.decide import orders
-from meshswarm.features.backup.decide.snapshots import achieved, judged, tags_for, tidying
+from meshswarm.features.backup.decide.snapshots import achieved, clutter, judged, tags_for, tidying
 from meshswarm.features.backup.file import BackupWriter
 from meshswarm.features.backup.keys import Secret
 from meshswarm.features.backup.leader.key_process import derive_keys
@@ -234,7 +234,7 @@ class _Run:
             return error.sentence
         if done.snapshots != work.snapshots:
             return complaint or "restic has not deleted their snapshots, and gives no reason"
-        return ""
+        return "" if self._plan.keep else await asyncio.to_thread(clutter, listed)
 
     async def _forget(self, snapshots: Sequence[str]) -> str:
         """Ask restic to delete these snapshots, and return its complaint.
