@@ -25,6 +25,7 @@ from meshswarm.control.services.idle_slots import HISTORY
 from meshswarm.entry.labels import MAX_LABEL, MAX_LABELS
 from meshswarm.entry.rules import MAX_RULE
 from meshswarm.features.autoscale.leader.fan_out import MAX_QUESTIONS, ROUND_S
+from meshswarm.features.backup.decide.snapshots import MANY_SUPERSEDED
 from meshswarm.features.entry.agent import holds
 from meshswarm.features.entry.agent.second_pass import HOLD_S
 from meshswarm.features.git.decide.addresses import MAX_BRANCH, MAX_URL
@@ -32,6 +33,7 @@ from meshswarm.features.git.leader import children as git_children
 from meshswarm.features.git.program import bounded, clone, tree
 from meshswarm.features.git.program.keys import SCAN_S
 from meshswarm.features.images.agent.image_transfers import MAX_TRANSFERS as MAX_IMAGE_TRANSFERS
+from meshswarm.features.images.agent.pulled import UNUSED_DAYS
 from meshswarm.features.pools.decide.provider_answers import Verb
 from meshswarm.features.pools.decide.steps import DRAIN_MS, MAX_COMING
 from meshswarm.features.pools.leader import keeper as provider
@@ -77,6 +79,7 @@ from meshswarm.store.handlers import volume_transfers as transfers
 from meshswarm.store.handlers.backups import MAX_BACKUPS, MAX_OPENED, MAX_PARTS, MAX_PATHS
 from meshswarm.store.handlers.git import sources, tracking
 from meshswarm.store.handlers.standby import volume_sets
+from meshswarm.store.lookups.backups import UNTIDIED_DAYS
 
 
 @frozen
@@ -105,6 +108,7 @@ REFUSED = "The command is refused"
 OLDEST = "The oldest is removed"
 STREAMED = "The file or folder is streamed to the nodes"
 FAULT = "The file is refused, with the line"
+REPORTED = "`status` and an alert name the remedy"
 UNREAD = "The poll fails"
 NO_MEASURE = "The measure is missing, so no step goes down"
 
@@ -132,6 +136,8 @@ LIMITS = {
         Limit("Open copies of one stack's data", _number(MAX_OPENED), "Refused"),
         Limit("Single paths of a volume in one restore", _number(MAX_PATHS), "Refused"),
         Limit("Listed backups", _number(MAX_BACKUPS), "The oldest stay only in the repository"),
+        Limit("Superseded WAL snapshots with `--keep all`", _number(MANY_SUPERSEDED), REPORTED),
+        Limit("Days of WAL since a backup, with `--schedule off`", str(UNTIDIED_DAYS), REPORTED),
         Limit("Kept backups of one volume", _number(MAX_KEPT_BACKUPS), FAULT),
         Limit("Backups that jobs make at once", _number(MAX_AT_ONCE), "Further runs wait"),
         Limit("Volumes that a node copies at once", _number(MAX_STREAMS), "The attempt fails"),
@@ -209,6 +215,7 @@ LIMITS = {
         ),
     ),
     "Registries": (
+        Limit("Days that an unneeded pulled image stays", str(UNUSED_DAYS), "The node removes it"),
         Limit("Logins", _number(registries.MAX_LOGINS), "Further ones are refused"),
         Limit("Bytes of a login", _number(registries.MAX_LOGIN_BYTES), "The login is refused"),
         Limit("Time to resolve a tag", f"{registry.ASK_S:g} s", "The deploy warns and goes on"),

@@ -10,7 +10,7 @@ from attrs import evolve
 from meshswarm.actions.hosts import checks, steps
 from meshswarm.actions.hosts.facts import HostNode, facts_in
 from meshswarm.actions.hosts.host import words_of
-from meshswarm.actions.hosts.layout import DATA, HOME, RELEASES
+from meshswarm.actions.hosts.layout import DATA, HOME, LINK, RELEASES, UNIT
 from meshswarm.actions.hosts.uninstall import (
     against_uninstall,
     against_unknown_state,
@@ -138,6 +138,21 @@ def test_a_release_that_never_ran_does_not_replace_the_way_back():
     facts = evolve(member_facts("a"), current=broken, previous=OLD, running="", is_active=False)
     script = steps.switch(facts, GOAL)[0].script
     assert f"point {HOME}/previous {OLD}\n" in script
+
+
+def test_of_three_years_of_monthly_releases_only_the_last_two_stay(tmp_path):
+    earlier = [f"{RELEASES}/{number}" for number in range(36)]
+    facts = evolve(member_facts("a"), current=earlier[-1], running=earlier[-1])
+    for release in (*earlier, new := GOAL.release_on(facts)):
+        (tmp_path / release[1:]).mkdir(parents=True)
+    script = steps.switch(facts, GOAL)[0].script
+    for path in (HOME, LINK.rpartition("/")[0], UNIT):
+        script = script.replace(path, f"{tmp_path}{path}")
+
+    subprocess.run(["sh", "-euc", script], check=True)
+
+    left = {f"{RELEASES}/{one.name}" for one in (tmp_path / RELEASES[1:]).iterdir()}
+    assert {earlier[-1], new} == left
 
 
 def test_joining_touches_no_node_that_runs_and_gives_the_token_as_input():
