@@ -10,9 +10,11 @@ from hypothesis import strategies as st
 from meshswarm.ids import NodeId
 from meshswarm.model import addresses
 from meshswarm.model.network import NetworkUse, Wire
+from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.model.service import Mode, ServiceSpec
-from meshswarm.store.commands import LoseTask, PutService, RemoveService
+from meshswarm.store.commands import LoseTask, PutService, RemoveService, SetNodeState
 from meshswarm.store.feed import delta_of, follow
+from meshswarm.store.topics.nodes import ForgetNode
 from meshswarm.store.view import Table, View
 from meshswarm.store.view_encoding import decode_view, encode_view
 from tests.support.fake_cluster import running, then
@@ -83,6 +85,16 @@ def test_only_nodes_that_can_join_the_clusters_pool_have_numbers() -> None:
     assert view.networks["x"].mtu == KEYED.mtu
     assert {"idn1", "idn4"} == {task.node_id for task in view.tasks.values() if task.addresses}
     assert running(rewired(view, "n1", OTHER_POOL)).nodes[NodeId("idn1")].number == 0
+
+
+def test_nodes_that_come_and_go_do_not_use_up_the_numbers() -> None:
+    view = wired(PLAIN)
+    for name in (f"w{number}" for number in range(addresses.MAX_WIRED_NODES + 1)):
+        view = running(rewired(view, name, PLAIN, role=NodeRole.WORKER))
+        node = view.node_named(name)
+        assert 2 == node.number
+        down = SetNodeState(node_id=node.id, state=NodeState.DOWN, message="")
+        view = then(view, down, ForgetNode(node_id=node.id))
 
 
 def test_a_full_pool_leaves_further_networks_within_their_hosts() -> None:
