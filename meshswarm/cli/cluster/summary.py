@@ -14,7 +14,7 @@ from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Output, options_of
 from meshswarm.cli.terminal.output import is_terminal, terminal_width
-from meshswarm.cli.terminal.tables import hanging
+from meshswarm.cli.terminal.tables import wrapped_message
 from meshswarm.client import Client
 from meshswarm.errors import Unavailable
 from meshswarm.formats.plain_text import plain_line
@@ -58,19 +58,13 @@ def status(ctx: typer.Context, output: Output = None) -> None:
     lines = ask(options, _look) if options.format is Format.TABLE else []
     if lines and is_terminal(options):
         width = terminal_width(options)
-        print(*(_wrapped(line, width) if width else line for line in lines), sep="\n")
+        print(*(wrapped_message(line, width) if width else line for line in lines), sep="\n")
         return
     for line in lines:
         say(line)
     commands.status(ctx, output)
     if not lines and options.format is Format.TABLE:  # a manager leads after all
         say(UNKNOWN)
-
-
-def _wrapped(line: str, width: int) -> str:
-    """Return the line, wrapped below its first word. A hint stays whole, so it can be copied."""
-    begin = line[: len(line) - len(line.lstrip(" -"))]
-    return line if line.endswith("`") else hanging(begin, line[len(begin) :], width)
 
 
 async def _measure(client: Client) -> tuple[View, Measures] | None:

@@ -14,7 +14,7 @@ from meshswarm.actions.hosts.host import Host, Job, Plan, refuse, repeated
 from meshswarm.actions.hosts.layout import example_text
 from meshswarm.actions.hosts.shell import Passwords, over_ssh
 from meshswarm.actions.hosts.steps import Goal
-from meshswarm.cli.terminal.messages import agrees, say, say_notice
+from meshswarm.cli.terminal.messages import agrees, say, say_notice, say_wrapped
 from meshswarm.cli.terminal.options import Seconds, seconds_of
 from meshswarm.errors import Denied, Invalid, MeshswarmError
 from meshswarm.model.addresses import DEFAULT_POOL, check_pool
@@ -68,7 +68,7 @@ def agree(plan: Plan, *, yes: bool, dry_run: bool) -> bool:
         print(f"{host}:", *(f"  - {step}" for step in steps or ["nothing to do"]), sep="\n")
     sys.stdout.flush()
     for warning in plan.warnings:
-        say(f"warning: {warning}")
+        say_wrapped(f"warning: {warning}")
     if dry_run or yes or not any(plan.steps.values()):
         return not dry_run
     if not sys.stdin.isatty():

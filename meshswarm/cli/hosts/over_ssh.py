@@ -13,7 +13,7 @@ from meshswarm.actions.hosts.overlay_trial import Verdict, try_overlay
 from meshswarm.actions.nodes.members import set_role
 from meshswarm.cli.contexts.connection import ask, cluster_used
 from meshswarm.cli.hosts.dialogue import agree, new_job, opened
-from meshswarm.cli.terminal.messages import say, say_notice
+from meshswarm.cli.terminal.messages import say, say_notice, say_wrapped
 from meshswarm.cli.terminal.options import Options
 from meshswarm.contexts import named
 from meshswarm.contexts.files import choose, named_contexts, named_folder
@@ -60,7 +60,7 @@ def create_cluster(
         verdict = form_cluster(options, hosts, job, name, managers, chosen)
     if verdict is not None:
         verdict.check(f"the cluster {name} runs")
-        say(f"The cluster {name} runs, and commands on this machine use it: `meshswarm node ls`")
+        say(f"The cluster {name} runs, and commands here use it: `meshswarm node ls`")
 
 
 def form_cluster(
@@ -127,7 +127,7 @@ def _tried(hosts: Sequence[Host], asking: Ask, chosen: Choices, *, with_others: 
     work = partial(try_overlay, own=own, with_others=with_others, timeout_s=chosen.timeout_s)
     verdict = asking(work)
     for warning in verdict.warnings:
-        say(f"warning: {warning}")
+        say_wrapped(f"warning: {warning}")
     if verdict.summary:
         say(verdict.summary)
     return verdict

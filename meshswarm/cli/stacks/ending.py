@@ -14,7 +14,7 @@ from meshswarm.actions.stacks.report import (
     DeployReport,
     ServiceReport,
 )
-from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.messages import say, say_wrapped
 from meshswarm.cli.terminal.options import Options
 from meshswarm.cli.terminal.output import Row, show_document
 from meshswarm.cli.terminal.progress import printing
@@ -69,7 +69,7 @@ def _show(options: Options, report: DeployReport) -> None:
     for service in report.services:
         say_addresses(service.name, service.addresses)
     for line in report.verdict.lines() if report.verdict else ():
-        say(line)
+        say_wrapped(line)
     if options.wants_document:
         show_document(options, document(report))
 
@@ -77,7 +77,7 @@ def _show(options: Options, report: DeployReport) -> None:
 def say_addresses(service: str, addresses: Sequence[Address]) -> None:
     """Tell people where the service answers, if it has addresses."""
     if addresses:
-        say(f"{service} answers at {_in_words(addresses)}")
+        say_wrapped(f"{service} answers at {_in_words(addresses)}")
 
 
 def _in_words(addresses: Sequence[Address]) -> str:

@@ -20,7 +20,7 @@ from meshswarm.cli.stacks.project import (
     Rebuild,
     ResolveImage,
 )
-from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.messages import say_wrapped
 from meshswarm.cli.terminal.options import AcceptDatabase, Format, Output, options_of
 from meshswarm.cli.terminal.output import show_document
 from meshswarm.formats.wording import count
@@ -96,7 +96,7 @@ def plan(
             print(f"{count(found.unchanged, 'service')} unchanged")
         sys.stdout.flush()  # the verdict goes to stderr, and must come last in a shared pipe
         for line in verdict.lines() if verdict else ():
-            say(line)
+            say_wrapped(line)
     if rehearse:
         ask(options, partial(rehearse_only, loaded=loaded, choices=choices, tell=options.on_notice))
     if exit_code and found.services:

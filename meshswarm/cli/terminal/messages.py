@@ -1,10 +1,12 @@
 """Print messages and ask questions on stderr, so that stdout has only data."""
 
 import io
+import os
 import sys
 from typing import TextIO
 
-from meshswarm.actions.events import Event, Notice
+from meshswarm.actions.events import Event, Level, Notice
+from meshswarm.cli.terminal.tables import wrapped_message
 from meshswarm.errors import Invalid, MeshswarmError
 from meshswarm.formats.plain_text import plain_text
 
@@ -30,10 +32,17 @@ def say(text: str) -> None:
     print(f"{plain_text(text)}\n", end="", file=sys.stderr, flush=True)
 
 
+def say_wrapped(line: str) -> None:
+    """Print a sentence on stderr. On a terminal, break it between words unless it has lines."""
+    width = os.get_terminal_size(sys.stderr.fileno()).columns if sys.stderr.isatty() else 0
+    say(wrapped_message(line, width) if width and "\n" not in line else line)
+
+
 def say_notice(event: Event) -> None:
     """Print the event if it is a notice, such as a warning."""
     if isinstance(event, Notice):
-        say(str(event))
+        # Steps and hints may hold a command without quotes, which must stay on one line.
+        (say_wrapped if event.level in (Level.NOTE, Level.WARNING) else say)(str(event))
 
 
 def say_error(error: MeshswarmError) -> None:
@@ -51,7 +60,7 @@ def confirm(danger: str, question: str, *, yes: bool) -> None:
     """Say what is given up, and raise an error unless the user agrees, here or with `--yes`."""
     if not yes and not sys.stdin.isatty():
         raise Invalid(danger, hint="nothing was changed; add --yes to accept that")
-    say(f"warning: {danger}")
+    say_wrapped(f"warning: {danger}")
     if not yes and not agrees(question):
         raise MeshswarmError("nothing was changed")
 

@@ -147,5 +147,6 @@ def drawn(slots: Sequence[SlotProgress], passed_s: float) -> "RenderableType":
         parts.append(Text(f"  and {len(troubled) - TROUBLES_MAX} more", style="dim"))
     done = sum(service.done for service in services)
     total = sum(service.total for service in services)
-    words = f"{done} of {total} as wanted after {passed_s:.0f} s; Ctrl-C leaves it to the cluster"
-    return Group(*parts, Text(words, style="bold"))
+    words = f"{done} of {total} as wanted after {passed_s:.0f} s"
+    words += "" if all(slot.is_done for slot in slots) else "; Ctrl-C leaves it to the cluster"
+    return Group(*parts, Text(words, style="bold")) if slots else Group()

@@ -216,6 +216,13 @@ def hanging(begin: str, words: str, width: int) -> str:
     return "\n".join([f"{begin}{first}".rstrip(), *(" " * indent + line for line in rest)])
 
 
+def wrapped_message(line: str, width: int) -> str:
+    """Wrap a line below its first word. A `command` stays whole, so that it can be copied."""
+    words = line.lstrip(" -")
+    glued = re.sub(r"`[^`]*`", lambda found: found[0].replace(" ", "\0"), words)
+    return hanging(line.removesuffix(words), glued, width).replace("\0", " ")
+
+
 def wrapped(text: str, width: int) -> list[str]:
     """Wrap the text. Longer words, such as addresses, stay whole."""
     return textwrap.wrap(text, width, break_long_words=False, break_on_hyphens=False)

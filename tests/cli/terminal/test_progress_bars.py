@@ -69,6 +69,11 @@ def test_each_service_has_a_bar_and_trouble_is_told_below() -> None:
     ]
 
 
+def test_the_end_of_a_wait_offers_no_ctrl_c() -> None:
+    assert printed(slots("web", "ok"))[1:] == ["1 of 1 as wanted after 7 s"]
+    assert printed([]) == []
+
+
 def test_a_screen_stays_small_however_many_there_are() -> None:
     many = [slot for n in range(40) for slot in slots(f"s{n:02}", "failed")]
     lines = printed([*slots("done", "ok"), *many])

@@ -4,7 +4,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.cli.terminal.output import Column, cell
-from meshswarm.cli.terminal.tables import Fit, fit, hanging, style_of, table_text
+from meshswarm.cli.terminal.tables import Fit, fit, hanging, style_of, table_text, wrapped_message
 
 COLUMNS = (
     Column("NAME", "name", is_kept=True),
@@ -99,6 +99,15 @@ def test_words_without_room_go_on_below_themselves() -> None:
     )
     assert hanging("12:00  n3  ", "ready", 40) == "12:00  n3  ready"
     assert hanging("12:00  n3  ", "", 40) == "12:00  n3"
+
+
+def test_a_message_is_wrapped_between_its_commands() -> None:
+    line = "  except: the address may stay; use `meshswarm entry dns` or `meshswarm entry enable`"
+    assert wrapped_message(line, 48).splitlines() == [
+        "  except: the address may stay; use",
+        "  `meshswarm entry dns` or",
+        "  `meshswarm entry enable`",
+    ]
 
 
 def test_orders_to_a_terminal_in_a_message_are_left_out() -> None:

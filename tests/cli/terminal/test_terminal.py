@@ -11,7 +11,9 @@ from pathlib import Path
 
 import pytest
 
+from meshswarm.actions.events import Level, Notice
 from meshswarm.cli.terminal import local_terminal as terminal
+from meshswarm.cli.terminal.messages import say_notice
 from meshswarm.model.pipe import WindowSize
 
 
@@ -41,6 +43,23 @@ def test_the_size_is_the_terminals_or_the_usual_one(pair: tuple[int, int], tmp_p
     assert WindowSize(rows=1, columns=1) == terminal.window_size(slave)
     with (tmp_path / "file").open("w") as file:
         assert WindowSize() == terminal.window_size(file.fileno())
+
+
+def test_a_warning_fits_the_terminal_and_a_step_stays_whole(
+    pair: tuple[int, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    master, slave = pair
+    termios.tcsetwinsize(slave, (24, 30))
+    with open(slave, "w", closefd=False) as stream, monkeypatch.context() as patch:
+        patch.setattr("sys.stderr", stream)
+        for level in (Level.WARNING, Level.INFO):
+            say_notice(Notice(level, "the disk of the node is nearly full"))
+    with open(master, closefd=False) as screen:
+        assert [screen.readline() for _ in range(3)] == [
+            "warning: the disk of the node\n",
+            "is nearly full\n",
+            "the disk of the node is nearly full\n",
+        ]
 
 
 async def test_a_change_of_size_is_told() -> None:
