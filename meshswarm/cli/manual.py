@@ -21,6 +21,7 @@ PARTS = {
     "Guide": (
         "start",
         "servers",
+        "grow",
         "tutorial",
         "move-in",
         "release",
@@ -238,6 +239,7 @@ def _print_page(options: Options, text: str) -> None:
     from rich.markdown import Markdown
     from rich.theme import Theme
 
+    text = text.replace("```\n\n```text\n", "```\n\nOutput:\n\n```text\n")
     text = _LINK_HERE.sub(r"\1", text)
     text = _LINK.sub(r"\1 (`meshswarm help \2`)", text)
     width = min(terminal_width(options) or WIDTH, WIDTH_MAX)

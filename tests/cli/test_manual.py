@@ -179,7 +179,7 @@ def test_the_readme_links_to_each_page_of_the_guide_and_to_each_other_part() -> 
 def test_the_manual_begins_with_a_short_guide() -> None:
     assert "Guide" == next(iter(PARTS))
     assert len(PARTS["Guide"]) <= 12
-    assert sum(len(PAGES[topic].split()) for topic in PARTS["Guide"]) <= 15_000
+    assert sum(len(PAGES[topic].split()) for topic in PARTS["Guide"]) <= 8_500
 
 
 def test_a_test_runs_each_block_of_commands_in_the_guide() -> None:
@@ -194,6 +194,13 @@ def test_a_test_runs_each_block_of_commands_in_the_guide() -> None:
     }
     assert ("start", "Break it") in with_commands
     assert set() == with_commands - followed
+
+
+def test_the_guide_deploys_the_unchanged_file_of_wordpress() -> None:
+    files = {one.file: one.text for one in sections("servers")["Deploy WordPress"]}
+    assert (ROOT / "tools/apps/projects/wordpress/compose.yaml").read_text() == files[
+        "compose.yaml"
+    ]
 
 
 @pytest.mark.parametrize("topic", PARTS["Guide"])
@@ -300,6 +307,11 @@ def test_help_shows_a_link_as_the_command_that_follows_it(
     )
     assert main(["help", "a"]) == 0
     assert "See data (meshswarm help volumes), and more." in capsys.readouterr().out
+
+
+def test_help_tells_output_from_commands(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["help", "start"]) == 0
+    assert "meshswarm dev stop Output: " in " ".join(capsys.readouterr().out.split())
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.engines
 def web_server() -> Image:
     layer = Layer()
     layer.copy_busybox()
-    layer.file("/www/index.html", "Welcome\n")
+    layer.file("/www/index.html", "<title>Welcome to nginx!</title>\n")
     command = ("httpd", "-f", "-vv", "-h", "/www")
     return Image(
         layer=layer.close(), variables={"PATH": "/bin"}, command=command, stop_signal="SIGKILL"
@@ -37,13 +37,11 @@ def test_an_app_is_deployed_survives_the_leader_and_is_removed() -> None:
         variables = {"PATH": path, "HOME": str(home), "DOCKER_HOST": engine.url}
         reader = Reader(home, variables)
         try:
-            deployed = reader.follow("start", "Start and deploy")
-            assert all(words in deployed for words in ("hello_web.3", "Welcome\n", ":200\n"))
-            broken = reader.follow("start", "Break it")
-            assert (1, True) == (
-                len(re.findall(r"^n\d .* down ", broken, re.M)),
-                "Welcome" in broken,
-            )
+            reader.follow("start", "Start and deploy")
+            assert "hello_web.3" in reader.shell("meshswarm ps")
+            eventually(lambda: ":200\n" in reader.shell("meshswarm logs web"))
+            reader.follow("start", "Break it")
+            assert 1 == len(re.findall(r"^n\d .* down ", reader.shell("meshswarm node ls"), re.M))
             reader.follow("start", "Remove it")
             eventually(lambda: "" == engine.docker("ps", "--quiet"))
         finally:

@@ -1,4 +1,4 @@
-"""The guide's own commands and files on three empty servers, and what users do next.
+"""The guide's own app on three empty servers, and all chores. test_first_server.py has WordPress.
 
 Only what needs the internet is replaced: the domains, the bucket, the webhook and the authority.
 The backup gets a time zone, so that its schedule does not depend on the hour of the test.
@@ -9,7 +9,6 @@ must not depend on the others.
 
 import logging
 import shutil
-import ssl
 import sysconfig
 import threading
 from collections.abc import Iterator
@@ -26,8 +25,16 @@ from meshswarm.store.lookups.backups import backup_under_way
 from meshswarm.store.lookups.streams import newest_base
 from tests.support.dev import eventually
 from tests.support.guide import Reader
+from tests.support.guide_site import domain_of, own_words, resolve
 from tests.support.http_entry import Authority, authority, connected, get, load
-from tests.support.servers import all_ready, database_node, has_whole_copy, reporting, state_of
+from tests.support.servers import (
+    all_ready,
+    database_node,
+    has_whole_copy,
+    reporting,
+    roles,
+    state_of,
+)
 from tools.rig import s3
 from tools.rig.rig import SUBNET
 from tools.rig.servers import disks
@@ -40,9 +47,10 @@ pytestmark = [pytest.mark.servers, pytest.mark.engines, pytest.mark.traefik]
 log = logging.getLogger(__name__)
 
 NAMES = tuple(RELEASES)
-DOMAIN, STAGE, BLOG, FLOATING = "shop.test", "stage.test", "blog.test", f"{SUBNET}.100"
+DOMAIN, STAGE, WIKI = map(domain_of, ("shop", "stage", "wiki"))
+FLOATING = f"{SUBNET}.100"
 
-BLOG_FILE = """
+WIKI_FILE = """
 services:
   web:
     image: busybox:1
@@ -96,13 +104,7 @@ class Owner(Reader):
         return done.returncode == 0
 
     def resolve(self, *names: str) -> None:
-        """Let curl try these servers for the domains in this order, and trust the authority."""
-        (root,) = self.pebble.trust.get_ca_certs(binary_form=True)
-        (roots := self.site.home / "root.pem").write_text(ssl.DER_cert_to_PEM_cert(root))
-        addresses = ",".join(self.site[name].address for name in names)
-        settings = "".join(f'resolve "{one}:443:{addresses}"\n' for one in (DOMAIN, STAGE, BLOG))
-        settings += f"cacert {roots}\nno-progress-meter\n"
-        (self.site.home / ".curlrc").write_text(settings)
+        resolve(self.site, self.pebble, (DOMAIN, STAGE, WIKI), names)
 
     def certificate(self, name: str) -> bytes | None:
         """Return the domain's certificate on this server, or None if it has no valid one."""
@@ -159,14 +161,12 @@ def first_reader(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Owner]:
         webhook(site.rig.address(LAPTOP)) as (chat, alerts),
     ):
         replaced = {
-            "shop.example.org": DOMAIN,
-            "stage.example.org": STAGE,
+            **own_words(pebble),
             "https://chat.example.com/hooks/KEY": chat,
             "10.0.0.100": FLOATING,
             "s3:https://s3.example.com/shop": storage.repository("shop"),
             **{f"{name}=...": f"{name}={value}" for name, value in storage.login.items()},
             "backup enable ": f"backup enable --timezone={zone_at_noon()} ",
-            "entry enable\n": f"entry enable {' '.join(pebble.options)}\n",
         }
         yield Owner(site.home, site.variables, replaced, site=site, pebble=pebble, alerts=alerts)
 
@@ -179,19 +179,19 @@ def reader(first_reader: Owner) -> Iterator[Owner]:
 
 @pytest.mark.smoke
 def test_three_empty_servers_become_a_cluster(reader: Owner) -> None:
-    created = reader.follow("servers", "Create the cluster")
-    assert ["ready"] * 3 == [one["state"] for one in reader.site.rows("node", "ls")]
-    assert 3 == created.count("install the package docker.io\n  ")
-    assert "The overlay works between" in created
-    assert "protect the data of each new stack" in created
+    printed = reader.follow("servers", "Create the cluster")
+    reader.follow("servers", "Serve HTTP and HTTPS")
+    printed += reader.follow("grow", "Add a second server")
+    printed += reader.follow("grow", "A third server")
+    assert dict.fromkeys(NAMES, ("manager", "ready")) == roles(reader.site)
+    assert 3 == printed.count("  - install the package docker.io\n")
     assert {"standby_by_default": True} == reader.site.rows("cluster", "defaults")
 
 
 @pytest.mark.smoke
 def test_the_app_is_built_and_answers_over_https(reader: Owner) -> None:
-    reader.follow("servers", "Serve HTTP and HTTPS")
     reader.follow("tutorial", "Write the app")
-    for domain in (DOMAIN, STAGE, BLOG):
+    for domain in (DOMAIN, STAGE, WIKI):
         for name in NAMES:
             reader.pebble.point(domain, reader.site[name].address)
     reader.resolve(*NAMES)
@@ -209,10 +209,10 @@ def test_the_backup_passes_its_drill_and_alerts_arrive(reader: Owner) -> None:
 
 
 def test_a_running_compose_project_moves_in_with_its_data(reader: Owner) -> None:
-    server, folder = reader.site["a"], "/srv/blog"
+    server, folder = reader.site["a"], "/srv/wiki"
     shutil.copy(Path(sysconfig.get_path("scripts"), "docker-compose"), server.path("/srv/compose"))
     server.path(folder).mkdir()
-    server.path(f"{folder}/compose.yaml").write_text(BLOG_FILE)
+    server.path(f"{folder}/compose.yaml").write_text(WIKI_FILE)
     server.run(
         f"""cd {folder}; ../compose up -d --wait
         ../compose exec -T web sh -c 'echo a logo > /uploads/logo.png'
@@ -221,16 +221,16 @@ def test_a_running_compose_project_moves_in_with_its_data(reader: Owner) -> None
     on_server = Reader(
         server.path(folder),
         reader.variables,
-        {"blog.example.org": BLOG},
+        own_words(reader.pebble),
         login=("ssh", "-tt", "root@a", f"cd {folder};"),
     )
     on_server.follow("move-in", "Edit the file")
     on_server.follow("move-in", "Move")
-    assert "" == server.run("docker ps -aq --filter name=blog-db-1 --filter name=blog-web-1")
-    eventually(lambda: "a logo" in reader.visit(BLOG, "logo.png"))
-    assert "7\n" == reader.sql("table posts", "blog_db")
+    assert "" == server.run("docker ps -aq --filter name=wiki-db-1 --filter name=wiki-web-1")
+    eventually(lambda: "a logo" in reader.visit(WIKI, "logo.png"))
+    assert "7\n" == reader.sql("table posts", "wiki_db")
     sets = {frozenset(one.volumes) for one in state_of(reader.site).volume_sets.values()}
-    assert {"blog_data", "blog_uploads"} in sets
+    assert {"wiki_data", "wiki_uploads"} in sets
 
 
 def test_staging_gets_the_data_and_a_password_of_its_own(reader: Owner) -> None:
@@ -253,14 +253,14 @@ def test_a_deleted_file_comes_back_after_a_further_backup(reader: Owner) -> None
         # The cluster begins a backup by itself after the restore into staging.
         eventually(lambda: backup_under_way(state_of(site)) is None)
         change = "echo some news > /uploads/news.txt; rm /uploads/logo.png"
-        site.meshswarm("exec", "blog_web", "--", "sh", "-c", change)
+        site.meshswarm("exec", "wiki_web", "--", "sh", "-c", change)
         site.meshswarm("backup", "run")
-        reader.replaced["restore web "] = "restore blog_web "
+        reader.replaced["restore web "] = "restore wiki_web "
         reader.follow("restore", "A file was deleted")
-        eventually(lambda: "a logo" in reader.visit(BLOG, "logo.png"))
-        assert "some news" in reader.visit(BLOG, "news.txt")
+        eventually(lambda: "a logo" in reader.visit(WIKI, "logo.png"))
+        assert "some news" in reader.visit(WIKI, "news.txt")
     finally:  # the later tests count on a single standby
-        site.meshswarm("down", "-v", "-p", "blog", "--yes")
+        site.meshswarm("down", "-v", "-p", "wiki", "--yes")
 
 
 def test_a_dropped_table_and_the_whole_database_come_back(reader: Owner) -> None:
@@ -342,17 +342,14 @@ def test_the_commands_for_a_bad_night_answer(reader: Owner) -> None:
 def test_the_database_survives_a_power_cut(reader: Owner) -> None:
     site = reader.site
     lost, rows = database_node(site, "shop_db"), reader.rows()
-    reader.replaced["--kill a"] = f"--kill {lost}"
     eventually(partial(has_whole_copy, site))
-    assert "shop_db" in reader.follow("keep-data", "Check the standby")
     site[lost].cut_power()
     reader.resolve(lost, *(name for name in NAMES if name != lost))
     eventually(lambda: rows == reader.rows())
-    after = reader.follow("keep-data", "Pull the plug")
-    wanted = (f"Visit number {len(rows) + 1}\n", " down ", f"over from {lost}")
-    assert all(words in after for words in wanted)
-    assert f"over from {lost}" in reader.follow("outage", "Look first")
-    assert " down " in reader.follow("outage", "A server is down")
+    visit = reader.shell(f"curl --connect-timeout 10 https://{DOMAIN}")
+    assert f"Visit number {len(rows) + 1}\n" == visit
+    assert f"over from {lost}" in " ".join(reader.follow("outage", "Look first").split())
+    assert " down " in reader.shell("meshswarm node ls")
 
     successor = database_node(site, "shop_db")
     site.boot(lost)

@@ -21,7 +21,7 @@ LONGEST = (
 
 ON_SERVERS = tuple(f"tests/rig/test_{name}.py" for name in ("over_ssh", "upgrade", "sick_hosts"))
 ON_OTHER_SERVERS = tuple(
-    f"tests/rig/test_{name}.py" for name in ("tutorial", "chores", "sick_postgres")
+    f"tests/rig/test_{name}.py" for name in ("first_server", "tutorial", "chores", "sick_postgres")
 )
 """The files of each group run one after the other, since each takes 5 GB of memory."""
 

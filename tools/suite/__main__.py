@@ -66,7 +66,7 @@ IN_CI = "not (long or covered_by) and (smoke or not servers)"
 
 RIG_FILE = "tests/rig/test_{}.py"
 ON_SERVERS = {
-    "guide": ("tutorial",),
+    "guide": ("first_server", "tutorial"),
     "install": ("over_ssh",),
     "upgrade": ("upgrade",),
     "chores": ("chores",),

@@ -26,7 +26,9 @@ from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.jobs import RunJob
 from meshswarm.store.topics.volumes import ForgetVolumes
 from tests.support.builders import node
+from tests.support.guide import sections
 from tests.support.one_host import Hosts, on
+from tests.support.shown_output import missing
 
 DB = "volumes: ['data:/data']"
 VOLUME = "volumes: {data: {}}"
@@ -75,6 +77,13 @@ def warnings(view, now_ms=FOUR_MS):
 def to_node(name):
     backup = f"{{schedule: '0 3 1 1 *', to: {name}}}"
     return f"volumes: {{data: {{x-meshswarm: {{backup: {backup}}}}}}}"
+
+
+def test_the_guide_shows_these_remedies():
+    view = backed_up(lost(shop(web="")))
+    (shown,) = sections("outage")["A service is down until you act"]
+    said = why(view, view.find_service("shop_db"), FOUR_MS).summary
+    assert [] == missing(shown.text, "\n".join(said))
 
 
 def test_every_front_end_tells_the_outage_and_none_advises_the_empty_start():

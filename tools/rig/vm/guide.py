@@ -89,7 +89,7 @@ def guide_cut() -> None:
     report(f"the last visit before the cut had number {before}, and the first after it {after}")
     expect(after > before, True)  # a visit that has timed out may be counted too
     _resolve(second)
-    expect(f"over from {primary.name}" in reader.follow("keep-data", "Pull the plug"), True)
+    expect(f"over from {primary.name}" in reader.shell("meshswarm why db"), True)
     _check_confinement(second)
 
 
@@ -136,7 +136,7 @@ def _reader(folder: Path) -> Reader:
         "MESHSWARM_CONTEXT": str(power_cuts.CONTEXT),
     }
     replaced = {"shop.example.org": DOMAIN, "up -d ": "up -d --timeout 15m "}
-    return Reader(folder, variables, replaced)
+    return Reader(folder, variables, replaced, checks_output=False)
 
 
 def _resolve(machine: Machine) -> None:
