@@ -37,6 +37,7 @@ BOUNDED = {
     "MemoryWatch._listed": "the processes of the host",
     "MemoryWatch._settled": "the processes of the host",
     "Pacing._given": "MAX_UNHEARD",
+    "ProcessHost._sessions": "the processes of the host",
     "RaftLog._entries": "trailing_entries",
 }
 """The containers whose bounds these few rounds do not reach."""
