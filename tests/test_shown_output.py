@@ -22,7 +22,7 @@ b     leader   ready  5
         ("first\n...\nlast", "first\nsecond\nlast"),
         ("first\nlast", "warning: the host is slow\nfirst\nsecond\nlast\nmore"),
         ("one sentence on\n  two lines", "one\nsentence on two lines"),
-        ("back in about 17 s", "back in about 2 min"),
+        ("back in about 17 s, and", "back in about 2 min 5 s, and"),
         ("took 900 ms for 1.5 MiB (for 1m5s)", "took 1.2 s for 20 KiB (for 22s)"),
         ("the backup of 2030-01-31 04:00:07.", "the backup of 2027-12-01 23:59:59."),
         ("install 0.6.0.dev0-eae6b9a9f9", "install 0.6.1-0123456789"),

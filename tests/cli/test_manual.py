@@ -196,6 +196,14 @@ def test_a_test_runs_each_block_of_commands_in_the_guide() -> None:
     assert set() == with_commands - followed
 
 
+@pytest.mark.parametrize("topic", PARTS["Guide"])
+def test_the_guide_shows_the_output_of_its_commands(topic: str) -> None:
+    """The test that follows a block without output checks that it is silent."""
+    blocks = [one for blocks in sections(topic).values() for one in blocks if one.has_commands]
+    speaking = [one for one in blocks if re.search(r"\b(meshswarm|curl) ", one.text)]
+    assert [] == [one.text for one in speaking if not one.output.strip(".\n")]
+
+
 def test_the_guide_deploys_the_unchanged_file_of_wordpress() -> None:
     files = {one.file: one.text for one in sections("servers")["Deploy WordPress"]}
     assert (ROOT / "tools/apps/projects/wordpress/compose.yaml").read_text() == files[

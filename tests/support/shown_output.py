@@ -17,12 +17,12 @@ VARYING = (
     (r"/[A-Z][a-z]{2}/", "/MONTH/"),
     (r"---+", "-"),  # the rule of a table, which is as wide as its cells
     (r"(?<!\S)([+-]\d\d|UTC|GMT)\b", "ZONE"),
+    (r"\bmin\s+\d+\s+s\b", "min"),
     (r"\d[-\d.:dhms]*(?<![.:])", "0"),  # numbers, dates, times and durations
     (r"(?<!\S)(ms|s|min|h|[KMG]?i?B)\b", "UNIT"),
     (r"(?<=[a-z])s\b", ""),  # plurals, which depend on a number
 )
-"""Patterns for what differs between runs, each with the text that takes its place. No pattern spans
-two words, because a line may be broken between them."""
+"""Patterns for what differs between runs, each with the text that takes its place."""
 
 _CONTROL = re.compile(r"(\r*\n|\r|\x1b\[[?\d;]*[A-Za-z])")
 _ROW = re.compile(r"\S  +\S")
