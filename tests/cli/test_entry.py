@@ -15,7 +15,9 @@ from meshswarm.cli.main import main
 from meshswarm.entry.services import lacks_network
 from meshswarm.model.entry import ENTRY, EntryStatus
 from meshswarm.model.network import Protocol, about_closed_port
-from tests.support.fake_cluster import FakeClient, cluster_of
+from meshswarm.model.vitals import Observation
+from meshswarm.store.persistent_map import Map
+from tests.support.fake_cluster import FakeClient, cluster_of, running
 from tests.support.wired import PLAIN, WiredClient, wired
 
 ROUTE = "web: {image: x, x-meshswarm: {http: %s}}"
@@ -55,6 +57,24 @@ class User:
 @pytest.fixture
 def user(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> User:
     return User(tmp_path, capsys)
+
+
+@pytest.mark.parametrize(
+    ("more", "is_busy", "is_untested"),
+    [
+        ("", False, True),
+        ("", True, False),
+        (", probes: {readiness: {tcp: {port: 80}}}", False, False),
+    ],
+)
+def test_a_release_that_only_had_to_open_its_port_is_named(user, more, is_busy, is_untested):
+    user.enable()
+    user.deploy(ROUTE % f"{{host: a.test, port: 80}}{more}" + ", db: {image: x}")
+    view = running(user.client.view)
+    key = view.find_service("shop_web").id
+    view = evolve(view, observations=Map({key: Observation(service_id=key, is_busy=is_busy)}))
+    named = [note.split()[1] for note in checks.untested(view, ["shop_web", "shop_db", "gone"])]
+    assert ["shop_web"] * is_untested == named
 
 
 def test_the_short_form_gives_a_route_a_redirect_and_certificates(user: User) -> None:

@@ -23,6 +23,7 @@ from meshswarm.entry.services import (
     is_own_proxy,
     labels_of,
     lacks_network,
+    route_ports,
     served_labels,
 )
 from meshswarm.entry.traffic import unmeasured
@@ -33,8 +34,10 @@ from meshswarm.ids import NodeId, ServiceId
 from meshswarm.model.entry import ENTRY, EntrySettings, EntryStatus
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.stack import StackSpec
+from meshswarm.model.task import Health
 from meshswarm.network.endpoints import Standing, endpoint_of, standing_of
 from meshswarm.pacing.timeouts import time_limit
+from meshswarm.store.lookups.vitals import observation_of
 from meshswarm.store.versions import WITH_VITALS, behind
 from meshswarm.store.view import Table, View
 
@@ -245,6 +248,24 @@ async def confirm_routes(client: Client, view: View, stack: StackSpec, tell: Tel
     if problems := await problems_after(client, {one.name for one in specs}, tell):
         message = f"stack {stack.name} runs, but not all of its routes work"
         raise Invalid(message, details=problems, hint="correct the file, and deploy it again")
+
+
+def untested(view: View, names: Iterable[str]) -> Iterator[str]:
+    """Yield a note for each of these services whose release has only had to open its port."""
+    for service in (
+        filter(None, map(view.service_named, names)) if ENTRY in view.service_ids else ()
+    ):
+        spec, tasks = service.spec, [one for one in view.tasks_of(service.id) if one.is_live]
+        is_checked = spec.task.probes or any(x.status.health is not Health.NONE for x in tasks)
+        if (
+            tasks
+            and route_ports(spec)
+            and not (is_checked or observation_of(view, service).is_busy)
+        ):
+            yield (
+                f"note: {spec.name} has no health check and too few visitors to test this "
+                "release, so open its address now"
+            )
 
 
 async def problems_after(client: Client, names: Collection[str], tell: Tell) -> list[str]:

@@ -21,6 +21,7 @@ from meshswarm.model.task import TaskState
 from meshswarm.store.handlers import autoscale
 from meshswarm.store.handlers.jobs import jobs_of
 from meshswarm.store.handlers.services import is_of_job
+from meshswarm.store.lookups.backups import is_trial
 from meshswarm.store.lookups.stopped import is_stopped, started
 from meshswarm.store.view import View
 
@@ -105,7 +106,8 @@ def left_behind(before: View, stack: str, versions: Mapping[str, Version]) -> It
     """Yield a sentence for each service of another stack that keeps a content just replaced."""
     new = {key for key, version in versions.items() if version > before.index}
     for service in before.services.values() if new else ():
-        for use in service.spec.task.files if service.spec.stack != stack else ():
+        is_foreign = service.spec.stack != stack and not is_trial(service)
+        for use in service.spec.task.files if is_foreign else ():
             if pin_key(use.kind, use.source) in new:
                 yield (
                     f"{service.spec.name} keeps its present content of {use.kind.value} "

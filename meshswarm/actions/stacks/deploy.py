@@ -9,7 +9,7 @@ from meshswarm.actions.builds.choice import chosen_builds
 from meshswarm.actions.checks.after import warn_of_names, warn_of_ports, warn_of_running
 from meshswarm.actions.checks.crowding import warn_of_crowding
 from meshswarm.actions.checks.effect import effect_of
-from meshswarm.actions.checks.routes import confirm_routes
+from meshswarm.actions.checks.routes import confirm_routes, untested
 from meshswarm.actions.checks.standby import tell_of_protection
 from meshswarm.actions.events import (
     Accepted,
@@ -321,8 +321,9 @@ async def _await_stack(client: Client, stack: Submitted, wait_s: float, tell: Te
         view = await client.read(*TABLES)
         warn_of_names(view, spec.name, known, tell=tell)  # this may be the cause
         raise
-    view = await client.read(*TABLES, Table.HTTP_ENTRIES)
-    for line in _ending(view, stack):
+    view = await client.read(*TABLES, Table.HTTP_ENTRIES, Table.OBSERVATIONS)
+    updated = (name for name, effect in stack.effects if effect == "updated")
+    for line in (*_ending(view, stack), *untested(view, updated)):
         tell(info(line))
     warn_of_names(view, spec.name, known, tell=tell)
     warn_of_running(view, goal.whole, tell)

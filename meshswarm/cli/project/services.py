@@ -39,6 +39,9 @@ from meshswarm.cli.terminal.output import show_document
 from meshswarm.cli.terminal.progress import act
 from meshswarm.errors import Conflict, NotFound
 from meshswarm.formats.wording import listed
+from meshswarm.model.file import FileForm
+from meshswarm.model.service import ServiceSpec
+from meshswarm.model.volume import MountKind
 from meshswarm.reports.plain import plain
 from meshswarm.store.handlers.jobs import jobs_of
 from meshswarm.store.lookups.stopped import is_stopped, started
@@ -114,9 +117,22 @@ def restart(
     Example: `meshswarm restart web`
     """
     options, wait_s = options_of(ctx, output), None if detach else timeout
-    chosen = _lasting(_read(options), services, project)
+    view = _read(options)
+    chosen = _lasting(view, services, project)
     give_grace(options, chosen, grace)
     act(options, partial(verbs.restart, names=chosen, wait_s=wait_s))
+    # Compose mounts these files from the project's folder, so its restart reads an edit.
+    if with_files := [name for name in chosen if _has_sent_files(view.find_service(name).spec)]:
+        say(
+            f"note: a restart keeps the deployed files of {listed(with_files, most=5)}; "
+            "`meshswarm up -d` sends those that you have edited"
+        )
+
+
+def _has_sent_files(spec: ServiceSpec) -> bool:
+    has_configs = any(one.form is not FileForm.SEED for one in spec.task.files)
+    has_copies = any(one.kind is MountKind.PROJECT for one in spec.task.mounts)
+    return bool(spec.stack) and (has_configs or has_copies)
 
 
 def rollback(

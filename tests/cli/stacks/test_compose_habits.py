@@ -61,6 +61,16 @@ def test_stopped_services_come_back_as_they_were(shop, back):
     assert before == (shop.specs(), shop.live())
 
 
+def test_a_restart_says_that_it_sends_no_edited_file(shop, capsys):
+    Path("settings.php").write_text("old")
+    with_file = FILE.replace("depends_on: [db],", "depends_on: [db], configs: [settings],")
+    Path("compose.yaml").write_text(with_file + "configs: {settings: {file: settings.php}}")
+    assert [0, 0] == [shop("up -d"), shop("restart db")]
+    assert "a restart keeps" not in capsys.readouterr().err
+    assert 0 == shop("restart")
+    assert "keeps the deployed files of shop_web; `meshswarm up -d`" in capsys.readouterr().err
+
+
 def test_scaling_and_a_rollback_end_a_stop(shop, capsys):
     assert [0] * 4 == list(map(shop, ["scale web=3", "stop", "why web", "scale api=2"]))
     assert "it is stopped" in capsys.readouterr().out
