@@ -252,16 +252,13 @@ async def confirm_routes(client: Client, view: View, stack: StackSpec, tell: Tel
 
 def untested(view: View, names: Iterable[str]) -> Iterator[str]:
     """Yield a note for each of these services whose release has only had to open its port."""
-    for service in (
-        filter(None, map(view.service_named, names)) if ENTRY in view.service_ids else ()
-    ):
+    if ENTRY not in view.service_ids:
+        return
+    for service in filter(None, map(view.service_named, names)):
         spec, tasks = service.spec, [one for one in view.tasks_of(service.id) if one.is_live]
         is_checked = spec.task.probes or any(x.status.health is not Health.NONE for x in tasks)
-        if (
-            tasks
-            and route_ports(spec)
-            and not (is_checked or observation_of(view, service).is_busy)
-        ):
+        is_tested = is_checked or observation_of(view, service).is_busy
+        if tasks and route_ports(spec) and not is_tested:
             yield (
                 f"note: {spec.name} has no health check and too few visitors to test this "
                 "release, so open its address now"
