@@ -13,6 +13,9 @@ CONNECT_S = 5.0
 ANSWER_S = 150.0
 """A request fails if its answer takes longer. The entry may hold it for 120 s of that time."""
 
+KEEPALIVE_S = 45
+"""When a silent connection is probed, as in Chrome. Nothing else ends a wait for a lost host."""
+
 _TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 _TLS.check_hostname, _TLS.verify_mode = False, ssl.CERT_NONE  # the certificates are self-signed
 
@@ -72,6 +75,8 @@ class Browser:
         try:
             with closing(http.client.HTTPConnection(site.netloc)) as link:
                 link.sock = socket.create_connection((self._address, site.port or 443), CONNECT_S)
+                link.sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+                link.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_S)
                 if site.scheme == "https":
                     link.sock = _TLS.wrap_socket(link.sock, server_hostname=site.hostname)
                 link.sock.settimeout(ANSWER_S)
