@@ -206,7 +206,8 @@ def test_a_service_of_the_file_is_not_called_missing(cluster, command):
     assert cluster.err.endswith("is not deployed hint: meshswarm up -d web")
 
 
-def test_status_tells_people_what_is_wrong_and_keeps_its_table_for_programs(cluster):
+def test_status_tells_people_what_is_wrong_and_keeps_its_table_for_programs(cluster, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
     cluster.answers = list(managers("n1", "n2", "n3", leader="n2"))
     assert 0 == cluster.deploy(db=PLAIN)
     assert 0 == cluster.run("--color always status")
@@ -214,8 +215,8 @@ def test_status_tells_people_what_is_wrong_and_keeps_its_table_for_programs(clus
         "all is well",
         "3 of 3 nodes ready, 1 service",
         "t does not survive the loss of n1",
-        "  because: the data of db has no standby; put `x-meshswarm: {standby: auto}` at the top, "
-        "in place of any `standby: false`",
+        "  because: the data of db has no standby; put `x-meshswarm: {standby: auto}` at",
+        "  the top, in place of any `standby: false`",
     ] == cluster.out.splitlines()
 
     cluster.down = {"n1"}

@@ -3,6 +3,7 @@
 import json
 import subprocess
 import sys
+import time
 from collections import Counter
 
 import httpx2
@@ -39,6 +40,7 @@ BOUNDED = {
     "Pacing._given": "MAX_UNHEARD",
     "ProcessHost._sessions": "the processes of the host",
     "RaftLog._entries": "trailing_entries",
+    "Watch._keys": "MAX_KEYS",
 }
 """The containers whose bounds these few rounds do not reach."""
 
@@ -85,5 +87,12 @@ def test_no_container_of_a_node_grows_with_its_tasks_and_clients(node, tmp_path,
     before = count(process)
     for number in range(rounds):
         use(dev, settings, 1 + number)
-    more = grown(before, count(process), by=rounds)
-    assert {} == {name: more[name] for name in more.keys() - BOUNDED}
+
+    def unbounded():
+        more = grown(before, count(process), by=rounds)
+        return {name: more[name] for name in more.keys() - BOUNDED}
+
+    until_s = time.monotonic() + PATIENCE_S
+    while (more := unbounded()) and time.monotonic() < until_s:
+        time.sleep(0.5)  # queues still hold the work on the last removal
+    assert {} == more
