@@ -260,8 +260,8 @@ def untested(view: View, names: Iterable[str]) -> Iterator[str]:
         is_tested = is_checked or observation_of(view, service).is_busy
         if tasks and route_ports(spec) and not is_tested:
             yield (
-                f"note: {spec.name} has no health check and too few visitors to test this "
-                "release, so open its address now"
+                f"note: {spec.name} has no health check and few visitors, so nothing has tested "
+                "this release; open its address now"
             )
 
 
