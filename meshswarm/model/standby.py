@@ -165,7 +165,7 @@ class Takeover:
     is_accepted: bool = False
     """Whether a user has accepted a loss beyond `max_loss_s`."""
     cause: str = ""
-    """What is wrong with a primary that is up, as a clause."""
+    """The fault of a primary that is up, as a clause."""
     unheard_ms: int = 0
     """How long the tasks of a lost primary may have confirmed writes after it was last heard."""
     was_unused: bool = False

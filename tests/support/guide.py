@@ -48,7 +48,7 @@ class Block:
     language: str
     text: str
     output: str
-    """What the page shows as the output of the commands. It is empty if they are silent."""
+    """The output that the page shows for the commands. It is empty if they are silent."""
 
     @property
     def has_commands(self) -> bool:

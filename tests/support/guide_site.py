@@ -1,4 +1,4 @@
-"""What stands in for the internet when a test follows the guide on the rig's servers."""
+"""Stand in for the internet when a test follows the guide on the rig's servers."""
 
 import ssl
 from collections.abc import Sequence

@@ -184,7 +184,7 @@ def _unheard_ms(view: View, row: VolumeSet, policy: LivenessPolicy) -> int:
 
 
 class Wait(Enum):
-    """What a takeover from a lost primary waits for."""
+    """The reason why a takeover from a lost primary waits."""
 
     OFFER = auto()
     """A standby is about to offer its copy, or a newer one."""
