@@ -12,6 +12,7 @@ from meshswarm.features.standby.agent.streams.owner import STALL_MS
 from meshswarm.forecast import caveats
 from meshswarm.forecast.forecast import Question, forecast_with_view
 from meshswarm.forecast.forecast_result import ServiceForecast
+from meshswarm.forecast.imported_cluster import Assumptions
 from meshswarm.forecast.narrowing import narrowed
 from meshswarm.forecast.outage_log import wanted
 from meshswarm.forecast.standby import USUAL_LAG_MS, Lags
@@ -31,6 +32,10 @@ SPAN_MS = 240_000
 
 INTERVAL_MS = 2_000
 """How often a standby fetches changes."""
+
+AFTER_CUT = Assumptions(start_ms=5_000)
+"""A host that takes over opens the copies, makes the networks and starts all containers at once.
+With three real apps on two cores, that takes 2 to 7 s."""
 
 MOST_TASKS = 2_000
 """A larger cluster gets no forecasts."""
@@ -156,7 +161,9 @@ def _hosts_of(view: View, services: Sequence[Service]) -> list[NodeId]:
 def _cut(view: View, question: Question, node_id: NodeId, now_ms: int) -> _Cut:
     managers = question.managers  # at worst, the lost manager is the leader
     managers = evolve(managers, leader=node_id if node_id in managers.voters else None)
-    question = evolve(question, commands=(), killed=(node_id,), managers=managers)
+    question = evolve(
+        question, commands=(), killed=(node_id,), managers=managers, assumed=AFTER_CUT
+    )
     found, end = forecast_with_view(view, question, now_ms)
     return _Cut(node_id, {one.name: one for one in found.services}, end, found.has_quorum)
 

@@ -110,7 +110,9 @@ class Verdict:
 
     @property
     def _cost(self) -> str:
-        back = f"back in about {seconds(self.back_s)}" if self.back_s else "it keeps running"
+        back = "it keeps running"
+        if self.back_s:
+            back = f"back in about {seconds(self.back_s)} plus startup time"
         if self.loss_s:
             return f"{back}, and up to {seconds(self.loss_s)} of writes are lost"
         may_lose = any(one.code in COSTS_DATA for one in self.exceptions)

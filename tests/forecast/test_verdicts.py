@@ -38,13 +38,13 @@ def with_db(*nodes, slow=()):
 def test_a_protected_stack_survives_except_for_the_memory_of_redis():
     (verdict,) = judged(Shop().up(db=DB, web=WEB, redis=CACHE))
     assert [
-        "shop survives the loss of any one server: back in about 17 s, and up to 4 s of writes "
-        "are lost",
+        "shop survives the loss of any one server: back in about 21 s plus startup time, and up to "
+        "4 s of writes are lost",
         "  except: redis saves only every few minutes; add `--appendonly yes` to its command "
         "(to keep its data, first run `config set appendonly yes` in it)",
     ] == [*verdict.lines()]
     row = verdict_row(verdict)
-    assert (True, 17, 4) == (row["survives"], row["back_s"], row["loss_s"])
+    assert (True, 21, 4) == (row["survives"], row["back_s"], row["loss_s"])
     assert ["shop_redis"] == row["exceptions"][0]["services"]
 
 
@@ -174,7 +174,7 @@ def test_a_database_in_an_unnamed_volume_does_not_survive():
         "shop does not fully survive the loss of a server",
         "  because: the unnamed volumes of db start empty on another server; "
         "a deploy with a standby copies them",
-        "  otherwise: back in about 6 s",
+        "  otherwise: back in about 10 s plus startup time",
     ] == [*verdict.lines()]
 
 
@@ -205,8 +205,8 @@ def test_equal_verdicts_share_their_lines_and_the_worst_comes_first():
         "shop and wiki do not survive the loss of a or b",
         "  because: the other managers are no majority, so nothing takes over; "
         "keep three managers running, of which one may be a witness, and bring a lost one back",
-        "app and blog survive the loss of any one server: back in about 6 s, and no writes "
-        "are lost",
+        "app and blog survive the loss of any one server: back in about 6 s plus startup time, and "
+        "no writes are lost",
     ] == [*verdict_lines([good, evolve(good, stack="blog"), bad, evolve(bad, stack="wiki")])]
 
 
