@@ -142,8 +142,8 @@ def test_only_the_stacks_own_verdict_that_it_survives_is_a_promise(outcome, stac
         ({"back_s": None}, ["did not return by itself"]),
         ({"back_s": None, "is_judged": False}, []),
         (
-            {"back_s": 20.5},
-            ["worked again after 20.5 s; the verdict says 15 s, and its own start takes 5.0 s"],
+            {"back_s": 30.5},
+            ["worked again after 30.5 s; the verdict says 15 s, and its own start takes 5.0 s"],
         ),
         ({"promised": Promise(outage_s=None, loss_s=2)}, ["had no verdict that it survives"]),
         ({"writes": None}, ["could not be read"]),
@@ -162,7 +162,7 @@ def test_a_cut_breaks_the_promise_in_each_of_these_ways(changes, expected):
     cut = Measure(
         step="cut a",
         app="wp",
-        back_s=20,
+        back_s=30,
         writes=Writes(confirmed=9, lost=3, lost_s=2),
         promised=Promise(outage_s=15, loss_s=2),
         is_judged=True,

@@ -8,6 +8,11 @@ from attrs import field, frozen
 OWN_START = "Compose: crashed"
 """The step that measures how long an app itself needs to start after a crash."""
 
+SHARED_CORES = 1.5
+"""An outage may exceed the verdict and the app's own start by this factor. Under Compose, one
+server has the machine's cores. After a cut, the next standby takes nearly half of them to fetch
+images and data, which on real servers it would do with its own."""
+
 
 @frozen(kw_only=True)
 class Promise:
@@ -100,7 +105,7 @@ def _of_time(one: Measure, start_s: float) -> Iterator[str]:
         yield "had no verdict that it survives"
     if one.back_s is None:
         yield "did not return by itself"
-    elif outage_s is not None and one.back_s > outage_s + start_s:
+    elif outage_s is not None and one.back_s > SHARED_CORES * (outage_s + start_s):
         allowed = f"the verdict says {outage_s:.0f} s, and its own start takes {start_s:.1f} s"
         yield f"worked again after {one.back_s:.1f} s; {allowed}"
 
