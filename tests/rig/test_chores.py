@@ -130,7 +130,7 @@ def test_a_release_that_fails_requests_is_stopped_and_a_good_one_is_not(site):
             )
             assert "the new version failed" in said
             eventually(lambda: versions(site) == {"1"})
-        assert why(site).startswith("the rollout is paused")
+        assert why(site).startswith("the rollout of shop_web failed and is paused")
     with visiting(site) as answers:
         deploy(site, "shop", {"web": web("shop.test", 2, VERSION="3")})
     assert ({200}, {"3"}) == ({one.status for one in answers}, versions(site))

@@ -73,6 +73,7 @@ def settled_use(pool):
     }
 
 
+@pytest.mark.timeout(3_600)
 @pytest.mark.parametrize("rounds", sampled([20, 700]))
 async def test_three_times_as_many_copies_leave_both_pools_as_large_as_before(host, rounds):
     """Each round rewrites pages of a table, replaces a file, and copies the difference."""
