@@ -168,3 +168,7 @@ def test_a_mistake_in_the_handover_is_found(monkeypatch, mistake, words):
 @pytest.mark.parametrize("cast", [WITH_SNAPSHOTS, WITH_STREAMS], ids=lambda cast: cast.name)
 def test_random_faults_break_no_rule(cast):
     assert run(1, safety_ms=40_000, cast=cast).violation is None
+
+
+def test_a_frozen_leader_without_a_successor_tells_nobody_that_all_is_well():
+    assert None is run(147, safety_ms=40_000, cast=WITH_STREAMS).violation

@@ -53,7 +53,8 @@ class Verdicts:
             raise Violation(text)
         codes = _present(rows)
         is_calm = codes <= {"standby_weak"}  # a weak setup excuses no outage
-        leaders = [one.id for one in self._world.managers() if one.leads and is_calm]
+        can_answer = (one for one in self._world.managers() if not one.loop.is_paused)
+        leaders = [one.id for one in can_answer if one.leads and is_calm]
         hidden = [(x, fault) for x in leaders for fault in self._faults(is_promised=not codes)]
         self._hidden_since = {one: before.get(one, now_ms) for one in hidden}
         self._world.trace.counts["all is well checked"] += bool(leaders)
