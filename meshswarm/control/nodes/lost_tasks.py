@@ -12,6 +12,7 @@ from collections.abc import Mapping, Set
 
 from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
 from meshswarm.control.pass_state import PassState
+from meshswarm.control.scheduling.company import needed_by
 from meshswarm.control.scheduling.followers import is_cut_off
 from meshswarm.control.scheduling.nowhere import why_nowhere
 from meshswarm.control.scheduling.priorities import priority_of
@@ -72,11 +73,13 @@ def revisit_replaced(state: PassState) -> None:
     replaced.
 
     No agent will confirm these stops, so the next pass must come at once. The same holds if this
-    pass has stopped a task that had preempted others: tasks of dead nodes may fit in its place.
+    pass has stopped a task that had preempted others, or has placed a service that others need
+    beside them: tasks of dead nodes may now fit there.
     """
     view = state.view
     dead = {node.id for node in view.nodes.values() if node.state is NodeState.DOWN}
     found: list[TaskId] = []
+    placed: set[str] = set()
     for command in state.commands if dead else ():
         if isinstance(command, SetDesired):
             before = state.before.tasks.get(command.task_id)
@@ -86,11 +89,15 @@ def revisit_replaced(state: PassState) -> None:
         elif isinstance(command, CreateTask | AssignTask):
             task = view.tasks[command.task_id]
             rows = state.slots_of(task.service_id).rows_of((task.slot,))
+            placed.add(task.service_name)
         else:
             continue
         found += [
             row.id for row in rows if row.node_id in dead and not row.status.state.is_terminal
         ]
+    for service in view.services.values() if placed else ():
+        if not placed.isdisjoint(needed_by(view, service)):
+            found += [x.id for x in view.tasks_of(service.id) if x.is_live and x.node_id in dead]
     if found:
         state.wake(state.now_ms)
         state.revisit |= {(Table.TASKS, task_id) for task_id in found}

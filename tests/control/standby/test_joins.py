@@ -7,6 +7,7 @@ from attrs import evolve
 
 from meshswarm.control.standby import wanted
 from meshswarm.control.ties.finding import units_of
+from meshswarm.model.dependency import Dependency
 from meshswarm.model.placement import Affinity, Placement
 from meshswarm.model.resources import Resources
 from meshswarm.model.standby import Change, CopyState, StandbyPolicy, TakeoverKind
@@ -19,6 +20,7 @@ from tests.support.set_world import A, B, C, SetWorld, owner_report, standby_rep
 
 STREAM = StandbyPolicy(streams=True)
 DB, APP = stateful("db", "rows"), stateful("app", "files")
+ON_DB = Dependency(service="db")
 ONE_SET = {("files", "rows")}
 
 
@@ -95,7 +97,7 @@ class World(SetWorld):
 
 JOINS = {
     "affinity": ([needing(APP, "db")], ["app"]),
-    "namespace": ([stateful("app", "files", network_service="db")], ["app"]),
+    "namespace": ([stateful("app", "files", network_service="db", depends_on=(ON_DB,))], ["app"]),
     "volume": ([stateful("app", "files", "rows")], ["app"]),
 }
 
