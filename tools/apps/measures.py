@@ -10,8 +10,8 @@ OWN_START = "Compose: crashed"
 
 SHARED_CORES = 1.5
 """An outage may exceed the verdict and the app's own start by this factor. Under Compose, one
-server has the machine's cores. After a cut, the next standby takes nearly half of them to fetch
-images and data, which on real servers it would do with its own."""
+server has the machine's cores, and after a cut two servers share them. The machine's speed also
+changes between the two measurements."""
 
 
 @frozen(kw_only=True)

@@ -37,8 +37,10 @@ PATIENCE_MS = 300_000
 should not cost a copy of everything."""
 
 SHORT_PATIENCE_MS = 45_000
-"""How long a standby may be shut down or stuck before it is replaced. A usual reboot is
-shorter."""
+"""How long a standby may be shut down or stuck before it is replaced. A usual reboot is shorter.
+
+A lost primary has as long after the takeover. If it returns, it usually needs only the difference.
+Meanwhile no full copy takes the disk and the processors from the services that are starting."""
 
 HOLD_MS = 20_000
 """How long new connections wait for a streamed volume group that moves."""
@@ -214,6 +216,10 @@ def _counts_until_ms(row: VolumeSet, standby: Standby, node: Node) -> int | None
     is_down, is_off = node.state is NodeState.DOWN, node.is_shutting_down and node.restart_ms > 0
     if node.is_sick_for_sets or (is_down and is_off):
         return 0
+    last = None if row.policy.streams else row.last_switch
+    was_lost = last and (last.kind, last.source) == (TakeoverKind.LOST, node.id)
+    if last and was_lost and is_down and standby.state is CopyState.COPYING:
+        return last.at_ms + SHORT_PATIENCE_MS
     if is_down or is_off:
         patience_ms = SHORT_PATIENCE_MS if is_off or row.policy.streams else PATIENCE_MS
         return 0 if standby.state is CopyState.COPYING else node.since_ms + patience_ms

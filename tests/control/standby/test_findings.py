@@ -8,7 +8,7 @@ from attrs import evolve
 from meshswarm.actions.doctor.former_checks import check_standbys
 from meshswarm.actions.doctor.gather_cluster import ClusterFacts
 from meshswarm.cluster.clients.earlier_clients import earlier_alerts
-from meshswarm.control.standby.standbys import PATIENCE_MS
+from meshswarm.control.standby.standbys import PATIENCE_MS, SHORT_PATIENCE_MS
 from meshswarm.features.alerts.decide.firing import TABLES, alert_changes, firing
 from meshswarm.features.alerts.leader import documents
 from meshswarm.model.alert import AlertChange, AlertKind
@@ -103,6 +103,7 @@ def test_everybody_tells_the_seconds_that_a_takeover_lost_and_then_falls_silent(
     (event,) = (one for one in past(world.view) if one.event == "taken over")
     assert concerns(event, world.view.find_service("db"))
     assert loss in alerts(world)["writes_lost"]
+    world.wait(SHORT_PATIENCE_MS)
     assert ["warning", "ok"] == [level for level, _, _ in doctor(world)]
     has(scraped(world.view), {"takeover_last_lost_seconds data": 14.6, "takeover_running data": 0})
     world.now_ms += LOSS_ALERT_MS

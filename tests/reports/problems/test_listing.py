@@ -53,7 +53,8 @@ def test_a_lost_host_is_one_line_with_one_more_for_the_app_from_the_cut_to_its_r
     ] == status(world)
     world.wait(9_000)
     world.offer(B, age_ms=2_000)
-    assert ["    - db works again; it lost at most 15 s of writes"] == status(world)[2:]
+    effect = "    - db works again; it lost at most 15 s of writes, and lacks a standby"
+    assert [effect] == status(world)[2:]
     world.revive(A)
     world.wait(1_000)
     assert [
