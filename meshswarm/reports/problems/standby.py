@@ -161,7 +161,8 @@ def _of_set(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
         if why := tuple(failed_checks(view, row)):
             said = f"{short_title(row)} lacks a standby that can take over"
             code, is_due = Code.STANDBY_MISSING, not _gets_new_copy(view, row)
-            yield SetFinding(code, volume, said, why[0], more=why[1:], is_due=is_due)
+            found = SetFinding(code, volume, said, why[0], more=why[1:], is_due=is_due)
+            yield evolve(found, node=_lost(view))
 
 
 def _of_only_node(row: VolumeSet) -> Iterator[SetFinding]:

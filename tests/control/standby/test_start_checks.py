@@ -61,6 +61,17 @@ def test_if_all_nodes_fail_one_copy_stays_until_a_node_passes():
     assert "c" == world.standbys()
 
 
+def test_a_lost_host_is_the_cause_if_the_remaining_node_fails_its_check():
+    world = SetWorld.with_db()
+    world.kill(A)
+    world.wait(15_000)
+    world.offer(B)
+    world.wait(60_000)
+    world.check(C)
+    found = findings(world.view, world.now_ms)
+    assert ["a"] == [one.node for one in found if CAUSE in one.statement]
+
+
 def test_the_synchronous_copy_goes_to_a_node_that_passes():
     world = SetWorld.with_db(STREAMS)
     name_sync(world, B)
