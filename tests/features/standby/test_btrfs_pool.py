@@ -383,7 +383,9 @@ async def test_only_a_blank_device_is_formatted(host):
         host.unmount()
         other = host.pool("b", volume_pool_device=loop)
         assert "is not blank" in (await other.look()).obstacle
-        sh("wipefs", "--all", loop)  # data without a signature may be valuable too
+        # Data without a signature may be valuable too. It takes force if a host of another test
+        # has started meanwhile, whose namespace has a copy of the mount.
+        sh("wipefs", "--all", "--force", loop)
         with pytest.raises(Conflict, match="is not blank"):
             await other.begin(SET, 1, None)
 
