@@ -32,6 +32,13 @@ def test_once():
     pathlib.Path("first").touch()
     assert not is_first
 """
+PARSES_IN_COLLECTOR = """
+import ast, gc, subprocess
+def test_it():
+    gc.callbacks.append(lambda *_: ast.parse("a + b"))
+    gc.set_threshold(700)
+    subprocess.run(["false"], check=True)
+"""
 FAILURE = "run: failed test_it.py::test_once assert not True test_it.py:7"
 
 
@@ -108,6 +115,20 @@ def test_only_ci_repeats_and_says_so_last(project, monkeypatch, capfd, plan, lis
 @pytest.mark.slow
 def test_a_crashed_test_process_is_not_a_failed_test(project):
     assert 3 == measured(project("-n", "1", test_it="import os\ndef test_it(): os._exit(1)")).code
+
+
+@pytest.mark.slow
+def test_an_error_of_pytest_itself_is_among_the_last_words(project):
+    hook = "def pytest_runtest_makereport(): raise OSError('in a hook')"
+    result = measured(project("-n", "1", conftest=hook, test_it="def test_it(): pass"))
+    assert 3 == result.code
+    assert "OSError: in a hook" in verdict.last_words([result])[-1]
+
+
+@pytest.mark.slow
+def test_a_failure_is_reported_although_the_collector_parses_source(project):
+    result = measured(project("-n", "1", test_it=PARSES_IN_COLLECTOR))
+    assert (1, ["test_it.py::test_it"]) == (result.code, result.failed)
 
 
 # --- skips, and the marker `long` -----------------------------------------------------------------

@@ -21,6 +21,9 @@ SAMPLE_S = 0.2
 
 REASON_LENGTH = 800
 
+PYTEST_ITSELF = "pytest itself"
+"""Stands among the failed tests after an error outside of any test, such as in a hook."""
+
 
 class Meter:
     """Adds processor time to the reports, in the process that runs the tests."""
@@ -63,7 +66,12 @@ class Recorder:
         if report.failed:
             self._failed.setdefault(report.nodeid, _reason(report))
 
-    def pytest_sessionfinish(self) -> None:
+    def pytest_internalerror(self, excrepr: object) -> None:
+        self._failed.setdefault(PYTEST_ITSELF, " ".join(str(excrepr).split())[-REASON_LENGTH:])
+
+    def pytest_sessionfinish(self, session: pytest.Session) -> None:
+        if PYTEST_ITSELF in self._failed:  # after a last test, pytest-xdist would end with 0
+            session.exitstatus = pytest.ExitCode.INTERNAL_ERROR
         files = {name: (wall_s, self._processor_s[name]) for name, wall_s in self._wall_s.items()}
         failures = {"failed": sorted(self._failed), "reasons": self._failed}
         self._file.write_text(json.dumps({"files": files, **failures}))
