@@ -67,6 +67,14 @@ STORIES = {
             act(Verb.DRAIN, then_s=2),
         ),
     ),
+    "a lost host is why two groups that fail over one by one are apart": (
+        (A, B),
+        (
+            database(2),
+            deploy("app", None, volume="more", standby="true", affinity="db"),
+            act(Verb.LOSE),
+        ),
+    ),
 }
 
 

@@ -94,7 +94,7 @@ def findings(view: View, now_ms: int, service: str | None = None) -> Iterator[Se
     for wanted in wishes.sets:
         yield from of(tuple(one.name for one in wanted.members), _unformed(view, wanted))
     for unit in wishes.units:
-        divided = (_divided(*one) for one in divisions(view, unit, wishes))
+        divided = (_divided(view, *one) for one in divisions(view, unit, wishes))
         yield from of(tuple(one.name for one in unit.members), divided)
 
 
@@ -110,9 +110,11 @@ def tell_sets(view: View, service: Service, now_ms: int) -> list[str]:
     return [str(one) for one in findings_of(view, service, now_ms)]
 
 
-def _divided(volume: str, text: str, is_trouble: bool) -> SetFinding:
+def _divided(view: View, volume: str, text: str, is_trouble: bool) -> SetFinding:
     code = Code.STANDBY_WEAK if is_trouble else Code.VOLUME_CHANGING
-    return SetFinding(code, volume, f"{volume} is copied separately", text)
+    # Groups fail over one by one, so the loss of their host parts them for a while.
+    node = _lost(view) if is_trouble and volume in sets_by_volume(view) else ""
+    return SetFinding(code, volume, f"{volume} is copied separately", text, node=node)
 
 
 def _of_unnamed(view: View, held: HeldVolumes) -> Iterator[SetFinding]:
