@@ -71,6 +71,14 @@ class Claims:
         return found
 
     def _grant(self, found: ByNode, request: Request, part: Unit, node_id: NodeId) -> bool:
+        """Add the claims for a part and all that it needs to `found`, or none. Return which."""
+        trial = {node_id: list(found.get(node_id, ()))}
+        if not all(self._grant_alone(trial, request, one, node_id) for one in (part, *part.needs)):
+            return False
+        found.update(trial if trial[node_id] else ())
+        return True
+
+    def _grant_alone(self, found: ByNode, request: Request, part: Unit, node_id: NodeId) -> bool:
         """Add the claim for a part of the request to `found`. Return whether the part fits."""
         view, others = self.view, self._of_returns(node_id) + found.get(node_id, [])
         there = (one for one in view.tasks_on(node_id) if not one.status.state.is_terminal)
@@ -83,7 +91,7 @@ class Claims:
         load = load_of(view, node_id, without=set(making_way(view, node_id, outranks)))
         load = with_claims(load, against(view, others, rest, outranks))
         if claim := _claim(request, rest, view.nodes[node_id], load):
-            found.setdefault(node_id, []).append(claim)
+            found[node_id].append(claim)
         return claim is not None
 
 

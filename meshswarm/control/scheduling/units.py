@@ -42,6 +42,8 @@ class Unit:
     """The parts that can start without each other: each a main container with its sidecars."""
     is_essential: bool = False
     """Whether this part has the service that the data is for."""
+    needs: tuple["Unit", ...] = ()
+    """The other parts without which this essential one cannot start."""
 
     def fills(self, name: str, slot: str) -> bool:
         """Return whether a task of the unit is meant for this slot."""
@@ -96,8 +98,13 @@ def unit_of(view: View, node_id: NodeId, volumes: Collection[str]) -> Unit:
         tasks=tuple(task for one in parts for task in one.tasks),
         slots=frozenset(slot for one in parts for slot in one.slots),
         priority=max((one.priority for one in parts), default=0),
-        parts=tuple(parts),
+        parts=tuple(_with_needs(view, one, parts) if one.is_essential else one for one in parts),
     )
+
+
+def _with_needs(view: View, part: Unit, parts: Iterable[Unit]) -> Unit:
+    names = needed_by(view, [name for name, _ in part.tasks])
+    return evolve(part, needs=tuple(one for one in parts if one.tasks[0][0] in names))
 
 
 def _slots_of_set(view: View, row: VolumeSet) -> Iterator[tuple[ServiceSpec, int]]:
