@@ -75,6 +75,23 @@ STORIES = {
             act(Verb.LOSE),
         ),
     ),
+    "a crowded group keeps the standby that it has claimed": (
+        (A, B, C),
+        (
+            deploy("db", stack="shop", gib=6, volume="data"),
+            deploy("app", stack="shop", gib=4, standby="joint", affinity="db"),
+            deploy("queue", None, stack="shop", gib=5, standby="joint"),
+        ),
+    ),
+    "a database comes before the other members of its group": (
+        (A, B),
+        (
+            database(2, "joint", stack="shop", port=8080),
+            deploy("other", None, stack="shop", volume="more", standby="joint", port=8080),
+            deploy("db", 3, stack="shop", volume="data", port=8080),
+            deploy("other", None, stack="shop", volume="more", standby="joint", port=8080),
+        ),
+    ),
 }
 
 

@@ -43,6 +43,8 @@ class _Right:
     """The slot's service and its leaders, as they were deployed then."""
     data_on: NodeId | None
     """The node with the data of the slot, or of a leader."""
+    members: tuple[str, ...]
+    """The services of the slot's volume group then."""
     how: str = "could have stayed on"
 
 
@@ -72,6 +74,7 @@ class Stays:
             assert node_id is not None
             if task in settled and all((x, node_id) in places for x in self._leaders(task)):
                 entitled = (x.need for x in self._rights.values() if x.node_id == node_id)
+                row = self._set_of(task)
                 self._rights[key] = _Right(
                     task=task,
                     need=need_of_task(view, task),
@@ -79,6 +82,7 @@ class Stays:
                     neighbours=frozenset((*present[node_id], *entitled)),
                     apps=self._deployed(task),
                     data_on=self._data_on(task),
+                    members=row.services if row else (),
                 )
             elif old is not None and old.node_id != node_id:
                 del self._rights[key]
@@ -134,6 +138,8 @@ class Stays:
         row, name = self._set_of(right.task), right.need.service
         if row is None or len(row.standbys) != 1 or unit_of(self._apps, name) != {name}:
             return None
+        if not self._apps[name].standby:
+            return None  # its volume is about to leave the group
         node_id = row.standbys[0].node_id
         node = self._cluster.view.nodes[node_id]
         is_able = (
@@ -159,9 +165,11 @@ class Stays:
 
     def _comes_first(self, other: Need, right: _Right) -> bool:
         """Return whether the other slot may take the place. Replicas of a service are alike, and
-        a database comes before the other users of its volume. On a standby, any database may."""
+        a database comes before the other users of its volume, and before the members of its group
+        that have no standby of their own. On a standby, any database may."""
         name, app = right.need.service, self._apps.get(other.service)
         is_open = right.how == _ON_STANDBY or (app and app.volume == self._volume_of(right.task))
+        is_open = is_open or (other.service in right.members and not self._apps[name].standby)
         is_database = bool(app and app.standby and is_open)
         return other.service == name or is_database or may_outrank(self._apps, other.service, name)
 
