@@ -1,6 +1,7 @@
 """Three real nodes follow a real git server, also while their leaders die."""
 
 import asyncio
+import json
 import random
 import time
 
@@ -27,6 +28,11 @@ def state(dev):
             return await client.read(*Table)
 
     return asyncio.run(read())
+
+
+def all_take_part(dev):
+    nodes = json.loads(dev.try_("cluster", "status", "-o", "json").stdout or "{}").get("nodes", ())
+    return ["Follower", "Follower", "Leader"] == sorted(str(one["raft_state"]) for one in nodes)
 
 
 def shop(version, command="exec sleep 1000", check="true"):
@@ -113,6 +119,7 @@ def test_leaders_that_die_during_syncs_lose_no_commit_and_keep_the_order(tmp_pat
                 dev.run("git", "sync", "--detach")
             eventually(has_newest)
             dev.dev(start, leader)
+            eventually(lambda: all_take_part(dev))  # or the next kill could end the majority
         assert has_newest()
     for revisions in applied.values():
         commits = [revisions[number + 1] for number in range(len(revisions))]
