@@ -33,3 +33,8 @@ def test_a_mistake_is_found(monkeypatch, mistake):
     first, words = BITES[mistake]
     found = (run(seed, safety_ms=40_000, cast=CAST).violation for seed in (first, *FURTHER))
     assert words in next(filter(None, found), "nothing found")
+
+
+@pytest.mark.slow
+def test_a_standby_on_the_only_manager_folds_under_the_lost_host_that_it_replaces():
+    assert None is run(37, safety_ms=40_000, cast=CAST).violation

@@ -155,16 +155,27 @@ def _of_set(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
     if view.nodes.keys() == {row.owner}:
         yield from _of_only_node(row)
     elif not is_lost(view, row.owner):
-        yield from (_of_stream if row.policy.streams else _of_copies)(view, row, now_ms)
-        said = f"{short_title(row)} is not protected"
-        weak = partial(SetFinding, Code.STANDBY_WEAK, volume, said)
-        yield from (weak(x, node=_lost(view)) for x in _crowding(view, row))
-        yield from (weak(x) for x in _weak_setup(view, row))
-        if why := tuple(failed_checks(view, row)):
-            said = f"{short_title(row)} lacks a standby that can take over"
-            code, is_due = Code.STANDBY_MISSING, not _gets_new_copy(view, row)
-            found = SetFinding(code, volume, said, why[0], more=why[1:], is_due=is_due)
-            yield evolve(found, node=_lost(view))
+        yield from _remarks(row) if row.policy.streams else ()
+        yield from (evolve(x, node=x.node or _lost(view)) for x in _of_places(view, row, now_ms))
+        yield from (_weak(row, one) for one in _weak_policy(row))
+
+
+def _of_places(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
+    """Yield the problems that depend on which nodes have the group's data.
+
+    The loss of a host changes those nodes, so it is the cause of all that name no other.
+    """
+    yield from (_of_stream if row.policy.streams else _of_copies)(view, row, now_ms)
+    yield from (_weak(row, one) for one in (*_crowding(view, row), *_weak_votes(view, row)))
+    if why := tuple(failed_checks(view, row)):
+        said = f"{short_title(row)} lacks a standby that can take over"
+        code, is_due = Code.STANDBY_MISSING, not _gets_new_copy(view, row)
+        yield SetFinding(code, min(row.volumes), said, why[0], more=why[1:], is_due=is_due)
+
+
+def _weak(row: VolumeSet, why: str) -> SetFinding:
+    said = f"{short_title(row)} is not protected"
+    return SetFinding(Code.STANDBY_WEAK, min(row.volumes), said, why)
 
 
 def _of_only_node(row: VolumeSet) -> Iterator[SetFinding]:
@@ -281,7 +292,8 @@ def _of_full_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:
 def weaknesses(view: View, row: VolumeSet) -> Iterator[str]:
     """Yield the ways in which the loss of one host would stop the volume group's tasks for long."""
     yield from _crowding(view, row)
-    yield from _weak_setup(view, row)
+    yield from _weak_policy(row)
+    yield from _weak_votes(view, row)
 
 
 def _crowding(view: View, row: VolumeSet) -> Iterator[str]:
@@ -289,13 +301,16 @@ def _crowding(view: View, row: VolumeSet) -> Iterator[str]:
         yield f"the tasks with {row.title} fit on no standby, since {lack}"
 
 
-def _weak_setup(view: View, row: VolumeSet) -> Iterator[str]:
-    cure = "use three managers, of which one may be a witness"
+def _weak_policy(row: VolumeSet) -> Iterator[str]:
     if row.policy.max_loss_s < LEAST_LOSS_S:
         yield (
             f"after a power cut, the takeover of {row.title} may wait for you: a silent host can "
             f"have served for {seconds(LEASE_S)}; set `max_loss` to {seconds(LEAST_LOSS_S)} or more"
         )
+
+
+def _weak_votes(view: View, row: VolumeSet) -> Iterator[str]:
+    cure = "use three managers, of which one may be a witness"
     managers = [one for one in view.sorted_nodes() if one.role is NodeRole.MANAGER]
     is_on_manager = any(one.id == row.owner for one in managers)
     if len(managers) < 3 and is_on_manager and row.standbys:
@@ -380,7 +395,7 @@ def _of_copies(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
         has = f"only {present} of {row.policy.copies} standbys" if present else "no standby"
         needs = "an active node that can run its services and has space in its volume pool"
         said, more = f"{short_title(row)} has {has}", (f"a copy needs {needs}",)
-        yield SetFinding(Code.STANDBY_MISSING, min(row.volumes), said, more=more, node=_lost(view))
+        yield SetFinding(Code.STANDBY_MISSING, min(row.volumes), said, more=more)
 
 
 def _lost(view: View) -> str:
@@ -409,7 +424,7 @@ def _of_copy(view: View, row: VolumeSet, one: Standby, now_ms: int) -> Iterator[
     elif one.state is CopyState.COPYING:
         is_needed = len(takers_of(view, row)) < row.policy.copies
         code = Code.STANDBY_COPYING if is_needed else Code.VOLUME_CHANGING
-        yield found(code, headline=f"{copy} {state}", since_ms=one.since_ms, node=_lost(view))
+        yield found(code, headline=f"{copy} {state}", since_ms=one.since_ms, node="")
     elif node.availability is Availability.DRAIN and _gets_new_copy(view, row):
         said = f"{copy} is being replaced because {node.name} is drained"
         yield found(away, headline=said, remedies=())
@@ -437,7 +452,6 @@ def _gets_new_copy(view: View, row: VolumeSet) -> bool:
 def _of_stream(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
     """Yield the problems of the copies of a streamed volume group."""
     volume, stream = min(row.volumes), row.stream
-    yield from _remarks(row)
     sync, found = row.standby(stream.sync), list(_of_copies(view, row, now_ms))
     if sync is not None and sync.state is not CopyState.COPYING:
         yield from found
@@ -453,7 +467,7 @@ def _of_stream(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
         severity=WARNING if row.services else NOTE,
         since_ms=stream.alone_ms,
         remedies=run("meshswarm volume ls"),
-        node=next((one.node for one in found if one.node), _lost(view)),
+        node=next((one.node for one in found if one.node), ""),
         is_due=now_ms >= stream.alone_ms + ALONE_MS and bool(row.services),
     )
 
