@@ -19,7 +19,7 @@ PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 DECLARED = [*map(Requirement, PROJECT["dependencies"] + PROJECT["optional-dependencies"]["dns"])]
 SOURCES = sorted((ROOT / "meshswarm").rglob("*.py"))
 
-PYTHONS = ("3.14", "3.13", "3.12", "3.11")
+PYTHONS = ("3.15", "3.14", "3.13", "3.12", "3.11")
 GLIBC = ("2014", *(f"_2_{minor}" for minor in range(17, 29)))
 """The tags of wheels that work with glibc 2.28, as in RHEL 8."""
 SYSTEMS = {

@@ -16,9 +16,12 @@ from typing import TYPE_CHECKING, Any, cast
 
 import typer
 from attrs import evolve
+from typer._coercion import resolve_type_descriptor
 from typer.core import TyperArgument, TyperCommand, TyperGroup, TyperOption
 from typer.main import get_command, get_param_completion
+from typer.models import OptionInfo
 
+from meshswarm.cli.arguments import show_plainly
 from meshswarm.cli.help_groups import OTHER_NAMES, write_groups
 from meshswarm.cli.terminal import complete
 from meshswarm.contexts.files import file_named
@@ -28,6 +31,9 @@ if TYPE_CHECKING:
 
 OUTLINE = Path(__file__).with_name("outline.json")
 """The summary and the parameters of each command, by its path such as `service ls`."""
+
+ANY_TEXT = resolve_type_descriptor(str, OptionInfo())
+"""The type of the parameters that are made here."""
 
 
 class Commands(MutableMapping[str, "Command"]):
@@ -131,9 +137,11 @@ def _load(name: str, place: str) -> "Command":
     app = typer.Typer(add_completion=False, rich_markup_mode=None)
     if not isinstance(found, typer.Typer):
         app.command(name=name, cls=getattr(sys.modules[module], "COMMAND_CLASS", None))(found)
-        return cast("Command", get_command(app))
+        show_plainly(single := get_command(app))
+        return cast("Command", single)
     app.add_typer(found, name=name)
     group = cast("TyperGroup", cast("TyperGroup", get_command(app)).commands[name])
+    show_plainly(group)
     made = cast("dict[str, Command]", group.commands)
 
     def make(key: str, its_place: str) -> "Command":
@@ -188,7 +196,12 @@ def _parameter(described: Mapping[str, Any]) -> TyperArgument | TyperOption:
     names, values = fields.pop("names"), fields.pop("values", ())
     find = getattr(complete, values) if isinstance(values, str) else lambda: values
     kind = TyperOption if names[-1].startswith("-") else TyperArgument
-    return kind(param_decls=names, autocompletion=get_param_completion(find), **fields)
+    return kind(
+        param_decls=names,
+        type_descriptor=ANY_TEXT,
+        autocompletion=get_param_completion(find),
+        **fields,
+    )
 
 
 def add_context_option(command: Any) -> None:
@@ -196,6 +209,7 @@ def add_context_option(command: Any) -> None:
     if not any("--context" in one.opts for one in command.params):
         option = TyperOption(
             param_decls=["late_context", "--context"],
+            type_descriptor=ANY_TEXT,
             metavar="NAME|PATH",
             help="The cluster to use, as `meshswarm context ls` names it.",
             expose_value=False,

@@ -213,7 +213,7 @@ def _say_usage(error: typer.TyperException, arguments: Sequence[str]) -> int:
     """Print the error in the command line, and the command that shows its help."""
     context = getattr(error, "ctx", None)
     path = context.command_path if context is not None else _command_of(arguments)
-    message = error.format_message()
+    message = error.format_message().replace(": Value error, ", ": ", 1)  # pydantic's prefix
     if message.startswith("Usage: "):  # the group was called without a command
         say(message)
     elif message:

@@ -13,7 +13,7 @@ import pytest
 from meshswarm import __version__
 from tests.support.dev import Dev, eventually, is_alive, process_service
 from tests.support.hosts import NAMES, Hosts, hosts_of_one_machine
-from tests.support.released import released
+from tests.support.released import runnable
 
 pytestmark = pytest.mark.slow
 
@@ -67,7 +67,7 @@ def is_back(dev: Dev, name: str) -> bool:
 
 @pytest.mark.parametrize("version", COMMITS)
 def test_no_write_is_lost_and_no_task_restarts(tmp_path: Path, version: str) -> None:
-    old = released(tmp_path / "old", COMMITS[version])
+    old = runnable(tmp_path / "old", COMMITS[version])
     release = {**PATIENT, "PYTHONPATH": str(old), "PYTHONSAFEPATH": "1"}
 
     def use_release(hosts: Hosts) -> None:
@@ -95,7 +95,7 @@ def test_no_write_is_lost_and_no_task_restarts(tmp_path: Path, version: str) -> 
 def test_beside_managers_of_release_0_3_root_has_access_and_a_shutdown_is_a_restart(
     tmp_path: Path,
 ) -> None:
-    old = released(tmp_path / "old", COMMITS["0.3.0.dev0"])
+    old = runnable(tmp_path / "old", COMMITS["0.3.0.dev0"])
     release = {**PATIENT, "PYTHONPATH": str(old), "PYTHONSAFEPATH": "1"}
 
     def use_release(hosts: Hosts) -> None:

@@ -16,6 +16,7 @@ from tests.support.dev import eventually
 from tests.support.released import ROOT, released
 from tests.support.servers import reporting, roles, running_release
 from tools.rig import s3
+from tools.rig.packages import EARLIER
 from tools.rig.servers import disks
 from tools.rig.servers.disks import PACKAGES_INSIDE, PASSWORD
 from tools.rig.servers.mirror import BUSYBOX
@@ -146,8 +147,13 @@ def test_a_forced_uninstall_ends_the_containers_of_a_member(site: Site) -> None:
 
 HANDMADE = """
 python3 -m venv --without-pip /opt/meshswarm; cd /opt/meshswarm
-bin/python "$(echo /srv/wheels/pip-*.whl)/pip" install --quiet --no-index --no-compile \\
-    --find-links /srv/wheels --requirement /srv/new/requirements.txt immutables
+add() {
+    bin/python "$(echo /srv/wheels/pip-*.whl)/pip" install --quiet --no-index --no-compile \\
+        --find-links /srv/wheels "$@"
+}
+add --requirement /srv/new/requirements.txt immutables
+add --no-deps --target /srv/new --constraint /srv/new/requirements.txt typer uvicorn
+add --no-deps $2
 echo /srv/old > "$(echo lib/*/site-packages)/old.pth"
 printf '#!/opt/meshswarm/bin/python3\\nimport meshswarm.__main__\\n' > bin/meshswarm
 chmod +x bin/meshswarm; ln -s /opt/meshswarm/bin/meshswarm /usr/local/bin/
@@ -163,7 +169,7 @@ def test_install_takes_over_a_handmade_release_0_3(site: Site, tmp_path: Path) -
         shutil.copytree(ROOT / name, c.path("/srv/new") / name)
     for name in ("pyproject.toml", "tools/requirements.txt"):
         shutil.copy(ROOT / name, c.path("/srv/new"))
-    c.run(HANDMADE, c.address)
+    c.run(HANDMADE, c.address, " ".join(EARLIER))
     assert "/opt/meshswarm" == running_release(site, "c")
 
     c.run("cd /srv/new; /opt/meshswarm/bin/python -m meshswarm install --yes --wheels ../wheels")

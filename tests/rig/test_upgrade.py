@@ -22,7 +22,7 @@ from meshswarm.actions.hosts.layout import GO_BACK, UNIT
 from tests.rig.test_hosts import PORT, Visitors
 from tests.support.dev import eventually
 from tests.support.guide import Reader
-from tests.support.released import ROOT, released
+from tests.support.released import ROOT, runnable
 from tests.support.servers import (
     all_ready,
     database_node,
@@ -192,7 +192,7 @@ def old_cluster(request, tmp_path_factory: pytest.TempPathFactory) -> Iterator[C
     All primaries run on `a`, so that one power cut needs each copy that the old release began.
     """
     assert (None, None) == (postgres.install(), s3.install())
-    tree = released(tmp_path_factory.mktemp("old"), request.param)
+    tree = runnable(tmp_path_factory.mktemp("old"), request.param)
     with (
         kept.cluster(request.param) as site,
         s3.server(site.rig.address(LAPTOP)) as storage,

@@ -51,4 +51,4 @@ def _values(parameter: Any) -> str | list[str]:
     """Return the name of the function in `cli.terminal.complete`, or the parameter's choices."""
     if (wrapper := parameter._custom_shell_complete) is not None:
         return str(inspect.getclosurevars(wrapper).nonlocals["autocompletion"].__name__)
-    return list(map(str, getattr(parameter.type, "choices", ())))
+    return [str(getattr(one, "value", one)) for one in parameter.type_descriptor.choices or ()]

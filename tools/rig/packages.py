@@ -1,5 +1,6 @@
 """Install programs for tests into `.venv`, so that this machine gets no service and no user."""
 
+import sys
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
@@ -10,6 +11,9 @@ CACHE = Path(__file__).resolve().parents[2] / ".venv" / "packages"
 
 VERSIONS = {"jq": "1.8.2", "rclone": "1.73.3", "redis-server": "8.8.0", "sqlite": "3.53.4"}
 """The packages of conda-forge that tests use."""
+
+EARLIER = ("typer==0.28.0", "uvicorn==0.58.0")
+"""The libraries that releases up to 0.5.13 need in other versions than this tree."""
 
 BIND = (
     *("bind9", "bind9-libs", "libfstrm0", "libicu72", "libjemalloc2", "libjson-c5", "liblmdb0"),
@@ -27,6 +31,15 @@ def from_conda(name: str) -> Path:
         call(*create, "--prefix", folder, f"{name}=={VERSIONS[name]}")
 
     return cached(name, (VERSIONS[name],), build, CACHE)
+
+
+def of_earlier_releases() -> Path:
+    """Return a folder for `PYTHONPATH` with the `EARLIER` libraries."""
+
+    def build(folder: Path) -> None:
+        call(sys.executable, "-m", "pip", "install", "--no-deps", "--target", folder, *EARLIER)
+
+    return cached("earlier", EARLIER, build, CACHE)
 
 
 def from_debian(name: str, packages: Sequence[str]) -> Path:

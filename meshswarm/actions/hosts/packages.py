@@ -30,7 +30,7 @@ PROGRAMS = (
 OF_WITNESS = ("ip", "ssh", "tar")
 """The programs that a witness needs. Any manager may be asked for the keys of a git server."""
 
-PYTHONS = ("python3", "python3.14", "python3.13", "python3.12", "python3.11")
+PYTHONS = ("python3", "python3.15", "python3.14", "python3.13", "python3.12", "python3.11")
 """The first of these that is new enough is used. A pre-release is the last choice."""
 
 WITH_OLD_RESTIC = ("debian 11", "ubuntu 20.04", "ubuntu 22.04")

@@ -246,7 +246,7 @@ def _pack_heartbeat_reply(message: HeartbeatReply) -> codec.Encoded:
 
 
 def _unpack_append(body: list[Any], payloads: tuple[bytes, ...]) -> AppendEntries:
-    items = (*body, *payloads)
+    items: tuple[Any, ...] = (*body, *payloads)
     if len(items) != 8 or len(body) < 7:
         raise _no_message(body)
     _, from_, to, term, index, prev_term, commit, blob = items

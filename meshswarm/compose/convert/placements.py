@@ -59,7 +59,8 @@ def rules(cursor: Cursor) -> tuple[tuple[str, bool, Cursor], ...]:
     for item in cursor.items():
         rule = applied(_long_rule if item.is_mapping else _short_rule, item)
         if rule is not None:
-            found.append((*rule, item))
+            service, is_required = rule
+            found.append((service, is_required, item))
     if len(found) > MAX_RULES:
         cursor.fault(f"names {len(found)} services; at most {MAX_RULES} are allowed")
     return tuple(found)

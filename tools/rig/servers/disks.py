@@ -16,6 +16,7 @@ from attrs import frozen
 from meshswarm.actions.hosts.packages import PROGRAMS
 from tools.rig import debian
 from tools.rig.debian import PINS, call
+from tools.rig.packages import EARLIER
 
 CACHE = debian.CACHE.with_name("servers")
 SUITES = {12: "bookworm", 13: "trixie"}
@@ -87,7 +88,7 @@ def key() -> Path:
 
 
 def wheels() -> Path:
-    """Return a folder with the wheels that meshswarm needs on all servers, also release 0.3."""
+    """Return a folder with the wheels that meshswarm and its earlier releases need on servers."""
     pins = (PINS, PINS.with_name("dev-requirements.txt"))
     wanted = ("--requirement", pins[0], "--constraint", pins[1], "immutables")
 
@@ -95,8 +96,9 @@ def wheels() -> Path:
         for version in PYTHONS:
             fitting = ("--python-version", version, "--only-binary", ":all:", *wanted)
             call(sys.executable, "-m", "pip", "download", *fitting, "--dest", folder)
+        call(sys.executable, "-m", "pip", "download", "--no-deps", "--dest", folder, *EARLIER)
 
-    return cached("wheels", (*PYTHONS, *(one.read_text() for one in pins)), build)
+    return cached("wheels", (*PYTHONS, *EARLIER, *(one.read_text() for one in pins)), build)
 
 
 def fresh(release: int) -> Disk:
