@@ -1,10 +1,10 @@
 """pyproject.toml names all that the package imports, in versions that work and need no compiler."""
 
 import ast
+import shutil
 import subprocess
 import sys
 import tomllib
-import venv
 from importlib.metadata import distribution, packages_distributions
 from pathlib import Path
 
@@ -72,7 +72,10 @@ def test_the_pins_are_within_the_bounds() -> None:
 
 @pytest.mark.slow
 def test_the_lowest_versions_load_every_module_and_run_a_cluster(tmp_path: Path) -> None:
-    venv.create(tmp_path / "venv", symlinks=True)
+    """On the oldest Python, since old versions have no wheels for the newest."""
+    if (oldest := shutil.which(f"python{PYTHONS[-1]}")) is None:
+        pytest.skip(f"python{PYTHONS[-1]} is not installed")
+    output_of(oldest, "-m", "venv", "--without-pip", tmp_path / "venv")
     python = tmp_path / "venv" / "bin" / "python"
     install = ("--python", python, "install", "--no-compile", "--only-binary", ":all:")
     output_of(sys.executable, "-m", "pip", *install, *map(lowest, DECLARED))

@@ -307,3 +307,15 @@ def test_nothing_asked_for_is_answered_with_the_help(capsys: pytest.CaptureFixtu
     said = capsys.readouterr().err
     assert said.startswith("Usage: meshswarm [OPTIONS] COMMAND")
     assert "hint" not in said
+
+
+def test_arguments_are_shown_by_their_metavars(capsys):
+    assert 0 == main(["logs", "--help"])
+    usage, *rest = capsys.readouterr().out.splitlines()
+    assert "Usage: meshswarm logs [OPTIONS] [SERVICE|TASK|STACK|JOB]..." == usage
+    assert [] == [line for line in rest if "list[str]" in line]
+
+
+def test_a_wrong_choice_is_told_with_the_right_ones(capsys):
+    assert 2 == main(["ps", "-o", "x"])
+    assert "'--format': 'x' is not one of 'table', " in capsys.readouterr().err

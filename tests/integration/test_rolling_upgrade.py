@@ -1,7 +1,6 @@
 """A cluster of an earlier release is upgraded node by node, while it works."""
 
 import signal
-import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -13,7 +12,8 @@ import pytest
 from meshswarm import __version__
 from tests.support.dev import Dev, eventually, is_alive, process_service
 from tests.support.hosts import NAMES, Hosts, hosts_of_one_machine
-from tests.support.released import runnable
+from tests.support.released import released
+from tools.rig.packages import earlier_python
 
 pytestmark = pytest.mark.slow
 
@@ -52,6 +52,10 @@ def writing(dev: Dev) -> Iterator[list[str]]:
         thread.join()
 
 
+def use_release(hosts: Hosts) -> None:
+    hosts.wrapper = [str(earlier_python()), "-m", "meshswarm"]
+
+
 def await_more(written: list[str]) -> None:
     """Return once a few more writes are acknowledged."""
     before = len(written)
@@ -67,11 +71,8 @@ def is_back(dev: Dev, name: str) -> bool:
 
 @pytest.mark.parametrize("version", COMMITS)
 def test_no_write_is_lost_and_no_task_restarts(tmp_path: Path, version: str) -> None:
-    old = runnable(tmp_path / "old", COMMITS[version])
+    old = released(tmp_path / "old", COMMITS[version])
     release = {**PATIENT, "PYTHONPATH": str(old), "PYTHONSAFEPATH": "1"}
-
-    def use_release(hosts: Hosts) -> None:
-        hosts.wrapper = [sys.executable, "-m", "meshswarm"]
 
     with hosts_of_one_machine(tmp_path / "hosts", use_release, **release) as hosts:
         dev = hosts.dev
@@ -95,11 +96,8 @@ def test_no_write_is_lost_and_no_task_restarts(tmp_path: Path, version: str) -> 
 def test_beside_managers_of_release_0_3_root_has_access_and_a_shutdown_is_a_restart(
     tmp_path: Path,
 ) -> None:
-    old = runnable(tmp_path / "old", COMMITS["0.3.0.dev0"])
+    old = released(tmp_path / "old", COMMITS["0.3.0.dev0"])
     release = {**PATIENT, "PYTHONPATH": str(old), "PYTHONSAFEPATH": "1"}
-
-    def use_release(hosts: Hosts) -> None:
-        hosts.wrapper = [sys.executable, "-m", "meshswarm"]
 
     with hosts_of_one_machine(tmp_path / "hosts", use_release, **release) as hosts:
         dev, name = hosts.dev, NAMES[0]

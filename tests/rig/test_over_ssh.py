@@ -151,7 +151,7 @@ add() {
     bin/python "$(echo /srv/wheels/pip-*.whl)/pip" install --quiet --no-index --no-compile \\
         --find-links /srv/wheels "$@"
 }
-add --requirement /srv/new/requirements.txt immutables
+add --requirement /srv/new/requirements.txt
 add --no-deps --target /srv/new --constraint /srv/new/requirements.txt typer uvicorn
 add --no-deps $2
 echo /srv/old > "$(echo lib/*/site-packages)/old.pth"

@@ -22,7 +22,7 @@ from meshswarm.actions.hosts.layout import GO_BACK, UNIT
 from tests.rig.test_hosts import PORT, Visitors
 from tests.support.dev import eventually
 from tests.support.guide import Reader
-from tests.support.released import ROOT, runnable
+from tests.support.released import ROOT, released
 from tests.support.servers import (
     all_ready,
     database_node,
@@ -33,6 +33,7 @@ from tests.support.servers import (
 )
 from tools.rig import postgres, s3
 from tools.rig.database import more_writes, next_server
+from tools.rig.packages import earlier_python
 from tools.rig.postgres import Write, Writer
 from tools.rig.servers import kept
 from tools.rig.servers.mirror import BUSYBOX, POSTGRES
@@ -121,7 +122,7 @@ class Cluster:
 
     def old(self, *words: str) -> str:
         """Run a command of the old release."""
-        return self.site.meshswarm(*words, tree=self.old_tree)
+        return self.site.meshswarm(*words, tree=self.old_tree, python=earlier_python())
 
     def deploy(self, stack: str, compose: str) -> None:
         (self.site.home / f"{stack}.yml").write_text(compose)
@@ -192,7 +193,8 @@ def old_cluster(request, tmp_path_factory: pytest.TempPathFactory) -> Iterator[C
     All primaries run on `a`, so that one power cut needs each copy that the old release began.
     """
     assert (None, None) == (postgres.install(), s3.install())
-    tree = runnable(tmp_path_factory.mktemp("old"), request.param)
+    earlier_python()  # the site has no way out
+    tree = released(tmp_path_factory.mktemp("old"), request.param)
     with (
         kept.cluster(request.param) as site,
         s3.server(site.rig.address(LAPTOP)) as storage,

@@ -2,20 +2,17 @@
 
 import io
 import os
-import shutil
 import subprocess
 import tarfile
 from pathlib import Path
 
 import pytest
 
-from tools.rig import packages
-
 ROOT = Path(__file__).parents[2]
 
 
 def released(directory: Path, commit: str) -> Path:
-    """The source of the release, unpacked into this directory."""
+    """The source of the release, unpacked into this directory. It can install itself on hosts."""
     parts = ("meshswarm", "config", "pyproject.toml")
     archive = subprocess.run(
         ["git", "-C", str(ROOT), "archive", commit, *parts], capture_output=True, check=False
@@ -27,9 +24,3 @@ def released(directory: Path, commit: str) -> Path:
         source.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
         source.extractall(directory)
     return directory
-
-
-def runnable(directory: Path, commit: str) -> Path:
-    """The source with the libraries of its time, for `PYTHONPATH`. It can install itself."""
-    shutil.copytree(packages.of_earlier_releases(), directory, dirs_exist_ok=True)
-    return released(directory, commit)

@@ -231,8 +231,8 @@ def test_garbage_is_reported_and_left_alone(crashed: Path, data: st.DataObject, 
         directory = Path(root) / "copy"
         shutil.copytree(crashed, directory)
         whole = (directory / name).read_bytes()
-        cut = data.draw(st.integers(0, len(whole)), "cut")
-        garbage = data.draw(st.binary(max_size=300), "garbage")
+        cut = data.draw(st.integers(0, len(whole)), label="cut")
+        garbage = data.draw(st.binary(max_size=300), label="garbage")
         (directory / name).write_bytes(whole[:cut] + garbage + whole[cut + len(garbage) :])
         assert looked_at(directory).advice
 

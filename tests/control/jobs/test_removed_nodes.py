@@ -2,7 +2,6 @@
 
 import pytest
 from attrs import evolve
-from immutables import Map
 
 from meshswarm.actions.nodes.members import removal_of
 from meshswarm.ids import node_id_of
@@ -14,6 +13,7 @@ from meshswarm.model.task import DesiredState, TaskState
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.commands import CreateTask, SetDesired
 from meshswarm.store.feed import delta_of, follow
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.members import BeginAnew, FinishRemoval, NewMember
 from meshswarm.store.topics.nodes import ForgetNode
 from meshswarm.store.topics.pools import StepPool

@@ -2,7 +2,6 @@
 
 import pytest
 from attrs import evolve
-from immutables import Map
 
 from meshswarm.errors import Conflict, Corrupt
 from meshswarm.features.backup.decide.snapshots import snapshot_of
@@ -18,6 +17,7 @@ from meshswarm.model.backup import Backup, Part, PartKind, backup_id
 from meshswarm.model.postgres import Goal, Recovery, Server
 from meshswarm.model.registry import NeededImage
 from meshswarm.model.standby import Archive
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import View
 
 SERVER = Server(image=NeededImage(image="postgres"), folder=".", uid=1, gid=1, system=1)

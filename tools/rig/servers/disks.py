@@ -89,16 +89,14 @@ def key() -> Path:
 
 def wheels() -> Path:
     """Return a folder with the wheels that meshswarm and its earlier releases need on servers."""
-    pins = (PINS, PINS.with_name("dev-requirements.txt"))
-    wanted = ("--requirement", pins[0], "--constraint", pins[1], "immutables")
 
     def build(folder: Path) -> None:
         for version in PYTHONS:
-            fitting = ("--python-version", version, "--only-binary", ":all:", *wanted)
-            call(sys.executable, "-m", "pip", "download", *fitting, "--dest", folder)
-        call(sys.executable, "-m", "pip", "download", "--no-deps", "--dest", folder, *EARLIER)
+            fitting = ("--python-version", version, "--only-binary", ":all:", "--dest", folder)
+            call(sys.executable, "-m", "pip", "download", *fitting, "--requirement", PINS)
+            call(sys.executable, "-m", "pip", "download", *fitting, "--no-deps", *EARLIER)
 
-    return cached("wheels", (*PYTHONS, *EARLIER, *(one.read_text() for one in pins)), build)
+    return cached("wheels", (*PYTHONS, *EARLIER, PINS.read_text()), build)
 
 
 def fresh(release: int) -> Disk:

@@ -3,14 +3,15 @@
 import shutil
 import tempfile
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from attrs import evolve
 
 from meshswarm.actions.hosts.build import this_build
-from tests.support.released import runnable
+from tests.support.released import released
 from tools.rig import debian
+from tools.rig.packages import earlier_python
 from tools.rig.servers import disks, site
 from tools.rig.servers.site import Site
 
@@ -31,12 +32,11 @@ def state(commit: str = "") -> Path:
     plain = {name: disks.with_docker(release) for name, release in RELEASES.items()}
 
     def build(folder: Path) -> None:
-        with ExitStack() as stack:
-            source = stack.enter_context(tempfile.TemporaryDirectory())
-            tree = runnable(Path(source), commit) if commit else None  # a site has no way out
-            made = stack.enter_context(site.raised(**plain))
+        python = earlier_python() if commit else None  # it is built while there is a way out
+        with tempfile.TemporaryDirectory() as source, site.raised(**plain) as made:
+            tree = released(Path(source), commit) if commit else None
             hosts = [f"root@{name}" for name in RELEASES]
-            made.meshswarm("cluster", "create", *hosts, "--yes", tree=tree)
+            made.meshswarm("cluster", "create", *hosts, "--yes", tree=tree, python=python)
             for name, server in made.servers.items():
                 server.run("systemctl stop meshswarm")  # or it would wait for its tasks to move
                 server.shut_down()

@@ -94,14 +94,14 @@ class Site:
         self.boot(*chosen)
 
     def try_(
-        self, *arguments: str, tree: Path | None = None, typed: str = ""
+        self, *arguments: str, tree: Path | None = None, python: Path | None = None, typed: str = ""
     ) -> "subprocess.CompletedProcess[str]":
-        """Run `meshswarm` on the laptop, from another source tree if one is named."""
+        """Run `meshswarm` on the laptop, with another source tree and Python if they are named."""
         # A fork saves a second of imports. Installs and upgrades run as they do for users.
         if not (tree or typed or "cluster" in arguments):
             return run_forked(arguments, self.variables, None, self.home)
         return subprocess.run(
-            ["meshswarm", *arguments],
+            [python or sys.executable, "-P", "-m", "meshswarm", *arguments],
             cwd=self.home,
             env=self.variables | ({"PYTHONPATH": str(tree)} if tree else {}),
             input=typed,
@@ -110,9 +110,11 @@ class Site:
             check=False,
         )
 
-    def meshswarm(self, *arguments: str, tree: Path | None = None, typed: str = "") -> str:
+    def meshswarm(
+        self, *arguments: str, tree: Path | None = None, python: Path | None = None, typed: str = ""
+    ) -> str:
         """Return the output of such a command, which must succeed."""
-        done = self.try_(*arguments, tree=tree, typed=typed)
+        done = self.try_(*arguments, tree=tree, python=python, typed=typed)
         if done.returncode != 0:
             line = shlex.join(arguments)
             raise RuntimeError(f"{line}: exit code {done.returncode}\n{done.stdout}{done.stderr}")
