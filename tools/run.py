@@ -11,6 +11,7 @@ from __future__ import annotations
 import hashlib
 import os
 import shlex
+import shutil
 import signal
 import socket
 import subprocess
@@ -29,6 +30,8 @@ PYTHON = VENV / "bin" / "python"
 PINS = ROOT / "tools" / "requirements.txt"
 DEV_PINS = ROOT / "tools" / "dev-requirements.txt"
 FUZZ_PINS = ROOT / "tools" / "fuzz-requirements.txt"
+FUZZ_VENV, FUZZ_PYTHON = VENV / "fuzz", "python3.14"
+"""atheris has no build for Python 3.15, so fuzzing has an environment of its own."""
 STAMP = VENV / "meshswarm-stamp"
 DEV_STAMP = VENV / "meshswarm-dev-stamp"
 SYSTEM_PYTHON = Path("/usr/bin/python{}.{}".format(*sys.version_info))
@@ -201,10 +204,13 @@ def apps(arguments: Sequence[str]) -> int:
 
 def fuzz(arguments: Sequence[str]) -> int:
     """Feed garbage to what reads bytes: `fuzz TARGET --seconds N`; `fuzz -h` lists the targets."""
-    probe = [str(PYTHON), "-c", "import atheris"]
-    if subprocess.run(probe, check=False, capture_output=True).returncode != 0:
-        pip_install("--requirement", str(FUZZ_PINS))
-    return run("-m", "tools.fuzz", *(arguments or ("-h",)))
+    python = FUZZ_VENV / "bin" / "python"
+    if not python.exists():
+        if (base := shutil.which(FUZZ_PYTHON)) is None:
+            return complain(f"atheris needs {FUZZ_PYTHON}", "install it, then run this again")
+        subprocess.run([base, "-m", "venv", "--without-pip", FUZZ_VENV], check=True)
+    pip_install(*(f"--requirement={one}" for one in (PINS, DEV_PINS, FUZZ_PINS)), python=python)
+    os.execv(python, [str(python), "-m", "tools.fuzz", *(arguments or ("-h",))])
 
 
 JOBS: dict[str, Callable[[Sequence[str]], int]] = {
@@ -341,10 +347,10 @@ def use_optimized_python() -> None:
     subprocess.run([str(SYSTEM_PYTHON), "-m", "venv", "--without-pip", str(VENV)], check=True)
 
 
-def pip_install(*arguments: str) -> None:
+def pip_install(*arguments: str, python: Path = PYTHON) -> None:
     """Have pip install these; ends the program with pip's own words where it cannot."""
-    pip = [str(PYTHON), "-m", "pip", "--disable-pip-version-check", "install", "--quiet"]
-    if subprocess.run([*pip, *arguments], check=False).returncode != 0:
+    pip = [str(PYTHON), "-m", "pip", "--disable-pip-version-check", f"--python={python}"]
+    if subprocess.run([*pip, "install", "--quiet", *arguments], check=False).returncode != 0:
         help_ = "pip said why above; with the package index out of reach, try again later"
         sys.exit(complain(f"pip could not install {shlex.join(arguments)}", help_))
 
