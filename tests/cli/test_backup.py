@@ -129,7 +129,6 @@ def test_without_a_terminal_the_passphrase_must_come_from_elsewhere(
     assert "opened with a passphrase" in said
 
 
-@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")  # by pytest-xdist
 def test_a_new_passphrase_is_asked_for_twice_and_not_shown(tmp_path: Path) -> None:
     """In a process of its own, since it takes a terminal of its own."""
     child, terminal = pty.fork()

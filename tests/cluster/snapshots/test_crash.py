@@ -200,7 +200,6 @@ def every_step(tmp_path: Path, work: Work) -> Iterator[tuple[Path, list[str]]]:
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")  # by pytest-xdist
 def test_killed_at_any_step_of_taking_and_compacting(tmp_path: Path) -> None:
     seen = set()
     for directory, reported in every_step(tmp_path, take):
@@ -213,7 +212,6 @@ def test_killed_at_any_step_of_taking_and_compacting(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")  # by pytest-xdist
 def test_killed_at_any_step_of_receiving_and_installing(tmp_path: Path) -> None:
     seen = set()
     for directory, reported in every_step(tmp_path, receive):

@@ -156,18 +156,21 @@ class Keepalived:
         if "--no_bfd" in programs.run("/bin/sh", "-c", '"$0" --help 2>&1; true', program):
             command.append("--no_bfd")
         variables = {"CHECK": _CHECK, "FOLDER": str(self.folder), "IP": programs.find("ip") or "ip"}
-        return os.posix_spawnp(
-            command[0],
-            command,
+        pid = os.posix_spawnp(
+            "setsid",  # conda's Python lacks the argument of that name
+            ["setsid", *command],
             variables | {"ADDRESS": address, "DEVICE": device, "PATH": os.defpath},
             file_actions=[
                 (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
                 (os.POSIX_SPAWN_OPEN, 1, self._directory.log, _APPEND, 0o600),
                 (os.POSIX_SPAWN_DUP2, 1, 2),
             ],
-            setsid=True,
             setsigdef=(signal.SIGHUP, signal.SIGPIPE),
         )
+        end_s = time.monotonic() + STOP_S
+        while os.getsid(pid) != pid and time.monotonic() < end_s:  # `stop` looks for the session
+            time.sleep(0.005)
+        return pid
 
 
 def _scope() -> tuple[str, ...]:
