@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from attrs import evolve
 
 from meshswarm.control.standby.wanted import volumes_in, wishes_in
+from meshswarm.model.dependency import Dependency
 from meshswarm.model.placement import Affinity, Placement
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.volume import Mount, MountKind
@@ -37,17 +38,18 @@ class JoiningUser(SetUser):
         if not apart or rng.random() < 0.4:
             return self._wish_without_changes(view)
         name, way = rng.choice(apart), rng.choice(("affinity", "namespace", "volume"))
-        task = self.specs[name].task
+        task, depends_on = self.specs[name].task, self.specs[name].depends_on
         if way == "affinity":
             task = evolve(task, placement=Placement(affinities=(Affinity(service="db"),)))
         elif way == "namespace":
             task = evolve(task, network_service="db")
+            depends_on += (Dependency(service="db"),)  # as `network_service` demands
         else:
             shared = Mount(kind=MountKind.VOLUME, source="data", target="/data")
             task = evolve(task, mounts=(*task.mounts, shared))
         self._world.trace.log(f"join by {way}", name)
         self._joined.add(name)
-        self.specs[name] = evolve(self.specs[name], task=task)
+        self.specs[name] = evolve(self.specs[name], task=task, depends_on=depends_on)
         return PutService(spec=self.specs[name])
 
     def _wish_without_changes(self, view: View) -> Command | None:
