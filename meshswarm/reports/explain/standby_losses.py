@@ -8,6 +8,7 @@ from meshswarm.control.standby.leaving import is_failing, users_of, working_sinc
 from meshswarm.formats.text_codes import WAY_BACK, in_words
 from meshswarm.formats.wording import listed, span
 from meshswarm.model.standby import LEASE_S, Offer, Switch, TakeoverKind, VolumeSet
+from meshswarm.reports.problems.problem import MAX_SENTENCE
 from meshswarm.store.lookups.standby import copied_ms, sets_of, way_back_of
 from meshswarm.store.lookups.standby_prospects import Prospect
 from meshswarm.store.lookups.volume_transfers import name_of
@@ -90,18 +91,18 @@ def recent_losses(row: VolumeSet, now_ms: int) -> list[Switch]:
     return found
 
 
-def short_title(row: VolumeSet) -> str:
+def short_title(row: VolumeSet, most: int = MAX_TITLE) -> str:
     """Return the volume group's title, or count its further volumes if their names are long."""
-    is_short = len(row.title) <= MAX_TITLE or len(row.volumes) < 2
+    is_short = len(row.title) <= min(most, MAX_TITLE) or len(row.volumes) < 2
     return row.title if is_short else f"{min(row.volumes)} (with {len(row.volumes) - 1} more)"
 
 
-def app_title(view: View, row: VolumeSet) -> str:
+def app_title(view: View, row: VolumeSet, most: int = MAX_TITLE) -> str:
     """Return the name of the group's stack if the stack has no other group; else `short_title`."""
     stacks = {one.spec.stack for one in filter(None, map(view.service_named, row.services))}
     own = (one.spec.name for one in view.services.values() if one.spec.stack in stacks)
     is_only = len(stacks) == 1 and all(x.id == row.id for one in own for x in sets_of(view, one))
-    return (is_only and stacks.pop()) or short_title(row)
+    return (is_only and stacks.pop()) or short_title(row, most)
 
 
 def total_ms(lost: Sequence[Switch]) -> int | None:
@@ -122,7 +123,8 @@ def losses_in_words(view: View, row: VolumeSet, lost: Sequence[Switch]) -> str:
     writes = writes_in_words(total_ms(lost), 0 if lost[1:] else last.copied_ms)
     when = f"{len(lost)} takeovers, the last" if lost[1:] else "a takeover"
     source, target = last.source_name or name_of(view, last.source), name_of(view, last.target)
-    return f"{app_title(view, row)} lost {writes} in {when} from {source} to {target}"
+    rest = f" lost {writes} in {when} from {source} to {target}"
+    return app_title(view, row, MAX_SENTENCE - len(rest)) + rest
 
 
 def way_back(view: View, row: VolumeSet) -> Prospect | None:

@@ -10,9 +10,10 @@ from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.disk_use import LIVE_DATA, OLD_DATA
 from meshswarm.reports.explain.outages import outage_of
-from meshswarm.reports.explain.standby_losses import switched
+from meshswarm.reports.explain.standby_losses import losses_in_words, switched
 from meshswarm.reports.explain.ways_out import ways_out
 from meshswarm.reports.problems.codes import Code
+from meshswarm.reports.problems.problem import MAX_SENTENCE
 from meshswarm.reports.problems.standby import findings
 from meshswarm.store.set_assignments import set_assignments_of
 from meshswarm.store.topics.standby import ReportLastWrite, ReportServer
@@ -155,3 +156,12 @@ def test_a_refused_failback_says_what_is_in_the_way():
     come_back(world)
     world.wait(130_000)
     assert "has worked for two minutes" in refusal()
+
+
+def test_a_long_sentence_about_a_loss_counts_the_further_volumes():
+    world = after_a_power_cut()
+    unknown = evolve(world.row.last_switch, lost_ms=None, source_name="garage")
+    row = evolve(world.row, names=("data", "files", "mail", "wal"))
+    said = losses_in_words(world.view, row, [unknown])
+    assert said.startswith("data (with 3 more) lost all writes after ")
+    assert len(said) <= MAX_SENTENCE
