@@ -210,7 +210,7 @@ def fuzz(arguments: Sequence[str]) -> int:
             return complain(f"atheris needs {FUZZ_PYTHON}", "install it, then run this again")
         subprocess.run([base, "-m", "venv", "--without-pip", FUZZ_VENV], check=True)
     pip_install(*(f"--requirement={one}" for one in (PINS, DEV_PINS, FUZZ_PINS)), python=python)
-    os.execv(python, [str(python), "-m", "tools.fuzz", *(arguments or ("-h",))])
+    return os.execv(python, [str(python), "-m", "tools.fuzz", *(arguments or ("-h",))])
 
 
 JOBS: dict[str, Callable[[Sequence[str]], int]] = {

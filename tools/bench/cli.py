@@ -44,7 +44,10 @@ services:
 
 IMPORTS = [sys.executable, "-c", "import zmq, cbor2, typer"]
 
-FLOOR = "import gc; gc.disable(); import asyncio, attrs, cattrs, cbor2, typer, zmq; gc.freeze()"
+FLOOR = (
+    "import gc; gc.disable(); "
+    "import asyncio, attrs, cattrs, cbor2, typer._adapters, zmq; gc.freeze()"
+)
 
 Program = tuple[Sequence[str], Path]
 """A command line and its working directory, from which Python takes the package."""
@@ -81,10 +84,13 @@ def compare(case: str, programs: Mapping[str, Program], runs: int) -> None:
 
 
 def unpacked(commit: str, folder: Path) -> Path:
-    """Unpack the package of a commit into a new folder, and return the folder."""
+    """Unpack the package of a commit, with its version of typer, into a new folder."""
     folder.mkdir(parents=True)
-    archive = subprocess.check_output(["git", "archive", commit, "meshswarm"], cwd=ROOT)
+    pins = "tools/requirements.txt"
+    archive = subprocess.check_output(["git", "archive", commit, "meshswarm", pins], cwd=ROOT)
     subprocess.run(["tar", "x"], input=archive, cwd=folder, check=True)
+    install = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target=."]
+    subprocess.run([*install, f"--constraint={pins}", "typer"], cwd=folder, check=True)
     return folder
 
 
