@@ -21,6 +21,7 @@ class _Hasty:
 
     def __init__(self, right: Proposals) -> None:
         self._driver, self.propose = right._driver, right.propose
+        self.host_time_ms = right.host_time_ms
 
     async def read(self) -> View:
         return self._driver.feed.view
