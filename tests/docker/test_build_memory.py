@@ -40,7 +40,14 @@ async def test_a_step_that_grows_beyond_the_limit_fails_the_build(
     write(tmp_path, {"compose.yml": compose, "Dockerfile": dockerfile})
     [build] = load_stack(tmp_path, ground.cluster).builds
     watch, memory = MemoryWatch(dict, lambda: None), BuildMemory(32 << 20)
-    memory.is_step = lambda group: watch.is_step(group) and has_word(group, word)
+    own = set()  # a step stays one while its processes come and go
+
+    def is_step(group):
+        if watch.is_step(group) and has_word(group, word):
+            own.add(group)
+        return group in own
+
+    memory.is_step = is_step
 
     async def run(context):
         recipe = evolve(build.recipe, dockerfile=pack(build, dockerfile, context))

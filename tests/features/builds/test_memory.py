@@ -120,6 +120,26 @@ async def test_only_the_kill_of_a_step_is_blamed_on_the_limit(kernel, tmp_path, 
     assert "RUN make" == caught.value.details[0]
 
 
+async def test_a_kill_in_the_middle_of_a_look_is_blamed_on_the_limit(kernel, tmp_path, monkeypatch):
+    list_groups, process = oom_killer.memory_groups, tmp_path / "proc/1"
+
+    def list_and_kill():
+        groups = list_groups()
+        if process.exists() and limit_of(STEP) != "max":
+            kernel("proc/vmstat", "oom_kill 1\n")
+            shutil.rmtree(process)
+        return groups
+
+    async def build():
+        async with memory_of_node().limited():
+            await until(lambda: not process.exists())
+            raise MeshswarmError("exit code: 137")
+
+    monkeypatch.setattr(oom_killer, "memory_groups", list_and_kill)
+    with pytest.raises(MeshswarmError, match="a step ran out of memory"):
+        await build()
+
+
 async def test_a_limit_that_cannot_be_written_is_reported(kernel, tmp_path):
     (file := tmp_path / "cgroup" / STEP / "memory.max").unlink()
     file.mkdir()

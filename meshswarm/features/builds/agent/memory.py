@@ -79,12 +79,13 @@ class BuildMemory:
             await asyncio.sleep(LOOK_S)
 
     def _look(self) -> None:
+        # The count must be older than the list, since a listed step may be killed at any moment.
+        host_kills, self._host_kills = self._host_kills, oom_killer.counters()[0]
         steps = [group for group in oom_killer.memory_groups() if self.is_step(str(group))]
         before, self._kills_of = self._kills_of, {one: oom_killer.kills_in(one) for one in steps}
         self._kills += sum(kills > before.get(one, 0) for one, kills in self._kills_of.items())
         # A step's counter vanishes with the step, so the host's counter stands in for it.
-        host_kills, self._host_kills = self._host_kills, oom_killer.counters()[0]
-        self._kills += bool(before.keys() - steps) and self._host_kills > host_kills
+        self._kills += bool(before.keys() - steps) and oom_killer.counters()[0] > host_kills
         for step, most in shares(self.limit, {x: oom_killer.held_bytes(x) for x in steps}).items():
             try:
                 oom_killer.limit_file(step).write_text(str(most))
