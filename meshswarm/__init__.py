@@ -7,7 +7,7 @@ from importlib import import_module
 
 from meshswarm import moved
 
-__version__ = "0.6.0.dev0"
+__version__ = "0.6.0"
 __all__ = [
     "AsyncCluster",
     "Cluster",
