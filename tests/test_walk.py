@@ -83,12 +83,13 @@ def test_the_manual_has_each_difference_that_the_walker_excuses():
     assert {True} == set(map(oracle.intended, re.findall(r'intended\("(.+?)"\)', source)))
 
 
-def printed(document=None, text=""):
-    return subprocess.CompletedProcess((), 0, json.dumps(document), text)
+def printed(document=None):
+    return subprocess.CompletedProcess((), 0, json.dumps(document), "")
 
 
 def verdict(text, *problems):
-    return verdicts.Verdict(document=printed({"problems": problems}), text=printed(text=text))
+    said = subprocess.CompletedProcess((), 0, text, "")
+    return verdicts.Verdict(document=printed({"problems": problems}), text=said)
 
 
 DOWN = {
@@ -105,9 +106,9 @@ DOWN = {
     ("seen", "words"),
     [
         (verdict("all is well"), "^$"),
-        (verdict("not all is well: 1 problem", DOWN), "^$"),
+        (verdict("something is wrong: 1 problem", DOWN), "^$"),
         (verdict("all is well", DOWN), "the text says"),
-        (verdict("not all is well: 1 problem"), "the text says"),
+        (verdict("something is wrong: 1 problem"), "the text says"),
         (verdict("", DOWN | {"sentence": "db is d…"}), "not whole"),
         (verdict("", DOWN | {"cause": "node_down/a"}), "not listed"),
         (verdict("", DOWN | {"cause": "service_down/db"}), "circle"),

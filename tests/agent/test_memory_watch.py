@@ -109,7 +109,7 @@ def test_status_names_the_host_that_ran_out_of_memory():
     n1 = node("n1")
     n1 = evolve(n1, description=evolve(n1.description, ran_out_of_memory=True))
     verdict, problem, *_ = summary(view([n1], [], []), [], NOW_MS)
-    assert "not all is well: 1 problem" == verdict
+    assert "something is wrong: 1 problem" == verdict
     assert problem.startswith("  - n1 ran out of memory within the last 15 minutes")
 
 

@@ -206,7 +206,7 @@ def test_a_service_of_the_file_is_not_called_missing(cluster, command):
     assert cluster.err.endswith("is not deployed hint: meshswarm up -d web")
 
 
-def test_status_tells_people_what_is_wrong_and_keeps_its_table_for_programs(cluster, monkeypatch):
+def test_status_answers_on_stdout_on_a_terminal_and_in_a_pipe(cluster, monkeypatch):
     monkeypatch.setenv("COLUMNS", "80")
     cluster.answers = list(managers("n1", "n2", "n3", leader="n2"))
     assert 0 == cluster.deploy(db=PLAIN)
@@ -221,17 +221,20 @@ def test_status_tells_people_what_is_wrong_and_keeps_its_table_for_programs(clus
 
     cluster.down = {"n1"}
     cluster.settle()
-    assert 0 == cluster.run("cluster status")
-    table = cluster.out
     assert 0 == cluster.run("status")
 
-    assert table == cluster.out
-    assert re.match("not all is well.*n1.*2 of 3 nodes", cluster.err)
+    assert re.match("(?s)something is wrong.*n1.*2 of 3 nodes", cluster.out)
+    assert "all is well" not in cluster.out
+    assert "" == cluster.err
 
 
 @pytest.mark.parametrize(
     ("per_s", "share", "verdict"),
-    [(1, 0.43, "not all is well: 1 problem"), (1, 0.05, "all is well"), (0.1, 0.5, "all is well")],
+    [
+        (1, 0.43, "something is wrong: 1 problem"),
+        (1, 0.05, "all is well"),
+        (0.1, 0.5, "all is well"),
+    ],
 )
 def test_status_minds_many_errors_before_their_alert(cluster, per_s, share, verdict):
     assert 0 == cluster.deploy(web="image: web")

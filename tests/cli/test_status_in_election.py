@@ -30,16 +30,16 @@ def status_after(*answers):
 def test_status_waits_for_the_election(capsys, monkeypatch):
     monkeypatch.setattr(summary, "ELECTION_S", 3_600)
     assert 0 == status_after(ELECTING, ELECTING, LED, LED)
-    assert capsys.readouterr().err.startswith("all is well\n")
+    assert capsys.readouterr().out.startswith("all is well\n")
 
 
-@pytest.mark.parametrize(
-    ("last", "code", "said"), [(LED, 0, summary.UNKNOWN), (ELECTING, 7, ALL_ANSWER)]
-)
-def test_status_has_a_verdict_after_a_long_election(capsys, monkeypatch, last, code, said):
+@pytest.mark.parametrize(("last", "hint"), [(LED, ""), (ELECTING, ALL_ANSWER)])
+def test_status_has_a_verdict_after_a_long_election(capsys, monkeypatch, last, hint):
     monkeypatch.setattr(summary, "ELECTION_S", 0)
-    assert code == status_after(ELECTING, last)
-    assert said in capsys.readouterr().err
+    assert 7 == status_after(ELECTING, last)
+    said = capsys.readouterr()
+    assert summary.UNREAD == said.out.splitlines()[0]
+    assert hint in said.err
 
 
 def test_a_first_start_with_all_managers_asks_for_no_more():

@@ -142,7 +142,7 @@ def test_a_service_that_fails_most_requests_is_an_alert(site):
             site.meshswarm("exec", f"shop_web.{slot}", "--", "touch", "/broken")
         eventually(lambda: ("requests_failing", "shop_web") in alerts(site))
         assert why(site).startswith("shop_web fails many requests")
-        assert "shop_web fails many requests" in site.try_("status").stderr
+        assert "shop_web fails many requests" in site.try_("status").stdout
         assert "shop_web fails many requests" in site.try_("doctor").stdout
         (row,) = site.rows("top", "shop_web")["services"]
         assert min(row["error_percent"], row["requests_per_s"], row["latency_p95_ms"]) > 0

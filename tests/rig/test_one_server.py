@@ -62,7 +62,7 @@ class Site(Database):
 
     def await_well(self):
         def is_well():
-            sys.stderr.write(said := self.cli.try_("status").stderr)
+            sys.stderr.write(said := self.cli.try_("status").stdout)
             return "all is well" in said.splitlines()
 
         eventually(is_well)

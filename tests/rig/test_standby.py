@@ -217,7 +217,7 @@ def test_only_a_host_that_could_start_the_service_gets_its_data(scene: Scene) ->
 
     cli.deploy(text.replace("STANDBY", "true"))
     assert ("a", "b") == scene.protected()
-    assert cause in " ".join(cli.try_("status").stderr.split())
+    assert cause in " ".join(cli.try_("status").stdout.split())
     assert is_refused()
     cli.run("node", "activate", "c")
     eventually(lambda: ("a", "c") == scene.protected())

@@ -147,7 +147,7 @@ def test_a_project_moves_in_again_after_down_and_its_second_start_is_reported(li
     old.run("up", "-d", db).check_returncode()
     eventually(lambda: "a second time on the same data" in run("why", db).stdout)
     assert "a second time" in " ".join(run("plan").stderr.split())
-    (hint,) = re.findall("`docker (rm .*?)` on c", " ".join(run("status").stderr.split()))
+    (hint,) = re.findall("`docker (rm .*?)` on c", " ".join(run("status").stdout.split()))
     old.engines[0].docker("kill", life.ours.running()[0].id)  # the next task waits
     advice = "for good, run `docker stop {0}` and `docker rm {0}`".format(hint.split()[-1])
     eventually(lambda: advice in " ".join(run("why", db).stdout.split()))

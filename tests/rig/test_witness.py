@@ -128,7 +128,7 @@ def test_the_reports_know_the_witness(site):
     assert {one["node"] for one in site.rows("ps", "shop_everywhere")} == {"a", "b"}
     assert "ms" not in site["c"].run("ls /sys/class/net")
 
-    status, doctor = site.try_("status").stderr, site.try_("doctor", "-o", "json").stdout
+    status, doctor = site.try_("status").stdout, site.try_("doctor", "-o", "json").stdout
     log.warning("%s", "\n".join([site.meshswarm("node", "ls"), status]))
     assert "error" not in site["c"].try_("meshswarm doctor").stdout
     assert f"{other(on)} has taken shop_data over" in site.meshswarm("simulate", "--kill", on)
@@ -170,8 +170,8 @@ def test_the_loss_of_the_witness_stops_nothing(site):
     before = {one["id"] for one in site.rows("ps") if one["state"] == "running"}
     with checked_writer(site, other(on)):
         site["c"].cut_power()
-        eventually(lambda: "witness c is down" in site.try_("status").stderr)
-    assert "no majority" in site.try_("status").stderr
+        eventually(lambda: "witness c is down" in site.try_("status").stdout)
+    assert "no majority" in site.try_("status").stdout
     site.boot("c")
     assert primary(site) == on
     assert before == {one["id"] for one in site.rows("ps") if one["state"] == "running"}

@@ -54,9 +54,9 @@ def inconsistent(verdict: Verdict) -> Iterator[str]:
         yield f"verdict: `status` has no list of problems: {verdict.document.stderr[-300:]}"
         return
     yield from (f"verdict: {text}" for text in malformed(verdict.problems))
-    if ("all is well" in verdict.text.stderr.splitlines()) != verdict.is_well:
+    if ("all is well" in verdict.text.stdout.splitlines()) != verdict.is_well:
         sentences = [one["sentence"] for one in troubles(verdict.problems)]
-        yield f"verdict: the JSON has {sentences}, and the text says: {verdict.text.stderr[:300]}"
+        yield f"verdict: the JSON has {sentences}, and the text says: {verdict.text.stdout[:300]}"
 
 
 def unwell(

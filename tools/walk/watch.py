@@ -73,7 +73,7 @@ class Watch:
             return  # an election is under way
         yield from verdicts.inconsistent(verdict)
         if not any(one["subject"] == host for one in troubles(verdict.problems)):
-            yield f"verdict: no problem is about {host}: {verdict.text.stderr[:300]}"
+            yield f"verdict: no problem is about {host}: {verdict.text.stdout[:300]}"
 
     def admits_loss(self, project: Project) -> bool:
         """Return whether `status` says that the project has lost writes."""

@@ -11,9 +11,8 @@ from meshswarm.actions.vitals import requests_now
 from meshswarm.answers import Answer, leader_of
 from meshswarm.cli.cluster import commands
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Output, options_of
-from meshswarm.cli.terminal.output import is_terminal, terminal_width
+from meshswarm.cli.terminal.output import terminal_width
 from meshswarm.cli.terminal.tables import wrapped_message
 from meshswarm.client import Client
 from meshswarm.errors import Unavailable
@@ -39,32 +38,29 @@ MOST_TOLD = 10
 ELECTION_S, LOOK_S = 3.0, 0.1
 """How long to wait for an election, and the pause between two looks at it."""
 
-UNKNOWN = "it is unknown whether all is well, since the state could not be read; try again"
+UNREAD = "something is wrong: the state of the cluster could not be read"
 
 
 def status(ctx: typer.Context, output: Output = None) -> None:
     """Say whether all is well, and what is wrong now.
 
-    With `-o`, and in a pipe, the output is that of `cluster status`; JSON also has the `problems`
-    and the `verdicts`. In a pipe, the summary goes to standard error. The exit code is 7 if no
-    manager leads.
+    With `-o`, the output is that of `cluster status`; JSON also has the `problems` and the
+    `verdicts`. The exit code is 7 if the state cannot be read, as when no manager leads.
 
     Example: `meshswarm status`
     """
     options = options_of(ctx, output)
     if options.wants_document:
         commands.show_status(options, **ask(options, _rows))
-        return
-    lines = ask(options, _look) if options.format is Format.TABLE else []
-    if lines and is_terminal(options):
+    elif options.format is not Format.TABLE:
+        commands.show_status(options)
+    elif lines := ask(options, _look):
         width = terminal_width(options)
         print(*(wrapped_message(line, width) if width else line for line in lines), sep="\n")
-        return
-    for line in lines:
-        say(line)
-    commands.status(ctx, output)
-    if not lines and options.format is Format.TABLE:  # a manager leads after all
-        say(UNKNOWN)
+    else:
+        print(UNREAD)
+        commands.show_status(options)  # says which managers answer, and what helps
+        raise typer.Exit(7)
 
 
 async def _measure(client: Client) -> tuple[View, Measures] | None:
@@ -121,7 +117,7 @@ def summary(
     problems = problems_in(view, at_ms, Measures(answers=answers, requests=requests or {}))
     folds = folded(problems)
     found = [one for one in folds if one.cause.is_trouble]
-    lines = [f"not all is well: {count(len(found), 'problem')}" if found else "all is well"]
+    lines = [f"something is wrong: {count(len(found), 'problem')}" if found else "all is well"]
     lines += (line for one in found[:MOST_TOLD] for line in _fold_lines(one, at_ms))
     lines += [f"  - and {len(found) - MOST_TOLD} more"] if len(found) > MOST_TOLD else []
     ready = sum(state_in_words(node) == NodeState.READY.value for node in view.nodes.values())

@@ -147,7 +147,7 @@ def test_status_counts_a_failed_check_as_a_problem_only_where_updates_depend_on_
     failed = {"newest_digest": "", "image_problem": "the login was refused"}
     verdict, problem, *rest = summary(state(AUTO, **failed), [], MIDNIGHT_MS)
 
-    assert "not all is well: 1 problem" == verdict
+    assert "something is wrong: 1 problem" == verdict
     assert problem.startswith("  - shop_web gets no updates: the login was refused")
     assert not any("image" in one for one in rest)
     for view in (state({}, **failed), state(AUTO)):

@@ -47,7 +47,7 @@ def test_a_lost_host_is_one_line_with_one_more_for_the_app_from_the_cut_to_its_r
     world.kill(A)
     world.wait(6_000)
     assert [
-        "not all is well: 1 problem",
+        "something is wrong: 1 problem",
         "  - node a is down, and no further manager may fail (for 2s)",
         "    - db is down: it ran on a; it is about to fail over",
     ] == status(world)
@@ -58,7 +58,7 @@ def test_a_lost_host_is_one_line_with_one_more_for_the_app_from_the_cut_to_its_r
     world.revive(A)
     world.wait(1_000)
     assert [
-        "not all is well: 1 problem",
+        "something is wrong: 1 problem",
         "  - data lost at most 15 s of writes in a takeover from a to b (1s ago)",
     ] == status(world)
 
@@ -148,7 +148,7 @@ def test_a_chain_of_causes_folds_under_its_beginning():
     state = view([full], [db, web], tasks)
     chain = {"disk_low/a": "", "crash_loop/db": "disk_low/a", "crash_loop/web": "crash_loop/db"}
     assert chain == troubles(state)
-    assert "not all is well: 1 problem" == summary(state, (), NOW_MS)[0]
+    assert "something is wrong: 1 problem" == summary(state, (), NOW_MS)[0]
 
 
 def test_why_tells_a_failed_rollout_before_the_requests_that_it_has_failed():
