@@ -5,8 +5,6 @@ ARCHITECTURE.md beside this file is the map of the core, the features and the fr
 
 from importlib import import_module
 
-from meshswarm import moved
-
 __version__ = "0.6.0"
 __all__ = [
     "AsyncCluster",
@@ -20,8 +18,6 @@ __all__ = [
     "View",
     "connect",
 ]
-
-moved.install()
 
 
 def __getattr__(name: str) -> object:

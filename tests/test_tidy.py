@@ -82,7 +82,7 @@ def test_a_package_says_what_it_is_for_and_nothing_else() -> None:
     wrong = []
     for path in sorted(PACKAGE.rglob("__init__.py")):
         module = ast.parse(path.read_text())
-        statements = 7 if path.parent == PACKAGE else 1
+        statements = 5 if path.parent == PACKAGE else 1
         if ast.get_docstring(module) is None or len(module.body) != statements:
             wrong.append(str(path.relative_to(ROOT)))
     assert [] == wrong

@@ -1,6 +1,5 @@
 """No task gets a part of an archive, and no archive goes over data. The engine is in memory."""
 
-import importlib
 import io
 import tarfile
 from contextlib import asynccontextmanager, nullcontext
@@ -186,13 +185,3 @@ async def test_files_without_a_time_get_the_present_one(engine, tmp_path, monkey
         with tarfile.open(fileobj=io.BytesIO(b"".join(written))) as sent:
             assert files == {x.name.split("/")[-1]: sent.extractfile(x).read() for x in sent}
             assert min(one.mtime for one in sent) >= int(archive.stat().st_mtime)
-
-
-async def test_a_program_of_release_0_3_still_sows_a_volume(engine, tmp_path):
-    former = importlib.import_module("meshswarm.agent.runtimes.docker.volume_content")
-    (tmp_path / "0").write_bytes(tar_of({"page": b""}))
-    seed = FileUse(kind=FileKind.CONFIG, source="seed", target="/d", form=FileForm.SEED)
-    volume = Mount(kind=MountKind.VOLUME, source=engine.name, target="/d")
-    task = assignment(runs=task_spec(mounts=(volume,), files=(seed,)))
-    await former.Seeds(engine, Calls("changes", 1)).sow(task, tmp_path)
-    assert "volume/page" in engine.volumes[engine.name]

@@ -13,7 +13,7 @@ def test_the_import_loads_no_client():
     script = "import sys, meshswarm; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", script], text=True).split()
     heavy = ("meshswarm.", "asyncio", "attr")
-    assert ["meshswarm.moved"] == [name for name in loaded if name.startswith(heavy)]
+    assert [] == [name for name in loaded if name.startswith(heavy)]
 
 
 def test_programs_and_type_checkers_see_the_same_names():

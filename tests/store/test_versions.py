@@ -25,8 +25,9 @@ from meshswarm.store.commands import (
     decode_command,
     encode_command,
 )
+from meshswarm.store.news.news import News
 from meshswarm.store.news.releases import known_to, news_since
-from meshswarm.store.versions import Behind, News, behind, release_of
+from meshswarm.store.versions import Behind, behind, release_of
 from meshswarm.store.view import Table, View, build_view
 from tests.compose.loading import loaded
 from tests.support.builders import node

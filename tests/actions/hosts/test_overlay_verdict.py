@@ -5,10 +5,10 @@ from itertools import combinations
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.doctor.former_checks import check_overlay
 from meshswarm.actions.hosts.overlay_trial import Verdict, judge
 from meshswarm.errors import MeshswarmError, NotFound, Unavailable
 from meshswarm.network.trial import Tried
+from tests.support.doctor_checks import check_overlay
 from tests.support.wired import KEYED, PLAIN, ROOTLESS, WiredClient, rewired, settled, wired
 
 ALL = ("n1", "n2", "n3")

@@ -5,7 +5,6 @@ from collections.abc import Mapping
 from attrs import evolve
 
 from meshswarm.actions.doctor.cluster_checks import check_cluster
-from meshswarm.actions.doctor.former_checks import check_clocks
 from meshswarm.actions.doctor.gather_cluster import ClockReading, ClusterFacts, HostReading
 from meshswarm.answers import LOCKED, Answer, ManagerMetrics, PeerProgress
 from meshswarm.errors import KeyRefused, Unavailable
@@ -14,6 +13,7 @@ from meshswarm.ids import Index, NodeId
 from meshswarm.model.node import Node, NodeDescription, NodeState
 from meshswarm.model.service import RuntimeKind
 from tests.cli.troubles import troubles
+from tests.support.doctor_checks import check_clocks
 from tests.support.fake_cluster import cluster_of, managers
 
 

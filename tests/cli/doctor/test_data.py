@@ -2,9 +2,9 @@
 
 from attrs import evolve
 
-from meshswarm.actions.doctor.former_checks import check_data
 from meshswarm.model.task import Reason, TaskState
 from tests.support.builders import node, service, task
+from tests.support.doctor_checks import check_data
 
 
 def test_a_task_that_waits_for_its_data_is_an_error():

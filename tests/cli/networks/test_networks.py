@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.doctor.former_checks import check_overlay
 from meshswarm.errors import Conflict
 from meshswarm.ids import NodeId
 from meshswarm.model.network import Wire
@@ -17,6 +16,7 @@ from meshswarm.reports.overlay import Overlay
 from meshswarm.store.commands import PutService, PutStack, SetNodeState
 from meshswarm.store.news.releases import known_to
 from meshswarm.store.versions import Behind
+from tests.support.doctor_checks import check_overlay
 from tests.support.fake_cluster import then
 from tests.support.wired import KEYED, LOOPBACK, PLAIN, ROOTLESS, WiredClient, rewired, wired
 

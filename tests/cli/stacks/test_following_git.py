@@ -5,7 +5,6 @@ import json
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.doctor.former_checks import check_git
 from meshswarm.actions.doctor.gather_cluster import ClusterFacts
 from meshswarm.actions.stacks.prepare import Choices, prepare
 from meshswarm.answers import LEADER, Answer, ManagerStatus
@@ -23,6 +22,7 @@ from meshswarm.store.topics.git import MendDrift, PauseSource, RemoveSource, Rep
 from meshswarm.store.topics.stack_revisions import RollBackStack
 from meshswarm.store.view import View
 from tests.support.builders import only
+from tests.support.doctor_checks import check_git
 from tests.support.fake_cluster import FakeClient
 from tests.support.git_world import HOSTILE, GitWorld, spec_of
 

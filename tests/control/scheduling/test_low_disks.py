@@ -3,7 +3,6 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.doctor.former_checks import check_room
 from meshswarm.actions.doctor.gather_cluster import ClusterFacts
 from meshswarm.cli.terminal import rows
 from meshswarm.cli.terminal.output import cells
@@ -16,6 +15,7 @@ from meshswarm.reports.why import why
 from meshswarm.store.commands import PutService, RegisterNode
 from meshswarm.store.topics.volumes import HoldVolumes
 from meshswarm.store.view import View
+from tests.support.doctor_checks import check_room
 from tests.support.fake_cluster import cluster_of, running, then
 
 LOW = "free space at /engine fell below 2.0 GiB"

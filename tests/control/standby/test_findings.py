@@ -5,7 +5,6 @@ import math
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.doctor.former_checks import check_standbys
 from meshswarm.actions.doctor.gather_cluster import ClusterFacts
 from meshswarm.cluster.clients.earlier_clients import earlier_alerts
 from meshswarm.control.standby.standbys import PATIENCE_MS, SHORT_PATIENCE_MS
@@ -24,6 +23,7 @@ from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.standby import AcceptLoss, MoveSet
 from tests.api.test_metrics import has, scraped
 from tests.support.builders import only
+from tests.support.doctor_checks import check_standbys
 from tests.support.set_world import A, B, SetWorld, owner_report, pooled, standby_report, stateful
 
 

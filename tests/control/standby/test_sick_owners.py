@@ -3,7 +3,6 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.doctor.former_checks import check_services
 from meshswarm.features.standby.decide import needs_takeover
 from meshswarm.formats.text_codes import DATA_GONE
 from meshswarm.model.ailment import AilmentKind
@@ -25,6 +24,7 @@ from meshswarm.store.topics.standby import (
     SetStandbys,
 )
 from meshswarm.store.view import View
+from tests.support.doctor_checks import check_services
 from tests.support.set_world import (
     A,
     B,

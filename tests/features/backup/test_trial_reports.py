@@ -3,7 +3,6 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.doctor.former_checks import check_services
 from meshswarm.api.dashboard.models.survey import surveyed
 from meshswarm.cli.cluster.summary import summary
 from meshswarm.features.alerts.decide.conditions import troubles
@@ -13,6 +12,7 @@ from meshswarm.model.task import TaskState
 from meshswarm.reports.explain.outages import outages
 from meshswarm.store.view import View
 from tests.support.builders import NOW_MS, node, service, task, view
+from tests.support.doctor_checks import check_services
 
 N1, DB = node("n1"), service("db")
 

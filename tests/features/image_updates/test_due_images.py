@@ -4,7 +4,6 @@ from unittest.mock import AsyncMock
 
 from attrs import evolve
 
-from meshswarm.actions.doctor.former_checks import check_services
 from meshswarm.actions.events import ignore
 from meshswarm.actions.registries import updates
 from meshswarm.actions.registries.pins import Unresolved
@@ -25,6 +24,7 @@ from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.registries import PutRegistryLogin
 from meshswarm.store.topics.vitals import Observe
 from tests.support.builders import node, service_spec
+from tests.support.doctor_checks import check_services
 from tests.support.fake_cluster import then
 from tests.support.model_world import ModelWorld
 

@@ -3,7 +3,6 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.doctor.former_checks import check_backups, check_outages
 from meshswarm.agent.runtimes.data_failures import DataGone
 from meshswarm.api.dashboard.models.overview import Filter, overview
 from meshswarm.api.dashboard.models.service_page import service_page
@@ -26,6 +25,7 @@ from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.jobs import RunJob
 from meshswarm.store.topics.volumes import ForgetVolumes
 from tests.support.builders import node
+from tests.support.doctor_checks import check_backups, check_outages
 from tests.support.guide import sections
 from tests.support.one_host import Hosts, on
 from tests.support.shown_output import missing

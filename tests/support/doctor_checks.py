@@ -1,4 +1,4 @@
-"""Offer the single checks of release 0.5, as parts of the list of problems."""
+"""Select the findings of `doctor` about one topic."""
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import wraps
@@ -19,7 +19,6 @@ from meshswarm.model.task import Reason, Task
 from meshswarm.reports.explain.outages import Outage
 from meshswarm.reports.problems import backups, managers
 from meshswarm.reports.problems.listing import problems_in
-from meshswarm.reports.problems.measures import START, Measures
 from meshswarm.reports.problems.problem import Problem
 from meshswarm.reports.problems.services import of_outage
 from meshswarm.store.view import View, build_view
@@ -31,15 +30,12 @@ def _as_check(find: Callable[P, Iterable[Problem]]) -> Callable[P, Iterator[Find
     return wraps(find)(lambda *given, **named: findings_of(find(*given, **named)))
 
 
-check_quorum = _as_check(managers.of_quorum)
-check_reach = _as_check(managers.of_links)
-check_managers = _as_check(managers.of_managers)
 check_clocks = _as_check(managers.of_clocks)
 check_backups = _as_check(backups.of_backups)
 
 
-def _only(check: str, view: View, now_ms: int = 0, start: str = START) -> Iterator[Finding]:
-    found = problems_in(view, now_ms, Measures(start=start))
+def _only(check: str, view: View, now_ms: int = 0) -> Iterator[Finding]:
+    found = problems_in(view, now_ms)
     return findings_of(one for one in found if one.code.check == check)
 
 
@@ -53,11 +49,6 @@ def check_standbys(facts: ClusterFacts) -> Iterator[Finding]:
     """Judge the volume groups, and name each copy with its lag."""
     copies = check_copies(facts, problems_in(facts.view, facts.now_ms))
     return chain(_only("standby", facts.view, facts.now_ms), copies)
-
-
-def check_nodes(nodes: Sequence[Node], start: str) -> Iterator[Finding]:
-    """Judge the states of the nodes."""
-    return _only("nodes", build_view(View(), nodes=nodes), start=start)
 
 
 def check_room(facts: ClusterFacts) -> Iterator[Finding]:
