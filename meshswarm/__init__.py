@@ -5,7 +5,7 @@ ARCHITECTURE.md beside this file is the map of the core, the features and the fr
 
 from importlib import import_module
 
-__version__ = "0.6.0"
+__version__ = "0.7.0.dev0"
 __all__ = [
     "AsyncCluster",
     "Cluster",

@@ -23,7 +23,7 @@ from meshswarm.store.view import View
 Version = tuple[int, int]
 """Major and minor number of a release. Only these can change the content of the log."""
 
-RELEASE: Version = (0, 6)
+RELEASE: Version = (0, 7)
 """This release, which is the last one in `news.releases`."""
 
 WITH_NETWORKS = WITH_ENCRYPTION = WITH_RESTARTS = (0, 2)
@@ -118,6 +118,9 @@ WITH_RETENTION = (0, 6)
 
 WITH_START_CHECKS = (0, 6)
 """The first release whose nodes check whether they could start a service that may move to them."""
+
+WITH_SAFE_DEFAULTS = (0, 7)
+"""The first release whose defaults keep old data, narrow keys and protect traffic."""
 
 
 @frozen(kw_only=True)

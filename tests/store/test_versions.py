@@ -46,7 +46,7 @@ def schema_of(release: str) -> Any:
     return json.loads(Path(__file__).with_name(f"schema-{release}.json").read_text())
 
 
-@pytest.mark.parametrize("release", ["0.1", "0.2", "0.3", "0.4", "0.5"])
+@pytest.mark.parametrize("release", ["0.1", "0.2", "0.3", "0.4", "0.5", "0.6"])
 def test_what_a_release_stored_is_still_read_as_it_was_meant(release):
     released = schema_of(release)
     changed = {
@@ -60,7 +60,7 @@ def test_what_a_release_stored_is_still_read_as_it_was_meant(release):
     assert released["tables"] == NOW["tables"][: len(released["tables"])]
 
 
-@pytest.mark.parametrize("release", ["0.1", "0.2", "0.3", "0.4", "0.5"])
+@pytest.mark.parametrize("release", ["0.1", "0.2", "0.3", "0.4", "0.5", "0.6"])
 def test_news_lists_all_that_was_added_since(release):
     released, news = schema_of(release), news_since(release_of(release))
     assert len(news.tables) == len(NOW["tables"]) - len(released["tables"])

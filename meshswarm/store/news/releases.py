@@ -11,7 +11,14 @@ from attrs import Factory, evolve
 
 from meshswarm.errors import Unavailable
 from meshswarm.store.commands import Batch, Command, Group, RegisterNode, ReportTasks
-from meshswarm.store.news import release_0_2, release_0_3, release_0_4, release_0_5, release_0_6
+from meshswarm.store.news import (
+    release_0_2,
+    release_0_3,
+    release_0_4,
+    release_0_5,
+    release_0_6,
+    release_0_7,
+)
 from meshswarm.store.news.news import News
 from meshswarm.store.versions import Behind, Version, release_of
 
@@ -21,6 +28,7 @@ RELEASES: Mapping[Version, News] = {
     (0, 4): release_0_4.NEWS,
     (0, 5): release_0_5.NEWS,
     (0, 6): release_0_6.NEWS,
+    (0, 7): release_0_7.NEWS,
 }
 
 
