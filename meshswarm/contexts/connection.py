@@ -13,7 +13,15 @@ from pathlib import Path
 
 from meshswarm.actions.user_folders import hosts_folder, state_home
 from meshswarm.client import Client, connected
-from meshswarm.contexts.files import SYSTEM, USER, built_in_contexts, current, existing
+from meshswarm.contexts.files import (
+    SYSTEM,
+    USER,
+    built_in_contexts,
+    choice,
+    current,
+    existing,
+    file_named,
+)
 from meshswarm.contexts.known_managers import connected_to_present
 from meshswarm.contexts.line import context_in
 from meshswarm.errors import MeshswarmError, NotFound
@@ -24,6 +32,8 @@ def context_for(cluster_id: str, named: Path | None) -> Path | None:
     """Return a context of this cluster, for commands about the node of this host; None if there is
     none. The one that other commands use comes first, then those that `cluster init` writes."""
     files = [file for name, file in built_in_contexts().items() if name in (USER, SYSTEM)]
+    if (chosen := choice()) is not None:  # a dev cluster may hide it
+        files.insert(0, file_named(chosen))
     with suppress(NotFound):
         files.insert(0, named or current().file)
     for file in files:

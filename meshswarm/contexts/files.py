@@ -104,6 +104,20 @@ def _runs(context: Path) -> bool:
     return noted(dev_supervisor(context.parent)) is not None
 
 
+def dev_chosen() -> Path:
+    """Return the path of an empty file. While it exists, a dev cluster comes before the choice.
+
+    Only the user's word removes the file, so that a crash sends no command to another cluster.
+    """
+    return dev_record().with_suffix(".chosen")
+
+
+def leave_dev() -> None:
+    """Let commands return to the earlier context, unless a dev cluster still runs."""
+    if not any(map(_runs, dev_contexts())):
+        dev_chosen().unlink(missing_ok=True)
+
+
 def dev_ended() -> Path:
     """Return the path of an empty file. It exists if a dev cluster has ended while others were
     recorded."""
@@ -188,6 +202,7 @@ def choose(context: str | None) -> None:
     """Save the name or absolute path of the context to use; None forgets the choice."""
     file = choice_file()
     try:
+        dev_chosen().unlink(missing_ok=True)
         if context is None:
             file.unlink(missing_ok=True)
             return
@@ -212,11 +227,21 @@ _WHY = {
 def current() -> Found:
     """Return the context that commands use without `--context`.
 
-    That is the one which the user chose, or else that of a running `meshswarm dev`, the user's, the
-    system's, that of this host's manager, or that of a stopped `meshswarm dev`.
+    That is the one which the user chose last, by `context use` or by starting `meshswarm dev`. Else
+    it is that of a running `meshswarm dev`, the user's, the system's, that of this host's manager,
+    or that of a stopped `meshswarm dev`.
 
     :raises NotFound: if the chosen context is gone, or if none was chosen and no other exists.
     """
+    if exists(dev_chosen()):
+        if (dev := dev_context()) is not None and _runs(dev):
+            return Found(DEV, dev, "`meshswarm dev` runs")
+        if choice() is not None or everything().keys() & {USER, SYSTEM, MANAGER}:
+            resume = f", and `meshswarm dev -d --data-dir {dev.parent}` resumes it" if dev else ""
+            raise NotFound(
+                "commands go to the dev cluster, but it has ended",
+                hint=f"`meshswarm dev stop` returns to the earlier context{resume}",
+            )
     if (name := choice()) is not None:
         file = Path(name) if name.startswith("/") else everything().get(name)
         if file is None or not isfile(file):

@@ -20,6 +20,7 @@ from pathlib import Path
 from attrs import frozen
 
 from meshswarm.contexts.files import (
+    dev_chosen,
     dev_context,
     dev_contexts,
     dev_ended,
@@ -238,15 +239,15 @@ def claimed(layout: Layout) -> Iterator[None]:
 
 
 def record(layout: Layout) -> None:
-    """Make this cluster the default of commands on this host, in place of clusters recorded
-    earlier."""
+    """Make this cluster the default of commands on this host, in place of any other."""
     with _records() as contexts:
         contexts[:] = [*(each for each in contexts if each != layout.client), layout.client]
         dev_ended().unlink(missing_ok=True)
+        dev_chosen().touch()
 
 
 def forget(layout: Layout) -> None:
-    """Undo `record`. The cluster that was recorded before becomes the default again."""
+    """Remove the cluster from the record. The dev cluster before it becomes the default again."""
     with _records() as contexts:
         contexts[:] = [each for each in contexts if each != layout.client]
         if contexts:

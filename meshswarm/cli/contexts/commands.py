@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from meshswarm.cli.contexts.connection import now_used
 from meshswarm.cli.terminal.complete import complete_context
 from meshswarm.cli.terminal.listing import Filters, filtered, parse_filters
 from meshswarm.cli.terminal.messages import say
@@ -19,6 +20,7 @@ from meshswarm.contexts.files import (
     choice,
     choose,
     current,
+    dev_chosen,
     everything,
     existing,
     file_named,
@@ -51,7 +53,7 @@ def ls(ctx: typer.Context, filters: Filters = None, output: Output = None) -> No
         used = _used(ctx)
     except NotFound as error:
         used = None
-        if choice() is not None:
+        if choice() is not None or dev_chosen().exists():
             say(f"warning: {error.message}")
     places = everything()
     if used is not None and used.file not in places.values():
@@ -148,7 +150,7 @@ def add(
     effect = named_contexts.add(name, context)
     if use_it or is_only:
         choose(name)
-    elif choice() != name:
+    elif choice() != name or dev_chosen().exists():
         say(f"to use it: `meshswarm context use {name}`")
     show(options_of(ctx, output), effects([(name, effect)]))
 
@@ -165,7 +167,7 @@ def remove(ctx: typer.Context, names: Names, output: Output = None) -> None:
         named_contexts.remove(name)
         if choice() == name:
             choose(None)
-            say(f"{name} was the current context; {_now_used()}")
+            say(f"{name} was the current context; {now_used()}")
     show(options_of(ctx, output), effects([(name, "removed") for name in names]))
 
 
@@ -262,11 +264,3 @@ def _used(ctx: typer.Context) -> Found:
     is_variable = source is not None and source.name == "ENVIRONMENT"
     why = f"named by {VARIABLE}" if is_variable else "named by `--context`"
     return Found(named, file_named(named), why)
-
-
-def _now_used() -> str:
-    """Return which context commands use now, for the end of a sentence."""
-    try:
-        return f"commands now use {current().name}"
-    except NotFound as error:
-        return error.message

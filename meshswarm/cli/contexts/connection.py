@@ -9,13 +9,17 @@ from typing import TYPE_CHECKING, TypeVar
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Options
 from meshswarm.contexts.files import (
+    DEV,
     Found,
     built_in_contexts,
+    choice,
     current,
     dev_context,
     dev_ended,
     existing,
+    leave_dev,
 )
+from meshswarm.errors import NotFound
 
 if TYPE_CHECKING:
     from meshswarm.client import Client
@@ -31,8 +35,25 @@ def say_which(found: Found) -> None:
     if found.is_chosen:
         if dev_context() not in (None, found.file):
             say(f"using the context {found.name}; `--context dev` names the dev cluster")
+    elif found.name == DEV and (earlier := choice()) not in (None, DEV):
+        say(f"using the dev cluster; `meshswarm dev stop` returns to {earlier}")
     elif len(built_in_contexts()) > 1 or dev_ended().exists():
         say(f"using the cluster of {found.file}; `--context PATH` names another")
+
+
+def now_used() -> str:
+    """Return which context commands use now, for the end of a sentence."""
+    try:
+        return f"commands now use {current().name}"
+    except NotFound as error:
+        return error.message
+
+
+def return_from_dev() -> None:
+    """Let commands return from a dev cluster that the user has stopped, and say where they go."""
+    leave_dev()
+    if choice() is not None or built_in_contexts():
+        say(now_used())
 
 
 def cluster_used(options: Options) -> "ClusterSection":

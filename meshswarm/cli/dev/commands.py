@@ -7,6 +7,7 @@ from typing import Annotated
 import typer
 
 from meshswarm.answers import Answer, leader_of
+from meshswarm.cli.contexts.connection import return_from_dev
 from meshswarm.cli.nodes.node_home import require_linux
 from meshswarm.cli.terminal.arguments import DataDir
 from meshswarm.cli.terminal.messages import say
@@ -59,8 +60,8 @@ def dev(
 ) -> None:
     """Start a test cluster on this host, and show it live.
 
-    Ctrl-C stops the cluster and all that it started. Each node is a process of its own, with real
-    elections, disks and encryption.
+    Commands go to this cluster while it runs. Ctrl-C stops it with all that it started. Each node
+    is a process of its own, with real elections, disks and encryption.
 
     Example: `meshswarm dev --deploy compose.yml`
     """
@@ -126,7 +127,7 @@ def status(ctx: typer.Context, data_dir: DataDir = None, output: Output = None) 
 
 @app.command("stop")
 def stop(ctx: typer.Context, data_dir: DataDir = None) -> None:
-    """Stop the nodes and all tasks, and keep the data.
+    """Stop the nodes and all tasks, keep the data, and return to the earlier context.
 
     `meshswarm dev --detach --data-dir DIR` resumes the cluster.
 
@@ -134,7 +135,10 @@ def stop(ctx: typer.Context, data_dir: DataDir = None) -> None:
     """
     from meshswarm.cli.dev import control
 
-    control.stop(_layout(ctx, data_dir))
+    try:
+        control.stop(_layout(ctx, data_dir))
+    finally:  # the folder of a crashed cluster may be gone
+        return_from_dev()
 
 
 @app.command("kill")

@@ -24,7 +24,7 @@ from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Options
 from meshswarm.cli.terminal.output import Drawn, Listing, is_terminal, plain_table
 from meshswarm.client import Client
-from meshswarm.contexts.files import DEV, choice
+from meshswarm.contexts.files import DEV
 from meshswarm.dev.layout import Layout
 from meshswarm.errors import Unavailable
 from meshswarm.model.network import Protocol
@@ -254,7 +254,7 @@ def try_next(service: str | None, lost: str | None = None, load: str | None = No
 
     Without a service, the commands that need one give way to `deploy`. `load` is a job to offer.
     The descriptions are left out if the lines would not fit a terminal of 80 columns.
-    If the user chose another cluster, the commands name this one.
+    If the environment names another cluster, the commands name this one.
     """
     commands = list(TRY_NEXT)
     if lost is not None:
@@ -263,7 +263,7 @@ def try_next(service: str | None, lost: str | None = None, load: str | None = No
         commands.insert(1, (f"job run {load}", "make load; replicas follow"))
     if service is None:
         commands = [DEPLOY, *(each for each in commands if "{service}" not in each[0])]
-    called = program() if choice() in (None, DEV) else f"{program()} --context {DEV}"
+    called = f"{program()} --context {DEV}" if os.environ.get("MESHSWARM_CONTEXT") else program()
     named = [(f"{called} {command.format(service=service)}", what) for command, what in commands]
     lines = plain_table(named[0], named[1:])
     is_narrow = max(map(len, lines)) <= HINT_WIDTH

@@ -16,6 +16,7 @@ from meshswarm.actions.events import Accepted, Event, Level, Notice
 from meshswarm.actions.stacks.deploy import deploy
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.project import load_stack
+from meshswarm.cli.contexts.connection import return_from_dev
 from meshswarm.cli.dev import control
 from meshswarm.cli.dev.live import (
     Screen,
@@ -72,6 +73,7 @@ def in_foreground(options: Options, wanted: Wanted) -> int:
         try:
             asyncio.run(_run(options, files, stack))
         except KeyboardInterrupt:
+            return_from_dev()
             return 130
         except asyncio.CancelledError:  # SIGTERM or SIGHUP asked the process to end
             return 0
@@ -147,7 +149,7 @@ async def _deploy(options: Options, files: Layout, stack: Loaded) -> None:
 
 def _detached(files: Layout) -> "subprocess.Popen[bytes]":
     """Start a supervisor in the background, in a session of its own."""
-    command = [sys.executable, "-m", "meshswarm", "dev", "supervise", "--data-dir"]
+    command = [sys.executable, "-P", "-m", "meshswarm", "dev", "supervise", "--data-dir"]
     with files.log.open("wb") as log:
         return subprocess.Popen(
             [*command, str(files.root)],

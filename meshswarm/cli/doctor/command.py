@@ -101,10 +101,10 @@ def examine(options: Options, config: Path | None) -> list[Finding]:
 def _context_of_node(settings_file: Path) -> Path | None:
     """Return a context of the node's cluster, if only a dev cluster would come before it."""
     from meshswarm.contexts.connection import context_for
-    from meshswarm.contexts.files import dev_context
+    from meshswarm.contexts.files import dev_chosen, dev_context
     from meshswarm.settings import load_settings
 
-    if choice() is not None or dev_context() is None:
+    if dev_context() is None or (choice() is not None and not dev_chosen().exists()):
         return None
     try:
         return context_for(load_settings(settings_file, os.environ).cluster.id, None)

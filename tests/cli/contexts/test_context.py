@@ -260,11 +260,10 @@ def test_the_order_of_preference(
     user.with_suffix(".later").rename(user)
     assert used(capsys) == ("user", "this user's client.toml")
     record(Layout(dev.parent))
-    assert used(capsys) == ("user", "this user's client.toml"), "the dev cluster does not run"
     note(Layout(dev.parent).supervisor, os.getpid())
-    assert used(capsys) == ("dev", "the last `meshswarm dev` of this host")
+    assert used(capsys) == ("dev", "`meshswarm dev` runs")
     add("prod", new_context("prod"))
-    assert used(capsys) == ("dev", "the last `meshswarm dev` of this host")
+    assert used(capsys) == ("dev", "`meshswarm dev` runs")
     assert main(["context", "use", "prod"]) == 0
     assert used(capsys) == ("prod", "chosen by `meshswarm context use`")
     monkeypatch.setenv("MESHSWARM_CONTEXT", str(by_variable))
@@ -354,6 +353,7 @@ def test_a_choice_is_mentioned_only_while_a_dev_cluster_may_be_meant(
     say_which(current())
     assert capsys.readouterr().err == ""
     record(Layout(written(tmp_path, "dev").parent))
+    choose("prod")
     capsys.readouterr()
     say_which(current())
     assert capsys.readouterr().err == (

@@ -10,7 +10,6 @@ from meshswarm.actions.stacks.project import load_stack
 from meshswarm.api.forwarding import link_at
 from meshswarm.cli.dev import live
 from meshswarm.cli.dev.live import Screen, example_of, try_next
-from meshswarm.contexts.files import choose
 from meshswarm.dev.layout import Layout
 from meshswarm.ids import NodeId
 from meshswarm.model.network import Port
@@ -136,14 +135,13 @@ def test_a_cluster_without_services_suggests_a_deploy_first(
     ]
 
 
-def test_the_commands_name_the_dev_cluster_if_another_one_is_chosen(
+def test_the_commands_name_the_dev_cluster_if_the_environment_names_another_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(live, "program", lambda: "meshswarm")
     for context, command in (
         ("prod", "meshswarm --context dev ps "),
-        ("dev", "meshswarm ps "),
-        (None, "meshswarm ps "),
+        ("", "meshswarm ps "),
     ):
-        choose(context)
+        monkeypatch.setenv("MESHSWARM_CONTEXT", context)
         assert any(line.startswith(command) for line in try_next(None))
