@@ -65,7 +65,16 @@ class Supervisor:
             self._ended(node, present)
         if node.log.exists() and node.log.stat().st_size > LOG_BYTES_MAX:
             node.log.replace(node.log.with_suffix(".log.before"))
-        command = [sys.executable, "-m", "meshswarm", "node", "start", "--config", str(node.config)]
+        command = [
+            sys.executable,
+            "-P",
+            "-m",
+            "meshswarm",
+            "node",
+            "start",
+            "--config",
+            str(node.config),
+        ]
         with node.log.open("ab") as log:
             log.write(f"{layouts.STARTS}\n".encode())
             log.flush()

@@ -204,7 +204,15 @@ class Wheels:
 
     def _fetch(self, facts: Facts, folder: str) -> None:
         source = ["--no-index", f"--find-links={self._folder}"] if self._folder else []
-        pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "--no-input", "download"]
+        pip = [
+            sys.executable,
+            "-P",
+            "-m",
+            "pip",
+            "--disable-pip-version-check",
+            "--no-input",
+            "download",
+        ]
         needed = needed_on(facts, self.build.requires, pin=self._folder is None)
         done = run_program([*pip, "-q", f"--dest={folder}", *source, *pip_target(facts), *needed])
         if done.code != 0:

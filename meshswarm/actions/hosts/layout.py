@@ -45,7 +45,7 @@ def own_program() -> list[str]:
     An installed release is named by the link `current`, so that the unit follows upgrades.
     """
     is_release = sys.prefix.startswith((RELEASES, CURRENT))
-    return [PROGRAM] if is_release else [sys.executable, "-m", "meshswarm"]
+    return [PROGRAM] if is_release else [sys.executable, "-P", "-m", "meshswarm"]
 
 
 def unit_text(example: str, config: str, program: Sequence[str]) -> str:

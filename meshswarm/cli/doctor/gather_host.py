@@ -206,7 +206,14 @@ def disk_facts(directory: Path, writes: int) -> DiskFacts:
 
     A process of its own measures them, since nobody can end a process that waits for a broken disk.
     """
-    command = [sys.executable, "-m", "meshswarm.cli.doctor.disk_probe", str(directory), str(writes)]
+    command = [
+        sys.executable,
+        "-P",
+        "-m",
+        "meshswarm.cli.doctor.disk_probe",
+        str(directory),
+        str(writes),
+    ]
     done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=True)
     measured = json.loads(done.stdout)
     measured["sync_ms"] = tuple(measured.get("sync_ms", ()))

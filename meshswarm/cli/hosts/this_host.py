@@ -101,7 +101,7 @@ def uninstall(
             warnings.append("this node's copy of the cluster's state and secrets is deleted")
     warnings += pools_left(pools)
     refuse((host, f"{reason}; `--force` skips this check") for reason in reasons if not force)
-    clear = shlex.join([sys.executable, "-m", "meshswarm.node.clear_host", host.facts.config])
+    clear = shlex.join([sys.executable, "-P", "-m", "meshswarm.node.clear_host", host.facts.config])
     planner = partial(removal, data_dir=data_dir, clear=clear)
     plan = Plan(steps={host.name: words_of(planner(host.facts))}, warnings=warnings)
     if agree(plan, yes=yes, dry_run=dry_run):

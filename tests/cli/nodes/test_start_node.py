@@ -11,7 +11,7 @@ from meshswarm.cli.nodes import start_node
 @pytest.mark.parametrize(
     ("prefix", "program"),
     [
-        ("/home/my env", '"/home/my env/bin/python" -m meshswarm'),
+        ("/home/my env", '"/home/my env/bin/python" -P -m meshswarm'),
         ("/opt/meshswarm/releases/0.4.0-a-py3.13", "/opt/meshswarm/current/bin/meshswarm"),
     ],
 )

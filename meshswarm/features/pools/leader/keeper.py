@@ -197,7 +197,7 @@ async def call(
 ) -> ProviderAnswer:
     """Run the provider, and return its answer. Errors never contain the token."""
     program, *arguments = pool.spec.provider
-    words = [sys.executable, "-m", program] if program == "meshswarm" else [program]
+    words = [sys.executable, "-P", "-m", program] if program == "meshswarm" else [program]
     output = bytearray() if verb is Verb.LIST else None
     try:
         async with time_limit(CALL_S[verb]):
