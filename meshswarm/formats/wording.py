@@ -1,6 +1,7 @@
 """Put numbers, sizes, durations and lists of names into words for people."""
 
 from collections.abc import Sequence
+from datetime import UTC, datetime
 
 
 def count(number: int, noun: str) -> str:
@@ -66,6 +67,12 @@ def span(ms: float, *, short: bool = False) -> str:
 def seconds(duration_s: float) -> str:
     """Return the `span` of a duration that is given in seconds."""
     return span(1_000 * duration_s)
+
+
+def utc_time(at_ms: int, *, with_seconds: bool = False) -> str:
+    """Return a time such as `2030-01-31 04:00 UTC`. All times are printed and read in that zone."""
+    at = datetime.fromtimestamp(at_ms // 1_000, UTC)
+    return f"{at:%F %T} UTC" if with_seconds else f"{at:%F %R} UTC"
 
 
 def age(since_ms: int, now_ms: int) -> str:

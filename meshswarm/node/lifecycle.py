@@ -12,6 +12,7 @@ import logging
 import resource
 import signal
 import sys
+import time
 from collections.abc import Callable, Iterator
 from functools import partial
 
@@ -372,10 +373,11 @@ def _manager_parts(
 
 
 def _log_to_stderr(settings: Settings) -> None:
+    logging.Formatter.converter = time.gmtime
     logging.basicConfig(
         stream=sys.stderr,
         level=settings.log.level.value.upper(),
-        format=("" if systemd.logs_to_journal() else "%(asctime)s ") + LOG_FORMAT,
+        format=("" if systemd.logs_to_journal() else "%(asctime)sZ ") + LOG_FORMAT,
     )
 
 

@@ -16,7 +16,7 @@ VARYING = (
     (r"\bleader\b", "manager"),
     (r"/[A-Z][a-z]{2}/", "/MONTH/"),
     (r"---+", "-"),  # the rule of a table, which is as wide as its cells
-    (r"(?<!\S)([+-]\d\d|UTC|GMT)\b", "ZONE"),
+    (r"(?<!\S)([+-]\d\d|UTC|GMT|Etc/GMT[+-]\d+)\b", "ZONE"),
     (r"\bmin\s+\d+\s+s\b", "min"),
     (r"\d[-\d.:dhms]*(?<![.:])", "0"),  # numbers, dates, times and durations
     (r"(?<!\S)(ms|s|min|h|[KMG]?i?B)\b", "UNIT"),

@@ -18,7 +18,7 @@ from meshswarm.features.backup.decide import restores
 from meshswarm.features.backup.decide.architectures import foreign_arch
 from meshswarm.features.backup.decide.copies import all_copies, sources_named
 from meshswarm.features.backup.decide.uses import Choice, plan_swaps
-from meshswarm.formats.wording import listed, size
+from meshswarm.formats.wording import listed, size, utc_time
 from meshswarm.model.backup import OriginKind, Part, Restore, RestorePhase
 from meshswarm.model.host_data import is_within
 from meshswarm.model.standby import VolumeSet
@@ -124,10 +124,10 @@ def copy_in_words(view: View, row: Restore) -> str:
     """Return the restore's copy as the subject of a sentence."""
     at_ms = backups.time_of_copy(view, row)
     if row.goal is not None and (backup := view.backups.get(row.backup)) is not None:
-        end = backups.time_of(view, at_ms, with_seconds=True) if at_ms else "the archive's end"
-        return f"the backup of {backups.time_of(view, backup.started_at_ms)} with WAL up to {end}"
+        end = utc_time(at_ms, with_seconds=True) if at_ms else "the archive's end"
+        return f"the backup of {utc_time(backup.started_at_ms)} with WAL up to {end}"
     name = row.backup if row.origin else "the backup"
-    return f"{name} of {backups.time_of(view, at_ms, with_seconds=True)}" if at_ms else name
+    return f"{name} of {utc_time(at_ms, with_seconds=True)}" if at_ms else name
 
 
 def read_too_late(view: View, rows: Sequence[Restore], until_ms: int) -> Iterator[str]:

@@ -11,7 +11,7 @@ from meshswarm.actions.doctor.host_facts import HostTools
 from meshswarm.answers import LOCKED, Answer, leader_of
 from meshswarm.calls.attempts import denied
 from meshswarm.errors import KeyRefused
-from meshswarm.formats.wording import count, first_few, listed, size
+from meshswarm.formats.wording import count, first_few, listed, size, utc_time
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.network import Network
 from meshswarm.model.node import Node, NodeState
@@ -62,7 +62,7 @@ def check_cluster(facts: ClusterFacts) -> Iterator[Finding]:
         yield from check_published_ports(facts.services)
     yield from check_free_space(facts)
     if last := next((row for row in backups.newest_first(facts.view) if row.is_whole), None):
-        at = backups.time_of(facts.view, last.started_at_ms)
+        at = utc_time(last.started_at_ms)
         yield ok("backup", f"the last complete backup is that of {at}")
 
 

@@ -35,11 +35,11 @@ from meshswarm.contexts.files import named_contexts, named_folder
 from meshswarm.contexts.line import context_in
 from meshswarm.errors import Conflict
 from meshswarm.features.backup.keys import Secret
-from meshswarm.formats.wording import count, span
+from meshswarm.formats.wording import count, span, utc_time
 from meshswarm.model.backup_messages import Repository
 from meshswarm.pacing import wall_clock
 from meshswarm.settings import load_settings
-from meshswarm.store.lookups.backups import RESUME, is_held, time_of
+from meshswarm.store.lookups.backups import RESUME, is_held
 from meshswarm.store.lookups.networks import pool_of
 
 
@@ -100,7 +100,7 @@ class Rebuilder:
         may_be_later = self._is_dated and view.backups[self._backup].parts
         return (
             f"the cluster {self._name} with {count(len(view.services), 'service')} comes back as "
-            f"it was at {time_of(view, at_ms)}, {span(max(0, wall_clock.now_ms() - at_ms))} ago"
+            f"it was at {utc_time(at_ms)}, {span(max(0, wall_clock.now_ms() - at_ms))} ago"
             + ("; PostgreSQL also gets its later WAL" if has_wal else "")
             + ("; volumes may have changes from while that backup ran" if may_be_later else "")
         )

@@ -21,8 +21,8 @@ At = Annotated[
     typer.Option(
         "--at",
         metavar="TIME",
-        help="Take the newest copy up to this time, such as 'yesterday 14:00', a date or 36h; or "
-        "a name from `backup ls`. With `standby: postgres`, you get that very second.",
+        help="Take the newest copy up to this time in UTC, such as 'yesterday 14:00', a date or "
+        "36h; or a name from `backup ls`. With `standby: postgres`, you get that very second.",
         show_default="the newest backup",
     ),
 ]
@@ -62,4 +62,6 @@ def until_of(at: str | None, now_ms: int) -> int | None:
         return None
     if re.fullmatch(r"\d{4}-\d\d-\d\d|(?i:today|yesterday)", at):
         return at_ms + 24 * 3_600_000 - 1
-    return at_ms + (59_999 if re.fullmatch(r"[^:]*:\d\d(Z|[+-].+)?", at) else 999)
+    if re.search(r":\d\d[.,]\d", at):  # it names the millisecond, as `logs -t` does
+        return at_ms
+    return at_ms + (59_999 if re.fullmatch(r"[^:]*:\d\d([^:\d].*)?", at) else 999)

@@ -1,7 +1,6 @@
 """Describe backups, restores and their plan, for programs and for people."""
 
 from collections.abc import Iterator, Sequence
-from datetime import UTC, datetime
 
 from attrs import asdict
 
@@ -10,7 +9,7 @@ from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.cli.terminal.rows import instant
 from meshswarm.features.backup.decide.copies import Copy
 from meshswarm.features.backup.decide.orders import never_saved, next_backup_ms, next_drill_ms
-from meshswarm.formats.wording import age, first_few, listed, size
+from meshswarm.formats.wording import age, first_few, listed, size, utc_time
 from meshswarm.model.backup import Backup, Part, Restore
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.volume_transfers import name_of
@@ -86,14 +85,11 @@ def copy_row(view: View, copy: Copy) -> Row:
 
 
 def copy_listing(view: View, copies: Sequence[Copy]) -> Listing:
-    """Return a table of copies, with their times by this machine's clock, as `--at` reads them."""
+    """Return a table of copies, with their times as `--at` reads them."""
     by_name = {one.name: one for one in copies}
 
-    def local(at_ms: int) -> datetime:
-        return datetime.fromtimestamp(at_ms // 1_000, UTC).astimezone()
-
     def time(row: Row) -> str:
-        return f"{local(by_name[str(row['name'])].content.started_at_ms):%Y-%m-%d %H:%M}"
+        return utc_time(by_name[str(row["name"])].content.started_at_ms).removesuffix(" UTC")
 
     def contents(row: Row) -> str:
         saved = [one.name for one in by_name[str(row["name"])].content.parts if one.snapshot]
@@ -103,12 +99,12 @@ def copy_listing(view: View, copies: Sequence[Copy]) -> Listing:
         copy = by_name[str(row["name"])]
         words = {"whole": "", "running": f"{copy.reason}, still running"}
         state = words.get(str(row["state"]), row["state"])
-        end = copy.expires_ms and f"kept until {local(copy.expires_ms):%Y-%m-%d}"
+        end = copy.expires_ms and f"kept until {utc_time(copy.expires_ms)}"
         return "; ".join(map(str, filter(None, (state or copy.reason, row["message"], end))))
 
     columns = (
         Column("NAME", "name", is_kept=True),
-        Column("TIME", time, is_kept=True),
+        Column("TIME (UTC)", time, is_kept=True),
         Column("SIZE", lambda row: size(row["size_bytes"]) if row["size_bytes"] else None),
         Column("NEW", lambda row: size(row["added_bytes"]), is_wide=True),
         Column("PLACE", "place", is_kept=True),
@@ -172,7 +168,7 @@ def status_lines(view: View, now_ms: int) -> Iterator[tuple[str, str]]:
     plan = backups.find_plan(view)
 
     def due(at_ms: int | None, schedule: str) -> str:
-        return f"{backups.time_of(view, at_ms)} ({schedule})" if at_ms else "not scheduled"
+        return f"{utc_time(at_ms)} ({schedule} in {plan.timezone})" if at_ms else "not scheduled"
 
     if plan.is_held:
         yield "on hold", f"this cluster was restored; {backups.RESUME}"
@@ -181,7 +177,7 @@ def status_lines(view: View, now_ms: int) -> Iterator[tuple[str, str]]:
     yield from (("trouble", f"{one.text}: {one.command}") for one in backups.troubles(view, now_ms))
     yield "repository", plan.repository
     for last in backups.newest_first(view)[:1]:
-        when, state = backups.time_of(view, last.started_at_ms), _state(backup_row(last))
+        when, state = utc_time(last.started_at_ms), _state(backup_row(last))
         yield "last backup", f"{when}, {age(last.started_at_ms, now_ms)} ago, {state}"
     yield "next backup", due(next_backup_ms(view, plan), plan.schedule)
     yield "next drill", due(next_drill_ms(plan), plan.drills)

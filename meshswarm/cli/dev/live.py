@@ -90,7 +90,7 @@ class Screen:
 
     def tell(self, text: str) -> None:
         """Show an event, as an entry of the view or as a line."""
-        self._events.append(f"{time.strftime('%H:%M:%S')}  {text}")
+        self._events.append(f"{time.strftime('%H:%M:%SZ', time.gmtime())}  {text}")
         if self._draw is None:
             say(text)
         else:

@@ -38,7 +38,7 @@ class EventLines:
         from rich.text import Text
 
         moment = _moment(event.at_ms)
-        time = moment.strftime("%m-%d %H:%M:%SZ" if self._has_dates else "%H:%M:%SZ")
+        time = moment.strftime("%Y-%m-%d %H:%M:%SZ" if self._has_dates else "%H:%M:%SZ")
         kind = f"{event.kind:8}  " if self._width >= ROOMY else ""
         begin = f"{time}  {kind}{event.name:{self._names}}  "
         text = Text(hanging(begin, event.words, self._width))

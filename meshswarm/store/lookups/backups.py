@@ -11,7 +11,7 @@ from attrs import frozen
 from meshswarm.errors import Conflict, NotFound
 from meshswarm.formats import cron
 from meshswarm.formats.placeholders import partly_filled
-from meshswarm.formats.wording import size
+from meshswarm.formats.wording import size, utc_time
 from meshswarm.ids import NodeId
 from meshswarm.model.backup import (
     EXCLUDE,
@@ -281,11 +281,11 @@ def troubles(view: View, now_ms: int) -> Iterator[Trouble]:
         return
     ended = [row for row in newest_first(view) if row.ended_at_ms]
     if ended:
-        title = f"the backup of {time_of(view, ended[0].started_at_ms)}"
+        title = f"the backup of {utc_time(ended[0].started_at_ms)}"
         yield from _troubles_of(ended[0], title, plan)
     if (at_ms := old_at_ms(view)) is not None and now_ms >= at_ms:
         last = next((row for row in ended if row.is_whole), None)
-        since = time_of(view, last.started_at_ms if last else plan.since_ms)
+        since = utc_time(last.started_at_ms if last else plan.since_ms)
         said = f"no complete backup was made since {since}"
         yield Trouble(kind="old", subject="backup", headline=said, command="meshswarm backup run")
     yield from _troubles_of_wal(view, now_ms)
@@ -310,7 +310,7 @@ def _troubles_of_wal(view: View, now_ms: int) -> Iterator[Trouble]:
             said, why = f"the WAL of {row.title} does not reach the repository", archive.failure
         elif archive.gap_ms and (now_ms < archive.gap_ms + GRACE_MS or not is_based):
             then = "a new base was made" if is_based else "later times need a new base"
-            gap = f"a gap before {time_of(view, archive.gap_ms)}"
+            gap = f"a gap before {utc_time(archive.gap_ms)}"
             said = f"the archived WAL of {row.title} has {gap}"
             why = f"no restore reaches it; {then}"
             command = "meshswarm backup ls" if is_based else command
@@ -322,7 +322,7 @@ def _troubles_of_wal(view: View, now_ms: int) -> Iterator[Trouble]:
 
 
 def _piles_of_wal(view: View, last_backup_ms: int) -> Iterator[Trouble]:
-    late_ms, since = last_backup_ms + UNTIDIED_DAYS * 86_400_000, time_of(view, last_backup_ms)
+    late_ms, since = last_backup_ms + UNTIDIED_DAYS * 86_400_000, utc_time(last_backup_ms)
     for row in (x for x in sorted_sets(view) if x.names and x.stream.archive.until_ms > late_ms):
         yield Trouble(
             kind="old",

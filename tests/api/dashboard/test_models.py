@@ -168,7 +168,7 @@ def test_a_job_has_a_page_before_and_after_its_first_run():
     home.rows["new"] = evolve(
         new, spec=evolve(new.spec, schedule=paris), next_fire_ms=1_800_064_800_000
     )
-    answer = "s_report has not run yet. Its next run is on 2027-01-16 at 03:00 CET."
+    answer = "s_report has not run yet. Its next run is at 2027-01-16 02:00 UTC."
     assert (answer, ["Run now", "Pause its schedule"], 0) == shown("s_report")
     answer = "Run 2 of job s_backup failed. Its schedule is paused."
     assert (answer, ["Run again", "Resume its schedule"], 2) == shown("s_backup")

@@ -231,7 +231,9 @@ async def test_half_deleted_data_is_no_copy(replaced, tmp_path, monkeypatch):
     ],
 )
 def test_a_time_counts_to_its_end(text, end):
-    now_s, end_s = (datetime.fromisoformat(one).timestamp() for one in ("2030-01-31 12:00", end))
+    now_s, end_s = (
+        datetime.fromisoformat(f"{at}Z").timestamp() for at in ("2030-01-31 12:00", end)
+    )
     assert 1_000 * end_s + 999 == until_of(text, round(1_000 * now_s))
 
 

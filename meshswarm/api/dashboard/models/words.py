@@ -1,12 +1,11 @@
 """Build the sentences with which pages begin."""
 
 from collections.abc import Iterable, Sequence
-from datetime import datetime
 from urllib.parse import quote
 
 from attrs import frozen
 
-from meshswarm.formats.cron import zone_named
+from meshswarm.formats.wording import utc_time
 from meshswarm.model.job import Job
 from meshswarm.reports.problems.problem import Problem
 from meshswarm.reports.wording import Tone as Tone
@@ -106,8 +105,7 @@ def next_run(job: Job) -> str:
         return "Its schedule is paused."
     if job.next_fire_ms is None:
         return "The time of its next run is not known."
-    at = datetime.fromtimestamp(job.next_fire_ms / 1_000, zone_named(schedule.timezone))
-    return f"Its next run is on {at:%Y-%m-%d} at {at:%H:%M %Z}."
+    return f"Its next run is at {utc_time(job.next_fire_ms)}."
 
 
 def counted(number: int, one: str, many: str = "") -> str:

@@ -22,7 +22,7 @@ function countAges() {
     const text = age(seconds, "words" in time.dataset);
     if (time.textContent !== text) time.textContent = text;
     time.classList.toggle("fresh", seconds < 60);
-    time.title ||= new Date(Number(time.dataset.at)).toLocaleString();
+    time.title ||= new Date(Number(time.dataset.at)).toISOString();
   }
 }
 
@@ -67,7 +67,7 @@ function showConnection() {
   document.title = flag ? `${flag} · ${title}` : title;
   if (!isStale) return;
   byId("stale").querySelector("time").textContent = age((Date.now() - heardAt) / 1000, true);
-  byId("heard").textContent = new Date(heardAt).toLocaleTimeString();
+  byId("heard").textContent = `${new Date(heardAt).toISOString().slice(11, 19)} UTC`;
   if (Date.now() - askedAt > SILENCE_MS) listen();
 }
 

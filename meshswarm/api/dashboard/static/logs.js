@@ -1,8 +1,5 @@
 // Fill the box of logs, in the order of time. The box follows new lines while it shows its end.
 const MAX_LINES = 1000;
-const CLOCK = new Intl.DateTimeFormat(undefined, {
-  hour: "2-digit", minute: "2-digit", second: "2-digit", fractionalSecondDigits: 3, hourCycle: "h23",
-});
 
 let box = null;
 let source = null;
@@ -15,8 +12,9 @@ function add(lines) {
   const isAtEnd = box.scrollHeight - box.scrollTop - box.clientHeight < 8;
   for (const [at, replica, text, kind] of lines) {
     const line = Object.assign(document.createElement("div"), { className: `log-${kind}`, at });
-    line.append(element("span", CLOCK.format(at)), element("span", replica), element("samp", text));
-    line.firstChild.title = new Date(at).toLocaleString();
+    const time = new Date(at).toISOString();
+    line.append(element("span", time.slice(11)), element("span", replica), element("samp", text));
+    line.firstChild.title = time;
     let before = box.lastChild;
     while (before && before.at > at) before = before.previousSibling;
     box.insertBefore(line, before ? before.nextSibling : box.firstChild);

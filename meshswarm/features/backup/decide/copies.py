@@ -6,7 +6,7 @@ from datetime import datetime
 from attrs import Factory, evolve, frozen
 
 from meshswarm.errors import NotFound
-from meshswarm.formats.wording import first_few, listed
+from meshswarm.formats.wording import first_few, listed, utc_time
 from meshswarm.ids import NodeId, digest_id
 from meshswarm.model.backup import REPLACED_DAYS, Backup, Origin, OriginKind, Part, PartKind
 from meshswarm.model.backup_messages import Replaced
@@ -22,7 +22,6 @@ from meshswarm.store.lookups.backups import (
     part_for,
     plan_of,
     spec_named,
-    time_of,
 )
 from meshswarm.store.lookups.standby import sorted_sets
 from meshswarm.store.lookups.volume_backups import is_lost
@@ -266,14 +265,12 @@ def newest_copy(
     if found := next((one for one, names in early if needed <= names), None):
         return found
     title = listed(sorted({one.name for one in data}), most=3)
-    when = "" if until_ms is None else f" up to {time_of(view, until_ms, with_seconds=True)}"
+    when = "" if until_ms is None else f" up to {utc_time(until_ms, with_seconds=True)}"
     oldest = (one.content.started_at_ms for one, _ in covers[-1:] if not early)
     first = f"meshswarm backup {'run' if plan_of(view) else 'enable REPOSITORY'}"
     raise NotFound(
         f"no backup{when} has the data of {title}",
-        details=[
-            f"the oldest copy is from {time_of(view, one, with_seconds=True)}" for one in oldest
-        ],
+        details=[f"the oldest copy is from {utc_time(one, with_seconds=True)}" for one in oldest],
         hint="name a copy from `meshswarm backup ls`, or choose another time or less data"
         if copies
         else first,
@@ -296,7 +293,7 @@ def copy_until(
         copy = newest_copy(view, [one for one in ended if not one.base], data, until_ms)
     except NotFound as error:
         if ends := [one.at_ms for x in copies if x not in ended for one in bases(x)]:
-            error.hint = f"the earliest time is {time_of(view, min(ends), with_seconds=True)}"
+            error.hint = f"the earliest time is {utc_time(min(ends), with_seconds=True)}"
         raise
     lines = {row.stream.archive.line for row in view.volume_sets.values()}
     is_gone = any(one.node_id and is_lost(view, one.node_id) for one in data)

@@ -14,7 +14,7 @@ from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.features.backup.decide.architectures import foreign_arch
 from meshswarm.features.backup.decide.orders import connected, image_nodes, sets_with
 from meshswarm.features.backup.decide.trials import is_drilled, start_order
-from meshswarm.formats.wording import listed
+from meshswarm.formats.wording import listed, utc_time
 from meshswarm.ids import NodeId, digest_id
 from meshswarm.model.backup import Backup, Import, Part, PartKind, Restore
 from meshswarm.model.host_data import device_path, is_path
@@ -31,7 +31,6 @@ from meshswarm.store.lookups.backups import (
     newest_with,
     part_for,
     spec_named,
-    time_of,
 )
 from meshswarm.store.lookups.streams import can_keep
 from meshswarm.store.lookups.volume_backups import is_lost
@@ -145,7 +144,7 @@ def _content(view: View, group: Sequence[Data], node_id: NodeId, until_ms: int |
     wanted = [one for one in group if not one.is_excluded]
     backup = newest_with(view, [one for one in wanted if one.services] or wanted, until_ms)
     if backup is None:
-        when = "" if until_ms is None else f" up to {time_of(view, until_ms)}"
+        when = "" if until_ms is None else f" up to {utc_time(until_ms)}"
         raise NotFound(f"no backup{when} has the data of {title}", hint="meshswarm backup ls")
     parts = {one.name: part for one in wanted if (part := part_for(backup, one))}
     row = restore_of(view, group, node_id, backup.id, parts)
