@@ -38,6 +38,7 @@ def running(record: TaskRecord, held: Held, now_ms: int) -> TaskStatus:
         published=_published(record, held),
         has_unnamed_volumes=held.has_unnamed_volumes,
         memory_killed_at_ms=held.memory_killed_at_ms or record.status.memory_killed_at_ms,
+        closed_ports=record.probed.readiness.closed_ports if record.probed else (),
     )
     return since(record.status, status, now_ms)
 

@@ -116,6 +116,8 @@ class Said:
     health: Health = Health.NONE
     message: str = ""
     """How the probe fails, as a sentence; empty if it does not."""
+    closed_ports: tuple[int, ...] = ()
+    """See `TaskStatus.closed_ports`."""
 
 
 @frozen(kw_only=True)

@@ -158,6 +158,8 @@ class TaskStatus:
     memory_killed_at_ms: int = 0
     """When the kernel last killed one of the task's processes at the task's memory limit, while the
     task kept running; 0 if it never did."""
+    closed_ports: tuple[int, ...] = ()
+    """The ports of its routes that a task without a check has yet to open, if it has opened one."""
 
 
 @frozen(kw_only=True, order=True)

@@ -77,6 +77,8 @@ class Endpoint:
     """Whether the task's host shuts down."""
     is_closed: bool = False
     """Whether the task is known not to listen on its routes' ports yet. The entry leaves it out."""
+    closed_ports: tuple[int, ...] = ()
+    """If the task listens on only some ports of its routes: the others."""
 
     @cached_property
     def ingress_ports(self) -> Mapping[tuple[int, Protocol], Port]:
@@ -151,6 +153,7 @@ def endpoint_of(view: View, task: Task) -> Endpoint | None:
         revision=task.revision,
         is_shutting_down=node is not None and node.is_shutting_down,
         is_closed=task.is_closed,
+        closed_ports=task.status.closed_ports,
     )
 
 

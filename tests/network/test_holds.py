@@ -7,8 +7,10 @@ from meshswarm.cluster.agents.node_method import NodeCall
 from meshswarm.entry.traffic import ANSWERING
 from meshswarm.errors import Denied
 from meshswarm.features.entry.access import METHODS
+from meshswarm.features.entry.agent.document import document_of, sources_in
 from meshswarm.features.entry.agent.holds import FOR_OTHERS_S, Holds
 from meshswarm.model.dependency import Dependency
+from meshswarm.model.entry import ENTRY
 from meshswarm.model.rollout import FailureAction, UpdateOrder, UpdatePolicy
 from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.task import Health, Reason, TaskState
@@ -21,6 +23,7 @@ from meshswarm.store.lookups.stopped import stopped
 from meshswarm.store.topics.nodes import AnnounceShutdown
 from meshswarm.store.topics.standby import MoveSet
 from tests.support import outlooks
+from tests.support.routed import labelled
 from tests.support.set_world import SetWorld, stateful
 
 JOINT = StandbyPolicy(is_joint=True)
@@ -95,17 +98,53 @@ def test_a_move_stops_the_app_first_and_starts_it_last():
 def test_requests_wait_through_a_failing_probe_and_a_crash_of_a_release():
     policy = UpdatePolicy(order=UpdateOrder.STOP_FIRST, failure_action=FailureAction.ROLLBACK)
     world = World(spec := evolve(WEB, update=policy))
-    world.propose(PutService(spec=evolve(spec, task=evolve(spec.task, image="next"))))
-    world.until_held()
-    while (new := world.live("web")).status.state < TaskState.STARTING:
-        world.step(world.movable()[0])
-        world.control()
-    world.report(new, TaskState.RUNNING, health=Health.NOT_READY)
+    world.report(releasing(world, spec), TaskState.RUNNING, health=Health.NOT_READY)
     assert ["web"] == world.held()
     world.report(world.live("web"), TaskState.FAILED, Reason.EXITED)
     world.wait(60_000)
     assert ([], []) == (world.unheld, world.held())
     assert "web" == world.view.spec_of(world.live("web")).task.image
+
+
+def releasing(world, spec):
+    """Release a new image, and return its task once that starts."""
+    world.propose(PutService(spec=evolve(spec, task=evolve(spec.task, image=f"{spec.name}:2"))))
+    world.until_held()
+    while (new := world.live(spec.name)).status.state < TaskState.STARTING:
+        world.step(world.movable()[0])
+        world.control()
+    return new
+
+
+@pytest.mark.parametrize("name", ["web", "mariadb"])
+@pytest.mark.parametrize("action", [FailureAction.PAUSE, FailureAction.CONTINUE])
+def test_requests_wait_no_longer_once_the_rollout_has_failed(name, action):
+    policy = UpdatePolicy(order=UpdateOrder.STOP_FIRST, failure_action=action, healthy_deadline_s=9)
+    specs = {spec.name: evolve(spec, update=policy) for spec in (WEB, member("mariadb"))}
+    world = World(*specs.values())
+    world.report(new := releasing(world, specs[name]), TaskState.RUNNING, health=Health.STARTING)
+    assert ["web"] == world.held()
+    world.wait(60_000)
+    assert Health.STARTING is world.view.tasks[new.id].status.health
+    assert [] == world.held()
+
+
+@pytest.mark.parametrize(
+    ("holder", "goes_to_zero", "is_ready"),
+    [("web", False, True), (None, True, True), ("db", False, False)],
+)
+def test_each_route_is_ready_by_its_own_port(holder, goes_to_zero, is_ready):
+    labels = labelled(*(f"services.{port}.loadbalancer.server.port={port}" for port in (80, 81)))
+    web = outlooks.service("web", http=labels, goes_to_zero=goes_to_zero)
+    services = [
+        evolve(service, holds=("web",) if service.id == holder else ())
+        for service in (web, outlooks.service("db"))
+    ]
+    half = outlooks.task(1, 1, Standing.STARTING, addresses={ENTRY: "10.0.0.1"}, closed_ports=(81,))
+    routes = outlooks.outlook(evolve(half, node_id="n2"), services=services).routes
+    document = document_of(sources_in(routes), routes, half, "", "http://agent")
+    assert {"80-web": is_ready, "81-web": False} == document.ready
+    assert {"80-web": ["10.0.0.1:80"], "81-web": []} == document.places
 
 
 def test_a_crash_a_stop_and_a_failing_probe_hold_nothing():

@@ -185,8 +185,9 @@ def listening(ports: Sequence[int], listeners: Collection[Listener]) -> Said:
         message += f", only on {', '.join(map(str, sorted(opened)[:8]))}"
     elif local := sorted(f"{at}:{port}" for at, port in listeners if str(at) != RESOLVER):
         message += f", only on {local[0]}"
-    health = Health.STARTING if opened.intersection(ports) else Health.NOT_READY
-    return Said(health=health, message=message)
+    if opened.isdisjoint(ports):
+        return Said(health=Health.NOT_READY, message=message)
+    return Said(health=Health.STARTING, message=message, closed_ports=tuple(closed))
 
 
 # --- addresses -----------------------------------------------------------------------------------

@@ -40,7 +40,8 @@ def clients_of(view: View, service: Service) -> set[ServiceId]:
 def is_replaced(view: View, service: Service) -> bool:
     """Return whether no task of the service is ready, because of a planned replacement.
 
-    A failure of the new task ends that state, unless a rollout still retries or rolls back.
+    A failure of the new task ends that state, unless a rollout still retries or rolls back. So does
+    the failure of its rollout.
     """
     spec, ids = service.spec, view.tasks_by_service.get(service.id, ())
     if spec.mode.is_job or not (spec.replicas or spec.mode.is_global):
@@ -64,10 +65,20 @@ def is_replaced(view: View, service: Service) -> bool:
     former = [one for one in tasks if not one.is_live]
     if is_rolled_out:
         return any(_was_stopped(view, one) for one in former)
+    if any(_has_failed_rollout(view, task) for task in tasks if task.is_live):
+        return False
     last = max(former, key=lambda one: one.created_at_ms, default=None)
     if last is None or not _was_stopped(view, last):
         return False
     return len(former) < len(tasks) or last.ending is Reason.VOLUME_TRANSFER
+
+
+def _has_failed_rollout(view: View, task: Task) -> bool:
+    """Return whether a rollout has created the task, and has then stopped with failures."""
+    rollout = view.rollouts.get(task.service_id)
+    if rollout is None or not (rollout.has_failed or rollout.failed):
+        return False
+    return rollout.started_at_ms <= task.created_at_ms <= rollout.since_ms
 
 
 def _goes_off(view: View, task: Task) -> bool:

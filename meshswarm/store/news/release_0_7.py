@@ -1,5 +1,9 @@
 """List the additions of release 0.7, topic by topic."""
 
+from meshswarm.model.task import TaskStatus
 from meshswarm.store.news.news import News
 
 NEWS = News()
+
+# Each route is ready by its own port.
+NEWS |= News(attributes={TaskStatus: frozenset({"closed_ports"})})

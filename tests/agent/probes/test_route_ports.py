@@ -75,9 +75,10 @@ def test_a_task_with_two_routes_is_a_last_resort_with_one_port_and_ready_with_bo
     half = seeing(reported(started(80, 81)), ("0.0.0.0", 80))
     assert (half.status.health, half.status.reason) == (Health.STARTING, Reason.NONE)
     assert "port 81" in half.status.message
+    assert (81,) == half.status.closed_ports
     whole = seeing(half, ("0.0.0.0", 80), ("::", 81))
     assert (whole.status.health, whole.status.message) == (Health.NONE, "")
-    assert not whole.awaited_ports
+    assert ((), ()) == (whole.awaited_ports, whole.status.closed_ports)
 
 
 def test_a_check_of_the_image_or_a_probe_decides_alone():

@@ -252,17 +252,23 @@ async def until_waiting(proxy: Proxy, count: int) -> None:
             await asyncio.sleep(0.01)
 
 
-@pytest.mark.parametrize("standing", [Standing.WAITING, Standing.STARTING, Standing.LEAVING])
+@pytest.mark.parametrize(
+    ("standing", "size"),
+    [
+        (Standing.WAITING, 3_000_000),
+        (Standing.STARTING, 100_000),
+        (Standing.LEAVING, 99_999),
+        (Standing.WAITING, 0),
+    ],
+)
 async def test_a_held_request_reaches_the_next_task_as_any_other_does(
-    proxy: Proxy, standing: Standing
+    proxy: Proxy, standing: Standing, size: int
 ) -> None:
     async with listening(proxy) as holds_url:
 
         def post() -> Any:
             with closing(connected(proxy.address, "z", None)) as connection:
-                connection.request(
-                    "POST", "/a/a/b?c", bytes(3_000_000), {"X-Forwarded-For": "forged"}
-                )
+                connection.request("POST", "/a/a/b?c", bytes(size), {"X-Forwarded-For": "forged"})
                 return json.load(connection.getresponse())
 
         strip = ("routers.r.middlewares=m", "middlewares.m.stripprefix.prefixes=/a")
@@ -273,8 +279,19 @@ async def test_a_held_request_reaches_the_next_task_as_any_other_does(
             await until_waiting(proxy, 1)
             assert {} == await proxy.publish(web, holds_url=holds_url)
         seen = held.result()
-        assert ("/a/b?c", 3_000_000, HERE) == (seen["path"], seen["size"], seen["X-Forwarded-For"])
+        assert ("/a/b?c", size, HERE) == (seen["path"], seen["size"], seen["X-Forwarded-For"])
         assert await asyncio.to_thread(post) == seen
+
+
+@pytest.mark.parametrize("size", [1, 99_999])
+async def test_a_held_post_ends_when_its_sender_gives_up(proxy: Proxy, size: int) -> None:
+    async with listening(proxy) as holds_url:
+        await proxy.publish(source("z", host("z")), holds_url=holds_url, standing=Standing.WAITING)
+        with closing(connected(proxy.address, "z", None)) as sender:
+            sender.request("POST", "/", bytes(size))
+            await until_waiting(proxy, 1)
+        async with time_limit(holds.ROUND_S / 2):
+            await until_waiting(proxy, 0)
 
 
 async def test_a_held_request_outlives_a_task_that_fails_before_it_listens(

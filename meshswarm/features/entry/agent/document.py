@@ -34,10 +34,10 @@ class Document:
 
     files: Mapping[str, bytes]
     problems: Mapping[ServiceId, tuple[str, ...]]
-    ready: Mapping[ServiceId, bool] = Factory(dict)
-    """For each service, whether its requests go straight to tasks."""
-    places: Mapping[ServiceId, Sequence[str]] = Factory(dict)
-    """For each of these services, the addresses and ports of its first few tasks."""
+    ready: Mapping[str, bool] = Factory(dict)
+    """For the full name of each balancer, whether its requests go straight to tasks."""
+    places: Mapping[str, Sequence[str]] = Factory(dict)
+    """For each of these balancers, the addresses and ports of its first few tasks."""
 
 
 def sources_in(routes: Routes) -> list[Source]:
@@ -77,20 +77,12 @@ def document_of(
             tasks[task.service_id].append(task)
     files, problems = {"entry.yml": _own_file(entry, challenges_url)}, {}
     parts = route(sources)
-    held = {key for one in routes.services.values() for key in one.holds}
-    sleepy = {key for key in tasks if holds_url and routes.services[key].goes_to_zero}
-    held |= {key for key in sleepy if not second_pass.is_ready(tasks[key])}
-    ready = {key: key not in held for key in tasks if holds_url}
-    waits = {
-        name: not ready[part.source.id]
-        for part in parts
-        for name, balancer in part.balancers.items()
-        if part.source.id in ready and not balancer.url
-    }
-    reached: dict[ServiceId, list[str]] = {key: [] for key in ready}
+    ready = _readiness(parts, routes, tasks) if holds_url else {}
+    reached: dict[str, list[str]] = {}
     for part in parts:
-        targets, said, services = chosen(tasks[part.source.id]), list(part.problems), Tree()
+        own, said, services = tasks[part.source.id], list(part.problems), Tree()
         for name, balancer in part.balancers.items():
+            targets = chosen(task for task in own if balancer.port not in task.closed_ports)
             places = [_place(one, balancer.port, entry, routes) for one in targets]
             if None in places and not balancer.url:
                 said.append(
@@ -98,21 +90,40 @@ def document_of(
                     f"network across hosts with the entry, so add {balancer.port} to `ports`"
                 )
             services |= _services(name, balancer, zip(targets, places, strict=True))
-            if name in waits:
-                reached[part.source.id] += filter(None, places[:_TRIED_TASKS])
-        routers = _routers(part, waits, is_patient=part.source.id in sleepy)
+            if name in ready:
+                reached[name] = list(filter(None, places[:_TRIED_TASKS]))
+        is_patient = bool(holds_url) and routes.services[part.source.id].goes_to_zero
+        routers = _routers(part, ready, is_patient=is_patient)
         groups = {"routers": routers, "middlewares": dict(part.middlewares), "services": services}
-        for name in part.balancers.keys() & waits.keys():
-            url = second_pass.hold_url(holds_url, entry.task_id, part.source.id)
-            more = second_pass.second_pass(
-                name, part.balancers[name], entry, url if waits[name] else ""
-            )
+        for name in part.balancers.keys() & ready.keys():
+            url = "" if ready[name] else second_pass.hold_url(holds_url, entry.task_id, name)
+            more = second_pass.second_pass(name, part.balancers[name], entry, url)
             groups = {kind: group | more[kind] for kind, group in groups.items()}
         if filled := {name: group for name, group in groups.items() if group}:
             files[file_name(part.source)] = file_text({"http": filled})
         if said:
             problems[part.source.id] = tuple(said)
     return Document(files=files, problems=problems, ready=ready, places=reached)
+
+
+def _readiness(
+    parts: Sequence[Routed], routes: Routes, tasks: Mapping[ServiceId, Sequence[Endpoint]]
+) -> dict[str, bool]:
+    """Return `Document.ready`. A balancer does not wait for the other ports of a starting task."""
+    needy = {key for route in routes.services.values() for key in route.holds if key != route.id}
+    ready = {}
+    for part in parts:
+        service, own = routes.services[part.source.id], tasks[part.source.id]
+        is_asleep = service.goes_to_zero and not second_pass.is_ready(own)
+        lacks_task = is_asleep or service.id in service.holds
+        starting = [
+            task for task in own if task.standing is Standing.STARTING and task.closed_ports
+        ]
+        for name, balancer in part.balancers.items():
+            if not balancer.url:
+                is_open = any(balancer.port not in task.closed_ports for task in starting)
+                ready[name] = service.id not in needy and (is_open or not lacks_task)
+    return ready
 
 
 def certificates_file(pairs: Iterable[tuple[str, str]]) -> bytes:
@@ -141,28 +152,32 @@ def router_of(name: str) -> tuple[ServiceId, str]:
     return ServiceId(service_id), written
 
 
-def _routers(part: Routed, waits: Mapping[str, bool], *, is_patient: bool) -> Tree:
-    """Return the routers. `waits` says for each balancer whether its requests wait now."""
-    retry = second_pass.PATIENT if is_patient else "retry"
+def _routers(part: Routed, ready: Mapping[str, bool], *, is_patient: bool) -> Tree:
+    """Return the routers. `ready` is `Document.ready`."""
+    retry, routers = second_pass.PATIENT if is_patient else "retry", Tree()
+    for router in part.routers:
+        for scheme in router.schemes:
+            name, options = (
+                f"{scheme}-{full_name(router.name, part.source.id)}",
+                _router(router, scheme),
+            )
+            if ready.get(router.balancer, True):
+                routers[name] = options | {"middlewares": [*router.middlewares, retry]}
+            else:
+                routers |= second_pass.by_size(name, options)
+    return routers
+
+
+def _router(router: Router, scheme: str) -> Tree:
     return {
-        f"{scheme}-{full_name(router.name, part.source.id)}": {
-            "entrypoints": scheme,
-            "rule": router.rule.text,
-            "priority": str(router.priority),
-            **_destination(router, retry, waits=waits.get(router.balancer, False)),
-            **({"tls": "true"} if scheme == "https" else {}),
-            **({"observability": router.observability} if router.observability else {}),
-        }
-        for router in part.routers
-        for scheme in router.schemes
+        "entrypoints": scheme,
+        "rule": router.rule.text,
+        "priority": str(router.priority),
+        "middlewares": router.middlewares,
+        "service": router.balancer,
+        **({"tls": "true"} if scheme == "https" else {}),
+        **({"observability": router.observability} if router.observability else {}),
     }
-
-
-def _destination(router: Router, retry: str, *, waits: bool) -> Tree:
-    if waits:
-        held = second_pass.held_name(router.balancer)
-        return {"middlewares": [*router.middlewares, held], "service": held}
-    return {"middlewares": [*router.middlewares, retry], "service": router.balancer}
 
 
 def _place(task: Endpoint, port: int, entry: Endpoint, routes: Routes) -> str | None:

@@ -1,7 +1,7 @@
 """Let requests wait in Traefik until their service has a ready task.
 
 Traefik's `forwardAuth` asks the agent before it passes a request on, and the agent delays its
-answer. The request and its body stay with Traefik.
+answer. The request stays with Traefik, and the agent discards the copy of a small body.
 
 A request that has left for a task cannot come back. So it waits until the task listens: if the
 task or its host fails before that, the request is still here for the replacement.
@@ -60,10 +60,10 @@ class Holds:
     def __init__(self) -> None:
         self.waiting: Counter[ServiceId] = Counter()
         self.news = asyncio.Event()
-        self._ready: dict[TaskId, Mapping[ServiceId, bool]] = {}
-        self._places: dict[TaskId, Mapping[ServiceId, Sequence[str]]] = {}
-        self._unheard: dict[tuple[TaskId, ServiceId], Listening] = {}
-        """The services that requests have waited for, until one of their tasks listens."""
+        self._ready: dict[TaskId, Mapping[str, bool]] = {}
+        self._places: dict[TaskId, Mapping[str, Sequence[str]]] = {}
+        self._unheard: dict[tuple[TaskId, str], Listening] = {}
+        """The balancers that requests have waited for, until one of their tasks listens."""
         self._changed = asyncio.Event()
         self._since_s: dict[ServiceId, float] = {}
         """When the replacement of each service began."""
@@ -79,13 +79,13 @@ class Holds:
         ]
         return routes.changed(routes.index, late) if late else routes
 
-    def put_places(self, entry: TaskId, places: Mapping[ServiceId, Sequence[str]]) -> None:
-        """Note where this Traefik sends the requests of each service."""
+    def put_places(self, entry: TaskId, places: Mapping[str, Sequence[str]]) -> None:
+        """Note where this Traefik sends the requests of each balancer."""
         self._places[entry] = places
         self._unheard = {k: one for k, one in self._unheard.items() if self._is_known(*k)}
 
-    def put(self, entry: TaskId, ready: Mapping[ServiceId, bool]) -> None:
-        """Note for each service whether this Traefik passes its requests on."""
+    def put(self, entry: TaskId, ready: Mapping[str, bool]) -> None:
+        """Note for each balancer whether this Traefik passes its requests on."""
         if ready != self._ready.get(entry):
             self._ready[entry] = ready
             self._changed.set()
@@ -97,72 +97,76 @@ class Holds:
         self._places = {key: one for key, one in self._places.items() if key in entries}
         self._unheard = {key: one for key, one in self._unheard.items() if key[0] in entries}
 
-    def _is_known(self, entry: TaskId, service: ServiceId) -> bool:
-        return entry not in self._places or service in self._places[entry]
+    def _is_known(self, entry: TaskId, balancer: str) -> bool:
+        return entry not in self._places or balancer in self._places[entry]
 
     async def serve(
         self, line: bytes, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        """Answer a question for which `is_hold` is true. Traefik hangs up if its client does."""
+        """Answer a question for which `is_hold` is true.
+
+        Traefik hangs up if its client does, unless it has yet to read the body (see `by_size`).
+        """
         found = _REQUEST.match(line)
         assert found is not None
-        entry, service = TaskId(found[1].decode()), ServiceId(found[2].decode())
+        entry, balancer = TaskId(found[1].decode()), found[2].decode()
 
         async def answer() -> None:
-            writer.write(await self.answer(entry, service, int(found[3])))
+            writer.write(await self.answer(entry, balancer, int(found[3])))
 
         async with time_limit(ROUND_S + CLOSE_S), asyncio.TaskGroup() as group:
             answering = group.create_task(answer(), name="held request")
             await _until_closed(reader)
             answering.cancel()
 
-    async def answer(self, entry: TaskId, service: ServiceId, round_: int) -> bytes:
+    async def answer(self, entry: TaskId, balancer: str, round_: int) -> bytes:
         """Wait for one of `ROUNDS` rounds at most, and return the response for Traefik."""
-        if self._is_held(entry, service):
+        if self._is_held(entry, balancer):
+            service = ServiceId(balancer.rpartition("-")[2])  # see `full_name`
             is_full = self.waiting[service] >= MAX_HELD or self.waiting.total() >= MAX_HELD_IN_ALL
             if is_full and round_ == 1:
                 return _refusal("The service is starting, and too many requests wait for it.")
-            await self._wait(entry, service)
-        state = self._state(entry, service)
+            await self._wait(entry, balancer, service)
+        state = self._state(entry, balancer)
         if state is None:
             return _refusal("The service was changed or removed while it was starting.")
         if not state and round_ >= ROUNDS:
             return _refusal(f"The service has not started within {HOLD_S:g} s.")
         return _GO_ON
 
-    def _state(self, entry: TaskId, service: ServiceId) -> bool | None:
-        """Return whether the service is ready; None if its requests are no longer held. An agent
+    def _state(self, entry: TaskId, balancer: str) -> bool | None:
+        """Return whether the balancer is ready; None if its requests are no longer held. An agent
         that has just started does not know yet, and lets the request wait."""
-        return self._ready[entry].get(service) if entry in self._ready else False
+        return self._ready[entry].get(balancer) if entry in self._ready else False
 
-    def _is_held(self, entry: TaskId, service: ServiceId) -> bool:
-        state = self._state(entry, service)
-        return state is False or (state is True and (entry, service) in self._unheard)
+    def _is_held(self, entry: TaskId, balancer: str) -> bool:
+        state = self._state(entry, balancer)
+        return state is False or (state is True and (entry, balancer) in self._unheard)
 
-    async def _wait(self, entry: TaskId, service: ServiceId) -> None:
+    async def _wait(self, entry: TaskId, balancer: str, service: ServiceId) -> None:
         if not self.waiting[service]:
             self.news.set()
         self.waiting[service] += 1
         try:
             with suppress(TimeoutError):
                 async with time_limit(ROUND_S):
-                    while self._is_held(entry, service):
-                        await self._next_change(entry, service)
+                    while self._is_held(entry, balancer):
+                        await self._next_change(entry, balancer)
         finally:
             self.waiting -= Counter([service])
 
-    async def _next_change(self, entry: TaskId, service: ServiceId) -> None:
-        """Wait for news of the service's tasks or, if it has a ready one, try to connect to it."""
-        key = (entry, service)
-        if not self._state(entry, service):
+    async def _next_change(self, entry: TaskId, balancer: str) -> None:
+        """Wait for news of the balancer's tasks or, if it has a ready one, try to connect to it."""
+        key = (entry, balancer)
+        if not self._state(entry, balancer):
             if entry in self._ready:  # names that only a request knows must not fill the table
                 self._unheard.setdefault(key, Listening())
             await self._changed.wait()
             return
         listening = self._unheard[key]
         async with listening.turn:
-            if self._unheard.get(key) is listening and self._state(entry, service):
-                places = self._places.get(entry, {}).get(service, ())
+            if self._unheard.get(key) is listening and self._state(entry, balancer):
+                places = self._places.get(entry, {}).get(balancer, ())
                 if await listening.is_heard(places):
                     self._unheard.pop(key, None)
 

@@ -33,19 +33,19 @@ _ACCEPTED = "accepted.cbor"
 class Publisher:
     """Supplies one Traefik. `status` says how the last call of `publish` ended.
 
-    `on_ready` gets `Document.ready`. A service is ready only while Traefik surely has its tasks.
+    `on_ready` gets `Document.ready`. A balancer is ready only while Traefik surely has its tasks.
     `on_places` gets `Document.places` before that.
     """
 
     def __init__(
         self,
         traefik: TraefikTask,
-        on_ready: Callable[[Mapping[ServiceId, bool]], None] = lambda ready: None,
-        on_places: Callable[[Mapping[ServiceId, Sequence[str]]], None] = lambda places: None,
+        on_ready: Callable[[Mapping[str, bool]], None] = lambda ready: None,
+        on_places: Callable[[Mapping[str, Sequence[str]]], None] = lambda places: None,
     ) -> None:
         self.traefik = traefik
         self._on_ready, self._on_places = on_ready, on_places
-        self._ready: Mapping[ServiceId, bool] = {}
+        self._ready: Mapping[str, bool] = {}
         self.status = EntryStatus(obstacle="Traefik is starting")
         self._done: object = None
         self._files: Mapping[str, bytes] = {}
@@ -109,7 +109,7 @@ class Publisher:
         )
 
     async def _switch(self, document: Document, more: Mapping[str, bytes]) -> bool:
-        """Load the document. Meanwhile only services that both documents serve count as ready."""
+        """Load the document. Meanwhile only balancers that both documents serve count as ready."""
         old, new = self._ready, document.ready
         self._ready = {key: old.get(key, False) and new.get(key, False) for key in {*old, *new}}
         self._on_ready(self._ready)

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 from meshswarm.entry.labels import Balancer, Tree
 from meshswarm.features.entry.decide.traefik import HELD, HELD_PORT
-from meshswarm.ids import ServiceId, TaskId
+from meshswarm.ids import TaskId
 from meshswarm.network.endpoints import Endpoint, Standing
 
 HOLD = "/hold/"
@@ -24,6 +24,11 @@ PATIENT = "patient-retry"
 PATIENT_RETRY = {"retry": {"attempts": "60", "initialinterval": "150ms"}}
 """A task without a health check gets requests before it listens. This retries for about 12 s."""
 
+MAX_READ_BYTES = 99_999
+"""The largest body that Traefik keeps in memory while its request waits."""
+
+_IS_SMALL = f"HeaderRegexp(`Content-Length`, `^[1-9][0-9]{{0,{len(str(MAX_READ_BYTES)) - 1}}}$`)"
+
 _HEADER = "X-Meshswarm-Held"
 
 
@@ -31,6 +36,21 @@ def is_ready(tasks: Iterable[Endpoint]) -> bool:
     """Return whether requests go straight to these tasks. They wait for one that still starts, and
     avoid one that leaves."""
     return any(one.standing in (Standing.SERVING, Standing.SILENT) for one in tasks)
+
+
+def by_size(name: str, router: Tree) -> Tree:
+    """Return the two routers that replace this one while the requests of its balancer wait.
+
+    Traefik notices that a client has left only after it has read the body. So it reads small bodies
+    before the wait, or it would carry out requests that their senders have given up and repeated.
+    """
+    held, rule = held_name(router["service"]), router["rule"]
+    own = router["middlewares"]
+    variants = {name: (f"!{_IS_SMALL}", held), f"small+{name}": (_IS_SMALL, f"{held}+small")}
+    return {
+        key: router | {"rule": f"({rule}) && {size}", "middlewares": [*own, wait], "service": held}
+        for key, (size, wait) in variants.items()
+    }
 
 
 def held_name(balancer: str) -> str:
@@ -62,8 +82,12 @@ def second_pass(name: str, balancer: Balancer, entry: Endpoint, hold_url: str) -
     unmark = {f"{held}+unmark": {"headers": {"customrequestheaders": {_HEADER: ""}}}}
     if not hold_url:
         return {"routers": routers, "middlewares": unmark, "services": {}}
+    first, *later = rounds
+    reading = {"forwardbody": "true", "maxbodysize": str(MAX_READ_BYTES)}
     middlewares = {
         held: {"chain": {"middlewares": [*rounds, f"{held}+mark"]}},
+        f"{held}+small": {"chain": {"middlewares": [f"{held}+read", *later, f"{held}+mark"]}},
+        f"{held}+read": {"forwardauth": rounds[first]["forwardauth"] | reading},
         f"{held}+mark": {"headers": {"customrequestheaders": {_HEADER: name}}},
     }
     servers = [{"url": f"{scheme}://127.0.0.1:{port}"}]
@@ -74,6 +98,6 @@ def second_pass(name: str, balancer: Balancer, entry: Endpoint, hold_url: str) -
     }
 
 
-def hold_url(agent_url: str, entry: TaskId, service: ServiceId) -> str:
-    """Return the URL at which the entry asks its agent about requests for the service."""
-    return f"{agent_url}{HOLD}{entry}/{service}"
+def hold_url(agent_url: str, entry: TaskId, balancer: str) -> str:
+    """Return the URL at which the entry asks its agent about requests for the balancer."""
+    return f"{agent_url}{HOLD}{entry}/{balancer}"
