@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import math
 import time
 from pathlib import Path
 
@@ -24,8 +25,8 @@ CALL_S = 5.0
 PAUSE_S = 0.3
 
 REFUSED_S = 3.0
-"""How long to try again although the managers let nobody in. A manager that has just started does
-not have the token yet."""
+"""How long to try again after the first refusal. A manager that has just started does not have the
+token yet."""
 
 
 def own_keys(file: Path) -> KeyPair:
@@ -73,7 +74,7 @@ async def _ask(
 ) -> JoinAnswer:
     incarnation = wall_clock.now_ms()
     deadline = time.monotonic() + patience_s
-    refused_until = time.monotonic() + REFUSED_S
+    refused_until = math.inf
     failure: MeshswarmError = Unavailable("no manager answers")
     # A manager that has just started refuses the key until it has the token.
     limits = MeshLimits(redial_s=PAUSE_S)
@@ -88,6 +89,7 @@ async def _ask(
                     )
                     return codec.decode(b"".join(reply.payloads), JoinAnswer, lenient=True)
                 except KeyRefused as error:
+                    refused_until = min(refused_until, time.monotonic() + REFUSED_S)
                     if time.monotonic() >= refused_until:
                         refusals[manager] = error
                 except Unavailable as error:

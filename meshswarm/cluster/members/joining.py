@@ -54,6 +54,8 @@ class Joining:
         self._membership = membership
         self._endpoint = endpoint
         self._imported = imported
+        self._has_first_tokens = asyncio.Event()
+        """Set once the log has all tokens that `cluster init` has printed."""
         # A node that has joined already repeats its request if the answer was lost.
         endpoint.on_call(JOIN, self._join, roles=NODES | {PeerRole.JOINER})
 
@@ -69,7 +71,9 @@ class Joining:
                 await asyncio.sleep(PAUSE_S)
             else:
                 first_tokens.forget(data_dir)
-                return
+                break
+        self._has_first_tokens.set()
+        self.admit(self._driver.feed.view)
 
     def admit(self, view: View) -> float | None:
         """Let unknown keys connect only while there is a token with which they could join.
@@ -77,7 +81,8 @@ class Joining:
         Return the seconds after which to call again, or None if time changes nothing.
         """
         now_ms, tokens = self._proposals.log_time_ms(), tuple(view.join_tokens.values())
-        self._endpoint.admit_joiners(any(token.is_valid(now_ms) for token in tokens))
+        has_token = any(token.is_valid(now_ms) for token in tokens)
+        self._endpoint.admit_joiners(has_token or not self._has_first_tokens.is_set())
         # Only the time of an entry is final: this manager's estimate may be ahead.
         unspent = (token for token in tokens if token.is_valid(view.clock_ms))
         ends_ms = [token.expires_at_ms for token in unspent if token.expires_at_ms is not None]
@@ -88,6 +93,7 @@ class Joining:
 
     async def _join(self, request: Request) -> Reply:
         asked: JoinRequest = codec.structure(request.body, JoinRequest, lenient=True)
+        await self._has_first_tokens.wait()
         view = await self._proposals.read()
         token = view.join_tokens.get(asked.token_id)
         if token is None or not hmac.compare_digest(token.digest, digest_of(asked.secret)):
