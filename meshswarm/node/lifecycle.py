@@ -55,7 +55,14 @@ from meshswarm.node.role import Again, RoleWatch
 from meshswarm.node.root_access import keep_root_access
 from meshswarm.node.roster_file import RosterFile
 from meshswarm.node.shutdown import empty_if_shutdown, hand_sets_over_if_stop, serve_shutdowns
-from meshswarm.node.start import NodeStart, addresses_of, refuse_lost_data, removed_node, start_of
+from meshswarm.node.start import (
+    NodeStart,
+    addresses_of,
+    note_first_start,
+    refuse_lost_data,
+    removed_node,
+    start_of,
+)
 from meshswarm.settings import Settings
 
 log = logging.getLogger("meshswarm.node")
@@ -157,6 +164,7 @@ async def _serve(
     sys.setswitchinterval(SWITCH_S)
     gc.disable()  # until the stored state is read
     restored = stored_state(settings, data_dir, start, keys, unlock_key)
+    note_first_start(settings)
     stop = asyncio.Event()
     roles = RoleWatch(RosterFile(data_dir.path), addresses_of(settings), start.role, stop)
     _stop_on_signals(roles)

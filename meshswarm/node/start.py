@@ -5,6 +5,7 @@ since members come and go without anybody editing files. But an address that was
 since the last start counts: hosts may have moved while the whole cluster was down.
 """
 
+import logging
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
@@ -13,12 +14,18 @@ from attrs import Factory, frozen
 from meshswarm.cluster.journal.check import LIVE
 from meshswarm.cluster.members import first_tokens
 from meshswarm.errors import Conflict, NotFound
+from meshswarm.formats.durable_file import replace_file
 from meshswarm.ids import NodeId
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.access import Access
 from meshswarm.model.node import NodeRole
 from meshswarm.model.roster import Roster
 from meshswarm.settings import PeerRow, Settings
+
+log = logging.getLogger("meshswarm.node")
+
+STARTED = ".started"
+"""The suffix of the file that `note_first_start` writes."""
 
 
 @frozen(kw_only=True)
@@ -90,7 +97,7 @@ def refuse_lost_data(settings: Settings, stored: StoredRoster | None) -> None:
     """
     directory, name = settings.node.data_dir, settings.node.name
     has_data = (directory / LIVE).exists() or (directory / first_tokens.FILE).exists()
-    if has_data or not settings.node.expects_data:
+    if has_data or not (settings.node.expects_data or _has_started(settings)):
         return
     if stored is None or (
         stored.roster.role is NodeRole.MANAGER and len(stored.roster.managers) < 2
@@ -101,6 +108,24 @@ def refuse_lost_data(settings: Settings, stored: StoredRoster | None) -> None:
             hint=f"if other managers run: `meshswarm node rm {name}` there, then delete the "
             "settings and the key here, and join again; otherwise: `meshswarm cluster restore`",
         )
+
+
+def note_first_start(settings: Settings) -> None:
+    """Note beside the key that the only founder of a cluster has a log now.
+
+    The key usually outlives the data, and the founder must then not begin an empty cluster.
+    """
+    founders = [row for row in settings.peers if row.role is NodeRole.MANAGER]
+    if founders == [settings.me] and not (settings.node.expects_data or _has_started(settings)):
+        try:
+            replace_file(settings.key_file.with_suffix(STARTED), settings.cluster.id.encode())
+        except OSError as error:
+            log.warning("cannot note the first start, so set `node.expects_data`: %s", error)
+
+
+def _has_started(settings: Settings) -> bool:
+    note = settings.key_file.with_suffix(STARTED)
+    return note.exists() and note.read_bytes() == settings.cluster.id.encode()
 
 
 def removed_node(data_dir: Path) -> Conflict:

@@ -1,7 +1,5 @@
 """A node whose data must be there says that it is gone, and begins no second cluster."""
 
-import tomllib
-
 import pytest
 from attrs import evolve
 
@@ -9,7 +7,7 @@ from meshswarm.cli.main import main
 from meshswarm.errors import NotFound
 from meshswarm.model.node import NodeRole
 from meshswarm.model.roster import KnownManager, Roster
-from meshswarm.node.start import StoredRoster, refuse_lost_data
+from meshswarm.node.start import StoredRoster, note_first_start, refuse_lost_data
 from meshswarm.settings import load_settings
 
 
@@ -41,6 +39,21 @@ def test_later_an_empty_data_directory_means_that_data_was_lost(settings):
     refuse_lost_data(settings, StoredRoster(roster=evolve(roster, role=NodeRole.WORKER)))
 
 
-def test_clusters_from_files_begin_with_empty_directories(tmp_path):
-    assert main(["config", "init", "--node=n1=10.0.0.1:4747", f"--out={tmp_path}"]) == 0
-    assert "expects_data" not in tomllib.loads((tmp_path / "n1.toml").read_text())["node"]
+def from_files(folder, managers):
+    nodes = [f"--node=n{number}=10.0.0.{number}:4747" for number in range(1, managers + 1)]
+    assert main(["config", "init", *nodes, f"--out={folder}", "--force"]) == 0
+    return load_settings(folder / "n1.toml", {"MESHSWARM_NODE_DATA_DIR": f"{folder}/data"})
+
+
+def test_the_only_manager_of_a_file_begins_its_cluster_only_once(tmp_path):
+    settings = from_files(tmp_path, 1)
+    refuse_lost_data(settings, None)
+    note_first_start(settings)
+    with pytest.raises(NotFound, match="the data of n1 is gone"):
+        refuse_lost_data(settings, None)
+    refuse_lost_data(from_files(tmp_path, 1), None)  # another cluster in the same folder
+
+
+def test_one_of_three_managers_gets_its_data_from_the_others(tmp_path):
+    note_first_start(settings := from_files(tmp_path, 3))
+    refuse_lost_data(settings, None)

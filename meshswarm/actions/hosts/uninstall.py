@@ -99,7 +99,8 @@ systemctl daemon-reload"""
         steps.append(Step(f"delete the node's state in {DATA}", _DELETE_STATE))
     if facts.node is not None or facts.has_key:
         config = PurePosixPath(facts.config)
-        own = [config.with_suffix(".key"), *map(config.with_name, ("client.key", "client.toml"))]
+        own = [*map(config.with_suffix, (".key", ".started"))]
+        own += map(config.with_name, ("client.key", "client.toml"))
         script = f"rm -f {join(map(str, [*own, config]))}\n{_TIDY}"
         steps.append(Step(f"delete the node's settings and keys in {config.parent}", script))
     if facts.current or facts.releases:
