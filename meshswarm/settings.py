@@ -143,6 +143,7 @@ class NodeSection:
     data_dir: Path = USUAL_DATA_DIR
     expects_data: bool = False
     """Whether an empty data directory means that data was lost."""
+    standby_by_default: bool = False
     labels: Mapping[str, str] = Factory(dict)
     witness: bool = False
 

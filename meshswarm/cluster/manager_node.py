@@ -197,6 +197,7 @@ class ManagerNode:
             membership,
             self._settings.liveness,
             self._settings.forget_ms,
+            standby_by_default=self._settings.standby_by_default,
         )
         self._joining = Joining(
             self.identity.cluster_id,

@@ -31,6 +31,8 @@ class ClusterSettings:
     """Whether tasks move by themselves to new or returned nodes."""
     is_witness: bool = False
     """Whether this manager hands leadership over as soon as it has it."""
+    standby_by_default: bool = False
+    """Whether this manager turns standbys on in a cluster that has not chosen its defaults."""
     proposal_timeout_s: float = 5.0
     """How long one attempt at a proposal or read may take."""
     min_free_bytes: int = 256 << 20

@@ -34,6 +34,7 @@ class NewNode:
     data_dir: str | None = None
     """None means the default of the settings."""
     expects_data: bool = False
+    standby_by_default: bool = False
     runtimes: tuple[RuntimeKind, ...] | None = None
     is_witness: bool = False
 
@@ -59,6 +60,7 @@ def nodes_on_hosts(
             config=out / f"{name}.toml",
             key=out / f"{name}.key",
             data_dir=f"{name}.data" if hosts[host_of(address)] > 1 else None,
+            standby_by_default=bool(address),
         )
         for name, address in named
     ]
@@ -165,6 +167,8 @@ def _node_text(
         about["data_dir"] = node.data_dir
     if node.expects_data:
         about["expects_data"] = True
+    if node.standby_by_default:
+        about["standby_by_default"] = True
     if node.is_witness:
         about["witness"] = True
     mesh: dict[str, object] = {"key_file": node.key.name}

@@ -72,6 +72,7 @@ def cluster_settings_of(settings: Settings) -> ClusterSettings:
         ),
         forget_ms=settings.liveness.forget_ms,
         rebalance=settings.scheduling.rebalance,
+        standby_by_default=settings.node.standby_by_default,
         is_witness=settings.node.witness,
     )
 

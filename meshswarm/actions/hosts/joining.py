@@ -13,7 +13,6 @@ from meshswarm.actions.hosts.health import Health, health_of, until_working
 from meshswarm.actions.hosts.host import Ask, Host, Job, Plan, prepare_all, refuse, words_of
 from meshswarm.actions.hosts.layout import CREATING, PORT, PROGRAM, SETTINGS
 from meshswarm.actions.hosts.steps import NewMember
-from meshswarm.actions.standby.protection import set_default
 from meshswarm.client import Client
 from meshswarm.cluster.members.join_token import JoinToken
 from meshswarm.errors import Invalid
@@ -51,8 +50,6 @@ class Entry:
 
     members: Mapping[Host, NewMember]
     plan: Plan
-    sets_standby: bool = False
-    """Whether the cluster is new, and is to protect its stacks by default."""
     promotes: str = ""
     """The worker that becomes a manager, so that a new witness has the third vote."""
 
@@ -114,16 +111,17 @@ def plan_cluster(
             begins="" if number else name,
             state=b"" if number else state,
             pool=pool,
+            standby=standby,
         )
     sources = [_ip_of(member.address) for member in members.values()]
     refuse((host, _not_reached(host, possible[host], sources)) for host in unreached)
     entry = _entry(members, job, sources)
     if len(hosts) == 2:
         entry = _warned(entry, TWO_HOSTS.format(managers=" or ".join(one.name for one in voters)))
-    if not standby or (first.node is not None and not first.is_creating):
+    if not standby or first.node is not None:
         return entry
     planned = {**entry.plan.steps, "the cluster": [STANDBY_STEP]}
-    return evolve(entry, plan=evolve(entry.plan, steps=planned), sets_standby=True)
+    return evolve(entry, plan=evolve(entry.plan, steps=planned))
 
 
 def _voters(hosts: Sequence[Host], managers: int) -> list[Host]:
@@ -339,10 +337,8 @@ def context_line(entry: Entry) -> str:
     )
 
 
-def end_beginning(entry: Entry, ask: Ask | None = None) -> None:
-    """Set the defaults. Then let nobody take the cluster for one whose creation was interrupted."""
-    if ask and entry.sets_standby:
-        ask(partial(set_default, is_on=True))
+def end_beginning(entry: Entry) -> None:
+    """Let nobody take the cluster for one whose creation was interrupted."""
     next(iter(entry.members)).shell.run(f"rm -f {CREATING}", f"remove {CREATING}")
 
 

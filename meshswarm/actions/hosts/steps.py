@@ -283,6 +283,8 @@ class NewMember:
     runtimes: tuple[str, ...] = ()
     begins: str = ""
     """The name of the cluster, if the node is its first one."""
+    standby: bool = True
+    """Whether the cluster that the node begins gives new stacks a standby."""
     state: bytes = field(default=b"", repr=False)
     """For the first node of a restored cluster: a line with the passphrase, then the backup."""
     pool: str = DEFAULT_POOL
@@ -319,6 +321,7 @@ def enter(facts: Facts, goal: Goal, member: NewMember) -> list[Step]:
         words = f"begin the cluster from its backup {where}, at {member.address}"
         steps.append(Step(words, f"touch {CREATING}\n{script}", given=member.state))
     elif facts.node is None and member.begins:
+        options += [] if member.standby else ["--no-standby"]
         command = join([PROGRAM, "cluster", "init", f"--cluster={member.begins}", *options])
         words = f"begin the cluster {member.begins} {where}, at {member.address}"
         steps.append(Step(words, f"touch {CREATING}\n{command} >/dev/null"))

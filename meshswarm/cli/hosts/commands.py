@@ -18,6 +18,7 @@ from meshswarm.cli.hosts.dialogue import (
 )
 from meshswarm.cli.nodes.new_node import (
     Address,
+    NoStandby,
     Runtimes,
     Witness,
     checked_runtimes,
@@ -48,10 +49,7 @@ def create(
     yes: Yes = False,
     dry_run: DryRun = False,
     network_pool: NetworkPool = None,
-    no_standby: Annotated[
-        bool,
-        typer.Option("--no-standby", help="Give new stacks a standby only if their files ask."),
-    ] = False,
+    no_standby: NoStandby = False,
     witness: Annotated[
         str | None,
         typer.Option(

@@ -107,7 +107,7 @@ def form_cluster(
         _remember(context.cluster.id, [host], chosen, is_manager=member.is_manager)
         joining.await_node(host, job, asking, chosen.timeout_s)
         if member.begins:
-            joining.end_beginning(entry, asking)
+            joining.end_beginning(entry)
     rows = tuple(
         ManagerRow(name=one.name, address=one.address, public_key=one.public_key)
         for one in asking(lambda client: client.managers())

@@ -11,6 +11,7 @@ from meshswarm.cli.nodes.new_node import (
     Config,
     DataDir,
     NodeName,
+    NoStandby,
     NoStart,
     Place,
     Runtimes,
@@ -46,6 +47,7 @@ def init(
     config: Config = None,
     data_dir: DataDir = None,
     no_start: NoStart = False,
+    no_standby: NoStandby = False,
 ) -> None:
     """Begin a cluster on this host, and print how other hosts join it.
 
@@ -56,7 +58,7 @@ def init(
     place = place_of(name, config, data_dir, runtime)
     _refuse_second_node(place)
     address = address_of(address, must_be_free=not no_start)
-    written = write_first(place, address, cluster)
+    written = write_first(place, address, cluster, standby=not no_standby)
     try:
         add_first_tokens(place, address, cluster)
     except BaseException:

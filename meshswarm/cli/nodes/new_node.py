@@ -77,6 +77,9 @@ Witness = Annotated[
         "--witness", help="Make the host a manager that only votes, without Docker and tasks."
     ),
 ]
+NoStandby = Annotated[
+    bool, typer.Option("--no-standby", help="Give new stacks a standby only if their files ask.")
+]
 NoStart = Annotated[
     bool, typer.Option("--no-start", help="Only write the files, and do not start the node.")
 ]
@@ -194,12 +197,12 @@ def _refuse_taken_port(address: str) -> None:
             ) from error
 
 
-def write_first(place: Place, address: str, cluster: str) -> list[Path]:
+def write_first(place: Place, address: str, cluster: str, *, standby: bool = False) -> list[Path]:
     """Write the settings and keys of a new cluster's first node and client. Returns the files.
 
     :raises Conflict: if one of them exists.
     """
-    first = evolve(place.node(address), expects_data=True)
+    first = evolve(place.node(address), expects_data=True, standby_by_default=standby)
     key = place.client.with_suffix(".key")
     return write_cluster([first], name=cluster, client=place.client, client_key=key)
 

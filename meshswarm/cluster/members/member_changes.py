@@ -27,6 +27,7 @@ from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.raft.types import ConfChange, ConfChangeKind, ConfState
 from meshswarm.store.commands import Simple
 from meshswarm.store.lookups.volumes import running_spec
+from meshswarm.store.topics.cluster_defaults import SetDefaults
 from meshswarm.store.topics.members import FinishRemoval, ImportMembers, NewMember, SetMemberAddress
 from meshswarm.store.topics.nodes import ForgetNode
 from meshswarm.store.versions import WITH_EXPULSION, WITH_KEPT_RESULTS, managers_know
@@ -153,6 +154,8 @@ class MemberChanges:
         membership: Membership,
         liveness: LivenessPolicy,
         forget_ms: int = 0,
+        *,
+        standby_by_default: bool = False,
     ) -> None:
         self._driver = driver
         self._proposals = proposals
@@ -160,6 +163,7 @@ class MemberChanges:
         self._liveness = liveness
         self._forget_ms = forget_ms
         """After how much time dead workers are forgotten; 0 for never."""
+        self._standby_by_default = standby_by_default
         self._proposed: dict[Simple, float] = {}
         """When each command was proposed last."""
         self._overruled: set[str] = set()
@@ -205,6 +209,9 @@ class MemberChanges:
         """Do the next thing. Returns whether there may be more to do."""
         view, conf = self._driver.feed.view, self._driver.core.status().conf
         self._warn_of_overruled(view)
+        # The first reads wait for the members, so no deploy can miss a default that precedes them.
+        if self._standby_by_default and not view.cluster_defaults:
+            await self._propose(SetDefaults(standby=True))
         unknown = self._membership.unknown_to(view.members)
         if unknown:
             rows = tuple(

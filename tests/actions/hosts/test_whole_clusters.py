@@ -7,7 +7,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.actions.events import ignore
-from meshswarm.actions.hosts import health, joining, upgrade
+from meshswarm.actions.hosts import health, joining, steps, upgrade
 from meshswarm.actions.hosts.host import Job, repeated
 from meshswarm.actions.hosts.shell import Ssh
 from meshswarm.answers import Answer, ManagerStatus, PeerProgress
@@ -280,14 +280,14 @@ def test_create_continues_only_a_cluster_that_this_user_has_begun():
 
 
 def test_only_a_new_cluster_gets_the_default_standby():
-    new = plan(servers(), standby=True)
-    assert (True, True) == (new.sets_standby, "disk space" in new.plan.steps["the cluster"][0])
-    assert not plan(servers(), standby=False).sets_standby
+    for standby in (True, False):
+        entry = plan(servers(), standby=standby)
+        first, member = next(iter(entry.members.items()))
+        scripts = "".join(step.script for step in steps.enter(first.facts, GOAL, member))
+        assert standby == ("--no-standby" not in scripts) == ("the cluster" in entry.plan.steps)
     first = evolve(member_facts("a"), addresses=("10.0.0.1",))
     again = plan([FakeHost(first)], managers=1, begun=["c1"], standby=True)
-    assert (False, {"root@a": []}) == (again.sets_standby, again.plan.steps)
-    interrupted = FakeHost(evolve(first, is_creating=True))
-    assert plan([interrupted], managers=1, standby=True).sets_standby
+    assert {"root@a": []} == again.plan.steps
 
 
 @pytest.mark.parametrize(

@@ -3,6 +3,8 @@
 import socket
 from contextlib import redirect_stdout
 
+import pytest
+
 from meshswarm.cli.main import main
 from meshswarm.cli.nodes import new_node
 from meshswarm.cluster.members.join_token import JoinToken
@@ -13,6 +15,8 @@ from meshswarm.model.joining import JoinAnswer
 from meshswarm.model.node import NodeRole
 from meshswarm.model.roster import KnownManager, Roster
 from meshswarm.node import joining
+from meshswarm.node.part_settings import cluster_settings_of
+from meshswarm.settings import load_settings
 
 
 def token_of(name):
@@ -95,3 +99,20 @@ def test_the_first_tokens_reach_a_file_before_the_node_runs(tmp_path, monkeypatc
     with printed.open("w") as file, redirect_stdout(file):
         assert main(["cluster", "init", "--address=127.0.0.1", *place]) == 0
     assert [text.count("meshswarm node join msj1-") for text in seen] == [2]
+
+
+INIT = "cluster init --address=10.0.0.2 --no-start -c {0}/n1.toml --data-dir={0}/data"
+
+
+@pytest.mark.parametrize(
+    ("command", "is_protected"),
+    [
+        (INIT, True),
+        (f"{INIT} --no-standby", False),
+        ("config init --node=n1=10.0.0.2:4747 --out={0}", True),
+    ],
+)
+def test_each_way_to_found_a_cluster_turns_standbys_on(tmp_path, command, is_protected):
+    assert main(command.format(tmp_path).split()) == 0
+    settings = load_settings(tmp_path / "n1.toml", {})
+    assert is_protected == cluster_settings_of(settings).standby_by_default

@@ -5,22 +5,27 @@ from contextlib import aclosing
 from unittest import mock
 
 import pytest
+from attrs import evolve
 
 from meshswarm.actions.clients import new_link
 from meshswarm.actions.nodes.members import add_member, create_token
 from meshswarm.client import connected
-from meshswarm.cluster.members import member_changes
+from meshswarm.cluster.members import first_tokens, member_changes
+from meshswarm.cluster.members.join_token import JoinToken
 from meshswarm.cluster.members.membership import Membership
-from meshswarm.errors import Conflict
+from meshswarm.errors import Conflict, Unavailable
 from meshswarm.mesh import keys
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeRole
+from meshswarm.node import joining
 from meshswarm.node.joining import ask_to_join
+from meshswarm.store.lookups.protection import protects_by_default
+from meshswarm.store.topics.cluster_defaults import SetDefaults
 from meshswarm.store.topics.members import NewMember, PutClientKey
 from meshswarm.store.view import Table
-from tests.support.managers import OPS, OPS_PEER, managers, until
+from tests.support.managers import FAST, OPS, OPS_PEER, managers, until
 from tests.support.patience import PATIENCE_S
 
 ANNA = Peer(name="anna", role=PeerRole.CLIENT, public_key=keys.generate().public)
@@ -134,3 +139,36 @@ async def test_the_leader_warns_of_rights_in_its_file_that_have_no_effect(tmp_pa
         await until(lambda: "have no effect" in caplog.text)
     (warning,) = (text for text in caplog.messages if "have no effect" in text)
     assert "meshswarm client add anna --role" in warning
+
+
+async def test_the_first_read_has_the_default_standby_and_a_later_choice_stays(tmp_path):
+    settings = evolve(FAST, standby_by_default=True)
+    async with managers(tmp_path, 1, settings, clients=(OPS_PEER,)) as cluster:
+        await until(lambda: cluster.leader is not None)
+        manager = cluster.leader
+        async with connected(OPS, name="ops", managers=[manager.peer]) as client:
+            assert protects_by_default(await client.read(Table.MEMBERS, Table.CLUSTER_DEFAULTS))
+        await manager.propose(SetDefaults(standby=False))
+        await restart_with_anna(cluster)
+        assert "anna" in await names_from(manager)
+        assert not protects_by_default(await manager.read())
+
+
+async def test_a_printed_token_waits_for_the_first_leader(tmp_path, monkeypatch):
+    monkeypatch.setattr(joining, "REFUSED_S", 0.0)
+    async with managers(tmp_path) as cluster:
+        first, *others = cluster.members
+        await cluster.all_listen()
+        for manager in cluster.members:
+            await manager.stop()
+        token, pair = JoinToken.new([first.peer]), keys.generate()
+        first_tokens.save(tmp_path, [token.command(NodeRole.WORKER)])
+        first.start()
+        await until(lambda: first.manager_node is not None)
+        with pytest.raises(Unavailable), mock.patch.object(joining, "CALL_S", 0.5):
+            await asyncio.to_thread(ask_to_join, token, pair, "w", "", 0.1)
+        for manager in others:
+            manager.start()
+        await cluster.leads()
+        answer = await asyncio.to_thread(ask_to_join, token, pair, "w", "", PATIENCE_S)
+        assert NodeRole.WORKER is answer.roster.role
