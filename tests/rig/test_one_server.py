@@ -3,6 +3,7 @@
 The stack `t` gets `standby: postgres`, and `s` has snapshots. The tests build on each other.
 """
 
+import json
 import signal
 import sys
 import time
@@ -18,6 +19,7 @@ from tests.support.shop_hosts import view
 from tools.rig import postgres
 from tools.rig.database import NAMES, Database, more_writes, next_server
 from tools.rig.fleet import fleet
+from tools.sim.checkers.problems import troubles
 
 pytestmark = [
     pytest.mark.engines,
@@ -61,9 +63,12 @@ class Site(Database):
         return answers[-1].split()
 
     def await_well(self):
+        """Wait until `status` has no problem but the lack of backups."""
+
         def is_well():
-            sys.stderr.write(said := self.cli.try_("status").stdout)
-            return "all is well" in said.splitlines()
+            sys.stderr.write(said := self.cli.try_("status", "-o", "json").stdout)
+            problems = json.loads(said or "{}").get("problems")
+            return problems is not None and not troubles(problems)
 
         eventually(is_well)
 

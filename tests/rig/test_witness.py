@@ -44,6 +44,7 @@ services:
     environment: {POSTGRES_HOST_AUTH_METHOD: trust}
     ports: ["5432:5432"]
     volumes: ["data:/var/lib/postgresql/data"]
+    x-meshswarm: {backup: {exclude: [data]}}
   everywhere:
     image: busybox:1
     command: sleep 1d

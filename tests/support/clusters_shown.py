@@ -8,6 +8,7 @@ from attrs import evolve
 from meshswarm.answers import NodeStats, TaskStats
 from meshswarm.api.dashboard.models.survey import Quorum
 from meshswarm.api.dashboard.models.usage import Usage, with_round
+from meshswarm.model.backup import EXCLUDE
 from meshswarm.model.job import Job, Run, RunPhase
 from meshswarm.model.network import Port
 from meshswarm.model.node import Node, NodeRole, NodeState
@@ -147,8 +148,8 @@ def empty(now_ms: int = NOW_MS) -> Sketch:
     return Sketch("cellar attic garage", "desk shed", now_ms)
 
 
-def calm(now_ms: int = NOW_MS) -> Sketch:
-    """Fourteen services on five hosts."""
+def calm(now_ms: int = NOW_MS, excluded: str = "shop_data") -> Sketch:
+    """Fourteen services on five hosts. The `excluded` volume needs no backup."""
     home = empty(now_ms)
     home.nodes["cellar"] = evolve(
         home.nodes["cellar"], address="192.168.1.20:4747", labels={"disk": "big", "ups": "yes"}
@@ -156,7 +157,8 @@ def calm(now_ms: int = NOW_MS) -> Sketch:
     for name, image, days, hosts in QUIET:
         home.service(name, image, hosts, days * DAY_S)
     data = Mount(kind=MountKind.VOLUME, source="shop_data", target="/var/lib/postgresql")
-    home.service("shop_db", "postgres:17.2", "cellar", 45 * DAY_S, mounts=(data,))
+    db = home.service("shop_db", "postgres:17.2", "cellar", 45 * DAY_S, mounts=(data,))
+    home.rows[db.id] = evolve(db, spec=evolve(db.spec, labels={EXCLUDE: excluded}))
     home.rows["held"] = HeldVolumes(
         service="shop_db", slot="1", node_id=home.nodes["cellar"].id, names=("shop_data",)
     )
@@ -172,6 +174,11 @@ def calm(now_ms: int = NOW_MS) -> Sketch:
         ports=(Port(target=8080, published=443, is_ingress=True),),
     )
     return home
+
+
+def without_backup(now_ms: int = NOW_MS) -> Sketch:
+    """The same with a volume that needs a backup, and has none."""
+    return calm(now_ms, excluded="")
 
 
 def troubled(now_ms: int = NOW_MS) -> Sketch:

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator
 from attrs import frozen
 
 from tools.apps.claims import is_protected
-from tools.sim.checkers.problems import Row, malformed, troubles
+from tools.sim.checkers.problems import Row, errors_and_warnings, malformed, troubles
 from tools.walk.project import Project
 from tools.walk.sides import Container, Done
 
@@ -30,7 +30,7 @@ class Verdict:
 
     @property
     def is_well(self) -> bool:
-        """Whether the JSON has neither an error nor a warning."""
+        """Whether the JSON has neither an error nor a warning, except about a lack of backups."""
         return self.problems is not None and not troubles(self.problems)
 
     def of_stack(self, name: str) -> Row:
@@ -54,8 +54,8 @@ def inconsistent(verdict: Verdict) -> Iterator[str]:
         yield f"verdict: `status` has no list of problems: {verdict.document.stderr[-300:]}"
         return
     yield from (f"verdict: {text}" for text in malformed(verdict.problems))
-    if ("all is well" in verdict.text.stdout.splitlines()) != verdict.is_well:
-        sentences = [one["sentence"] for one in troubles(verdict.problems)]
+    sentences = [row["sentence"] for row in errors_and_warnings(verdict.problems)]
+    if ("all is well" in verdict.text.stdout.splitlines()) == bool(sentences):
         yield f"verdict: the JSON has {sentences}, and the text says: {verdict.text.stdout[:300]}"
 
 

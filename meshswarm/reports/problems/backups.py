@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from meshswarm.formats.wording import listed
 from meshswarm.model.databases import database_of
 from meshswarm.model.volume_backup import BackupSpec
-from meshswarm.reports.problems.codes import Code
+from meshswarm.reports.problems.codes import ADVICE, WARNING, Code, Severity
 from meshswarm.reports.problems.problem import Problem, run
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.standby import sets_by_volume
@@ -30,7 +30,9 @@ def of_backups(view: View, now_ms: int) -> Iterator[Problem]:
         why = "it sends no alerts or heartbeats, starts no scheduled jobs and makes no backups"
         yield Problem(Code.ON_HOLD, "cluster", said, why, remedies=run(backups.RESUME))
     elif plan is not None and not plan.is_enabled:
-        yield _advice("backup", "backups are disabled, so no new ones are made", "", ENABLE)
+        has_data = any(data.services and not data.is_excluded for data in backups.data_in(view))
+        said = "backups are disabled, so no new ones are made"
+        yield _lack("backup", said, "", ENABLE, WARNING if has_data else ADVICE)
     for one in backups.troubles(view, now_ms):
         code, remedies = _CODES[one.kind], run(one.command)
         yield Problem(code, one.subject, one.headline, one.reason, remedies=remedies)
@@ -47,11 +49,16 @@ def of_backups(view: View, now_ms: int) -> Iterator[Problem]:
     if names := sorted({one.name for one in bare}):
         said = f"{listed(names, most=2)} {'has' if len(names) == 1 else 'have'} no backup"
         rest = f"among them {listed(names[2:], most=20)}" if names[2:] else ""
-        yield _advice("backup", said, rest, command)
+        yield _lack("backup", said, rest, command)
 
 
-def _advice(subject: str, headline: str, reason: str, command: str) -> Problem:
-    return Problem(Code.BACKUP_LACKING, subject, headline, reason, remedies=run(command))
+def _lack(
+    subject: str, headline: str, reason: str, command: str, severity: Severity = WARNING
+) -> Problem:
+    remedies = run(command)
+    return Problem(
+        Code.BACKUP_LACKING, subject, headline, reason, severity=severity, remedies=remedies
+    )
 
 
 def _of_databases(view: View) -> Iterator[Problem]:
@@ -67,11 +74,10 @@ def _of_databases(view: View) -> Iterator[Problem]:
         name, kind = service.spec.name, database_of(service.spec.task)
         if kind and not service.spec.mode.is_job and not service.spec.standby:
             said = f"{name} runs {kind} without a standby or a dump, so its backup may not start"
-        elif name in torn:
+            yield _lack(name, said, "", "meshswarm help databases")
+        elif name in torn:  # most such files are logs or uploads, which a restore can use
             said = f"{name} wrote files during the last backup; a database in them may not start"
-        else:
-            continue
-        yield _advice(name, said, "", "meshswarm help databases")
+            yield _lack(name, said, "", "meshswarm help databases", ADVICE)
 
 
 def _of_keeper(
@@ -82,7 +88,7 @@ def _of_keeper(
     homes = [one.node for one in unsaved if one.name == spec.volume and one.node]
     if spec.to is not None and (keeper is None or is_lost(view, keeper.id)):
         said += f" {spec.to}, which {'is down' if keeper else 'is not a node of the cluster'}"
-        yield _advice(spec.volume, said, "name another node under `to`", "meshswarm node ls")
+        yield _lack(spec.volume, said, "name another node under `to`", "meshswarm node ls")
     elif homes and spec.to in (None, *homes):
         said += f" {spec.to or homes[0]}, which has the data too, so both are lost together"
-        yield _advice(spec.volume, said, "", command)
+        yield _lack(spec.volume, said, "", command)

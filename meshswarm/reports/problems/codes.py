@@ -352,10 +352,12 @@ class Code(Enum):
     """A drill could not restore a backup, or the service did not start on it.
 
     Repair the cause, and run `backup drill`."""
-    BACKUP_LACKING = "backup_lacking", ADVICE, "backup"
-    """Some data has no backup, or one that may be useless or lost with the data.
+    BACKUP_LACKING = "backup_lacking", WARNING, "backup"
+    """Some data has no backup, or one that may be useless or lost with the data. Files that changed
+    during a backup are only advice, unless they belong to a known database.
 
-    Run `backup enable`, and give databases a standby or a dump."""
+    Run `backup enable` and `backup run`, and give databases a standby or a dump. List data that
+    needs no backup under `x-meshswarm.backup.exclude`."""
 
     GIT_UNREADABLE = (
         "git_unreadable",

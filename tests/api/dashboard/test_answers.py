@@ -236,7 +236,7 @@ def test_one_flaw_keeps_the_data_from_being_called_safe(key, fields, first, reas
 
 
 def test_time_lost_nodes_and_lost_writes_end_the_safety():
-    assert RISK == verdict(shop(), later_s=3 * DAY_S)[0] == verdict(calm())[0]
+    assert RISK == verdict(shop(), later_s=3 * DAY_S)[0] == verdict(calm(excluded=""))[0]
     for node, first in (("attic", RISK), ("garage", "The data in shop_data is out of reach.")):
         home = shop()
         home.lose(node, 30)

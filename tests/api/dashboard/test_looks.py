@@ -14,7 +14,16 @@ from playwright.async_api import expect
 from meshswarm.model.task import Reason, TaskState
 from meshswarm.pacing.wall_clock import now_ms
 from tests.support.browser import DESK, PHONE, browsing
-from tests.support.clusters_shown import LED, LOST, calm, empty, large, troubled, with_jobs
+from tests.support.clusters_shown import (
+    LED,
+    LOST,
+    calm,
+    empty,
+    large,
+    troubled,
+    with_jobs,
+    without_backup,
+)
 from tests.support.shop_shown import after_bad_release, after_power_cut, shop
 from tests.support.stage import staged
 
@@ -32,6 +41,7 @@ STATES = (
             "calm-hosts": ("/ui/hosts", "All 5 nodes are up. They have 25 tasks."),
         },
     ),
+    (without_backup, LED, {"no-backup": ("/ui/volumes", "Your data is at risk.")}),
     (calm, LOST, {"no-majority": ("/ui/", "There is no majority: 1 of 3 managers answers.")}),
     (
         troubled,
@@ -43,7 +53,6 @@ STATES = (
             "hosts": ("/ui/hosts", "4 of 5 nodes are up."),
             "host": ("/ui/hosts/cellar", "cellar is well, and leads. It has 9 tasks."),
             "host-down": ("/ui/hosts/garage", "Its 5 tasks already run elsewhere."),
-            "no-backup": ("/ui/volumes", "Your data is at risk."),
             "missing": ("/ui/services/gone", "There is no service gone."),
         },
     ),

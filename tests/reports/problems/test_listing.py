@@ -10,6 +10,7 @@ from meshswarm.cli.doctor.command import in_words, row_of
 from meshswarm.cluster.clients.earlier_clients import unknown_alerts
 from meshswarm.features.alerts.decide.firing import firing
 from meshswarm.model.alert import AlertKind
+from meshswarm.model.backup import EXCLUDE
 from meshswarm.model.dependency import Dependency
 from meshswarm.model.node import Availability, NodeRole, NodeState
 from meshswarm.model.resources import Resources
@@ -37,12 +38,18 @@ def troubles(state, now_ms=NOW_MS):
     return {one.key: one.cause for one in problems_in(state, now_ms) if one.is_trouble}
 
 
+def exempt(world):
+    """Return the world after its `db` has excluded its volume from backups."""
+    world.deploy(evolve(world.view.find_service("db").spec, labels={EXCLUDE: "data"}))
+    return world
+
+
 def status(world):
     return summary(world.view, (), world.now_ms)[:-2]
 
 
 def test_a_lost_host_is_one_line_with_one_more_for_the_app_from_the_cut_to_its_return():
-    world = SetWorld.with_db()
+    world = exempt(SetWorld.with_db())
     assert "all is well" == summary(world.view, (), world.now_ms)[0]
     world.kill(A)
     world.wait(6_000)
@@ -68,7 +75,8 @@ def test_every_report_gives_the_code_and_puts_the_cause_first():
     world.offer(B, age_ms=94_000)
     found = problems_in(world.view, world.now_ms)
     effects = {"service_stuck/db": "node_down/a", "takeover_waits/data": "node_down/a"}
-    assert {"node_down/a": "", **effects} == troubles(world.view, world.now_ms)
+    causes = {"node_down/a": "", "backup_lacking/backup": ""}
+    assert causes | effects == troubles(world.view, world.now_ms)
     alerts = {one.code for one in firing(world.view, world.now_ms) if not one.cause}
     assert {"node_down", "service_stuck", "takeover_waits"} == alerts
     findings = list(findings_of(found))
@@ -88,7 +96,7 @@ def test_every_report_gives_the_code_and_puts_the_cause_first():
 def test_a_copy_that_the_only_manager_could_not_promote_is_a_problem():
     world = SetWorld(A, evolve(B, role=NodeRole.WORKER), evolve(C, role=NodeRole.WORKER))
     world.deploy(stateful("db", "data"))
-    assert A.id == world.row.owner
+    assert A.id == exempt(world).row.owner
     (problem,) = (one for one in problems_in(world.view, world.now_ms) if one.is_trouble)
     assert Code.STANDBY_WEAK is problem.code
     assert problem.text.endswith("its vote; use three managers, of which one may be a witness")
@@ -98,7 +106,7 @@ def test_all_is_not_well_until_the_first_copy_can_take_over():
     world = SetWorld(A, B, C)
     world.slow = {B.id, C.id}
     world.deploy(stateful("db", "data"))
-    assert {"standby_copying/data": ""} == troubles(world.view, world.now_ms)
+    assert {"standby_copying/data": ""} == troubles(exempt(world).view, world.now_ms)
 
 
 def test_a_second_writer_is_an_alert_that_clients_of_release_0_5_do_not_get():
@@ -267,6 +275,12 @@ def test_a_copy_on_a_lost_node_is_not_called_in_sync():
     world.kill(B)
     world.wait(6_000)
     assert ["b gets no writes, node is down"] == copies_in_lines(world.view, world.row, {})
+
+
+def test_data_without_a_backup_is_a_problem_unless_its_file_excludes_it():
+    world = SetWorld.with_db()
+    assert ["something is wrong: 1 problem", "  - data has no backup"] == status(world)
+    assert "all is well" == summary(exempt(world).view, (), world.now_ms)[0]
 
 
 def test_the_volumes_without_a_backup_are_named_once():

@@ -4,8 +4,9 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+from meshswarm.reports.problems.codes import Code
 from meshswarm.reports.problems.listing import problems_in
-from meshswarm.reports.problems.problem import problem_row
+from meshswarm.reports.problems.problem import Problem, problem_row
 from meshswarm.store.view import View
 
 Row = Mapping[str, Any]
@@ -15,9 +16,17 @@ MAX_SENTENCE = 100
 _UNFINISHED = re.compile(r"^$|…|[:,;] *$|^ |  |\bNone\b|[{}]")
 
 
+def judged_problems(view: View, now_ms: int) -> list[Problem]:
+    """Return the problems of a view, except the lack of backups.
+
+    Most worlds have no backups. They would never be well, and so escape the judges of that state.
+    """
+    return [found for found in problems_in(view, now_ms) if found.code is not Code.BACKUP_LACKING]
+
+
 def rows_in(view: View, now_ms: int) -> list[Row]:
-    """Return the problems of a view."""
-    return [problem_row(one) for one in problems_in(view, now_ms)]
+    """Return the judged problems of a view."""
+    return [problem_row(one) for one in judged_problems(view, now_ms)]
 
 
 def key_of(row: Row) -> str:
@@ -26,8 +35,13 @@ def key_of(row: Row) -> str:
 
 
 def troubles(rows: Sequence[Row]) -> list[Row]:
-    """Return the problems that keep the cluster from being well."""
-    return [one for one in rows if one["severity"] in ("error", "warning")]
+    """Return the problems that keep the cluster from being well, except the lack of backups."""
+    return [row for row in errors_and_warnings(rows) if row["code"] != Code.BACKUP_LACKING.label]
+
+
+def errors_and_warnings(rows: Sequence[Row]) -> list[Row]:
+    """Return the problems that keep `status` from saying that all is well."""
+    return [row for row in rows if row["severity"] in ("error", "warning")]
 
 
 def malformed(rows: Sequence[Row]) -> Iterator[str]:

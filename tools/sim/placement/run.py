@@ -10,11 +10,10 @@ from attrs import evolve, fields
 
 from meshswarm.forecast.trace import Listener
 from meshswarm.forecast.violation import Violation, describe
-from meshswarm.reports.problems.listing import problems_in
 from meshswarm.reports.problems.problem import Problem, problem_row
 from meshswarm.store.lookups.standby import sorted_sets
 from meshswarm.store.lookups.volume_transfers import unfinished
-from tools.sim.checkers.problems import malformed, unfolded
+from tools.sim.checkers.problems import judged_problems, malformed, unfolded
 from tools.sim.placement import judges, survival, verdicts
 from tools.sim.placement.agents import Agents
 from tools.sim.placement.cluster import BEGIN_MS, Cluster
@@ -132,7 +131,7 @@ class Play:
     def _read_the_list(self) -> None:
         cluster = self.cluster
         self._problems, self._listed_at = (
-            problems_in(cluster.view, cluster.now_ms),
+            judged_problems(cluster.view, cluster.now_ms),
             cluster.view.index,
         )
         rows = [problem_row(one) for one in self._problems]

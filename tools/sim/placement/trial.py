@@ -2,8 +2,8 @@
 
 from collections.abc import Callable
 
-from meshswarm.reports.problems.listing import problems_in
 from meshswarm.reports.problems.problem import Problem
+from tools.sim.checkers.problems import judged_problems
 from tools.sim.placement.agents import Agents
 from tools.sim.placement.cluster import Cluster
 from tools.sim.placement.user import User
@@ -39,7 +39,7 @@ class Trial:
 
     def problems(self) -> list[Problem]:
         """Return the copy's present problems."""
-        return problems_in(self.cluster.view, self.cluster.now_ms)
+        return judged_problems(self.cluster.view, self.cluster.now_ms)
 
     def reaches(self, goal: Callable[[], bool]) -> bool:
         """Let the cluster work until the goal holds. Return False if that takes `QUIET_MS`."""
