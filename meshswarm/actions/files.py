@@ -15,7 +15,7 @@ from meshswarm.client import Client
 from meshswarm.compose.convert.files import MAX_BYTES
 from meshswarm.errors import Denied, Invalid, NotFound
 from meshswarm.ids import Version
-from meshswarm.model.config import Config
+from meshswarm.model.config import OWNER_LABEL, Config
 from meshswarm.model.file import TEMPLATING, FileKind, Secret
 from meshswarm.model.service import ServiceSpec
 from meshswarm.store.commands import (
@@ -29,9 +29,6 @@ from meshswarm.store.commands import (
 from meshswarm.store.lookups import git
 from meshswarm.store.lookups.names import meant
 from meshswarm.store.view import Table
-
-OWNER_LABEL = "io.meshswarm.stack"
-"""The label with the name of the stack whose file defines the config or secret."""
 
 
 async def put(

@@ -15,7 +15,7 @@ class AccessRole(Enum):
     DEPLOY = "deploy"
     """Deploy, change and remove services, jobs, configs, secrets and volumes."""
     VIEW = "view"
-    """Look at everything but secrets."""
+    """Look at everything but secrets, the values of variables, and the files of projects."""
 
     def includes(self, needed: "AccessRole") -> bool:
         """Return whether this role may do everything that `needed` may do."""
@@ -27,13 +27,13 @@ _RANKS = {role: rank for rank, role in enumerate(AccessRole)}
 
 @frozen(kw_only=True)
 class Access:
-    """A client's role. With `stacks`, it may change these stacks only."""
+    """A client's role. With `stacks`, it may read and change these stacks only."""
 
     role: AccessRole = AccessRole.ADMIN
     stacks: tuple[str, ...] = ()
     """Empty for all stacks. Only the role `DEPLOY` can be limited."""
     hides_others: bool = False
-    """Whether the client also reads nothing of other stacks."""
+    """Makes managers of release 0.6 hide the other stacks. Later ones go by `stacks` alone."""
 
 
 @frozen
@@ -57,7 +57,7 @@ def check_role(client: str, access: Access, need: Need) -> None:
 
 def check_reader(access: Access, stack: str | None, what: str) -> None:
     """Raise `Denied` if the stack is hidden from a client with this access."""
-    if access.hides_others and stack not in access.stacks:
+    if access.stacks and stack not in access.stacks:
         raise Denied(
             f"this key may read only {', '.join(access.stacks)}, and not {what}",
             hint="ask an admin of the cluster for another key",

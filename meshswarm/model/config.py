@@ -6,6 +6,9 @@ from attrs import Factory, frozen
 
 from meshswarm.ids import Version
 
+OWNER_LABEL = "io.meshswarm.stack"
+"""The label of a config or secret with the name of the stack whose Compose file defines it."""
+
 PATH_LABEL = "io.meshswarm.path"
 """The label of a config with the path of its file in the project."""
 

@@ -4,15 +4,17 @@ import json
 from contextlib import asynccontextmanager
 
 import httpx2
+from attrs import evolve
 
 from meshswarm.api.docker.networks import MADE_FOR
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.credential import CredentialKind
 from meshswarm.model.network import NetworkUse
+from meshswarm.model.service import RuntimeKind
 from meshswarm.store.commands import PutService
 from tests.support.builders import service_spec
 from tests.support.http_api import free_address, new_client, new_secret, on_socket, serving
-from tests.support.managers import managers, until
+from tests.support.managers import idle_service, managers, until
 
 BACK = {"Name": "back", "Driver": "overlay", "Labels": {"a": "1"}}
 WEB = {
@@ -149,7 +151,7 @@ async def test_roles_and_stacks_hold(tmp_path):
         ]
         for name, access, expected in (
             ("anna", Access(role=AccessRole.VIEW), [200] + [403] * 9),
-            ("ben", shop, [200, 200, 201, 201] + [403] * 6),
+            ("ben", shop, [200, 200, 201, 201] + [403] * 4 + [404, 403]),
         ):
             client = await new_client(manager, name, access)
             token = await new_secret(manager, client, CredentialKind.TOKEN)
@@ -196,6 +198,12 @@ async def test_clients_get_no_port_network_or_password_of_another_stack(tmp_path
             assert ("hunter2" in text, "Z=(hidden)" in text) == (False, True)
 
         await log_in("ben", role=AccessRole.DEPLOY, stacks=("shop",))
-        for status, fields in ((400, port), (403, {"TaskTemplate": joining}), (201, {})):
+        assert 404 == (await remote.get("/services/bank_db")).status_code
+        edge = idle_service("bank_edge").spec
+        task = evolve(edge.task, runtime=RuntimeKind.DOCKER, image="edge")
+        task = evolve(task, networks=(NetworkUse(name="proxy"),))
+        await cluster.members[0].propose(PutService(spec=evolve(edge, stack="bank", task=task)))
+        sharing = {"TaskTemplate": WEB["TaskTemplate"] | {"Networks": [{"Target": "proxy"}]}}
+        for status, fields in ((403, port), (403, {"TaskTemplate": joining}), (201, sharing)):
             answer = await remote.post("/services/create", json=bank | {"Name": "shop_db"} | fields)
             assert answer.status_code == status, answer.text

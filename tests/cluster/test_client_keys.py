@@ -12,6 +12,8 @@ from meshswarm.mesh import keys
 from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.access import Access, AccessRole
+from meshswarm.model.config import PATH_LABEL, UNDATED_LABEL
+from meshswarm.model.file import FileKind
 from meshswarm.store.commands import PutConfig, PutService
 from meshswarm.store.topics.members import PutClientKey, RemoveMember
 from meshswarm.store.view import Table
@@ -98,3 +100,29 @@ async def test_the_role_view_gets_no_value_of_a_variable_by_any_way_of_reading(t
             assert service.spec.task.environment == {"PASSWORD": "(hidden)"}
             assert "hunter" not in repr(seen)
             assert "hunter2" in repr(await admin.read())
+
+
+@pytest.mark.parametrize(
+    "access", [Access(role=AccessRole.VIEW), Access(role=AccessRole.DEPLOY, stacks=("stage",))]
+)
+async def test_small_keys_get_no_file_of_a_project_by_any_way_of_reading(tmp_path, access):
+    def put(content):
+        labels = {PATH_LABEL: ".", UNDATED_LABEL: f"the digest of {content}"}
+        return PutConfig(name="shop_.0a1b2c3d.seed", data=content.encode(), labels=labels)
+
+    async with managers(tmp_path, count=1, clients=(KNOWN,)) as cluster:
+        await cluster.leads()
+        async with client(cluster, ADMIN) as admin:
+            await admin.propose(put("hunter1"))
+            await let(admin, cluster, access)
+            async with client(cluster, ANNA) as anna, aclosing(anna.watch()) as watch:
+                seen = [await anext(watch)]
+                await admin.propose(put("hunter2"))
+                await admin.propose(PutConfig(name="stage_motd", data=b"welcome"))
+                while "stage_motd" not in seen[-1].configs:
+                    seen.append(await anext(watch))
+                assert seen[-1].configs["stage_motd"].data == b"welcome"
+                seen += [await anna.read(), await anna.row(Table.CONFIGS, put("").name)]
+                seen += await anna.files(FileKind.CONFIG)
+            assert "hunter" not in repr(seen)
+            assert (await admin.row(Table.CONFIGS, put("").name)).data == b"hunter2"

@@ -192,7 +192,7 @@ def test_logs_outlive_their_tasks_and_only_their_own_key_reads_them(site):
     site.meshswarm("stack", "rm", "blog")
     assert 3 == whole_log(site, "blog_web").count("started b")
     for stack, other in (("blog", "shop"), ("shop", "blog")):
-        line = site.rows("client", "add", stack, "--stack", stack, "--hide-others")["context"]
+        line = site.rows("client", "add", stack, "--stack", stack)["context"]
         with mock.patch.dict(site.variables, HOME=str(site.home / f"{stack}-user")):
             site.meshswarm("context", "add", line)
             assert "started" in site.meshswarm("logs", f"{stack}_web")

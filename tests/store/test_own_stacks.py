@@ -1,9 +1,10 @@
-"""A key with `hides_others` reads no row of another stack."""
+"""A key that is limited to stacks reads no row of another stack."""
 
 from attrs import evolve
 
 from meshswarm.formats import codec
 from meshswarm.model.access import Access, AccessRole
+from meshswarm.model.config import OWNER_LABEL
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import RevisionNote
 from meshswarm.store.commands import PutConfig, PutStack
@@ -15,7 +16,7 @@ from meshswarm.store.view_encoding import view_slices
 from tests.support.builders import node, service_spec
 from tests.support.model_world import ModelWorld
 
-KEY = Access(role=AccessRole.DEPLOY, stacks=("shop",), hides_others=True)
+KEY = Access(role=AccessRole.DEPLOY, stacks=("shop",))
 
 
 def test_views_and_deltas_have_only_the_keys_stacks():
@@ -42,3 +43,10 @@ def test_a_node_names_only_the_containers_of_compose_for_the_keys_stacks():
     view = evolve(world.view, nodes=world.view.nodes.set(n1.id, evolve(n1, description=facts)))
     seen = readable_view(view, KEY).nodes[n1.id].description
     assert {"own-1": "shop_web"} == seen.second_writers == seen.compose_doubles
+
+
+def test_the_files_of_a_stack_with_a_longer_name_are_hidden_before_its_first_deploy_ends():
+    world = ModelWorld(node("n1"))
+    for stack in ("shop", "shop_two"):
+        world.propose(PutConfig(name=f"{stack}_file", data=b"", labels={OWNER_LABEL: stack}))
+    assert ["shop_file"] == list(readable_view(world.view, KEY).configs)

@@ -117,7 +117,7 @@ def test_clients_read_only_what_their_access_allows():
     delta = delta_of(view, keys, frozenset(Table))
     limited = Access(role=AccessRole.DEPLOY, stacks=("blog",))
     assert list(readable_view(view, limited).stack_revisions) == ["blog/1"]
-    assert [row.key for row in readable_delta(delta, limited).stack_revisions] == ["blog/1"]
+    assert [row.key for row in readable_delta(delta, view, limited).stack_revisions] == ["blog/1"]
     seen = readable_view(view, Access(role=AccessRole.VIEW)).stack_revisions["shop/1"]
     assert seen.spec.services[0].task.environment == {"PASSWORD": HIDDEN}
 

@@ -304,7 +304,7 @@ class Life:
     def _read_as_neighbour(self, step: Step) -> Done:
         """Ask for a role's logs, variables and events with a key that reads only another stack."""
         name, key = self.project.name, f"neighbour{next(self.world.numbers)}"
-        added = self._must("client", "add", key, "--stack=other", "--hide-others", "-o", "json")
+        added = self._must("client", "add", key, "--stack=other", "-o", "json")
         if added.returncode:
             return added
         self._must("context", "add", json.loads(added.stdout)["context"], f"--name={key}")

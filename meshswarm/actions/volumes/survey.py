@@ -88,7 +88,7 @@ async def survey(
         (one for one in servers if one.description.runtimes != (RuntimeKind.PROCESS,)), ask
     )
     me = (await client.read(Table.MEMBERS)).members.get(client.member_id)
-    if me is not None and me.access.hides_others:  # it would take all other items for unused
+    if me is not None and me.access.stacks:  # it would take all other items for unused
         owners = Owners(await client.read(), me.access.stacks)
         for items in found.items.values():
             items[:] = (x for x in items if owners.of("volume", x.slot or x.id) in me.access.stacks)

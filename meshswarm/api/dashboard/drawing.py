@@ -103,7 +103,7 @@ def sources_of(scene: Scene, subject: Subject) -> tuple[object, ...]:
 
 def drawn(scene: Scene, subject: Subject, before: Drawing | None = None) -> Drawing:
     """Return the drawing of a page; `before` itself if nothing has changed."""
-    if subject.access.hides_others:
+    if subject.access.stacks:
         view = own_view(scene.survey.view, subject.access)
         usage = evolve(scene.usage, answers=())
         scene = evolve(scene, survey=surveyed(view, scene.survey.at_ms), usage=usage)

@@ -58,7 +58,7 @@ async def _page(request: Request) -> Response:
 async def _run(request: Request) -> Response:
     """Run the posted command, and push its output until it ends."""
     caller, backend = caller_of(request, RUNNING_COMMANDS), backend_of(request)
-    task = backend.view.find_task(request.path_params["task"], to_act=True)
+    task = own_view(backend.view, caller.access).find_task(request.path_params["task"], to_act=True)
     window = _window(request)
     try:
         argv = tuple(shlex.split((await fields_of(request)).get("command", "")))

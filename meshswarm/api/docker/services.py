@@ -24,7 +24,7 @@ from meshswarm.api.docker.replies import list_reply, reply
 from meshswarm.api.docker.service_rows import service_row, service_status, shown_labels
 from meshswarm.api.docker.specs import changes
 from meshswarm.api.docker.specs.shape import SERVICE, with_defaults
-from meshswarm.api.exchange import Unclassified
+from meshswarm.api.exchange import Unclassified, backend_of
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, Denied, Invalid, Unavailable
 from meshswarm.ids import digest_id
@@ -94,7 +94,7 @@ async def create_service(request: Request) -> Response:
     name = posted.setdefault("Name", f"service-{digest_id(os.urandom(8))[:8]}")
     view = await state_for(request)
     async with _naming_local_networks(request):
-        command, warnings = changes.creation(view, posted)
+        command, warnings = changes.creation(view, posted, backend_of(request).view)
     if name.lower() in map(str.lower, view.service_ids):  # DNS cannot tell them apart
         raise changes.name_taken(name)
     try:
@@ -131,7 +131,8 @@ async def update_service(request: Request) -> Response:
         command, warnings = changes.rollback(view, service), list[str]()
     else:
         async with _naming_local_networks(request):
-            command, warnings = changes.update(view, service, posted, version_of(request))
+            whole = backend_of(request).view
+            command, warnings = changes.update(view, service, posted, version_of(request), whole)
     try:
         warnings += await _submit(request, client, view, command)
     except Conflict:

@@ -24,6 +24,7 @@ from meshswarm.model.entry import STATUS
 from meshswarm.model.node import Node
 from meshswarm.model.task import Task
 from meshswarm.store.command_access import Touched, check_stacks, stack_of
+from meshswarm.store.guards.restores import stack_of_trial
 from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
 from meshswarm.store.view import View
 
@@ -84,11 +85,7 @@ class Relay:
     async def _logs(self, request: Request) -> AsyncIterator[Chunk]:
         """Stream a task's output."""
         await self._learn_of_task(request)
-        if (access := request.peer.access).hides_others:
-            task = _task(view := self._driver.feed.view, request)
-            check_reader(
-                access, task.stack or stack_of(task.service_name, access.stacks, view), "this log"
-            )
+        self._check_reader(request, "this log")
         link, method = self._way_to_task(request)
         async with link.stream(Lane.BULK, method, request.body) as chunks:
             async for chunk in chunks:
@@ -102,6 +99,7 @@ class Relay:
             case _:
                 raise Invalid("a request for a pipe must name the pipe")
         await self._learn_of_task(request)
+        self._check_reader(request, "this task")
         self._check_stacks(request)
         link, method = self._way_to_task(request)
         if key in self._pipes:
@@ -156,6 +154,13 @@ class Relay:
             is_placed = False
         if not is_placed:
             await _before_refusal(self._catch_up)
+
+    def _check_reader(self, request: Request, what: str) -> None:
+        """Raise `Denied` if the task is hidden from the client, without naming its service."""
+        if (access := request.peer.access).stacks:
+            task = _task(view := self._driver.feed.view, request)
+            stack = task.stack or stack_of_trial(view, task.service_name)
+            check_reader(access, stack or stack_of(task.service_name, access.stacks, view), what)
 
     def _check_stacks(self, request: Request) -> None:
         """Raise `Denied` if the task's service belongs to a stack that the client may not
@@ -271,7 +276,7 @@ class NodeRelay:
         except (Conflict, Denied, NotFound, Unavailable):
             await _before_refusal(self._catch_up)
             self.methods[method].check(self._view(), call)
-        if self.methods[method].is_by_stack and request.peer.access.hides_others:
+        if self.methods[method].is_by_stack and request.peer.access.stacks:
             body = codec.structure(body, dict[str, Any]) | {"stacks": request.peer.access.stacks}
         if (link := self._link_to(node.id)) is not None:
             return link, ON_AGENT + method, body

@@ -35,7 +35,6 @@ from meshswarm.model.image_messages import DAMAGED
 from meshswarm.store.command_access import Touched, check_command, check_stacks
 from meshswarm.store.commands import Command, RegisterNode, ReportTasks, decode_command, group_of
 from meshswarm.store.feed import Delta, delta_of, shares_of
-from meshswarm.store.guards.own_stacks import own_delta, own_view
 from meshswarm.store.guards.variables import readable_delta, readable_view
 from meshswarm.store.handlers.files import listing
 from meshswarm.store.log_entry import Request as Name
@@ -137,13 +136,13 @@ class RpcHandlers:
         endpoint.on_call(HAND_OVER, self._hand_over, roles=MANAGERS)
         endpoint.on_call("files", self._files, roles=USERS)
         endpoint.on_call("seal", self._seal, roles=USERS)
-        endpoint.on_call("read", self._read, roles=ANYONE)
-        endpoint.on_call("rows", self._rows, roles=ANYONE)
+        endpoint.on_call("read", self._read, roles=USERS)
+        endpoint.on_call("rows", self._rows, roles=USERS)
         endpoint.on_call("status", self._tell_status, roles=ANYONE)
         endpoint.on_call("applied", self._tell_applied, roles=ANYONE)
         endpoint.on_call("elect", self._elect, roles=USERS)
         endpoint.on_stream("read.old", self._read_old, roles=USERS)
-        endpoint.on_stream("watch", self._watch, roles=ANYONE)
+        endpoint.on_stream("watch", self._watch, roles=USERS)
         endpoint.on_stream("files.watch", self._watch_files, roles=USERS)
         endpoint.on_stream("log", self._log, roles=USERS)
 
@@ -265,7 +264,7 @@ class RpcHandlers:
     async def _files(self, request: Request) -> Reply:
         """Return all configs or secrets, without their contents."""
         kind = _file_kind(request)
-        view = own_view(await self._proposals.read(), request.peer.access)
+        view = readable_view(await self._proposals.read(), request.peer.access)
         return Reply(None, (codec.encode(listing(view, kind)),))
 
     async def _watch_files(self, request: Request) -> AsyncIterator[Chunk]:
@@ -276,7 +275,7 @@ class RpcHandlers:
         with self._driver.feed.watching(FILE_TABLES) as watch:
             while True:
                 await watch.wait()
-                rows = listing(own_view(watch.take()[0], request.peer.access), kind)
+                rows = listing(readable_view(watch.take()[0], request.peer.access), kind)
                 if rows != sent:
                     sent = rows
                     yield Chunk(None, (codec.encode(rows),))
@@ -345,7 +344,7 @@ class RpcHandlers:
             case _:
                 raise Invalid("a request for the log must have from, tail and follow")
         async for line in self._history.lines(first, tail, follow):
-            if not request.peer.access.hides_others or line[3] == request.peer.name:
+            if not request.peer.access.stacks or line[3] == request.peer.name:
                 yield Chunk(line)
 
 
@@ -362,7 +361,7 @@ def _delta_for(
 ) -> Delta:
     """Return the delta of these rows as the peer may read it, and can."""
     access, unknown = request.peer.access, unknown_alerts(request.body)
-    delta = readable_delta(own_delta(delta_of(view, keys, tables), view, access), access)
+    delta = readable_delta(delta_of(view, keys, tables), view, access)
     return earlier_delta(delta, unknown) if unknown else delta
 
 

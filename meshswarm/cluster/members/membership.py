@@ -8,6 +8,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from operator import attrgetter
 
 from attrs import evolve
 
@@ -218,7 +219,10 @@ class Membership:
         """Return the names of the configured clients that have other rights in the state."""
         clients = (peer for peer in self._configured if peer.role is PeerRole.CLIENT)
         pairs = ((peer, members[peer.id]) for peer in clients if peer.id in members)
-        return {row.name for peer, row in pairs if not row.is_removed and row.access != peer.access}
+        rights = attrgetter("access.role", "access.stacks")  # the file can give no others
+        return {
+            row.name for peer, row in pairs if not row.is_removed and rights(row) != rights(peer)
+        }
 
     def _peer(self, member: Member, *, is_in_raft: bool) -> Peer | None:
         """Return the member as a peer; None if its row cannot be used.

@@ -1,4 +1,4 @@
-"""Take the rows of other stacks out of what a client with `hides_others` reads."""
+"""Take the rows of other stacks out of what a client that is limited to stacks reads."""
 
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
@@ -9,7 +9,7 @@ from meshswarm.entry.services import hosts_of, served_labels
 from meshswarm.model.access import Access
 from meshswarm.model.autoscale import Scaling
 from meshswarm.model.backup import Opening, Part, PartKind, Restore
-from meshswarm.model.config import Config
+from meshswarm.model.config import OWNER_LABEL, Config
 from meshswarm.model.docker_objects import PostedService
 from meshswarm.model.entry import ENTRY, Certificate, HttpEntry
 from meshswarm.model.file import FileKind, KeptFile, Secret
@@ -43,7 +43,7 @@ SHARED = frozenset(
 
 def own_view(view: View, access: Access, tables: Collection[Table] = frozenset(Table)) -> View:
     """Return the view with only those rows of these tables that the client may read."""
-    if not access.hides_others:
+    if not access.stacks:
         return view
     reader, rows = _Reader(view, access.stacks), {}
     for table in tables:
@@ -56,7 +56,7 @@ def own_view(view: View, access: Access, tables: Collection[Table] = frozenset(T
 
 def own_delta(delta: Delta, view: View, access: Access) -> Delta:
     """Return the delta that leads to this view, without the rows of other stacks."""
-    if not access.hides_others:
+    if not access.stacks:
         return delta
     reader = _Reader(view, access.stacks)
     rows: dict[str, Any] = {x.value: reader.own(x, getattr(delta, x.value)) for x in Table}
@@ -124,6 +124,8 @@ class _Reader:
                 return name in self._stacks
             case GitSource():
                 return any(one.stack in self._stacks for one in row.spec.folders)
+            case Config(labels=labels) if OWNER_LABEL in labels:
+                return labels[OWNER_LABEL] in self._stacks
             case Config() | KeptFile(kind=FileKind.CONFIG):
                 return self._has("config", row.name)
             case Secret() | KeptFile():

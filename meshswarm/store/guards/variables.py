@@ -1,6 +1,7 @@
-"""Hide the values of environment variables, which often are passwords, from the role `view`.
+"""Hide the values of variables and the files of projects from the role `view`.
 
-A client that is limited to stacks reads only the revisions of these stacks.
+Both often have passwords. Files are hidden when they are read, so it does not matter which release
+has stored them, and no spec changes.
 """
 
 import json
@@ -10,13 +11,15 @@ from typing import Any
 from attrs import evolve
 
 from meshswarm.model.access import Access, AccessRole
-from meshswarm.model.backup import Restore
+from meshswarm.model.backup import TRIAL, Restore
+from meshswarm.model.config import PATH_LABEL, UNDATED_LABEL, Config
 from meshswarm.model.docker_objects import PostedService
 from meshswarm.model.git import GitStack, summary_of
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.stack_revision import StackRevision
 from meshswarm.store.feed import Delta
-from meshswarm.store.guards.own_stacks import own_view
+from meshswarm.store.guards.own_stacks import own_delta, own_view
+from meshswarm.store.lookups.databases import MARK_BYTES
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import Table, View
 
@@ -27,9 +30,6 @@ HIDDEN = "(hidden)"
 def readable_view(view: View, access: Access, tables: Collection[Table] = frozenset(Table)) -> View:
     """Return the view as a client with this access may read these tables of it."""
     view = own_view(view, access, tables)
-    if access.stacks and Table.STACK_REVISIONS in tables:
-        own = {k: row for k, row in view.stack_revisions.items() if row.spec.name in access.stacks}
-        view = evolve(view, stack_revisions=Map(own))
     if access.role.includes(AccessRole.DEPLOY):
         return view
     changes: dict[str, Any] = {
@@ -40,11 +40,9 @@ def readable_view(view: View, access: Access, tables: Collection[Table] = frozen
     return evolve(view, **changes)
 
 
-def readable_delta(delta: Delta, access: Access) -> Delta:
-    """Return the delta as a client with this access may read it."""
-    if access.stacks and delta.stack_revisions:
-        own = tuple(row for row in delta.stack_revisions if row.spec.name in access.stacks)
-        delta = evolve(delta, stack_revisions=own)
+def readable_delta(delta: Delta, view: View, access: Access) -> Delta:
+    """Return the delta that leads to this view, as a client with this access may read it."""
+    delta = own_delta(delta, view, access)
     if access.role.includes(AccessRole.DEPLOY):
         return delta
     changes: dict[str, Any] = {
@@ -78,10 +76,26 @@ def _spec(spec: ServiceSpec) -> ServiceSpec:
     return spec if task is spec.task else evolve(spec, task=task)
 
 
+def _config(row: Config) -> Config:
+    """Hide a file of a project. The copies for a drill do not say whether they are such files."""
+    if PATH_LABEL not in row.labels and TRIAL not in row.labels:
+        return row
+    return evolve(row, data=HIDDEN.encode(), labels=_without_digest(row.labels))
+
+
+def _without_digest(labels: Mapping[str, str]) -> dict[str, str]:
+    return {key: text for key, text in labels.items() if key != UNDATED_LABEL}
+
+
 def _stack_revision(row: StackRevision) -> StackRevision:
     jobs = tuple(evolve(job, service=_spec(job.service)) for job in row.spec.jobs)
     services = tuple(map(_spec, row.spec.services))
-    return evolve(row, spec=evolve(row.spec, services=services, jobs=jobs))
+    # The start of a digest shows that a file has changed, but cannot confirm a guessed content.
+    files = tuple(
+        evolve(file, digest=file.digest[:MARK_BYTES], labels=_without_digest(file.labels))
+        for file in row.files
+    )
+    return evolve(row, spec=evolve(row.spec, services=services, jobs=jobs), files=files)
 
 
 def _posted(row: PostedService) -> PostedService:
@@ -109,7 +123,7 @@ def _restore(row: Restore) -> Restore:
 
 def _git_stack(row: GitStack) -> GitStack:
     events = tuple(evolve(one, detail=summary_of(one.detail)) for one in row.events)
-    return evolve(row, reason=summary_of(row.reason), events=events)
+    return evolve(row, reason=summary_of(row.reason), events=events, replaced={})
 
 
 HIDING: Mapping[Table, Callable[[Any], object]] = {
@@ -120,5 +134,6 @@ HIDING: Mapping[Table, Callable[[Any], object]] = {
     Table.STACK_REVISIONS: _stack_revision,
     Table.RESTORES: _restore,
     Table.GIT_STACKS: _git_stack,
+    Table.CONFIGS: _config,
 }
-"""The tables whose rows have or quote specs, each with the function that hides the values."""
+"""The tables whose rows have or quote specs or files, each with the function that hides them."""

@@ -128,7 +128,8 @@ async def test_a_client_changes_its_own_stacks_only_and_under_its_name(tmp_path)
         answer = await http.post("/ui/deploy", data={"file": file, "name": "shop"})
         assert "shop is deployed" in last_pieces(answer)
         assert 403 == (await http.post("/ui/do/node-pause", data=FIELDS)).status_code
-        assert 403 == (await http.post("/ui/do/service-rm", data=FIELDS)).status_code
+        answer = await http.post("/ui/do/service-rm", data=FIELDS)
+        assert "no service" in answer.json()["message"]
         answer = await http.post("/ui/do/service-rm", data={"service": "shop_web"})
         assert {"message": "shop_web is removed."} == answer.json()
         assert ["web"] == [one.spec.name for one in backend.view.services.values()]
@@ -145,6 +146,17 @@ async def test_a_deploy_removes_nothing_that_its_plan_did_not_show(tmp_path):
         answer = await http.post("/ui/deploy", data={"file": one, "name": "shop"})
         assert "would also remove shop_db" in last_pieces(answer)
         assert 2 == len(backend.view.services)
+
+
+async def test_a_post_to_the_terminal_of_another_stack_names_no_service(tmp_path):
+    async with as_client(tmp_path, SHOP_ONLY) as (manager, backend, http):
+        spec = evolve(idle_service("bank_db").spec, stack="bank", replicas=1)
+        await manager.propose(PutService(spec=spec))
+        await until(lambda: bool(backend.view.tasks))
+        (task_id,) = backend.view.tasks
+        for text in (task_id, task_id[:3]):
+            answer = await http.post(f"/ui/terminal/{text}?rows=9&columns=9", content="command=sh")
+            assert (404, False) == (answer.status_code, "bank" in answer.text)
 
 
 async def test_nobody_types_into_the_terminal_of_another_client(tmp_path):

@@ -105,9 +105,8 @@ def test_callers_read_only_what_their_role_and_stacks_allow():
     assert "api_key" in repr(sections(view, "events"))
     assert "api_key" not in repr(sections(view, "events", VIEWER))
     assert "KEY changed" not in repr(sections(view, "stack", VIEWER, name="shop"))
-    foreign = sections(view, "stack", OTHER_STACK, name="shop", revision=1)
-    assert ["Services", "Revisions"] == list(foreign)
-    assert [] == foreign["Revisions"].rows
+    scene = Scene(surveyed(view, view.clock_ms), LED)
+    assert list_page(scene, "stack", OTHER_STACK, name="shop", revision=1) is None
 
 
 def test_the_dialogs_of_a_service_say_what_git_does_to_a_change():

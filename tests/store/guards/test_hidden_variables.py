@@ -1,4 +1,4 @@
-"""The role `view` reads the names of environment variables, and none of their values."""
+"""The role `view` reads neither the values of variables nor the files of projects."""
 
 import json
 from typing import get_args, get_type_hints
@@ -8,13 +8,18 @@ import attrs
 from meshswarm.api.docker.service_rows import service_row
 from meshswarm.ids import Version
 from meshswarm.model.access import Access, AccessRole
-from meshswarm.model.backup import Opening, Rehearsal, Restore
+from meshswarm.model.backup import TRIAL, Opening, Rehearsal, Restore
+from meshswarm.model.config import PATH_LABEL, UNDATED_LABEL
+from meshswarm.model.file import FileKind
+from meshswarm.model.git import GitStack
 from meshswarm.model.job import JobSpec
 from meshswarm.model.service import Mode, TaskSpec
 from meshswarm.model.stack import StackSpec
+from meshswarm.model.stack_revision import RevisionNote
 from meshswarm.store import rows
-from meshswarm.store.commands import PutStack
+from meshswarm.store.commands import PutConfig, PutStack
 from meshswarm.store.guards.variables import HIDING, readable_view
+from meshswarm.store.lookups.stack_revisions import content_digest
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.docker_objects import PostService
 from meshswarm.store.view import Table, View
@@ -31,7 +36,8 @@ def has_task_spec(kind):
 def test_each_table_with_specs_is_hidden():
     kinds = get_type_hints(View, localns=vars(rows))
     assert {table for table in Table if has_task_spec(kinds[table.value])} == set(HIDING) - {
-        Table.GIT_STACKS
+        Table.GIT_STACKS,
+        Table.CONFIGS,
     }
 
 
@@ -62,3 +68,25 @@ def test_no_value_is_left_in_services_jobs_hooks_or_posted_requests():
     shown = service_row(seen, seen.service_named("db"))["Spec"]["TaskTemplate"]["ContainerSpec"]
     assert shown["Env"] == ["A=(hidden)", "B=(hidden)"]
     assert readable_view(view, Access(role=AccessRole.DEPLOY)) is view
+
+
+def test_no_digest_is_left_with_which_a_guess_at_a_file_could_be_checked():
+    labels = {PATH_LABEL: "password.txt", UNDATED_LABEL: "undated-digest"}
+    view = then(
+        cluster_of("n1"),
+        PutConfig(name="s_password", data=b"hunter1", labels=labels),
+        PutStack(
+            spec=StackSpec(name="s", services=(), configs=("s_password",)), note=RevisionNote()
+        ),
+    )
+    digest = content_digest(FileKind.CONFIG, view.configs["s_password"])
+    followed = GitStack(name="s", source="apps", replaced={"config/s_password": digest})
+    view = attrs.evolve(view, git_stacks=Map({"s": followed}))
+    seen = repr(readable_view(view, Access(role=AccessRole.VIEW)))
+    for secret in ("hunter1", "undated-digest", repr(digest)):
+        assert (True, False) == (secret in repr(view), secret in seen)
+
+
+def test_the_copy_of_a_file_for_a_drill_is_hidden_too():
+    view = then(cluster_of("n1"), PutConfig(name="copy0", data=b"hunter1", labels={TRIAL: "r"}))
+    assert b"(hidden)" == readable_view(view, Access(role=AccessRole.VIEW)).configs["copy0"].data

@@ -106,13 +106,16 @@ def history_of(view: View, service: Service) -> PostedService | None:
     )
 
 
-def creation(view: View, posted: Json) -> tuple[PostService, list[str]]:
-    """Return the command that creates the service, and warnings."""
+def creation(view: View, posted: Json, whole: View | None = None) -> tuple[PostService, list[str]]:
+    """Return the command that creates the service, and warnings.
+
+    `whole` has the shared networks of the stacks that `view` hides from the client.
+    """
     name = posted["Name"]
     check_name(name)
     if name in view.service_ids:
         raise name_taken(name)
-    around = Surroundings(view, swarm_networks(view), None)
+    around = Surroundings(view, swarm_networks(whole or view), None)
     kept = _kept(posted, around)
     spec, found = our_spec(kept, around)
     found.warnings += _unknown_words(posted)
@@ -130,16 +133,21 @@ def name_taken(name: str) -> Conflict:
 
 
 def update(
-    view: View, service: Service, posted: Json, version: tuple[int, ...] | None = None
+    view: View,
+    service: Service,
+    posted: Json,
+    version: tuple[int, ...] | None = None,
+    whole: View | None = None,
 ) -> tuple[PostService, list[str]]:
     """Return the command that makes the posted changes, and warnings.
 
     `version` is that of the client's API; None for a client that knows all fields.
+    `whole` is as in `creation`.
     """
     present, shown = service.spec, shown_spec(view, service)
     if version is not None:
         posted = with_newer_fields(posted, shown, version)
-    around = Surroundings(view, swarm_networks(view), present)
+    around = Surroundings(view, swarm_networks(whole or view), present)
     kept = _kept(posted | {"Name": present.name}, around)
     (before, known), (after, found) = our_spec(shown, around), our_spec(kept, around)
     found = found.since(known)
