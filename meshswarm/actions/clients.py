@@ -8,7 +8,8 @@ from attrs import evolve
 
 from meshswarm.client import Client
 from meshswarm.cluster.clients.http_access import END, PUT, SIGN
-from meshswarm.errors import Conflict, NotFound, Unavailable
+from meshswarm.compose.stack_name import STACK_NAME, STACK_NAME_RULE
+from meshswarm.errors import Conflict, Invalid, NotFound, Unavailable
 from meshswarm.formats import codec
 from meshswarm.formats.text_codes import UNKNOWN_METHOD
 from meshswarm.ids import NodeId
@@ -98,10 +99,14 @@ async def add_client(
     public_key: bytes,
     role: AccessRole,
     stacks: list[str],
-    *,
-    hides_others: bool = False,
 ) -> list[ManagerRow]:
     """Add the client, and return the present managers."""
+    for stack in stacks:
+        if not STACK_NAME.fullmatch(stack):
+            raise Invalid(
+                f"`{stack:.80}` is not a valid stack name: it {STACK_NAME_RULE}",
+                hint="patterns are not supported, so repeat --stack for each stack",
+            )
     managers = [
         ManagerRow(name=one.name, address=one.address, public_key=one.public_key)
         for one in await client.managers()
@@ -115,7 +120,7 @@ async def add_client(
             f"role: `meshswarm client add {name} --role ROLE --key "
             f"'{present.public_key.decode()}'`",
         )
-    access = Access(role=role, stacks=tuple(stacks), hides_others=hides_others)
+    access = Access(role=role, stacks=tuple(stacks), hides_others=bool(stacks))
     if present is not None:
         clients[name] = evolve(present, access=access)
         _refuse_without_admin(clients.values())
@@ -154,5 +159,5 @@ def _refuse_without_admin(clients: Iterable[Member]) -> None:
     if all(client.access.role is not AccessRole.ADMIN for client in clients):
         raise Conflict(
             "no admin would be left, and nobody could change the cluster any more",
-            hint="add another first: `meshswarm client add NAME`",
+            hint="add another first: `meshswarm client add NAME --role admin`",
         )

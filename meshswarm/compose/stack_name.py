@@ -13,8 +13,8 @@ from meshswarm.compose.source.interpolate import Variables
 
 NO_NAME = "the directory gives no name for the stack: use `meshswarm up -d -p NAME`"
 
-_STACK_NAME = re.compile(r"[a-z0-9][a-z0-9_-]*")
-_STACK_NAME_RULE = "is made of a-z, 0-9, - and _, and begins with a letter or digit"
+STACK_NAME = re.compile(r"[a-z0-9][a-z0-9_-]*")
+STACK_NAME_RULE = "is made of a-z, 0-9, - and _, and begins with a letter or digit"
 
 
 def name_of(project: Project, read: Read) -> str:
@@ -38,8 +38,8 @@ def stack_name(
     """Return the name of the stack. If there is none, report the command that sets one."""
     given = project.name or variables.values.get("COMPOSE_PROJECT_NAME")
     if given:
-        if not _STACK_NAME.fullmatch(given):
-            report.fault(0, "", f"`{given:.80}` is not a valid stack name: it {_STACK_NAME_RULE}")
+        if not STACK_NAME.fullmatch(given):
+            report.fault(0, "", f"`{given:.80}` is not a valid stack name: it {STACK_NAME_RULE}")
         return given
     for place in reversed([entry for file in files for entry in _names_in(file)]):
         in_file = report.at(place.value.origin.file)

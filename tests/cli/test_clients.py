@@ -20,6 +20,7 @@ from tests.support.fake_cluster import FakeClient, cluster_of, then
 Capture = pytest.CaptureFixture[str]
 
 BOSS = keys.generate().public
+SHOP_ONLY = Access(role=AccessRole.DEPLOY, stacks=("shop",), hides_others=True)
 
 
 @pytest.fixture
@@ -41,10 +42,12 @@ def access_of(client: FakeClient, name: str) -> Access:
 
 
 def test_a_file_with_a_line_serves_as_a_context(client, capsys, tmp_path):
-    assert main(["client", "add", "anna"], client.connect) == 0
+    assert main(["client", "add", "anna", "--role=admin"], client.connect) == 0
     file = tmp_path / "key"
     file.write_text(capsys.readouterr().out)
-    assert main(["--context", str(file), "client", "add", "ben"], client.connect) == 0
+    assert (
+        main(["--context", str(file), "client", "add", "ben", "--role=view"], client.connect) == 0
+    )
     ben = context_of(decode(CONTEXT, capsys.readouterr().out.split()[-1]))
     assert main(["context", "use", str(file)]) == 0
     assert main(["context", "show", str(file), "-o", "json"]) == 0
@@ -64,7 +67,23 @@ def test_a_new_client_gets_one_line_with_the_present_managers(
         [manager.address for manager in context.managers],
     )
     assert node_id_of(context.keys.public) in client.view.members
-    assert Access(role=AccessRole.DEPLOY, stacks=("shop",)) == access_of(client, "anna")
+    assert SHOP_ONLY == access_of(client, "anna")
+
+
+def test_hiding_others_may_still_be_asked_for(client):
+    assert main(["client", "add", "anna", "--stack=shop", "--hide-others"], client.connect) == 0
+    assert SHOP_ONLY == access_of(client, "anna")
+
+
+@pytest.mark.parametrize(
+    ("options", "words"),
+    [([], "give the client a role"), (["--stack=pr-*"], "patterns are not supported")],
+)
+def test_a_client_without_clear_rights_is_not_added(client, capsys, options, words):
+    before = client.view
+    assert main(["client", "add", "anna", *options], client.connect) != 0
+    assert words in capsys.readouterr().err
+    assert before is client.view
 
 
 def test_a_client_with_its_own_key_gets_a_file(
@@ -80,8 +99,8 @@ def test_a_client_with_its_own_key_gets_a_file(
 
 
 def test_a_name_has_one_key(client: FakeClient, capsys: Capture) -> None:
-    assert main(["client", "add", "anna"], client.connect) == 0
-    assert main(["client", "add", "anna"], client.connect) == 6
+    assert main(["client", "add", "anna", "--role=admin"], client.connect) == 0
+    assert main(["client", "add", "anna", "--role=admin"], client.connect) == 6
     assert "there is a client anna already" in capsys.readouterr().err
 
 

@@ -90,7 +90,7 @@ def test_the_scheduled_jobs_of_the_manual_work(tmp_path: Path) -> None:
     backups.mkdir()
     with dev_cluster(tmp_path) as dev:
         access = tmp_path / "access"
-        access.write_text(dev.run("client", "add", "backup"))
+        access.write_text(dev.run("client", "add", "backup", "--role=admin"))
         phrase = tmp_path / "passphrase.txt"
         phrase.write_text("correct horse\n")
         dev.run("secret", "create", "backup_context", str(access))

@@ -92,7 +92,7 @@ def forms_of(line: str) -> set[bytes]:
 
 def logins_of(nodes: JoinedNodes, address: str, folder: Path) -> set[bytes]:
     """Make and use each kind of credential for HTTP, and return the secrets."""
-    nodes.dev.run("client", "add", "anna")
+    nodes.dev.run("client", "add", "anna", "--role=view")
     token = nodes.dev.run("client", "token", "anna").strip()
     link = nodes.dev.run("dashboard", "--print", "--url", f"http://{address}").strip()
     nodes.dev.run("client", "certificate", "anna", str(folder))

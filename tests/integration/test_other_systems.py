@@ -33,7 +33,7 @@ CLIENT_COMMANDS = (
     "service scale shop_web=2",
     "stack history shop",
     "secret create word {home}/compose.yml",
-    "client add laptop",
+    "client add laptop --role admin",
     "client token laptop",
     "cluster status",
     "cluster token create",

@@ -35,4 +35,4 @@ def test_the_right_to_run_commands_comes_and_goes_with_the_role(tmp_path: Path) 
         assert run(c, "node", "promote", "b").returncode == 0
         eventually(lambda: run(b, "node", "ls").returncode == 0)
         nodes.kill("a")
-        eventually(lambda: run(b, "client", "add", "anna").returncode == 0)
+        eventually(lambda: run(b, "client", "add", "anna", "--role=admin").returncode == 0)

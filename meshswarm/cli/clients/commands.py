@@ -31,10 +31,7 @@ app = typer.Typer(no_args_is_help=True, help="Manage who may use the cluster.")
 
 HideOthers = Annotated[
     bool,
-    typer.Option(
-        "--hide-others",
-        help="With --stack, hide the logs, variables and events of all other stacks.",
-    ),
+    typer.Option("--hide-others", help="Has no effect: --stack hides them anyway.", hidden=True),
 ]
 
 
@@ -48,20 +45,21 @@ def add(
         ),
     ],
     role: Annotated[
-        AccessRole,
+        AccessRole | None,
         typer.Option(
             "--role",
-            help="`admin` may do everything, `deploy` may change services and what belongs to "
-            "them, and `view` may look at everything but secrets.",
+            help="`admin` may do everything, and `deploy` may change services and what belongs to "
+            "them. `view` may read services, configs and logs, but no secrets, values of variables "
+            "or mounted files of projects. Required unless you give --stack.",
         ),
-    ] = AccessRole.ADMIN,
+    ] = None,
     stacks: Annotated[
         list[str] | None,
         typer.Option(
             "--stack",
             metavar="STACK",
-            help="Let the client change only this stack. Repeat the option for several. Without "
-            "--role, the role is then `deploy`.",
+            help="Let the client read and change only this stack, with the role `deploy`. Repeat "
+            "the option for several.",
             autocompletion=complete_stack,
         ),
     ] = None,
@@ -88,15 +86,18 @@ def add(
     Example: `meshswarm client add anna --role deploy --stack shop`
     """
     options = options_of(ctx, output)
-    if stacks and ctx.get_parameter_source("role").name == "DEFAULT":  # type: ignore[union-attr]
-        role = AccessRole.DEPLOY
+    if role is None and not stacks:
+        raise typer.BadParameter(
+            "give the client a role (view, deploy or admin), or limit it with --stack STACK",
+            param_hint="--role",
+        )
     if hide_others and not stacks:
         raise typer.BadParameter("it needs --stack", param_hint="--hide-others")
     _check(name, key)
     cluster = cluster_used(options)
     pair = keys.generate() if key is None else None
     public_key = pair.public if pair is not None else (key or "").encode()
-    put = partial(add_client, role=role, stacks=stacks or [], hides_others=hide_others)
+    put = partial(add_client, role=role or AccessRole.DEPLOY, stacks=stacks or [])
     managers = ask(options, lambda client: put(client, name, public_key))
     if pair is None:
         say(f"{name} may use the cluster with this client.toml, in the folder of client.key:")
@@ -138,14 +139,14 @@ def key_(
     """Make a key for yourself, and print its public half.
 
     Give that half to an admin of the cluster, and keep the secret half for yourself. The admin runs
-    `meshswarm client add NAME --key PUBLIC_KEY`, which prints the `client.toml` that belongs beside
-    the key file.
+    `meshswarm client add NAME --role ROLE --key PUBLIC_KEY`, which prints the `client.toml` that
+    belongs beside the key file.
 
     Example: `meshswarm client key ~/.config/meshswarm/client.key`
     """
     pair = keys.generate()
     keys.save(pair, file)
-    say("An admin of the cluster lets you in with: meshswarm client add NAME --key 'PUBLIC_KEY'")
+    say("An admin lets you in with: meshswarm client add NAME --role ROLE --key 'PUBLIC_KEY'")
     public = pair.public.decode()
     if hasattr(ctx, "obj"):
         show_result(options_of(ctx, output), {"public_key": public}, public)
@@ -166,7 +167,6 @@ def ls(
         Column("ROLE", "role", is_kept=True),
         Column("STACKS", lambda row: row["stacks"] or "all"),
         Column("AGE", "age"),
-        Column("READS", lambda row: "its stacks" if row["hides_others"] else "all", is_wide=True),
         Column("PUBLIC KEY", "public_key", is_wide=True),
     )
 
@@ -185,7 +185,7 @@ def client_row(member: Member, now_ms: int) -> Row:
         "id": member.id,
         "role": member.access.role.value,
         "stacks": list(member.access.stacks),
-        "hides_others": member.access.hides_others,
+        "hides_others": bool(member.access.stacks),
         "public_key": member.public_key.decode(),
         "created_at": instant(member.since_ms),
         "age": age(member.since_ms, now_ms),
