@@ -1,6 +1,7 @@
 """Decide where one node sends the connections to each port that is published on every node."""
 
 from collections.abc import Iterator, Mapping, Sequence
+from ipaddress import IPv4Network, collapse_addresses
 
 from attrs import frozen
 
@@ -10,11 +11,23 @@ from meshswarm.model.network import Protocol
 from meshswarm.network.endpoints import Endpoint, Standing, chosen
 from meshswarm.network.outlook import Inside, Outlook
 from meshswarm.network.served import Dialing, Forward, Inlet
+from meshswarm.store.lookups.ports import is_private
 
 Target = tuple[str, int]
 PortKey = tuple[int, Protocol]
 
 LOOPBACK = "127.0.0.1"
+
+_PRIVATE = (
+    "10.0.0.0/8",
+    "100.64.0.0/10",
+    "127.0.0.0/8",
+    "169.254.0.0/16",
+    "172.16.0.0/12",
+    "192.168.0.0/16",
+)
+_PRIVATE_IPV6 = ("::1/128", "fc00::/7", "fe80::/10")
+"""The networks that the internet does not route. Tailscale uses 100.64.0.0/10."""
 
 
 @frozen(kw_only=True)
@@ -33,6 +46,8 @@ class Ingress:
     """The netserver's targets; None if a task listens on this port of the node."""
     waits: bool = False
     """Whether new connections wait, because the service moves."""
+    is_private: bool = False
+    """Whether only the clients in `private_networks` may connect."""
 
 
 def ingresses_of(outlook: Outlook) -> tuple[Ingress, ...]:
@@ -72,6 +87,22 @@ def dialing_of(outlook: Outlook, *, is_connected: bool) -> Dialing:
     )
 
 
+def private_networks(outlook: Outlook) -> tuple[str, ...]:
+    """Return the IPv4 networks that may use a private port, without overlaps. Nodes and their
+    containers are among them, also if their addresses are public."""
+    hosts = (node.wire.address for node in outlook.routes.nodes.values())
+    networks = map(IPv4Network, filter(None, (*_PRIVATE, outlook.me.wire.pool, *hosts)))
+    return tuple(map(str, collapse_addresses(networks)))
+
+
+def _is_private(outlook: Outlook, key: PortKey, service_id: ServiceId) -> bool:
+    """Return whether the port is private in the service's spec, or else in a task that has it."""
+    service, tasks = outlook.routes.services[service_id], outlook.endpoints.get(service_id, ())
+    ports = [port for port in service.ports if (port.published, port.protocol) == key]
+    ports = ports or [task.ingress_ports[key] for task in tasks if key in task.ingress_ports]
+    return any(is_private(port, of_database=service.is_database) for port in ports)
+
+
 def _publishers(outlook: Outlook) -> Mapping[PortKey, set[ServiceId]]:
     """Return the services that publish each port, now or in a revision that still runs."""
     found: dict[PortKey, set[ServiceId]] = {}
@@ -108,11 +139,13 @@ def _ingress(outlook: Outlook, key: PortKey, service_id: ServiceId, *, is_held: 
     own = chosen(one for one in endpoints if one.node_id == me.id)
     host = node_address(me.wire.pool, me.number) if me.number else LOOPBACK
     wired = [one for one in far if one.node_id in outlook.peers]
+    is_closed = _is_private(outlook, key, service_id)
     forward = Forward(
         port=number,
         protocol=protocol,
         near=tuple(_here(outlook, near, key, LOOPBACK)),
         far=tuple(_elsewhere(outlook, wired or far, key)),  # only the overlay keeps a substitute
+        admitted=(*private_networks(outlook), *_PRIVATE_IPV6) if is_closed else (),
     )
     return Ingress(
         port=number,
@@ -122,6 +155,7 @@ def _ingress(outlook: Outlook, key: PortKey, service_id: ServiceId, *, is_held: 
         arriving=tuple(_here(outlook, own, key, host)),
         forward=None if is_held else forward,
         waits=service_id in outlook.held and protocol is Protocol.TCP,
+        is_private=is_closed,
     )
 
 

@@ -21,7 +21,7 @@ from meshswarm.model.service import Service
 from meshswarm.model.standby import Stream
 from meshswarm.network.endpoints import Endpoint, endpoint_of
 from meshswarm.store.lookups.backups import is_held
-from meshswarm.store.lookups.ports import open_ports
+from meshswarm.store.lookups.ports import is_database, open_ports
 from meshswarm.store.lookups.replacements import clients_of, is_replaced
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import Key, Table, View
@@ -65,6 +65,8 @@ class ServiceRoute:
     """The ports that are published on every node."""
     own_ports: tuple[int, ...] = ()
     """The numbers of those ports on which the service's plain processes listen themselves."""
+    is_database: bool = False
+    """Whether the service runs a known database, so that all its ports are private by default."""
     is_single: bool = False
     """Whether the service has exactly one replica."""
     created_at_ms: int = 0
@@ -230,6 +232,7 @@ def _service_route(view: View, service: Service) -> ServiceRoute | None:
         endpoint_mode=spec.endpoint_mode,
         ports=ports,
         own_ports=tuple(port.published for port in ports if task.host_port(port) == port.published),
+        is_database=is_database(task),
         is_single=spec.replicas == 1 and not spec.mode.is_global,
         created_at_ms=service.created_at_ms,
         http=http,

@@ -27,7 +27,7 @@ from meshswarm.model.network import Protocol
 from meshswarm.network.devices import BRIDGE, MARK, VXLAN_PORT, WIRE, bridge_of, tunnel_of
 from meshswarm.network.endpoints import Standing, chosen
 from meshswarm.network.host_routes import Sources
-from meshswarm.network.ingress import Ingress, Target
+from meshswarm.network.ingress import Ingress, Target, private_networks
 from meshswarm.network.outlook import Outlook
 from meshswarm.network.served import DNS_PORT, ENGINES_RESOLVER, OUTPOST
 
@@ -166,6 +166,7 @@ def host_rules(outlook: Outlook, ingresses: Sequence[Ingress], sources: Sources 
         *_translation(substitutes_of(outlook.me.number)),
         *_return_path(),
         *_guards(outlook),
+        *_private_ports(outlook, ingresses),
         *_trials(outlook),
         *_untracked(),
         *_holding("fib daddr type local tcp dport", waiting, "prerouting", "output"),
@@ -304,6 +305,16 @@ def _return_path() -> Iterator[str]:
     yield _chain(
         "unmark", _hook("filter", "postrouting", -150), f'oifname "{WIRE}" meta mark set 0'
     )
+
+
+def _private_ports(outlook: Outlook, ingresses: Sequence[Ingress]) -> Iterator[str]:
+    """Yield the chain that closes ports to the internet. A node that passes a connection on has
+    checked its client."""
+    if ports := [f"{port.protocol.value} . {port.port}" for port in ingresses if port.is_private]:
+        called = f'iifname != "lo" iifname != "{WIRE}" ct state new fib daddr type local'
+        strangers = f"ip saddr != {_listed(private_networks(outlook))}"
+        rule = f"{called} {_PORT} {_listed(ports)} {strangers} drop"
+        yield _chain("guard_private", _hook("filter", "prerouting", -160), rule)
 
 
 def _trials(outlook: Outlook) -> Iterator[str]:

@@ -92,6 +92,8 @@ class Forward:
     """The addresses and ports that get the connections, in turn."""
     far: tuple[tuple[str, int], ...] = ()
     """Those that get a connection if `near` is empty, or if none of `near` takes it."""
+    admitted: tuple[str, ...] = ()
+    """The only networks whose clients may use the port; empty for all."""
 
 
 @frozen(kw_only=True)

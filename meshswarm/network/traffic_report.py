@@ -14,7 +14,7 @@ from meshswarm.model.network import EndpointMode
 from meshswarm.model.service import Service
 from meshswarm.model.task import Health, Reason, Task
 from meshswarm.network.endpoints import Endpoint, Standing, carries_traffic, chosen, endpoint_of
-from meshswarm.store.lookups.ports import open_ports
+from meshswarm.store.lookups.ports import open_ports, private_ports
 from meshswarm.store.view import View
 
 MAX_NAMED = 5
@@ -133,11 +133,11 @@ def _current_reports(view: View, service_id: ServiceId) -> list[EndpointReport]:
 
 def _ways(view: View, service: Service) -> Iterator[str]:
     spec, virtual = service.spec, virtual_addresses(view, service)
-    ports = [
-        f"{one.published}/{one.protocol.value}" for one in open_ports(spec.task) if one.is_ingress
-    ]
-    if ports:
-        yield f"on every node at {first_few(ports, MAX_NAMED)}"
+    private = private_ports(spec.task)
+    public = [port for port in open_ports(spec.task) if port.is_ingress and port not in private]
+    for ports, clients in ((public, ""), (private, ", from private networks only")):
+        if names := [f"{port.published}/{port.protocol.value}" for port in ports]:
+            yield f"on every node at {first_few(names, MAX_NAMED)}{clients}"
     for use in spec.task.networks:
         row = view.networks.get(use.name)
         if use.name in virtual:

@@ -87,6 +87,13 @@ def test_the_sentences_say_who_gets_traffic_and_why_others_do_not() -> None:
     assert nobody in traffic_sentences(view([N1], [WEB], tasks[:1]), WEB)
 
 
+def test_the_sentences_say_which_ports_are_private() -> None:
+    ports = (*WEB.spec.task.ports, Port(target=5432, published=5432, is_ingress=True))
+    both = service("web", ports=ports)
+    said = next(iter(traffic_sentences(view([N1], [both], []), both)))
+    assert said.endswith("8080/tcp; on every node at 5432/tcp, from private networks only")
+
+
 def test_a_task_that_is_being_fenced_is_not_said_to_fail_its_probe() -> None:
     row = task(WEB, 1, N1, health=Health.NOT_READY)
     row = evolve(row, status=evolve(row.status, reason=Reason.FENCED))

@@ -1,10 +1,15 @@
 """Where a node sends the connections to a published port."""
 
+import pytest
 from attrs import evolve
 from hypothesis import given
 
+from meshswarm.agent.network.netserver.targets import Targets
+from meshswarm.model.volume import Mount, MountKind
 from meshswarm.network.endpoints import PREFERENCE, Standing
 from meshswarm.network.ingress import ingresses_of
+from meshswarm.network.routes import routes_of
+from tests.support import builders
 from tests.support.outlooks import HTTP, NET, node, outlook, outlooks, service, task
 
 N2, N3 = ("10.208.0.2", 8080), ("10.208.0.3", 8080)
@@ -76,3 +81,44 @@ def test_a_port_leads_to_fit_tasks_and_is_passed_on_at_most_once(seen):
     assert set(web.arriving) <= own.keys()
     if serving := {target for target, standing in own.items() if standing is Standing.SERVING}:
         assert serving == set(web.targets)
+
+
+DATABASE = evolve(HTTP, target=5432)
+OWN_DATA = (Mount(kind=MountKind.VOLUME, source="data", target="/var/lib/postgresql"),)
+
+
+@pytest.mark.parametrize(
+    ("port", "fields", "is_private"),
+    [
+        (DATABASE, {"image": "postgres:17"}, True),
+        (DATABASE, {"image": "shop-db"}, True),
+        (HTTP, {"image": "valkey/valkey:8"}, True),
+        (evolve(DATABASE, host_ip="0.0.0.0"), {"image": "postgres:17"}, False),
+        (HTTP, {"image": "all-in-one", "mounts": OWN_DATA}, False),
+        (HTTP, {"image": "eclipse-mosquitto"}, False),
+    ],
+)
+def test_the_port_of_a_database_is_private_unless_it_names_all_addresses(port, fields, is_private):
+    row = builders.service("db", ports=(port,), **fields)
+    (route,) = routes_of(builders.view([], [row], [])).services.values()
+    assert is_private == only(services=[route]).is_private
+
+
+def test_a_removed_port_stays_private_while_its_task_runs():
+    assert only(task(1, 2, ports=(DATABASE,)), services=[service("web", ports=())]).is_private
+
+
+@pytest.mark.parametrize(
+    ("client", "is_admitted"),
+    [
+        *(
+            (own, True)
+            for own in ("::1", "fd7a::1", "fe80::1%lo", "::ffff:100.64.0.9", "192.0.2.3")
+        ),
+        *((other, False) for other in ("2001:db8::1", "::ffff:192.0.2.4", "203.0.113.9")),
+    ],
+)
+def test_a_private_port_admits_only_nodes_and_private_networks(client, is_admitted):
+    private = only(services=[service("web", is_database=True)])
+    assert is_admitted == Targets(private.forward).admits(client)
+    assert Targets(only().forward).admits(client)

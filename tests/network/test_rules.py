@@ -1,19 +1,21 @@
 """The texts of rules, and the entries of devices."""
 
 import re
-from contextlib import closing
+import socket
+from contextlib import ExitStack, closing
 
 import pytest
 from attrs import evolve
 from hypothesis import given, settings
 
 from meshswarm.agent.network.nftables import Nftables
-from meshswarm.agent.network.programs import inside
+from meshswarm.agent.network.programs import batch, inside
 from meshswarm.network import devices, rules
 from meshswarm.network.endpoints import Standing, chosen
 from meshswarm.network.host_routes import overlap, sources_of
 from meshswarm.network.ingress import ingresses_of
 from tests.support.outlooks import HTTP, NET, node, outlook, outlooks, service, task
+from tools.rig.rig import raised
 
 ROUTES = [
     {"dst": "default", "dev": "eth0"},
@@ -63,6 +65,34 @@ def test_the_kernel_takes_all_rules(seen):
             assert f"table {rules.TABLE}\n" == nftables.run("list tables")
         nftables.run(rules.REMOVAL)
         assert "" == nftables.run("list tables")
+
+
+@pytest.mark.chaos
+def test_the_kernel_keeps_the_internet_from_a_private_port():
+    ports = (evolve(HTTP, target=5432, published=5432), evolve(HTTP, published=80))
+    own = {"host_ports": {"5432/tcp": 5432, "80/tcp": 80}, "is_process": True, "ports": ports}
+    seen = outlook(task(1, 1, **own), services=[service("web", ports=ports)])
+    stranger, other_node = "203.0.113.9", node(2).wire.address
+    with raised("a", "b") as rig, ExitStack() as stack:
+        with rig.entered("a"), closing(Nftables()) as nftables:
+            batch(
+                "ip", [f"route add {far} via {rig.address('b')}" for far in (stranger, other_node)]
+            )
+            nftables.run(rules.host_rules(seen, ingresses_of(seen)))
+            for port in (5432, 80):
+                stack.enter_context(socket.create_server(("", port)))
+
+        def connects(source, port):
+            with socket.socket() as client:
+                client.bind((source, 0))
+                client.settimeout(1)
+                return client.connect_ex((rig.address("a"), port)) == 0
+
+        with rig.entered("b"):
+            batch("ip", [f"address add {far}/32 dev lo" for far in (stranger, other_node)])
+            sources = (rig.address("b"), other_node, stranger)
+            assert [True, True, False] == [connects(source, 5432) for source in sources]
+            assert connects(stranger, 80)
 
 
 @given(outlooks(), outlooks())

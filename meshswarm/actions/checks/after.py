@@ -12,14 +12,16 @@ from meshswarm.actions.checks.network_warnings import (
     resolver_warnings,
 )
 from meshswarm.actions.checks.ties import warn_of_apart
-from meshswarm.actions.events import Tell, warn, warning
+from meshswarm.actions.events import Tell, note, warn, warning
 from meshswarm.control.standby.candidates import takers_of
 from meshswarm.control.standby.room import lack_after_loss, lack_everywhere
+from meshswarm.model.network import Port
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.standby import VolumeSet
 from meshswarm.model.task import Reason, Task
 from meshswarm.reports.explain.warnings import warnings_of
 from meshswarm.reports.wording import node_name
+from meshswarm.store.lookups.ports import private_ports
 from meshswarm.store.lookups.standby import sorted_sets
 from meshswarm.store.view import View
 
@@ -54,7 +56,18 @@ def warn_of_ports(
     known = port_warnings(view, (spec for spec in present if spec.name in names))
     found = [one for one in port_warnings(view, specs) if one not in known]
     _warn_of_first(found, _SAME_PORT, tell)
+    closed = {(spec.name, port) for spec in present for port in private_ports(spec.task)}
+    for spec in specs:
+        if new := [port for port in private_ports(spec.task) if (spec.name, port) not in closed]:
+            tell(note(_about_private(spec, new[0])))
     return found
+
+
+def _about_private(spec: ServiceSpec, port: Port) -> str:
+    return (
+        f"{spec.name} is a database, so its port {port.published} admits only private networks; "
+        f"to open it to the internet, publish 0.0.0.0:{port.published}:{port.inside}"
+    )
 
 
 def warn_of_names(view: View, stack: str, known: Sequence[str] = (), *, tell: Tell) -> None:

@@ -1,13 +1,17 @@
-"""Find the services that need the same port of a node."""
+"""Find the services that need the same port of a node, and the ports that are not for everybody."""
 
 from collections.abc import Iterable, Iterator
 
 from attrs import evolve
 
+from meshswarm.model.databases import program_of
 from meshswarm.model.network import Port, Protocol
 from meshswarm.model.service import ServiceSpec, TaskSpec
 
 _ANY_ADDRESS = {"", "0.0.0.0", "::"}
+
+_DATABASE_PORTS = {1433, 3306, 5432, 6379, 6432, 9200, 11211, 27017}
+"""SQL Server, MySQL, PostgreSQL, Redis, PgBouncer, Elasticsearch, memcached and MongoDB."""
 
 
 def ports_of(task: TaskSpec) -> Iterator[Port]:
@@ -38,3 +42,22 @@ class PortUsers:
 def open_ports(spec: TaskSpec) -> tuple[Port, ...]:
     """Return the published ports. As with Docker, a task with only internal networks has none."""
     return () if spec.networks and all(use.internal for use in spec.networks) else spec.ports
+
+
+def is_database(task: TaskSpec) -> bool:
+    """Return whether the image is a known database and nothing else.
+
+    Mounts do not count, since an app may bring its own database. MQTT is for devices anywhere.
+    """
+    program = program_of(evolve(task, mounts=()))
+    return program is not None and program.name != "Mosquitto"
+
+
+def is_private(port: Port, *, of_database: bool) -> bool:
+    """Return whether this port of every node is closed to the internet. `0.0.0.0` opens it."""
+    return port.is_ingress and not port.host_ip and (of_database or port.target in _DATABASE_PORTS)
+
+
+def private_ports(task: TaskSpec) -> list[Port]:
+    """Return the task's published ports that are closed to the internet."""
+    return [port for port in open_ports(task) if is_private(port, of_database=is_database(task))]

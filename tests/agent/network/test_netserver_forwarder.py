@@ -229,3 +229,22 @@ async def test_only_nodes_of_one_cluster_share_a_port(port: int, protocol: Proto
             ports.change(ours)
             assert taken == await ports.listen()
         assert {} == await ports.listen()
+
+
+@pytest.mark.parametrize("protocol", [Protocol.TCP, UDP])
+async def test_a_private_port_serves_only_the_admitted_clients(port: int, protocol) -> None:
+    heard = []
+    with listening() as target, replying(lambda data: heard.append(data) or [data]) as echo:
+        (forward,) = forwarding(
+            port, echo if protocol is UDP else target, protocol=protocol
+        ).forwards
+        async with serving(Served(forwards=(evolve(forward, admitted=("127.0.0.7/32",)),))):
+            if protocol is UDP:
+                with await dial(port, SOCK_DGRAM) as stranger:
+                    stranger.send(b"stranger")
+                with await dial(port, SOCK_DGRAM, source="127.0.0.7") as client:
+                    assert [await exchange(client, b"own")] == heard
+            else:
+                await expect_reset(port)
+                with await dial(port, source="127.0.0.7") as client, await accept(target) as server:
+                    assert await carries(client, server)

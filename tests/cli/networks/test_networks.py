@@ -76,6 +76,13 @@ def test_why_inspect_and_events_say_who_gets_traffic(client: WiredClient, capsys
     assert words in capsys.readouterr().out
 
 
+@pytest.mark.parametrize("address", ["", "0.0.0.0:"])
+def test_a_deploy_says_how_to_open_a_private_port(client, tmp_path, capsys, address) -> None:
+    assert 0 == client.deploy(tmp_path, f'{SHOP}  sql: {{image: x, ports: ["{address}1:3306"]}}')
+    said = "port 1 admits only private networks; to open it to the internet, publish 0.0.0.0:1:3306"
+    assert (not address) == (said in capsys.readouterr().err)
+
+
 def test_simulate_moves_the_traffic_of_a_killed_node(client: WiredClient, capsys: Capture) -> None:
     words = ("simulate", "--kill", "n2", "--for", "30s")
     _, web = document(client, capsys, *words)["services"]

@@ -1,6 +1,7 @@
 """Choose the target for a new connection or flow of a published port."""
 
 from collections.abc import Collection, Iterator
+from ipaddress import ip_address, ip_network
 
 from meshswarm.network.served import Forward
 
@@ -28,8 +29,17 @@ class Targets:
             [x for x in group if not (x[1] == self.port and _is_loopback(x[0]))]
             for group in (forward.near, forward.far)
         ]
+        self._admitted = [ip_network(network) for network in forward.admitted]
         self._all = {target for group in self._groups for target in group}
         self._avoided_until_s = {k: v for k, v in self._avoided_until_s.items() if k in self}
+
+    def admits(self, source: str) -> bool:
+        """Return whether a client with this address may use the port."""
+        if not self._admitted:
+            return True
+        client = ip_address(source)
+        client = getattr(client, "ipv4_mapped", None) or client
+        return any(client in network for network in self._admitted)
 
     def avoid(self, target: Target, now_s: float) -> None:
         """Prefer the other targets for a while."""

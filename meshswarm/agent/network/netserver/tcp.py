@@ -49,7 +49,10 @@ class Connections:
         self._by_port: Counter[int] = Counter()
 
     def take(self, targets: Targets, client: socket.socket, source: tuple[str, int]) -> None:
-        """Forward a new connection, or reset it if there are too many."""
+        """Forward a new connection, or reset it if it is not admitted or there are too many."""
+        if not targets.admits(source[0]):
+            sockets.reset(client)
+            return
         if self._count >= self._limit or self._by_port[targets.port] >= self._limit * PORT_SHARE:
             sockets.warn("port %d resets new connections: %d are open", targets.port, self._count)
             sockets.reset(client)

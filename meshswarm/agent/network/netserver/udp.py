@@ -41,7 +41,7 @@ class Flows:
         """In the order of their last use."""
 
     def take(self, targets: Targets, receiver: Receiver, data: bytes, sender: Sender) -> None:
-        """Pass a client's datagram on, or drop it if the port has no target."""
+        """Pass a client's datagram on, or drop it if the port has no target for this client."""
         flow = self._flows.get((receiver, sender)) or self._open(targets, receiver, sender)
         if flow is not None:
             self._touch(flow)
@@ -66,7 +66,7 @@ class Flows:
             self._close(flow)
 
     def _open(self, targets: Targets, receiver: Receiver, sender: Sender) -> _Flow | None:
-        target = targets.choose(time.monotonic())
+        target = targets.choose(time.monotonic()) if targets.admits(sender.source[0]) else None
         if target is None:
             return None
         if len(self._flows) >= self._limit:
