@@ -87,7 +87,7 @@ def ended(record: TaskRecord, held: Held, now_ms: int) -> TaskStatus:
         state, reason, message = TaskState.COMPLETE, Reason.COMPLETED, "it ended with exit code 0"
     elif end.out_of_memory and end.signal_name == "SIGKILL":
         state, reason = TaskState.FAILED, Reason.OUT_OF_MEMORY
-        message = f"it was killed for using more memory than its limit{_last_line(record)}"
+        message = f"it was killed {_for_memory(record)}{_last_line(record)}"
     elif end.signal_name is not None:
         state, reason = TaskState.FAILED, Reason.SIGNALLED
         message = f"it was ended by {end.signal_name}{_lost_process(end)}{_last_line(record)}"
@@ -95,6 +95,13 @@ def ended(record: TaskRecord, held: Held, now_ms: int) -> TaskStatus:
         state, reason = TaskState.FAILED, Reason.EXITED
         message = f"exit code {end.code}{_lost_process(end)}{_last_line(record)}"
     return terminal(record, state, reason, message, held, now_ms)
+
+
+def _for_memory(record: TaskRecord) -> str:
+    """Return whose memory has run out. The kernel's report does not say so."""
+    if record.assignment is not None and record.assignment.spec.limits.memory_bytes:
+        return "for using more memory than its limit"
+    return "because its host ran out of memory"
 
 
 def _lost_process(end: Exit) -> str:

@@ -152,6 +152,16 @@ def test_each_end_has_its_state_and_reason() -> None:
         assert (state, reason) == (toy.status().state, toy.status().reason)
 
 
+@pytest.mark.parametrize(("limit", "words"), [(0, "its host ran out"), (1 << 26, "than its limit")])
+def test_only_a_task_with_a_memory_limit_is_said_to_have_exceeded_it(limit, words):
+    toy, wanted = running(), assignment()
+    runs = evolve(wanted.spec, limits=evolve(wanted.spec.limits, memory_bytes=limit))
+    toy.tell(upsert(assignment(runs=runs)))
+    toy.end(T1, Exit(code=137, out_of_memory=True))
+    toy.settle()
+    assert words in toy.status().message
+
+
 def test_an_ended_task_never_starts_again() -> None:
     toy = running()
     toy.end(T1, Exit(code=1))
