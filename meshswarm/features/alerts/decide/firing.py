@@ -4,10 +4,13 @@ from collections.abc import Container
 
 from attrs import evolve
 
+from meshswarm.control.nodes.events import SHUT_DOWN
 from meshswarm.features.alerts.decide.conditions import troubles
 from meshswarm.features.alerts.decide.git import is_of_commit
 from meshswarm.model.alert import LATER_KINDS, LISTED_KINDS, Alert, AlertKind
+from meshswarm.model.node import Node, NodeState
 from meshswarm.reports.problems import listing
+from meshswarm.reports.problems.services import DOWN_MS
 from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.topics.alerts import ChangeAlerts
 from meshswarm.store.versions import WITH_CERTIFICATE_ALERTS, WITH_PROBLEMS, managers_know
@@ -29,6 +32,11 @@ pause between restarts, and the time that ends a crash loop."""
 AT_ONCE = 200
 """How many alerts one command writes, and how many it deletes."""
 
+_OF_REBOOTS = (AlertKind.SERVICE_DOWN, AlertKind.CRASH_LOOP, AlertKind.REQUESTS_FAILING)
+
+_STEPS = (SHUT_DOWN, NodeState.READY.value, NodeState.DOWN.value)
+"""The events that tell a reboot from an outage."""
+
 
 class Causes:
     """The causes among the alerts of one view, as release 0.5 offered them."""
@@ -43,7 +51,12 @@ class Causes:
 
 def firing(view: View, now_ms: int) -> list[Alert]:
     """Return the present alerts, each with its cause, in order. This looks at every task."""
-    found = {one.key: one for one in troubles(view, now_ms) if not _awaits_rollout(view, one)}
+    rebooting = _rebooting_apps(view, now_ms)
+    found = {
+        alert.key: alert
+        for alert in troubles(view, now_ms)
+        if not (_awaits_rollout(view, alert) or _awaits_reboot(view, alert, rebooting))
+    }
     for key in [key for key, one in found.items() if is_of_commit(view, one)]:
         del found[key]
         if key in view.alerts:  # it began before the commit, and is not over
@@ -79,6 +92,29 @@ def _awaits_rollout(view: View, alert: Alert) -> bool:
         return False
     rollout = view.rollouts.get(view.service_ids[alert.subject])
     return rollout is not None and rollout.phase.is_active
+
+
+def _rebooting_apps(view: View, now_ms: int) -> set[str]:
+    """Return the stacks, and the services without one, that have had tasks on a rebooting host."""
+    nodes = (node for node in view.nodes.values() if _reboots(node, now_ms))
+    return {task.stack or task.service_name for node in nodes for task in view.tasks_on(node.id)}
+
+
+def _reboots(node: Node, now_ms: int) -> bool:
+    """Return whether the node has announced a shutdown and is not late, or has just returned."""
+    if node.is_shutting_down:
+        return node.state is not NodeState.DOWN
+    steps = [event for event in node.events if event.event in _STEPS][-2:]
+    is_back = [event.event for event in steps] == [SHUT_DOWN, NodeState.READY.value]
+    return is_back and now_ms - steps[-1].at_ms < DOWN_MS
+
+
+def _awaits_reboot(view: View, alert: Alert, rebooting: Container[str]) -> bool:
+    """Return whether this is a new trouble of a service that a planned reboot explains."""
+    if alert.kind not in _OF_REBOOTS or alert.key in view.alerts:
+        return False
+    service = view.service_named(alert.subject)
+    return service is not None and (service.spec.stack or alert.subject) in rebooting
 
 
 def _continued(alert: Alert, stored: Alert | None, present: Container[str], now_ms: int) -> Alert:
