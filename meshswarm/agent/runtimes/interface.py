@@ -39,6 +39,10 @@ Stream = Literal["stdout", "stderr"]
 STREAMS: tuple[Stream, ...] = ("stdout", "stderr")
 
 
+class DamagedLog(MeshswarmError):
+    """All readable lines of a log have been yielded, but others were lost."""
+
+
 class RuntimeFailure(MeshswarmError):
     """Raised if a runtime could not carry out a call. `reason` is for programs."""
 

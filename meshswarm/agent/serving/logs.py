@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 
 from attrs import define
 
-from meshswarm.agent.runtimes.interface import LogLine, Runtime, Stream
+from meshswarm.agent.runtimes.interface import DamagedLog, LogLine, Runtime, Stream
 from meshswarm.errors import Invalid, NotFound
 from meshswarm.formats.text_codes import ROTATED
 from meshswarm.ids import TaskId
@@ -24,8 +24,6 @@ may hold a full window of chunks for each task."""
 
 FRAME_BYTES = 70
 """The bytes that Docker's driver `json-file` adds to the JSON text of each line."""
-
-_GAP = Chunk({"stream": "stdout", "lines": [], "at_ms": None, "times": [], "gap": ROTATED})
 
 
 @define
@@ -69,7 +67,7 @@ def serve_logs(
 
     A request is {"task", "follow", "tail", "since_ms"}. Each chunk is {"stream", "lines", "at_ms",
     "times"}: successive lines of one stream, when the first one was written, and when each one was
-    (None if unknown). A log that is near `limit_bytes` gets one chunk with "gap" and no lines.
+    (None if unknown). A damaged log, or one near `limit_bytes`, gets a chunk with only a "gap".
     """
 
     async def answer(request: Request) -> AsyncIterator[Chunk]:
@@ -78,18 +76,25 @@ def serve_logs(
         if runtime is None:
             raise NotFound(f"this node does not have task {task_id}")
         fullness, count, is_full = Fullness(limit_bytes, since_ms, now_ms()), 0, False
-        async for group in runtime.logs(task_id, follow=follow, tail=tail, since_ms=since_ms):
-            for chunk in chunks_of(group):
-                yield chunk
-            count += len(group)
-            if fullness.is_reached_by(group):
-                is_full = True
-                if tail is None:
-                    yield _GAP
+        try:
+            async for group in runtime.logs(task_id, follow=follow, tail=tail, since_ms=since_ms):
+                for chunk in chunks_of(group):
+                    yield chunk
+                count += len(group)
+                if fullness.is_reached_by(group):
+                    is_full = True
+                    if tail is None:
+                        yield _gap(ROTATED)
+        except DamagedLog as damage:
+            yield _gap(damage.message)
         if is_full and not follow and count < (tail or 0):
-            yield _GAP
+            yield _gap(ROTATED)
 
     endpoint.on_stream(METHOD, answer, roles={PeerRole.MANAGER})
+
+
+def _gap(why: str) -> Chunk:
+    return Chunk({"stream": "stdout", "lines": [], "at_ms": None, "times": [], "gap": why})
 
 
 def chunks_of(group: Iterable[LogLine]) -> Iterator[Chunk]:

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from attrs import Factory, define, evolve
 
-from meshswarm.agent.runtimes.interface import LogLine, Runtime
+from meshswarm.agent.runtimes.interface import DamagedLog, LogLine, Runtime
 from meshswarm.agent.serving.logs import Fullness, chunks_of
 from meshswarm.agent.task_record import HeldState, TaskRecord
 from meshswarm.errors import Corrupt, MeshswarmError, NotFound
@@ -219,6 +219,8 @@ class LogKeeper:
             gap = gap if end.is_whole else f"only its last {end.lines:,} lines were kept"
         except TimeoutError:
             gap = "its end was not copied in time"
+        except DamagedLog as damage:
+            gap = damage.message
         except MeshswarmError as error:
             gap = f"it could not be copied: {error.message}"
         return b"".join(data for _, data in end.pieces), gap

@@ -96,6 +96,7 @@ async def test_a_log_that_breaks_off_is_not_taken_for_whole(ending) -> None:
     rest = [*sent(3, ending), b""] if isinstance(ending, bytes) else [ending]
     response = Mock(**{"raw.read.side_effect": [*sent(*frame(1, "first\n")), *rest]})
     engine = Mock(**{"logs.return_value": frames_of(response, has_terminal=False, follow=False)})
+    engine.inspect.return_value = {}
     output = Output(engine, SimpleNamespace(run=asyncio.to_thread), "c", has_terminal=False)
     groups = output.lines(follow=False, tail=None, since_ms=0)
 

@@ -4,13 +4,15 @@ import functools
 from collections import deque
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
+from pathlib import Path
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from meshswarm.agent.runtimes.bounded_threads import Calls
+from meshswarm.agent.runtimes.docker.containers.damaged_log import damaged_files, frames_in
 from meshswarm.agent.runtimes.docker.engine.calls import Engine
 from meshswarm.agent.runtimes.docker.engine.streams import BROKEN, Latest, end, next_of
-from meshswarm.agent.runtimes.interface import LogLine, RuntimeFailure
+from meshswarm.agent.runtimes.interface import DamagedLog, LogLine, RuntimeFailure
 from meshswarm.formats.plain_text import plain_line
 from meshswarm.model.task import Reason
 from meshswarm.pacing import wall_clock
@@ -35,12 +37,25 @@ class Output:
     calls: Calls
     container: str
     has_terminal: bool
+    damaged: tuple[Path, ...] = ()
+    """The log's files, if they are read in place of the engine's stream."""
 
     async def lines(
         self, *, follow: bool, tail: int | None, since_ms: int
     ) -> AsyncGenerator[Lines, None]:
         """Yield the last `tail` lines (None: all) since `since_ms`, and with `follow` new ones as
-        they come."""
+        they come. Raises `DamagedLog` after the last line if zero bytes were skipped."""
+        files = await self.calls.run(damaged_files, self.engine, self.container)
+        found = evolve(self, damaged=files)._lines(follow=follow, tail=tail, since_ms=since_ms)
+        async with aclosing(found) as groups:
+            async for lines in groups:
+                yield lines
+        if files:
+            raise DamagedLog("a power cut has left zero bytes in it, which were skipped")
+
+    async def _lines(
+        self, *, follow: bool, tail: int | None, since_ms: int
+    ) -> AsyncGenerator[Lines, None]:
         latest = Latest(wall_clock.now_ms())
         if tail is None or tail > MAX_HELD:
             latest = Latest(since_ms)
@@ -66,7 +81,7 @@ class Output:
     async def _count(self, since_ms: int) -> int:
         """Return the number of lines since `since_ms`."""
         count = 0
-        async with aclosing(self.lines(follow=False, tail=None, since_ms=since_ms)) as groups:
+        async with aclosing(self._lines(follow=False, tail=None, since_ms=since_ms)) as groups:
             async for lines in groups:
                 count += len(lines)
         return count
@@ -106,15 +121,16 @@ class Output:
         self, since_ms: int, count: int, *, follow: bool = False, tail: int | None = None
     ) -> AsyncGenerator[list[tuple[int, bytes]], None]:
         """Yield the engine's frames, at most `count` at a time. Raises if the log breaks off."""
-        read_logs = functools.partial(
-            self.engine.logs,
-            self.container,
-            has_terminal=self.has_terminal,
-            follow=follow,
-            tail=tail,
-            since_ms=since_ms,
+        read_logs = (
+            functools.partial(frames_in, self.damaged)
+            if self.damaged
+            else functools.partial(self.engine.logs, self.container, follow=follow)
         )
-        stream = await self.calls.run(read_logs)
+        stream = await self.calls.run(
+            functools.partial(
+                read_logs, has_terminal=self.has_terminal, tail=tail, since_ms=since_ms
+            )
+        )
         try:
             while frames := await self.calls.run(next_of, stream, count):
                 yield frames

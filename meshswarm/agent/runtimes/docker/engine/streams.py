@@ -2,7 +2,7 @@
 
 import contextlib
 import itertools
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from http.client import HTTPException
 from typing import Any, TypeVar
 
@@ -167,10 +167,10 @@ def terminal_frames(pieces: Iterator[bytes]) -> Iterator[Frame]:
         yield STDOUT, rest
 
 
-def end(stream: "CancellableStream[Any]") -> None:
+def end(stream: "CancellableStream[Any] | Generator[Any, None, None]") -> None:
     """End a stream from any thread. The SDK's own method fails if the engine has ended the stream
-    before."""
-    with contextlib.suppress(OSError, AttributeError):
+    before, and so does a generator's while a thread reads it."""
+    with contextlib.suppress(OSError, AttributeError, ValueError):
         stream.close()
 
 
