@@ -32,9 +32,6 @@ Nodes survive being killed, and a stopping leader would wait in vain for another
 over.
 """
 
-LOG_BYTES_MAX = 4 << 20
-"""A larger log is replaced by a new one when its node starts. The previous log is kept."""
-
 Tell = Callable[[str], None]
 
 
@@ -63,8 +60,6 @@ class Supervisor:
             if present.process.poll() is None:
                 return
             self._ended(node, present)
-        if node.log.exists() and node.log.stat().st_size > LOG_BYTES_MAX:
-            node.log.replace(node.log.with_suffix(".log.before"))
         command = [
             sys.executable,
             "-P",

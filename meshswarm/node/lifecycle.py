@@ -30,6 +30,7 @@ from meshswarm.cluster.members.rosters import MANAGERS
 from meshswarm.errors import Conflict, MeshswarmError
 from meshswarm.formats import oom_killer
 from meshswarm.formats.encryption.key_file import wrapping_key
+from meshswarm.formats.log_file import stderr_handler
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.keys import KeyPair, raw
 from meshswarm.mesh.peers import EVERYONE, Peer
@@ -381,9 +382,10 @@ def _manager_parts(
 
 
 def _log_to_stderr(settings: Settings) -> None:
+    folders = (settings.node.data_dir, settings.node.data_dir.parent)  # the second one under `dev`
     logging.Formatter.converter = time.gmtime
     logging.basicConfig(
-        stream=sys.stderr,
+        handlers=[stderr_handler(*(folder / "node.log" for folder in folders))],
         level=settings.log.level.value.upper(),
         format=("" if systemd.logs_to_journal() else "%(asctime)sZ ") + LOG_FORMAT,
     )

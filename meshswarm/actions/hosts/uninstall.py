@@ -14,8 +14,8 @@ _KEPT = "agent/volume-backups"
 BACKUPS = f"{DATA}/{_KEPT}"
 
 _OWN_FILES = (
-    "addresses first-tokens leave leave-answer node.key node.log restored-from root-key-number "
-    "roster lock owner"
+    "addresses first-tokens leave leave-answer node.key node.log node.log.1 restored-from "
+    "root-key-number roster lock owner"
 )
 """The files that a node writes into its data directory. `owner` goes last: while it exists, the
 command can be run again."""

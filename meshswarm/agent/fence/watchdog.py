@@ -25,6 +25,7 @@ from meshswarm.agent.fence.start_fence import StartFence
 from meshswarm.agent.network.nftables import Nftables
 from meshswarm.agent.runtimes import procfs
 from meshswarm.agent.runtimes.procfs import Mark, boot_ms
+from meshswarm.formats.log_file import stderr_handler
 
 log = logging.getLogger(__name__)
 
@@ -359,7 +360,8 @@ def detach() -> None:
         os._exit(0)
     os.setsid()
     os.dup2(2, 1)  # the agent reads standard output until its end
-    logging.basicConfig(format="%(asctime)s %(message)s")
+    handler = stderr_handler(Path("/proc/self/fd/2").resolve())
+    logging.basicConfig(format="%(asctime)s %(message)s", handlers=[handler])
 
 
 def main() -> None:
