@@ -22,6 +22,7 @@ from meshswarm.model.service import Mode, RestartCondition, RestartPolicy
 from meshswarm.model.task import Reason, TaskState
 from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.reports.problems.causes import FRESH_MS
+from meshswarm.reports.problems.services import ROLLED_BACK_MS
 from meshswarm.store.handlers import alerts as handlers
 from meshswarm.store.lookups.alerts import queue_of
 from meshswarm.store.persistent_map import Map
@@ -183,7 +184,7 @@ def test_only_the_clusters_own_rollback_fires_and_only_for_a_while():
     state = view([UP], [WEB])
     assert [] == keys(rolling(state, RolloutPhase.ROLLED_BACK, RolloutReason.BY_HAND))
     assert ["rollout_failed/web"] == keys(rolling(state, RolloutPhase.ROLLED_BACK))
-    assert [] == keys(rolling(state, RolloutPhase.ROLLED_BACK), conditions.ROLLED_BACK_MS)
+    assert [] == keys(rolling(state, RolloutPhase.ROLLED_BACK), ROLLED_BACK_MS)
 
 
 @pytest.mark.parametrize("kept", [0, 3])
