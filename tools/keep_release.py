@@ -87,7 +87,7 @@ def services(release: int, media: Path) -> dict[str, object]:
         "files": {
             **small,
             "command": ["sleep", "100000"],
-            "volumes": ["data:/data"],
+            "volumes": ["data:/data", "/unnamed"],
             "x-meshswarm": {"volumes": {"standby": True}},
         },
         "note": {"image": "note:1", "command": ["none"], "deploy": {"replicas": 0}},
@@ -95,7 +95,7 @@ def services(release: int, media: Path) -> dict[str, object]:
             **small,
             "command": ["sh", "-c", SERVE],
             "environment": {"RELEASE": str(release)},
-            "volumes": ["uploads:/uploads", f"{media}:/media"],
+            "volumes": ["uploads:/uploads", f"{media}:/media", "./site:/site:ro"],
             "deploy": ON_N1,
             "x-meshswarm": {"http": {"host": "shop.test", "port": 80}},
         },
@@ -113,6 +113,8 @@ class Cluster:
         """For the number of a row, a time at which it was the last one."""
         self.media.mkdir()
         self.files.mkdir()
+        (self.folder / "site").mkdir()
+        (self.folder / "site" / ".env").write_text("PASSWORD=of the project\n")
 
     def run(self, *words: object) -> str:
         """Run a command, which must succeed."""
@@ -172,7 +174,7 @@ class Cluster:
             self.run("volume", "move", volume, "--to", node)
 
     def prepare(self) -> None:
-        """Give the cluster its images, a secret, the entry and the stack."""
+        """Give the cluster its images, a secret, a client, the entry and the stack."""
         engines, tiny = self.hosts.engines, Layer()
         postgres.put_image(*engines.values())
         http_entry.put_traefik(self.folder, *(one.url for one in engines.values()))
@@ -181,11 +183,13 @@ class Cluster:
         eventually(lambda: self.cli.try_("node", "ls", "-o", "json").stdout.count('"ready"') == 2)
         (secret := self.folder / "token").write_text("new")
         self.run("secret", "create", "token", secret)
+        self.run("client", "add", "anna", "--role=deploy", "--stack=shop")
         self.run("image", "push", "note:1", "--from", "n1")
         self.run("entry", "enable", f"--image={http_entry.TRAEFIK}", "--authority=none")
         self.deploy(1)
         self.move("shop_data", "n1")
         self.move("shop_rows", "n2")
+        self.run("cluster", "defaults", "--standby")
 
     def live(self) -> None:
         """Write files and rows, between snapshots, backups, a move and restores."""
@@ -196,6 +200,7 @@ class Cluster:
         self.run("volume", "snapshot", "restore", "shop_data", snapshot, "--yes")
         self.write_files(self.mounted("shop_files", "/data"), "shop_data")
         self.write_files(self.mounted("shop_web", "/uploads"), "shop_uploads")
+        self.write_files(self.mounted("shop_files", "/unnamed"), "unnamed")
         self.write_files(self.media, "media")
 
         self.write_rows(100)

@@ -12,6 +12,8 @@ with a snapshot and the log behind it. That release itself computed the digest o
   image, last words of a job, a git source, an alert, a backup plan, a backup and a drill.
 - 0.5: volume sets with `standby: true` and `standby: postgres`, their moves and kept snapshots, an
   archive of WAL, two backups, a restore, the entry, and an observation of its requests.
+- 0.6: the same, with an unnamed volume that has got a name, a folder of the project, a client that
+  is limited to a stack, and the cluster's default for standbys.
 
 `released/VERSION.backup` is what `cluster backup` of that release wrote for the same cluster.
 
@@ -26,8 +28,9 @@ btrfs-progs 6.2 and restic 0.14. Its commands wrote `released/0.4-volumes.tar.xz
   attributes. `kept` is the content of the first kept snapshot, and `aside` that of the aside.
 
 `tools/keep_release.py` wrote the files of 0.5 with the code of 78622f10, which is release 0.5.13,
-and PostgreSQL 17. Its archive of volumes has the same folders, and also the pools and the WAL of
-a database. The program says how to run it for the next release.
+and those of 0.6 with 7d990b63, both with PostgreSQL 17. Their archives of volumes have the same
+folders, and also the pools and the WAL of a database. The program says how to run it for the next
+release.
 
 The files `tests/features/**/test_released_*.py` open the pools, the repositories, the kept logs
 and the curves.
@@ -73,6 +76,7 @@ STATES = {
     "0.3": (110, "08b42563aeccc1e5fe5e3b3a09787f4d"),
     "0.4": (151, "4a8c37bb148deda8898b39f1c8bf05a8"),
     "0.5": tuple(facts("0.5")["state"]),
+    "0.6": tuple(facts("0.6")["state"]),
 }
 """By release: the last log entry, and the digest of the state that it leads to."""
 
@@ -82,6 +86,7 @@ SERVICES = {
     "0.3": ["shop_db", "shop_web"],
     "0.4": ["blog_web", "shop_db", "shop_web"],
     "0.5": ["meshswarm-entry", "shop_db", "shop_files", "shop_web"],
+    "0.6": ["meshswarm-entry", "shop_db", "shop_files", "shop_web"],
 }
 """By release: the services of the tasks that the agent has saved."""
 
@@ -89,13 +94,14 @@ BACKUPS = {
     "0.3": (108, "f25e8e9c109ecaa9d4f6f57b01fcab06"),
     "0.4": (148, "c7884e5c4b12aa8cd0877c7377c6afaa"),
     "0.5": tuple(facts("0.5")["backup"]),
+    "0.6": tuple(facts("0.6")["backup"]),
 }
 """By release: the last log entry in the backup, and the fingerprint that the release printed."""
 
-COUNTS = {"0.3": [2, 5, 1, 1], "0.4": [2, 4, 2, 1], "0.5": [1, 5, 0, 1]}
+COUNTS = {"0.3": [2, 5, 1, 1], "0.4": [2, 4, 2, 1], "0.5": [1, 5, 0, 1], "0.6": [1, 5, 0, 1]}
 """By release: the numbers of stacks, services, jobs and secrets in the backup."""
 
-OLD_NODES = {"0.3": ["old-n1"], "0.4": ["old-n1", "old-n2"], "0.5": ["old-n1", "old-n2"]}
+OLD_NODES = {"0.3": ["old-n1"], **{key: ["old-n1", "old-n2"] for key in ("0.4", "0.5", "0.6")}}
 
 
 def test_data_of_each_earlier_release_is_kept():
@@ -122,7 +128,7 @@ async def test_a_manager_reads_the_state_of_every_release(release, manager, tmp_
     assert (restored.recovered.damage, view.index, digest) == (None, *STATES[release])
 
 
-@pytest.mark.parametrize("release", ["0.3", "0.4", "0.5"])
+@pytest.mark.parametrize("release", ["0.3", "0.4", "0.5", "0.6"])
 async def test_the_whole_log_leads_to_the_same_state_as_the_snapshot(release, manager, tmp_path):
     restored = recovered(tmp_path, manager)
     await restored.journal.close()
@@ -130,7 +136,7 @@ async def test_the_whole_log_leads_to_the_same_state_as_the_snapshot(release, ma
     assert encode_view(applied(restored, View())) == encode_view(applied(restored))
 
 
-@pytest.mark.parametrize("release", ["0.4", "0.5"])
+@pytest.mark.parametrize("release", ["0.4", "0.5", "0.6"])
 async def test_beside_a_manager_of_a_release_all_its_commands_pass_unchanged(
     release, manager, tmp_path
 ):

@@ -1,4 +1,4 @@
-"""The kept logs, the curves and the notes of replaced data of release 0.5 are read as they were.
+"""The kept logs, the curves and the notes of replaced data since release 0.5 are read as they were.
 
 `tests/cluster/test_released_data.py` says how the data was made.
 """
@@ -18,17 +18,20 @@ from meshswarm.model.volume_transfer import aside_name
 from tests.features.kept_logs.test_log_keeper import running
 from tests.support.released_data import facts, unpack_data_directory
 
-FACTS = facts("0.5")
+
+@pytest.fixture(params=["0.5", "0.6"])
+def release(request):
+    return request.param
 
 
 @pytest.fixture
-def folder(tmp_path):
-    unpack_data_directory("0.5", tmp_path)
+def folder(release, tmp_path):
+    unpack_data_directory(release, tmp_path)
     return tmp_path / "agent"
 
 
-async def test_the_logs_of_removed_tasks_are_listed_and_read(folder, monkeypatch):
-    monkeypatch.setattr(kept_logs, "now_ms", lambda: FACTS["ended_ms"])  # or they would expire
+async def test_the_logs_of_removed_tasks_are_listed_and_read(release, folder, monkeypatch):
+    monkeypatch.setattr(kept_logs, "now_ms", lambda: facts(release)["ended_ms"])  # or they expire
     files = sorted((folder / "kept-logs").iterdir())
 
     async def lines_of(row):
@@ -45,16 +48,17 @@ async def test_the_logs_of_removed_tasks_are_listed_and_read(folder, monkeypatch
     assert files == sorted((folder / "kept-logs").iterdir()), "it deletes what it cannot read"
 
 
-def test_the_curves_have_the_same_points(folder):
+def test_the_curves_have_the_same_points(release, folder):
+    kept = facts(release)
     read = {
-        subject: list(map(attrs.asdict, read_points(folder / "curves", subject, FACTS["ended_ms"])))
-        for subject in FACTS["curves"]
+        subject: list(map(attrs.asdict, read_points(folder / "curves", subject, kept["ended_ms"])))
+        for subject in kept["curves"]
     }
-    assert read == FACTS["curves"]
+    assert read == kept["curves"]
     assert all(read.values())
 
 
-async def test_the_volume_that_a_restore_has_replaced_is_listed_and_expires_later(folder):
+async def test_the_volume_that_a_restore_has_replaced_is_listed_and_expires_later(release, folder):
     (note,) = (folder / "replaced").iterdir()
     volume = aside_name("shop_uploads", note.stem)
     data = AsyncMock(**{"own_names.return_value": [volume], "place_of.return_value": None})
@@ -62,4 +66,4 @@ async def test_the_volume_that_a_restore_has_replaced_is_listed_and_expires_late
     (found,) = await ReplacedData(data, folder / "replaced").listed()
 
     assert ("shop_uploads", note.stem, True) == (found.name, found.transfer, found.expires)
-    assert FACTS["written_ms"]["700"] < found.at_ms < FACTS["ended_ms"]
+    assert facts(release)["written_ms"]["700"] < found.at_ms < facts(release)["ended_ms"]

@@ -1,7 +1,7 @@
-"""The backup repositories of releases 0.4 and 0.5 are listed, and their parts are restored whole.
+"""The backup repositories of releases since 0.4 are listed, and their parts are restored whole.
 
 `tests/cluster/test_released_data.py` says what they hold, and how they were made.
-`tests/features/standby/test_released_postgres.py` restores the database of 0.5 from its WAL.
+`tests/features/standby/test_released_postgres.py` restores the databases from their WAL.
 """
 
 import asyncio
@@ -32,6 +32,7 @@ pytestmark = pytest.mark.engines  # CI installs restic for the tests with this m
 STATES = {
     "0.4": (97, "c4e8b212653e85e46103996ef5e6125f"),
     "0.5": tuple(facts("0.5")["saved_state"]),
+    "0.6": tuple(facts("0.6")["saved_state"]),
 }
 """By release: the last log entry in the newest saved state, and that state's fingerprint."""
 
@@ -77,7 +78,7 @@ async def test_the_state_comes_back_whole(release, restic, view):
     assert (saved.backup, (state.index, digest)) == (max(view.backups), STATES[release])
 
 
-async def test_volumes_paths_and_images_come_back_whole(restic, view, tmp_path):
+async def test_volumes_paths_and_images_come_back_whole(release, restic, view, tmp_path):
     backup, (image,) = view.backups[max(view.backups)], view.images.values()
     parts = tuple(
         one for one in backup.parts if one.kind is not PartKind.STATE and not one.recovery
@@ -101,4 +102,7 @@ async def test_volumes_paths_and_images_come_back_whole(restic, view, tmp_path):
     for name in ("shop_data", "shop_uploads", "media"):
         staged = Path(staged_name(str(tmp_path / "restored" / name), row.staging))
         assert facts_of(staged) == facts_of(tmp_path / "files" / name)
+    if release == "0.6":
+        staged = Path(staged_name(folders["shop_files_unnamed_1"], row.staging))
+        assert facts_of(staged) == facts_of(tmp_path / "files" / "unnamed")
     assert blobs == {blob.digest for blob in image.manifest.blobs()}

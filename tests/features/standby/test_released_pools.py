@@ -1,4 +1,4 @@
-"""The volume pools of releases 0.4 and 0.5 are used as they are, by the owner and by its standby.
+"""The volume pools since release 0.4 are used as they are, by the owner and by its standby.
 
 `tests/cluster/test_released_data.py` says what the pools hold, and how they were made.
 """
@@ -25,8 +25,8 @@ pytestmark = pytest.mark.docker
 
 VOLUME = "shop_data"
 
-COPIED = {"0.4": "3-7-1798450655066", "0.5": "3-6-1799099847589"}
-"""By release: the last snapshot that the standby has fetched."""
+COPIED = {"0.4": "3-7-1798450655066", "0.5": "3-6-1799099847589", "0.6": "2-4-1799417352838"}
+"""By release: the last snapshot that the standby has fetched. Its name begins with the epoch."""
 
 
 @pytest.fixture
@@ -75,7 +75,7 @@ async def test_both_pools_open_whole_and_go_on_with_differences(released, copied
         return facts_of(pool.root / "sets" / row.id / "snapshots" / name / "data/volumes" / VOLUME)
 
     snapshots = frozenset({*kept, copied})
-    assert Contents(epoch=3, snapshots=snapshots) == await primary.contents(row.id)
+    assert Contents(epoch=int(copied[0]), snapshots=snapshots) == await primary.contents(row.id)
     assert Contents(snapshots=snapshots) == await standby.contents(row.id)
     for pool in (primary, standby):
         assert written["kept"] == in_snapshot(pool, kept[0])

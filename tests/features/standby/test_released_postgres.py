@@ -1,4 +1,4 @@
-"""A database with `standby: postgres` of release 0.5 opens: from both pools, and from its WAL.
+"""A database with `standby: postgres` of 0.5 and 0.6 opens: from both pools, and from its WAL.
 
 `tests/cluster/test_released_data.py` says how the data was made.
 """
@@ -35,13 +35,18 @@ pytestmark = pytest.mark.engines
 VOLUME, LAST_ROW = "shop_rows", 700
 
 
+@pytest.fixture(scope="module", params=["0.5", "0.6"])
+def release(request):
+    return request.param
+
+
 @pytest.fixture(scope="module")
-def kept(tmp_path_factory):
+def kept(release, tmp_path_factory):
     """The last state of the cluster, its pools and its repository, and an engine with the image."""
     assert postgres.install() is None
     folder = tmp_path_factory.mktemp("released")
-    unpack_volumes("0.5", folder, "pools", "repository")
-    view = asyncio.run(last_state("0.5", folder / "data"))
+    unpack_volumes(release, folder, "pools", "repository")
+    view = asyncio.run(last_state(release, folder / "data"))
     (row,) = (one for one in view.volume_sets.values() if one.policy.streams)
     cluster_id = owner_of(folder / "data").cluster_id
     with raised("a") as rig:
@@ -97,8 +102,8 @@ async def test_the_synchronous_copy_takes_over_with_all_rows(kept):
     [("200", 200), ("400", 400), (None, 500), ("600", 600)],
     ids=["before the move", "after the move", "the last backup", "after the last backup"],
 )
-async def test_a_restore_has_exactly_the_rows_of_its_time(kept, tmp_path, at, last):
-    until_ms = at and facts("0.5")["written_ms"][at]
+async def test_a_restore_has_exactly_the_rows_of_its_time(release, kept, tmp_path, at, last):
+    until_ms = at and facts(release)["written_ms"][at]
     (row,) = planned(kept.view, "shop_db", until_ms=until_ms)
     row, (servers, agent) = evolve(row, id=f"r{last}", attempt=1), servers_of(kept, row.node_id)
     access = Repository(url=str(kept.folder / "repository"), password=PASSPHRASE.encode())
