@@ -232,7 +232,7 @@ class RpcHandlers:
     async def _current(self, tables: frozenset[Table]) -> View:
         """Return a view in which these tables are up to date. Raises `Unavailable`."""
         await self._proposals.read()
-        if Table.MEMBERS in tables and self._imported is not None:
+        if tables & {Table.MEMBERS, Table.CLUSTER_DEFAULTS} and self._imported is not None:
             await self._imported()
         return self._driver.feed.view
 

@@ -147,7 +147,7 @@ async def test_the_first_read_has_the_default_standby_and_a_later_choice_stays(t
         await until(lambda: cluster.leader is not None)
         manager = cluster.leader
         async with connected(OPS, name="ops", managers=[manager.peer]) as client:
-            assert protects_by_default(await client.read(Table.MEMBERS, Table.CLUSTER_DEFAULTS))
+            assert protects_by_default(await client.read(Table.CLUSTER_DEFAULTS))
         await manager.propose(SetDefaults(standby=False))
         await restart_with_anna(cluster)
         assert "anna" in await names_from(manager)
