@@ -159,6 +159,8 @@ class Wire:
     """The size of the largest packet of a task that fits into a packet between hosts."""
     public_key: str = field(default="", validator=matches_re(r"([A-Za-z0-9+/]{43}=)?"))
     """The node's WireGuard key; empty if its traffic is plain text."""
+    lacks_wireguard: bool = False
+    """Whether the node has no key although its settings ask for encryption."""
     obstacle: str = ""
     """Why the node cannot join networks across hosts, and what helps; empty if it can."""
     problems: tuple[str, ...] = ()
@@ -180,6 +182,14 @@ class Wire:
     def is_loopback(self) -> bool:
         """Return whether the cluster is on one host, as with `meshswarm dev`."""
         return self.address.startswith("127.")
+
+    def refuses(self, other: "Wire") -> bool:
+        """Return whether two nodes exchange no traffic of tasks, because it would be plain text to
+        or from a public address. With `network.wireguard = false`, a node agrees to plain text."""
+        ends = {self.address, other.address}
+        if not (self.lacks_wireguard or other.lacks_wireguard) or len(ends - {""}) < 2:
+            return False
+        return any(IPv4Address(address).is_global for address in ends)
 
     def port_problem(self, port: int, protocol: Protocol) -> str:
         """Return why the node cannot listen on a published port; empty if it can."""

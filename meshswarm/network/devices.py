@@ -7,6 +7,7 @@ learning, an address that moves to another host is unreachable for seconds.
 
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import filterfalse
 from typing import Any
 
 from attrs import frozen
@@ -84,7 +85,7 @@ def wire_mtu(outlook: Outlook) -> int:
 
 def vxlans_of(outlook: Outlook) -> Iterator[Vxlan]:
     """Yield the wire, and a segment for each of the node's networks."""
-    pool, peers = outlook.me.wire.pool, outlook.peers.values()
+    pool, peers = outlook.me.wire.pool, filterfalse(outlook.refuses, outlook.peers.values())
     yield Vxlan(
         name=WIRE,
         id=MARK,
@@ -108,7 +109,9 @@ def _entries(outlook: Outlook, network: Network) -> Iterator[Entry]:
         places += stream.addresses.items() if stream.network == network.name else ()
     for node_id, address in places:
         peer = outlook.peers.get(node_id)
-        if peer is not None and (outlook.is_encrypted(peer) or not network.encrypted):
+        if peer is None or outlook.refuses(peer):
+            continue
+        if outlook.is_encrypted(peer) or not network.encrypted:
             mac, way = mac_of(address), outlook.way_to(peer)
             yield from ((mac, way), (mac, ""), (EVERYBODY, way))
 

@@ -128,6 +128,10 @@ class Outlook:
         """Return whether the traffic to this node goes through WireGuard."""
         return bool(self.me.wire.public_key and peer.wire.public_key)
 
+    def refuses(self, node: NodeRoute) -> bool:
+        """Return whether no traffic of tasks may go to this node, or come from it."""
+        return self.me.wire.refuses(node.wire)
+
     def way_to(self, peer: NodeRoute) -> str:
         """Return the address to which VXLAN packets for this node go."""
         if self.is_encrypted(peer):

@@ -5,6 +5,7 @@ The view needs the tables of nodes and networks; for `why_local` also that of se
 
 from enum import Enum
 
+from meshswarm.formats.wording import listed
 from meshswarm.model.addresses import MAX_WIRED_NODES, network_numbers
 from meshswarm.model.network import NetworkUse
 from meshswarm.model.node import Node, NodeRole, NodeState
@@ -13,11 +14,21 @@ from meshswarm.store.lookups.networks import Users, pool_of
 from meshswarm.store.versions import WITH_NETWORKS, Behind, behind, is_earlier
 from meshswarm.store.view import View
 
+MOST_NAMED = 10
+
 ENCRYPTING = (
     "a node encrypts it if its host has `wg` and WireGuard in the kernel (`modprobe wireguard`), "
     "unless `network.wireguard` is false"
 )
 """Continues a sentence about traffic that is plain text."""
+
+
+AGAINST_REFUSAL = (
+    "install `wireguard-tools` and a kernel with WireGuard, or connect the hosts by a private "
+    "network. To allow plain text, set `wireguard = false` under `[network]` in the node's "
+    "settings, and restart it"
+)
+"""What helps a node whose plain traffic is refused."""
 
 
 class Transport(Enum):
@@ -86,9 +97,21 @@ class Overlay:
             )
         return ""
 
+    def refusal(self, node: Node) -> str:
+        """Return why a node without WireGuard is cut off from others, and what helps; or ""."""
+        wire = node.description.wire
+        others = self._view.servers() if wire.lacks_wireguard else ()
+        if not (names := [other.name for other in others if wire.refuses(other.description.wire)]):
+            return ""
+        cure = self.obstacle(node) or AGAINST_REFUSAL
+        return (
+            f"the traffic of its tasks with {listed(names, most=MOST_NAMED)} would cross a public "
+            f"network as plain text, so it is refused: {cure}"
+        )
+
     def troubles(self, node: Node) -> list[str]:
         """Return the node's obstacle and problems. Those of a node that is down are outdated."""
-        found = (self.obstacle(node), *node.description.wire.problems)
+        found = (self.refusal(node) or self.obstacle(node), *node.description.wire.problems)
         return [] if node.state is NodeState.DOWN else [one for one in found if one]
 
     def why_local(self, name: str, users: Users) -> str:

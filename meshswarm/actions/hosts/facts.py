@@ -36,6 +36,7 @@ has dnf && echo installer=dnf
 for one in {" ".join(one.name for one in PROGRAMS)}; do has $one && echo program=$one; done
 has restic && echo "restic=$(restic version)"
 has nft && echo "nft=$(nft --version)"
+{{ [ -d /sys/module/wireguard ] || modprobe --dry-run wireguard; }} && echo wireguard=yes
 for one in {" ".join(PYTHONS)}; do
     # The system's own comes first, because a service cannot count on a user's.
     for file in /usr/bin/$one $(command -v $one); do
@@ -104,6 +105,8 @@ class HostNode:
     pool: str = ""
     """The setting `network.pool`, or empty for the default."""
     is_witness: bool = False
+    allows_plain: bool = False
+    """Whether the setting `network.wireguard` is false."""
 
 
 @frozen(kw_only=True)
@@ -136,6 +139,8 @@ class Facts:
     is_docker_snap: bool = False
     is_docker_disabled: bool = False
     """Whether systemd has a unit for Docker, and does not start it at a boot."""
+    has_wireguard: bool = True
+    """Whether the kernel has WireGuard, or can load it."""
     firewall: str = ""
     """`ufw` or `firewalld` if it is active; else `iptables` if that refuses packets by default."""
     addresses: tuple[str, ...] = ()
@@ -204,6 +209,7 @@ def facts_in(output: str, ssh_address: str = "") -> Facts:
         is_docker_snap=is_snap(one["docker_root"]),
         is_docker_disabled=bool(one["docker_disabled"]),
         routes=tuple(map(_route_in, every["route"])),
+        has_wireguard=bool(one["wireguard"]),
         firewall=one["firewall"],
         addresses=_usable([ssh_address, *every["address"]]),
         is_port_taken=bool(one["port_taken"]),
@@ -265,6 +271,7 @@ def _node_in(text: str, file: str) -> HostNode:
             has_network="network" in settings,
             pool=str(settings.get("network", {}).get("pool", "")),
             is_witness=settings["node"].get("witness") is True,
+            allows_plain=settings.get("network", {}).get("wireguard") is False,
         )
     except (tomllib.TOMLDecodeError, KeyError, TypeError, AttributeError) as error:
         raise Invalid(

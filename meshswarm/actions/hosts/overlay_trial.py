@@ -19,7 +19,7 @@ from meshswarm.ids import NodeId
 from meshswarm.model.node import Node, NodeState
 from meshswarm.network.devices import TUNNEL_PORT, VXLAN_PORT
 from meshswarm.network.trial import HOLD_S, METHOD, Tried
-from meshswarm.reports.overlay import ENCRYPTING, Overlay
+from meshswarm.reports.overlay import ENCRYPTING, MOST_NAMED, Overlay
 from meshswarm.store.view import Table, View
 
 ROUNDS = 12
@@ -32,8 +32,6 @@ PAUSE_S = 0.5
 CALL_S = 0.8 * HOLD_S
 """How long a node may take to answer. The others keep their devices meanwhile."""
 
-MOST_NAMED = 10
-
 _OPEN_PORTS = (
     f"all hosts need UDP {VXLAN_PORT} and {TUNNEL_PORT} open to each other, also in the provider's "
     "firewall"
@@ -42,6 +40,7 @@ _LOWER_MTU = (
     "the path carries smaller packets than the hosts' devices, as inside a VPN. On these hosts, "
     "lower the MTU of the device with that address, such as with `ip link set eth0 mtu 1280`"
 )
+_ENCRYPT = "hosts with public addresses need WireGuard"
 
 Answers = Mapping[NodeId, Tried | MeshswarmError]
 Pair = frozenset[NodeId]
@@ -129,6 +128,8 @@ def judge(
     if len(nodes) < 2:
         obstacles = ((one.name, overlay.obstacle(one)) for one in nodes)
         return Verdict(warnings=[f"{name} has no overlay: {why}" for name, why in obstacles if why])
+    if said := [f"{node.name}: {why}" for node in nodes if (why := overlay.refusal(node))]:
+        return Verdict(failures=said[:MOST_NAMED], advice=_ENCRYPT)
     ready, warnings, failures = [], [], []
     for node in nodes:
         answer = answers.get(node.id)

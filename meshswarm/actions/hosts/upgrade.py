@@ -3,6 +3,8 @@
 from collections.abc import Iterator, Sequence
 from functools import partial
 
+from attrs import evolve
+
 from meshswarm.actions.events import info
 from meshswarm.actions.hosts import checks, steps
 from meshswarm.actions.hosts.facts import Facts
@@ -11,7 +13,9 @@ from meshswarm.actions.hosts.host import Ask, Host, Job, Plan, prepare_all, refu
 from meshswarm.actions.hosts.layout import GO_BACK
 from meshswarm.actions.hosts.steps import Goal, Step
 from meshswarm.errors import Conflict, MeshswarmError
+from meshswarm.formats.wording import listed
 from meshswarm.model.member import Member, MemberRole
+from meshswarm.reports.overlay import AGAINST_REFUSAL
 
 STEADY_S = 3.0
 """How long an upgraded node must work before the next one restarts."""
@@ -51,9 +55,27 @@ def _obstacles(facts: Facts, goal: Goal, health: Health, may_repair: bool) -> It
     # An earlier release may not open the node's data.
     if checks.is_newer(version := health.version_of(member.id), goal):
         yield f"its node has the later version {version}: upgrade meshswarm on this machine first"
+    yield from _against_cut(facts, member, health)
     # Nodes that do not work come first, and their upgrade may give the majority back.
     if steps.restart(facts, goal) and not may_repair:
         yield from filter(None, [health.against_restart(member.id)])
+
+
+def _against_cut(facts: Facts, member: Member, health: Health) -> Iterator[str]:
+    """Yield a reason if the node sends plain text now, which it would refuse after the upgrade."""
+    node = health.view.nodes.get(member.id)
+    if node is None or facts.node is None or facts.node.allows_plain:
+        return
+    wire = node.description.wire
+    gets_key = wire.is_usable and facts.has_wireguard  # the upgrade installs `wg`
+    if wire.public_key or wire.lacks_wireguard or gets_key:
+        return
+    after = evolve(wire, lacks_wireguard=True)
+    if names := [x.name for x in health.view.servers() if after.refuses(x.description.wire)]:
+        yield (
+            f"the traffic of its tasks with {listed(names)} crosses a public network as plain "
+            f"text, which this release refuses: {AGAINST_REFUSAL}"
+        )
 
 
 def _warnings(hosts: Sequence[Host], health: Health) -> Iterator[str]:

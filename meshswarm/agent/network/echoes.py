@@ -100,6 +100,7 @@ def about_silence(outlook: Outlook) -> Iterator[str]:
     """Yield a sentence for each port on which nodes are silent that the managers hear."""
     heard = (one for one in outlook.peers.values() if not (one.is_down or one.is_away))
     silent = [one for one in heard if one.id in outlook.silent and outlook.all_are_wired]
+    silent = [peer for peer in silent if not outlook.refuses(peer)]  # no open port would help
     for port, is_encrypted in ((VXLAN_PORT, False), (TUNNEL_PORT, True)):
         names = sorted(one.name for one in silent if outlook.is_encrypted(one) == is_encrypted)
         if names:

@@ -68,8 +68,8 @@ class Survey:
             failure = f"its network cannot be examined: {error}"
             is_kept = self._wire.is_usable
             wire = evolve(wire, problems=(failure,)) if is_kept else evolve(wire, obstacle=failure)
-        self._wire = wire
-        return wire
+        self._wire = evolve(wire, lacks_wireguard=self._settings.wireguard and not wire.public_key)
+        return self._wire
 
     def _address(self, addresses: Sequence[str]) -> str:
         """Return the best address, or else the last good one. A node that has just started may know

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator
 
 from meshswarm.ids import NodeId, ServiceId
+from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.service import Service
 from meshswarm.model.task import Reason, TaskState
 from meshswarm.model.volume_backup import BackupSpec
@@ -68,12 +69,20 @@ class Causes:
             yield self._key("cluster", Code.MASS_OUTAGE)
         elif problem.code is Code.TASKS_FENCED:
             yield self._key("cluster", Code.NO_LEADER)
+        elif problem.code is Code.PLAIN_REFUSED:
+            return
+        elif problem.code is Code.NODE_UNHEALTHY and self._is_cut_off(problem.node):
+            yield self._key(problem.node, Code.PLAIN_REFUSED)
         elif problem.node:
             yield self._key(problem.node, Code.NODE_DOWN, Code.NODE_SILENT, Code.NODE_UNHEALTHY)
         if problem.code in _OF_POOLS:
             yield self._key(problem.node, Code.POOL_LOW)
         elif problem.code is Code.MAJORITY_THIN:
             yield self._key(problem.node, Code.MANAGER_SILENT, Code.MANAGER_LIMITED)
+
+    def _is_cut_off(self, name: str) -> bool:
+        node = self._view.nodes[self._view.node_ids[name]]
+        return all(ailment.kind is AilmentKind.OVERLAY for ailment in node.ailments)
 
     def _of_service(self, problem: Problem) -> Iterator[str | None]:
         view, code, name = self._view, problem.code, problem.subject

@@ -88,6 +88,11 @@ class Code(Enum):
     """The node's volume pool is nearly full.
 
     Remove the snapshots or old data that the problem names, or enlarge the pool."""
+    PLAIN_REFUSED = "plain_refused", ERROR, "overlay", "meshswarm help networks"
+    """The node cannot encrypt the traffic of tasks, and it or another node has a public address.
+    So the tasks of these nodes do not reach each other.
+
+    Install WireGuard, or use a private network. `network.wireguard = false` allows plain text."""
     NETWORK_BROKEN = "network_broken", ERROR, "overlay", "meshswarm help networks"
     """A part of the node's network for tasks does not work.
 

@@ -68,7 +68,10 @@ def of_nodes(view: View, start: str) -> Iterator[Problem]:
         if node.state is not NodeState.DOWN:
             yield from _of_drain(view, node)
             yield from _of_host(node)
-            if why := overlay.obstacle(node):
+            if why := overlay.refusal(node):
+                said = f"node {node.name} cannot encrypt its traffic"
+                yield _of(node, Code.PLAIN_REFUSED, said, why)
+            elif why := overlay.obstacle(node):
                 said = f"node {node.name} is not in the overlay"
                 yield _of(node, Code.OUTSIDE_OVERLAY, said, why)
     for name, text in network_problems(view):

@@ -1,5 +1,6 @@
 """List the additions of release 0.7, topic by topic."""
 
+from meshswarm.model.network import Wire
 from meshswarm.model.task import TaskStatus
 from meshswarm.store.news.news import News
 
@@ -7,3 +8,6 @@ NEWS = News()
 
 # Each route is ready by its own port.
 NEWS |= News(attributes={TaskStatus: frozenset({"closed_ports"})})
+
+# Nodes refuse plain traffic between public addresses.
+NEWS |= News(attributes={Wire: frozenset({"lacks_wireguard"})})

@@ -125,6 +125,32 @@ def test_an_upgrade_that_would_cost_the_majority_restarts_nothing(trouble):
     assert [] == cluster.restarted
 
 
+@pytest.mark.parametrize(
+    ("address", "has_wireguard", "allows_plain", "is_refused"),
+    [
+        ("44.0.0.2", False, False, True),
+        ("44.0.0.2", True, False, False),
+        ("44.0.0.2", False, True, False),
+        ("10.0.0.2", False, False, False),
+    ],
+)
+def test_an_upgrade_cuts_no_node_off(address, has_wireguard, allows_plain, is_refused):
+    cluster = Cluster("a")
+    cluster.description = evolve(WITH_DOCKER, wire=PLAIN)
+    now = cluster.ask(health.health_of)
+    public = evolve(WITH_DOCKER, wire=evolve(PLAIN, address=address))
+    nodes = now.view.nodes.set("w", evolve(now.view.nodes["w"], description=public))
+    now = evolve(now, view=evolve(now.view, nodes=nodes))
+    worker = cluster.hosts[1]
+    settings = evolve(worker.node, allows_plain=allows_plain)
+    worker.facts = evolve(worker.facts, has_wireguard=has_wireguard, node=settings)
+    if is_refused:
+        with pytest.raises(Conflict, match=r"root@w: the traffic of its tasks with a crosses"):
+            upgrade.plan_upgrade(cluster.hosts, GOAL, now)
+    else:
+        assert ["root@w", "root@a"] == list(upgrade.plan_upgrade(cluster.hosts, GOAL, now).steps)
+
+
 def test_five_managers_can_spare_one_that_is_down():
     cluster = Cluster("abcde")
     cluster.down = {"e"}

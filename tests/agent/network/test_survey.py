@@ -30,6 +30,12 @@ def test_the_obstacle_is_named(tmp_path, monkeypatch, addresses, words):
     assert words in wire(tmp_path, addresses).obstacle
 
 
+@pytest.mark.parametrize("wireguard", [True, False])
+def test_only_its_setting_lets_a_node_agree_to_plain_text(tmp_path, monkeypatch, wireguard):
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    assert wireguard == wire(tmp_path, wireguard=wireguard).lacks_wireguard
+
+
 def test_a_node_that_knows_no_other_host_yet_keeps_its_last_address(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     assert [OWN] * 3 == [wire(tmp_path, known).address for known in ([OWN], [], ["127.0.0.1"])]

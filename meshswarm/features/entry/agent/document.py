@@ -73,7 +73,7 @@ def document_of(
     or are empty."""
     tasks: dict[ServiceId, list[Endpoint]] = {source.id: [] for source in sources}
     for task in routes.tasks.values():
-        if task.service_id in tasks and not task.is_closed:
+        if task.service_id in tasks and not task.is_closed and _may_reach(task, entry, routes):
             tasks[task.service_id].append(task)
     files, problems = {"entry.yml": _own_file(entry, challenges_url)}, {}
     parts = route(sources)
@@ -178,6 +178,12 @@ def _router(router: Router, scheme: str) -> Tree:
         **({"tls": "true"} if scheme == "https" else {}),
         **({"observability": router.observability} if router.observability else {}),
     }
+
+
+def _may_reach(task: Endpoint, entry: Endpoint, routes: Routes) -> bool:
+    """Return False if requests, which the entry has decrypted, would cross a public network."""
+    here, there = routes.nodes.get(entry.node_id), routes.nodes.get(task.node_id)
+    return not (here and there and here.wire.refuses(there.wire))
 
 
 def _place(task: Endpoint, port: int, entry: Endpoint, routes: Routes) -> str | None:
