@@ -11,7 +11,7 @@ from typing import Any
 
 from attrs import Factory, frozen
 
-from meshswarm.entry.rules import Rule, host_name, is_wildcard, parse_rule, wildcard_over
+from meshswarm.entry.rules import Rule, host_name, is_public, is_wildcard, parse_rule
 from meshswarm.errors import Invalid
 from meshswarm.ids import digest_id
 
@@ -25,6 +25,9 @@ MAX_LABEL = 16_384
 
 MAX_PRIORITY = 1_000_000_000
 """The highest priority of a router. The entry's own routers are above it."""
+
+BY_DEFAULT, BESIDE_HTTP = "meshswarm-default", "meshswarm-beside-http"
+"""The resolvers of a route whose file has no `tls`. With the second, its router serves HTTP too."""
 
 _PATH = re.compile(r"http\.(routers|middlewares|services)(\.[\w-]+(\[\d+\])?){2,8}", re.ASCII)
 _OURS = re.compile(r"(enable|docker|swarm|constraint|constraint-label|tags)(\..*)?")
@@ -145,11 +148,10 @@ def _site(labelled: Labelled) -> Site:
 
 
 def _self_signed(routers: Sequence[Router], written: Tree) -> Iterator[str]:
-    """Yield a note for each router that counts on the resolver of its entry point. In Traefik, a
-    router without `tls` gets that resolver; the entry has none."""
+    """Yield a note for each router without `tls` whose wildcard gets no certificate."""
     ordered = {name for one in routers for name in one.certificates}
     for router in routers:
-        bare = [one for one in sorted(router.rule.hosts) if not {one, wildcard_over(one)} & ordered]
+        bare = sorted(filter(is_public, router.rule.hosts - ordered))
         if bare and "https" in router.schemes and "tls" not in written[router.name]:
             yield (
                 f"router {router.name} orders no certificate for {bare[0]}, so browsers may refuse "
@@ -158,8 +160,13 @@ def _self_signed(routers: Sequence[Router], written: Tree) -> Iterator[str]:
 
 
 def _notes(labelled: Labelled, *, has_routers: bool) -> Iterator[str]:
-    for key, _ in labelled.labels:
-        if key.startswith(("tcp.", "udp.")):
+    for key, value in labelled.labels:
+        if value == BESIDE_HTTP:
+            yield (
+                "its route gets HTTPS, and HTTP redirects there from the first deploy after the "
+                "certificate has arrived; to stay with plain HTTP, write `tls: none`"
+            )
+        elif key.startswith(("tcp.", "udp.")):
             yield f"the entry serves only HTTP, not traefik.{key[:3]}: publish a port with `ports`"
         elif key.endswith("frontend.rule") and not has_routers:
             raise Invalid(
@@ -223,8 +230,13 @@ def _router(name: str, options: Tree, balancers: Mapping[str, Balancer]) -> Rout
         )
     rule, tls = parse_rule(written), options.get("tls", "false")
     schemes = {_scheme(point) for point in listed(_text(options, "entrypoints"))}
-    if str(tls).lower() != "false":
+    certificates = _certificates(tls, rule) if isinstance(tls, dict) else frozenset()
+    if isinstance(tls, dict) and tls.get("certresolver") == BESIDE_HTTP:
+        schemes = {"http", "https"}
+    elif str(tls).lower() != "false":
         schemes = {"https"}
+    elif "tls" not in options and "https" in schemes:  # it counts on its entry point's resolver
+        certificates = frozenset(x for x in rule.hosts if is_public(x) and not is_wildcard(x))
     priority = _number(options, "priority", 0, -MAX_PRIORITY, MAX_PRIORITY)
     return Router(
         name=name,
@@ -234,7 +246,7 @@ def _router(name: str, options: Tree, balancers: Mapping[str, Balancer]) -> Rout
         written_priority=priority,
         middlewares=listed(_text(options, "middlewares")),
         balancer=_text(options, "service", next(iter(balancers), "")).lower(),
-        certificates=_certificates(tls, rule) if isinstance(tls, dict) else frozenset(),
+        certificates=certificates,
         observability=_texts(observability, *_OBSERVABILITY),
         secrets=tuple(_texts(tls, "certificate", "key").values()) if isinstance(tls, dict) else (),
         uses_dns=isinstance(tls, dict) and "challenge" in tls,

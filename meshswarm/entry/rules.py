@@ -19,6 +19,12 @@ _MAX_CASES = 256
 
 _TOKEN = re.compile(r'`[^`]*`|"(?:[^"\\]|\\.)*"|&&|\|\||[A-Za-z]+|\S')
 _HOST = re.compile(r"(\*\.)?[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*")
+_PRIVATE_ENDING = re.compile(
+    r"[0-9]+|alt|arpa|corp|example|home|internal|intranet|invalid|lan|local|localdomain|localhost"
+    r"|onion|private|test"
+)
+"""The last labels of IP addresses, of reserved names (RFC 6761), and of usual private ones."""
+
 _PLACEHOLDER = re.compile(r"(?<!\\[pPx])\{[A-Za-z_][\w-]*[:}]")
 
 _OF_ONE = ("ClientIP", "Host", "HostRegexp", "Method", "Path", "PathPrefix", "PathRegexp")
@@ -66,6 +72,12 @@ def host_name(text: str) -> str:
 def is_wildcard(name: str) -> bool:
     """Return whether the name stands for all hosts one level below a domain."""
     return name.startswith("*.")
+
+
+def is_public(name: str) -> bool:
+    """Return whether a host name or wildcard can be in the public DNS."""
+    domain, _, ending = name.removeprefix("*.").rpartition(".")
+    return bool(domain) and not _PRIVATE_ENDING.fullmatch(ending)
 
 
 def wildcard_over(name: str) -> str:

@@ -187,15 +187,24 @@ def test_a_host_name_wins_over_a_wildcard_in_a_list() -> None:
         ([], True),
         (["routers.r.tls=true"], False),
         (["routers.r.tls.certresolver=le"], False),
-        (["routers.s.rule=Host(`a.test`) && Path(`/s`)", "routers.s.tls.certresolver=le"], False),
+        (["routers.s.rule=Host(`*.a.org`) && Path(`/s`)", "routers.s.tls.certresolver=le"], False),
     ],
 )
-def test_a_router_that_counts_on_the_resolver_of_its_entry_point_is_told(
+def test_a_wildcard_that_counts_on_the_resolver_of_its_entry_point_is_told(
     more: list[str], is_warned: bool
 ) -> None:
-    lines = ("routers.r.rule=Host(`a.test`)", "routers.r.entrypoints=websecure", *more)
+    lines = ("routers.r.rule=Host(`*.a.org`)", "routers.r.entrypoints=websecure", *more)
     notes = site_of(labelled(*lines)).notes
-    assert [True] * is_warned == ["orders no certificate for a.test" in one for one in notes]
+    assert [True] * is_warned == ["orders no certificate for *.a.org" in one for one in notes]
+
+
+@pytest.mark.parametrize(
+    ("label", "names"),
+    [("entrypoints=websecure", {"a.org"}), ("entrypoints=web", set()), ("tls=true", set())],
+)
+def test_a_router_for_https_without_tls_orders_its_public_names(label, names) -> None:
+    site = site_of(labelled("routers.r.rule=Host(`a.org`, `a.lan`)", f"routers.r.{label}"))
+    assert (names, ()) == (site.routers[0].certificates, site.notes)
 
 
 def test_options_of_observability_and_servers_reach_traefik() -> None:

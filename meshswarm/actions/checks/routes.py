@@ -5,6 +5,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 from attrs import evolve
 
+from meshswarm.actions.checks.default_tls import with_default_tls
 from meshswarm.actions.events import Tell, warn, warning
 from meshswarm.client import Client
 from meshswarm.entry.labels import Router, site_of
@@ -56,10 +57,12 @@ ASKED_TOGETHER = 16
 
 
 def with_entry(view: View, stack: StackSpec) -> StackSpec:
-    """Return the stack with the entry's network for its services with Traefik labels.
+    """Return the stack with the entry's network for its services with Traefik labels, and
+    with the default HTTPS that the cluster can give.
 
-    Without an entry, or with a Traefik of its own, a stack stays as it is.
+    Without an entry, or with a Traefik of its own, a stack gets no further network.
     """
+    stack = with_default_tls(view, stack)
     if ENTRY not in view.service_ids or any(map(is_own_proxy, stack.services)):
         return stack
     services = (attached(one) if labels_of(one) else one for one in stack.services)

@@ -1,7 +1,7 @@
 """Read `x-meshswarm.http`, a short form for the Traefik labels of a route."""
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from enum import Enum
 
 from attrs import evolve
@@ -11,8 +11,9 @@ from meshswarm.compose.attributes.located_value import Cursor, Section
 from meshswarm.compose.attributes.notation import Rows, under, yes
 from meshswarm.compose.attributes.value_types import choice, list_of, section, whole, written
 from meshswarm.compose.diagnostics import Unfit
+from meshswarm.entry.labels import BY_DEFAULT
 from meshswarm.entry.routing import TO_HTTPS
-from meshswarm.entry.rules import MAX_RULE, host_name
+from meshswarm.entry.rules import MAX_RULE, host_name, is_public
 from meshswarm.entry.services import attached, labels_of
 from meshswarm.errors import Invalid
 from meshswarm.model.service import ServiceSpec
@@ -64,8 +65,8 @@ ATTRIBUTES: Rows = (
         yes(
             "tls",
             _tls,
-            "auto: HTTPS with an ordered certificate; dns: the same by the DNS challenge; "
-            "self-signed; none (default): plain HTTP; or a mapping with your own certificate",
+            "auto (default for a public name): HTTPS with an ordered certificate; dns: the same by "
+            "the DNS challenge; self-signed; none: plain HTTP; or a mapping with your certificate",
         ),
         yes("tls.certificate", value_types.text, "The secret with the certificate and its chain"),
         yes("tls.key", value_types.text, "The secret with the certificate's private key"),
@@ -84,7 +85,8 @@ def with_route(
         http.cursor.fault("needs a `host`")
     name = spec.name.removeprefix(f"{spec.stack}_").lower().replace(".", "-")
     present = {key.lower() for key in (*spec.labels, *spec.task.labels)}
-    labels = {key: value for key, value in _labels(name, http, secrets or {}) if key not in present}
+    made = _labels(name, http, secrets or {}, _usual_tls(name, http, present))
+    labels = {key: value for key, value in made if key not in present}
     spec = attached(evolve(spec, labels={**labels, **spec.labels}))
     if spec.mode.is_job:
         http.cursor.fault("is for services that keep running, not for jobs")
@@ -95,12 +97,22 @@ def with_route(
     return spec
 
 
-def _labels(name: str, http: Section, secrets: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+def _usual_tls(name: str, http: Section, labels: Collection[str]) -> _Tls:
+    """Return the default of `tls`. Labels that set up HTTPS or replace the rule take precedence."""
+    own = re.escape(name)
+    deciding = rf"traefik\.http\.routers\.([^.]+\.(tls|entrypoints)|{own}(-redirect)?\.rule)"
+    is_decided = any(re.match(deciding, key) for key in labels)
+    return _Tls.AUTO if any(map(is_public, http.get("host", ()))) and not is_decided else _Tls.NONE
+
+
+def _labels(
+    name: str, http: Section, secrets: Mapping[str, str], usual: _Tls
+) -> Iterator[tuple[str, str]]:
     """Yield the labels of a router and a Traefik service with this name."""
     rule = f"Host({', '.join(f'`{host}`' for host in http.get('host', ()))})"
     if path := http.get("path"):
         rule += f" && (Path(`{path}`) || PathPrefix(`{path}/`))"
-    router, tls = f"traefik.http.routers.{name}", http.get("tls", _Tls.NONE)
+    router, tls = f"traefik.http.routers.{name}", http.get("tls", usual)
     server = f"traefik.http.services.{name}.loadbalancer.server"
     for each in (router,) if tls is _Tls.NONE else (router, f"{router}-redirect"):
         yield f"{each}.rule", rule
@@ -111,13 +123,24 @@ def _labels(name: str, http: Section, secrets: Mapping[str, str]) -> Iterator[tu
     if port := http.get("port"):
         yield f"{server}.port", str(port)
     if tls is not _Tls.NONE:
-        yield f"{router}-redirect.middlewares", TO_HTTPS
-        yield f"{router}.tls", "true"
-    if tls is _Tls.AUTO:
+        yield from _tls_labels(router, http, tls, secrets)
+
+
+def _tls_labels(
+    router: str, http: Section, tls: _Tls | Section, secrets: Mapping[str, str]
+) -> Iterator[tuple[str, str]]:
+    yield f"{router}-redirect.middlewares", TO_HTTPS
+    yield f"{router}.tls", "true"
+    if tls is _Tls.AUTO and "tls" in http.places:
         yield f"{router}.tls.certresolver", "auto"
+    elif tls is _Tls.AUTO:  # a deploy fits these labels to its cluster
+        yield f"{router}.tls.certresolver", BY_DEFAULT
+        yield f"{router}.tls.domains[0].sans", ",".join(filter(is_public, http.get("host")))
     if tls is _Tls.DNS:
         yield f"{router}.tls.challenge", "dns"
-    for key in ("certificate", "key") if isinstance(tls, Section) else ():
+    if not isinstance(tls, Section):
+        return
+    for key in ("certificate", "key"):
         if tls.get(key) in secrets:
             yield f"{router}.tls.{key}", secrets[tls.get(key)]
         else:

@@ -75,14 +75,14 @@ class Echo(BaseHTTPRequestHandler):
 class Proxy:
     """A Traefik with the entry's arguments, and the two calls of a runtime that it needs."""
 
-    def __init__(self, folder: Path, backend: int) -> None:
+    def __init__(self, folder: Path, backend: int, **settings: Any) -> None:
         http, https, held = free_ports(3)
         self.entry = evolve(TASK, host_ports={f"{HELD_PORT}/tcp": held})
         self.folder, self.backend, self.address = folder, backend, (HERE, http)
         (folder / START_FILE).write_bytes(start_file())
         own = {"HTTP_PORT": str(http), "HTTPS_PORT": str(https), "MESHSWARM_CONFIGS_DIR": folder}
         own["HELD_PORT"] = str(held)
-        command = service_of(EntrySettings(program=str(traefik()))).task.command
+        command = service_of(EntrySettings(program=str(traefik()), **settings)).task.command
         with (folder / "log").open("wb") as log:
             self.process = subprocess.Popen(command, env=os.environ | own, stdout=log, stderr=log)
         self.restart_agent()
@@ -210,6 +210,18 @@ async def test_a_router_that_traefik_disables_is_reported(proxy: Proxy) -> None:
     problems = await proxy.publish(source("a", host("a")), source("b", host("b"), *lines))
     assert problems["b"].startswith("router r: cannot parse CIDRs [nonsense]")
     assert [200, 404] == proxy.statuses("a", "b")
+
+
+async def test_a_trusted_proxy_that_ends_tls_is_not_redirected_for_ever(proxy, tmp_path) -> None:
+    behind = Proxy(tmp_path, proxy.backend, trusted_proxies=(HERE,))
+    with behind.process:
+        try:
+            eventually(lambda: behind.get(AGENT_HOST).status == STARTED)
+            await behind.publish(source("a", host("a"), "routers.r.middlewares=https-redirect"))
+            answers = [behind.get("a", **{"X-Forwarded-Proto": x}) for x in ("http", "https")]
+        finally:
+            behind.process.kill()
+    assert [301, 200] == [answer.status for answer in answers]
 
 
 async def test_tasks_without_a_way_to_them_are_reported(proxy: Proxy) -> None:

@@ -23,7 +23,7 @@ def obstacle_to(name: str, settings: EntrySettings, *, uses_dns: bool = False) -
         return "the entry has no authority: meshswarm entry enable --authority letsencrypt"
     ways = "set `meshswarm entry enable --dns-command PATH`, or use `meshswarm entry dns`"
     if is_wildcard(name) and not settings.answers_dns(name):
-        return f"{name} is a wildcard: {ways}, or name the hosts"
+        return f"{name} is a wildcard: {ways}, or name the hosts, or write `tls: none`"
     if uses_dns and not settings.answers_dns(name):
         return f"{name} has `tls: dns`: {ways}"
     return ""
