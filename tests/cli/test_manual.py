@@ -204,11 +204,11 @@ def test_the_guide_shows_the_output_of_its_commands(topic: str) -> None:
     assert [] == [one.text for one in speaking if not one.output.strip(".\n")]
 
 
-def test_the_guide_deploys_the_unchanged_file_of_wordpress() -> None:
+def test_the_guide_deploys_the_file_of_wordpress_without_its_port_for_plain_http() -> None:
     files = {one.file: one.text for one in sections("servers")["Deploy WordPress"]}
-    assert (ROOT / "tools/apps/projects/wordpress/compose.yaml").read_text() == files[
-        "compose.yaml"
-    ]
+    usual = (ROOT / "tools/apps/projects/wordpress/compose.yaml").read_text()
+    assert usual.replace("    ports:\n      - 8080:80\n", "") == files["compose.yaml"]
+    assert "ports" not in files["compose.yaml"]
 
 
 @pytest.mark.parametrize("topic", PARTS["Guide"])
