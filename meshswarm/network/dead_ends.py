@@ -6,12 +6,12 @@ get an answer: the task was lost or fenced, or its last packets were.
 
 from collections.abc import Iterable, Mapping
 
-from attrs import Factory, frozen
+from attrs import Factory, evolve, frozen
 
 from meshswarm.model.addresses import node_address
 from meshswarm.model.network import Protocol
 from meshswarm.network.endpoints import Endpoint, Standing
-from meshswarm.network.ingress import Target
+from meshswarm.network.ingress import Ingress, Target
 from meshswarm.network.outlook import Outlook
 
 _RUNNING = frozenset(Standing) - {Standing.WAITING, Standing.ENDED, Standing.LOST}
@@ -52,6 +52,21 @@ def dead_ends(before: Outlook | None, after: Outlook) -> DeadEnds:
         },
         targets=_targets(before, gone) - _targets(before, staying),
     )
+
+
+def passed_on(outlook: Outlook, ingress: Ingress) -> frozenset[Target]:
+    """Return the targets on other nodes to which this host leads a TCP port."""
+    peers = {node_address(outlook.me.wire.pool, peer.number) for peer in outlook.peers.values()}
+    targets = ingress.targets if ingress.protocol is Protocol.TCP else ()
+    return frozenset(target for target in targets if target[0] in peers)
+
+
+def closed(outlook: Outlook, ingress: Ingress) -> Ingress:
+    """Return the port as a host has it just before it goes: it passes no connection on."""
+    if not passed_on(outlook, ingress):
+        return ingress
+    forward = ingress.forward and evolve(ingress.forward, near=(), far=())
+    return evolve(ingress, targets=(), forward=forward)
 
 
 def _targets(outlook: Outlook, tasks: Iterable[Endpoint]) -> frozenset[Target]:

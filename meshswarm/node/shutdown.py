@@ -102,6 +102,8 @@ async def _empty_host(agent: Agent, limit_s: float) -> bool:
                 await agent.traffic.drain_host()
     except TimeoutError:
         log.warning("the host shuts down although not all tasks have moved")
+    if agent.traffic is not None:
+        await agent.traffic.stop_passing_on()
     return True
 
 

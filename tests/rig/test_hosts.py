@@ -6,10 +6,12 @@ Hosts `a` and `b` have engines whose containers outlive the daemon (`live-restor
 import http.client
 import json
 import os
+import signal
+import socket
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import pytest
 
@@ -280,3 +282,37 @@ def test_a_crashed_host_is_replaced_and_comes_back_clean(hosts: Fleet, dev: Dev)
 def reached(hosts: Fleet, cut_off: str) -> list[Running]:
     """What runs where the cluster reaches it."""
     return [one for one in hosts.running(SERVICE) if one.host != cut_off]
+
+
+ECHO = f"""
+services:
+  web:
+    image: {IMAGE}
+    command: nc -ll -p 7 -e cat
+    stop_signal: SIGKILL
+    ports: ["{PORT}:7"]
+    deploy: {{placement: {{constraints: [node.hostname == b]}}}}
+"""
+
+
+def test_a_host_that_shuts_down_leaves_no_client_waiting(hosts: Fleet, dev: Dev) -> None:
+    def connected() -> socket.socket:
+        return socket.create_connection((hosts.rig.address("a"), PORT), timeout=30)
+
+    def echoes() -> bool:
+        with suppress(ConnectionError), connected() as client:
+            return client.send(b"x") == len(client.recv(1))
+        return False
+
+    dev.deploy(ECHO)
+    eventually(echoes)
+    with connected() as waiting:
+        assert waiting.send(b"x") == len(waiting.recv(1))
+        hosts.signal_node("a", signal.SIGPWR)
+        with pytest.raises(ConnectionResetError):
+            waiting.recv(1)
+    assert 0 == hosts.stop_node("a")
+    with pytest.raises(ConnectionRefusedError):
+        connected()
+    hosts.start_node("a")
+    eventually(echoes)

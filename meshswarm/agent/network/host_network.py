@@ -4,6 +4,7 @@ The pass changes nothing on a host until the cluster has a network or a publishe
 has a volume group, or a client tries the overlay.
 """
 
+import asyncio
 import logging
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -25,6 +26,7 @@ from meshswarm.ids import TaskId
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.network import Wire, about_closed_port
 from meshswarm.network import open_requests
+from meshswarm.network.dead_ends import closed, passed_on
 from meshswarm.network.devices import WIRE
 from meshswarm.network.endpoints import Endpoint
 from meshswarm.network.ingress import Ingress, PortKey, dialing_of, ingresses_of
@@ -33,6 +35,9 @@ from meshswarm.network.served import Asker, Served
 from meshswarm.network.zones import askers_of, copy_of, own_names_of, zones_of
 
 log = logging.getLogger(__name__)
+
+LAST_ANSWERS_S = 1.0
+"""How long answers may still pass through a host that shuts down."""
 
 
 class HostNetwork:
@@ -59,6 +64,7 @@ class HostNetwork:
         """The ports that no other program has; None until the netserver has answered."""
         self._published: Sequence[Ingress] | None = None
         self._failure = ""
+        self._is_closing = False
         self.is_needed = False
         """Whether the node itself has traffic for the overlay."""
         self.is_on_trial = False
@@ -118,7 +124,20 @@ class HostNetwork:
 
     def _publish(self, outlook: Outlook) -> None:
         self._published = self._ours()
-        self._kernel.publish(outlook, self._published)
+        ports = [closed(outlook, port) if self._is_closing else port for port in self._published]
+        self._kernel.publish(outlook, ports)
+
+    async def stop_passing_on(self, outlook: Outlook) -> None:
+        """Refuse the connections that this host would pass on, and then reset the open ones.
+
+        No program on the host holds them, so their clients would not notice that it has gone.
+        """
+        targets = {target for port in self._ours() for target in passed_on(outlook, port)}
+        if self.is_connected and targets:
+            self._is_closing = True
+            await self._thread.finish(self._publish, outlook)
+            await asyncio.sleep(LAST_ANSWERS_S)
+            await self._thread.finish(self._kernel.reset_targets, targets)
 
     def _connect(
         self, outlook: Outlook, containers: Mapping[TaskId, Container], is_doubted: bool

@@ -5,7 +5,7 @@ running: it is noted in `problems`, and tried again with the next pass.
 """
 
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -100,10 +100,15 @@ class Kernel:
     def reset_connections(self, outlook: Outlook) -> None:
         """Reset the connections to the tasks that have ended or were lost since the last call."""
         ends, self._reset_for = dead_ends(self._reset_for, outlook), outlook
+        self.reset_targets(ends.targets)
         with self._step("reset the connections to lost tasks"):
-            for address, port in sorted(ends.targets):
-                resets.reset(address, port)
             self.containers.reset(ends.tasks)
+
+    def reset_targets(self, targets: Iterable[tuple[str, int]]) -> None:
+        """Reset the connections that published ports have led to these addresses and ports."""
+        with self._step("reset the connections of published ports"):
+            for address, port in sorted(targets):
+                resets.reset(address, port)
 
     def clear(self) -> None:
         """Remove all that this node has put into the host's kernel."""

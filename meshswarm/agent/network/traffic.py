@@ -288,6 +288,11 @@ class Traffic:
                 if route and (route.holds or task not in chosen(outlook.endpoints[route.id])):
                     group.create_task(self._await_answers(task, route), name="open requests")
 
+    async def stop_passing_on(self) -> None:
+        """End the connections that go through this host to other nodes, since it shuts down."""
+        if self._outlook is not None:
+            await self._host.stop_passing_on(self._outlook)
+
     async def tell_answering(self, request: Request) -> Reply:
         """Return those of the services in the request whose tasks here have open requests."""
         endpoints, busy = self._outlook.endpoints if self._outlook else {}, []
