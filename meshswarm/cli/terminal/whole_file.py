@@ -1,5 +1,6 @@
 """Write a file as a whole: readers see the old file or the new one, also after a crash."""
 
+import asyncio
 import os
 import signal
 import sys
@@ -64,6 +65,41 @@ def written(path: Path) -> Iterator[BinaryIO]:
 
 
 @contextmanager
+def cleaning_up_at_signals() -> Iterator[None]:
+    """Let SIGTERM and SIGHUP cancel the running task, and end the process after the block.
+
+    So the block cleans up as it does after Ctrl-C. A second signal ends the process at once.
+    """
+    loop, task, fatal = asyncio.get_running_loop(), asyncio.current_task(), _fatal_signals()
+    caught: list[signal.Signals] = []
+    assert task is not None, "called from a coroutine"
+
+    def restore_handlers() -> None:
+        for number in fatal:
+            loop.remove_signal_handler(number)
+
+    def cancel(number: signal.Signals) -> None:
+        caught.append(number)
+        restore_handlers()
+        task.cancel()
+
+    for number in fatal:
+        loop.add_signal_handler(number, cancel, number)
+    try:
+        yield
+    finally:
+        restore_handlers()
+        if caught:
+            signal.raise_signal(caught[0])
+
+
+def _fatal_signals() -> list[signal.Signals]:
+    """Return the signals that would end the process now, if this thread can handle them."""
+    is_main = threading.current_thread() is threading.main_thread()
+    return [number for number in _ENDING if is_main and signal.getsignal(number) is signal.SIG_DFL]
+
+
+@contextmanager
 def _aside(path: Path) -> Iterator[BinaryIO]:
     aside = path.with_name(f".{path.name}.{os.getpid()}.part")
     with _removed_at_the_end(aside):
@@ -90,8 +126,7 @@ def _removed_at_the_end(part: Path) -> Iterator[None]:
             signal.signal(number, signal.SIG_DFL)
             signal.raise_signal(number)
 
-    is_main = threading.current_thread() is threading.main_thread()
-    fatal = [one for one in _ENDING if is_main and signal.getsignal(one) is signal.SIG_DFL]
+    fatal = _fatal_signals()
     for number in fatal:
         signal.signal(number, end)
     try:

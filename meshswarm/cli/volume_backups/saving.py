@@ -14,7 +14,7 @@ from meshswarm.actions.services.names import volume_name
 from meshswarm.actions.volumes.transfers import tasks_stopped
 from meshswarm.cli.terminal.messages import say, say_notice
 from meshswarm.cli.terminal.plain_streams import unfiltered
-from meshswarm.cli.terminal.whole_file import written
+from meshswarm.cli.terminal.whole_file import cleaning_up_at_signals, written
 from meshswarm.cli.volume_backups.kept import keepers, streamed
 from meshswarm.client import Client
 from meshswarm.features.volume_backups.file import Unpacker
@@ -46,7 +46,7 @@ async def back_up(client: Client, spec: BackupSpec, path: Path, *, stop: bool) -
     spec = evolve(spec, volume=volume_name(view, spec.volume))
     source = source_of(view, spec, "--node", to_act=True)
     pieces = streamed(client, source.node_id, MAKE, codec.unstructure(source))
-    with written(path) as file:
+    with cleaning_up_at_signals() if stop else nullcontext(), written(path) as file:
         async with tasks_stopped(client, source, say_notice) if stop else nullcontext():
             total, last = await _copy(pieces, file, "the received backup")
         file.write(last)

@@ -19,6 +19,38 @@ with written(Path("x.tar")) as file:
     signal.raise_signal(number)
 """
 
+BACKUP_WITH_STOP = """
+import asyncio, signal, sys
+from pathlib import Path
+from unittest.mock import AsyncMock, Mock
+from meshswarm.actions.volumes import transfers
+from meshswarm.cli.volume_backups import saving
+from meshswarm.model.volume_backup import BackupSource, BackupSpec
+
+async def streamed(*_):
+    signal.raise_signal(int(sys.argv[1]))
+    yield await asyncio.Event().wait()
+
+async def propose(command):
+    print(type(command).__name__, flush=True)
+
+transfers._until_stopped, saving.streamed = AsyncMock(), streamed
+saving.volume_name = Mock(return_value="data")
+saving.source_of = Mock(return_value=BackupSource(volume="data", node_id="n"))
+client = AsyncMock(propose=propose)
+asyncio.run(saving.back_up(client, BackupSpec(volume="data"), Path("x.tar"), stop=True))
+"""
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
+def test_a_signal_lets_the_tasks_that_a_backup_has_stopped_start_at_once(tmp_path, number):
+    command = [sys.executable, "-c", BACKUP_WITH_STOP, str(int(number))]
+    done = subprocess.run(
+        command, cwd=tmp_path, timeout=PATIENCE_S, check=False, capture_output=True, text=True
+    )
+    assert ["BeginTransfer", "CancelTransfer"] == done.stdout.split(), done.stderr
+    assert (-number, []) == (done.returncode, list(tmp_path.iterdir()))
+
 
 @pytest.mark.parametrize(
     ("number", "handler", "code", "files"),
