@@ -74,6 +74,15 @@ def test_no_link_leads_to_the_files_of_the_host(data, tmp_path):
     assert (files, "secret") == (data.configuration(), secret.read_text())
 
 
+def test_only_the_history_of_recent_timelines_stays(data):
+    names = [f"{timeline:08X}.history" for timeline in range(2, 300)]
+    (wal := data.volume / "pg_wal").mkdir(exist_ok=True)
+    for name in (*names, segment := "0" * 24):
+        (wal / name).touch()
+    data.trim_history()
+    assert [segment, *names[-101:]] == data.names("pg_wal")
+
+
 def test_wal_is_copied_in_batches_from_the_newest_timeline(data, tmp_path, monkeypatch):
     monkeypatch.setattr(archive, "BATCH_BYTES", 2 * MIB)
     names = [f"{line:08X}{number:016X}" for line, number in ((1, 4), (1, 5), (2, 5), (2, 6))]

@@ -16,7 +16,12 @@ from meshswarm.agent.volumes import folders
 from meshswarm.errors import Conflict, Corrupt, NotFound, Unavailable
 from meshswarm.features.standby.agent.postgres import containers as own
 from meshswarm.features.standby.agent.postgres import statements
-from meshswarm.features.standby.agent.postgres.data_folder import DataFolder, lsn_of, position_of
+from meshswarm.features.standby.agent.postgres.data_folder import (
+    HISTORY,
+    DataFolder,
+    lsn_of,
+    position_of,
+)
 from meshswarm.features.standby.agent.postgres.follower import finish_recovery
 from meshswarm.features.standby.agent.postgres.servers import PostgresServers
 from meshswarm.model.postgres import HELP, Goal, Mark, Recovery, Server
@@ -30,7 +35,7 @@ BATCH_BYTES = 256 << 20
 
 WAL = "/meshswarm/wal"
 
-_SEGMENT, _HISTORY = re.compile(r"[0-9A-F]{24}"), re.compile(r"[0-9A-F]{8}\.history")
+_SEGMENT = re.compile(r"[0-9A-F]{24}")
 
 _LAST_COMMIT = """
 cd "$0"
@@ -208,7 +213,7 @@ def copy_wal(data: DataFolder, batch: Path, start: int, mark: Mark) -> int:
     # The segment in which a timeline begins also has the end of the former one.
     newest = {one[8:]: one for one in names if _SEGMENT.fullmatch(one)}
     batch.mkdir(exist_ok=True)
-    for name in filter(_HISTORY.fullmatch, names):
+    for name in filter(HISTORY.fullmatch, names):
         (batch / name).write_bytes(data.read(f"pg_wal/{name}") or b"")
     for at in range(start - start % size, mark.flushed, size):
         name = newest.get(f"{at >> 32:08X}{at % (1 << 32) // size:08X}", "missing")

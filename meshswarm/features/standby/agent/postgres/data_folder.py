@@ -30,6 +30,12 @@ _CONTROL = struct.Struct("=Q8xi12xQ8xI")
 
 SHUT_DOWN, IN_PRODUCTION = 1, 6
 
+HISTORY = re.compile(r"[0-9A-F]{8}\.history")
+"""The file that each takeover or restore adds to `pg_wal`. It lists all earlier timelines."""
+
+MAX_FORKS = 100
+"""How many timelines a copy may lag behind its primary, and still follow it."""
+
 
 @frozen
 class Control:
@@ -169,7 +175,14 @@ class DataFolder:
         """Return each earlier timeline with the position at which it ended."""
         history = self.read(f"pg_wal/{self.control().timeline:08X}.history") or b""
         found = re.findall(rb"^(\d{1,9})\t([0-9A-F]{1,8}/[0-9A-F]{1,8})", history, re.MULTILINE)
-        return tuple((int(timeline), position_of(at.decode())) for timeline, at in found[-100:])
+        recent = found[-MAX_FORKS:]
+        return tuple((int(timeline), position_of(at.decode())) for timeline, at in recent)
+
+    def trim_history(self) -> None:
+        """Delete the history files of timelines that are too old for a standby to follow."""
+        files = [name for name in self.names("pg_wal") if HISTORY.fullmatch(name)]
+        for name in files[: -MAX_FORKS - 1]:
+            self.remove(f"pg_wal/{name}")
 
     def segment_bytes(self) -> int:
         """Return the size of a file of the WAL, which `initdb` has chosen."""

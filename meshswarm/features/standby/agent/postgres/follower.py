@@ -285,3 +285,4 @@ async def finish_recovery(containers: Containers, name: str, data: DataFolder) -
     output = await containers.ended(name)
     if (await do(data.control)).state != SHUT_DOWN:
         raise Conflict(f"PostgreSQL has not finished its recovery: {own.complaint_in(output)}")
+    await do(data.trim_history)
