@@ -44,7 +44,7 @@ MAX_KEEP = 100
 """How many backups each rule of a `Keep` may ask for."""
 
 REPLACED_DAYS = 30
-"""How long a node keeps data that a restore or a takeover has replaced."""
+"""How long a failback is offered. Nodes on release 0.6 delete replaced data after this time."""
 
 OPEN_MS = 60_000
 """How long a copy stays open after its client last renewed it."""

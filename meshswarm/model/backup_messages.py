@@ -140,4 +140,4 @@ class Replaced:
     paths: tuple[str, ...] = ()
     """The only files and folders that it has; empty if it is complete."""
     expires: bool = False
-    """False for data that release 0.4 has replaced."""
+    """Whether its node deletes it after `REPLACED_DAYS`, as releases 0.5 and 0.6 do."""

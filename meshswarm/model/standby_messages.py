@@ -92,7 +92,7 @@ class Aside:
     sizes: Mapping[str, int] = field(default=Factory(dict), hash=False)
     """The share of each volume in `size_bytes`."""
     expires: bool = False
-    """Whether the node deletes it after `REPLACED_DAYS`. Release 0.4 promised to keep it."""
+    """Whether its node deletes it after `REPLACED_DAYS`, as releases 0.5 and 0.6 do."""
 
 
 @frozen(kw_only=True)

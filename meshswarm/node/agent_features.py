@@ -279,7 +279,7 @@ def _add_copies(agent: Agent, data: VolumeData, pool: InPool, files: BackupServe
         replaced=ReplacedData(data, agent.data_dir / "replaced"),
         archive_of_file=files.archive_of,
         reach=agent.reach,
-        expiry_ms=agent.session.clock.now_ms,
+        now_ms=agent.session.clock.now_ms,
     )
     copies.serve(agent.endpoint)
     agent.parts["replaced data"] = copies.run

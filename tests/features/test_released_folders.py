@@ -58,12 +58,12 @@ def test_the_curves_have_the_same_points(release, folder):
     assert all(read.values())
 
 
-async def test_the_volume_that_a_restore_has_replaced_is_listed_and_expires_later(release, folder):
+async def test_the_volume_that_a_restore_has_replaced_is_listed_and_never_expires(release, folder):
     (note,) = (folder / "replaced").iterdir()
     volume = aside_name("shop_uploads", note.stem)
     data = AsyncMock(**{"own_names.return_value": [volume], "place_of.return_value": None})
 
     (found,) = await ReplacedData(data, folder / "replaced").listed()
 
-    assert ("shop_uploads", note.stem, True) == (found.name, found.transfer, found.expires)
+    assert ("shop_uploads", note.stem, False) == (found.name, found.transfer, found.expires)
     assert facts(release)["written_ms"]["700"] < found.at_ms < facts(release)["ended_ms"]

@@ -225,7 +225,7 @@ def test_every_file_that_the_product_writes_is_restored(site, tmp_path):
     assert ["evening"] == site.inside("s_db", "cat /data/rows")
 
     assert ["evening"] == site.opened("t_db", "cat /data/rows", replaced["name"])
-    assert ("before a restore", True) == (replaced["reason"], bool(replaced["expires_at"]))
+    assert ("before a restore", None) == (replaced["reason"], replaced["expires_at"])
     site.must("rm", replaced["name"], site.newest("s_db", "replaced")["name"], "--yes")
     assert [] == site.dev.rows("volume", "aside", "ls")
 

@@ -28,7 +28,7 @@ SECTIONS = (
             "kind": "`backup`, `snapshot`, `replaced` or `file`",
             "place": "`repository`, or the node that has it",
             "reason": "Why it exists",
-            "expires_at": "When its node deletes replaced data; null for other copies",
+            "expires_at": "When a node on release 0.6 deletes replaced data; otherwise null",
         },
     ),
     (

@@ -28,7 +28,7 @@ from meshswarm.features.backup.decide.copies import REPLACED, copy_at, is_in_use
 from meshswarm.features.backup.decide.uses import Choice, plan_export, with_paths
 from meshswarm.formats import codec
 from meshswarm.formats.wording import listed, size, span
-from meshswarm.model.backup import REPLACED_DAYS, Origin, OriginKind, Restore
+from meshswarm.model.backup import Origin, OriginKind, Restore
 from meshswarm.model.backup_messages import READ_OPENED
 from meshswarm.model.volume_backup import DISCARD, Upload
 from meshswarm.pacing import wall_clock
@@ -131,8 +131,7 @@ async def _naming_replaced(
                     and copy.only(names).content.parts
                 ):
                     node = node_name(view, copy.origin.node_id if copy.origin else None)
-                    kept = f"is kept for {REPLACED_DAYS} days as {copy.name}"
-                    say(f"note: the former data on {node} {kept}")
+                    say(f"note: the former data stays on {node} until `backup rm {copy.name}`")
 
     try:
         yield

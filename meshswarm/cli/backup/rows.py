@@ -7,7 +7,7 @@ from attrs import asdict
 from meshswarm.actions.backups.opening import state_of
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.cli.terminal.rows import instant
-from meshswarm.features.backup.decide.copies import Copy
+from meshswarm.features.backup.decide.copies import REPLACED, Copy
 from meshswarm.features.backup.decide.orders import never_saved, next_backup_ms, next_drill_ms
 from meshswarm.formats.wording import age, first_few, listed, size, utc_time
 from meshswarm.model.backup import Backup, Part, Restore
@@ -100,6 +100,7 @@ def copy_listing(view: View, copies: Sequence[Copy]) -> Listing:
         words = {"whole": "", "running": f"{copy.reason}, still running"}
         state = words.get(str(row["state"]), row["state"])
         end = copy.expires_ms and f"kept until {utc_time(copy.expires_ms)}"
+        end = end or (copy.kind == REPLACED and "kept until `backup rm`")
         return "; ".join(map(str, filter(None, (state or copy.reason, row["message"], end))))
 
     columns = (

@@ -79,8 +79,9 @@ def forget(
 ) -> None:
     """Let tasks start elsewhere without the data in these volumes.
 
-    Use this command for volumes whose node is lost. The volumes stay on their host, if the host
-    still exists. Only their standby copies and snapshots are deleted.
+    Use this command for volumes whose node is lost. Named volumes stay on their host; if they had a
+    standby, `backup ls` lists them as replaced data. Their standby copies and snapshots are
+    deleted, and so are unnamed volumes that you name.
 
     Example: `meshswarm volume forget shop_data --node n1`
     """

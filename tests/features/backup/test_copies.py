@@ -202,11 +202,12 @@ def replaced(tmp_path):
     return store
 
 
-async def test_replaced_data_expires_with_its_row(replaced, tmp_path):
+async def test_replaced_data_stays_until_a_user_removes_it(replaced, tmp_path):
     (one,) = await replaced.listed()
-    await replaced.expire(one.at_ms)
-    assert [one] == await replaced.listed()
-    await replaced.expire(one.at_ms + 1)
+    await replaced.tidy(one.at_ms + 1)
+    assert ([one], False) == (await replaced.listed(), one.expires)
+    await replaced.remove(one)
+    await replaced.tidy(one.at_ms + 1)
     assert ["rows"] == [path.name for path in tmp_path.rglob("*")]
 
 
@@ -216,7 +217,7 @@ async def test_half_deleted_data_is_no_copy(replaced, tmp_path, monkeypatch):
         await replaced.remove(*await replaced.listed())
     monkeypatch.undo()
     assert [] == await replaced.listed()
-    await replaced.expire(0)
+    await replaced.tidy(0)
     assert not (tmp_path / "db.before-r-1").exists()
 
 

@@ -13,7 +13,7 @@ import pytest
 
 from meshswarm.errors import MeshswarmError
 from meshswarm.features.standby.agent.btrfs import storage, system
-from meshswarm.features.standby.agent.btrfs.pool_copies import PoolCopies
+from meshswarm.features.standby.agent.btrfs.aside_folders import asides_in
 from meshswarm.features.standby.agent.btrfs.pool_health import UNREADABLE
 from meshswarm.pacing.timeouts import time_limit
 from tests.features.standby import test_btrfs_pool
@@ -44,17 +44,14 @@ async def test_a_pool_that_takes_writes_but_cannot_read_them_is_sick(host):
     assert [None, UNREADABLE] == seen
 
 
-async def test_an_aside_expires_unless_an_earlier_release_has_left_it(host):
+async def test_retained_data_does_not_expire_even_if_release_0_6_has_marked_it(host):
     pool = await host.owner()
     await pool.retire(SET, keeps=True)
     (new,) = (pool.root / "asides").iterdir()
     (old := new.with_name("old.1.1")).mkdir()
-    at_ms = int(new.suffix[1:])
+    (old / "expires").touch()
 
-    await PoolCopies(pool).expire(at_ms)
-    assert new.exists()
-    await PoolCopies(pool).expire(at_ms + 1)
-    assert [old] == list(new.parent.iterdir())
+    assert [False, False] == [aside.expires for aside in asides_in(new.parent)]
 
 
 def settled_use(pool):

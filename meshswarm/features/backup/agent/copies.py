@@ -1,4 +1,4 @@
-"""Read the copies that lie on nodes, stage them for restores, and let replaced data expire."""
+"""Read the copies that lie on nodes, and stage them for restores."""
 
 import asyncio
 import logging
@@ -22,15 +22,18 @@ from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import NodeLink, serve_call, serve_stream
 from meshswarm.mesh.requests import Chunk, Reply, Request
 from meshswarm.model import backup_messages as calls
-from meshswarm.model.backup import REPLACED_DAYS, Origin, OriginKind, Part, Restore
+from meshswarm.model.backup import Origin, OriginKind, Part, Restore
 from meshswarm.model.host_data import is_path
 from meshswarm.model.volume_transfer import staged_name
 from meshswarm.pacing import wall_clock
 
 log = logging.getLogger(__name__)
 
-EXPIRE_S = 3_600.0
-"""The delay before each check for expired data. A wrong clock at boot is corrected by then."""
+TIDY_S = 3_600.0
+"""The delay before each look for the leftovers of deleted data."""
+
+NOTED_DAYS = 30
+"""How long the row of a restore stays without data. Its transfer has ended by then."""
 
 _IN_POOL = (OriginKind.SNAPSHOT, OriginKind.ASIDE)
 
@@ -50,9 +53,6 @@ class InPool(Protocol):
     async def close(self, staging: str) -> None:
         """Delete an opened copy, if there is one."""
 
-    async def expire(self, before_ms: int) -> None:
-        """Delete the data that was retained before this time."""
-
 
 @frozen(kw_only=True)
 class Copies:
@@ -64,8 +64,7 @@ class Copies:
     replaced: ReplacedData
     archive_of_file: Callable[[str], Pieces]
     reach: Callable[[NodeId], Awaitable[NodeLink]]
-    expiry_ms: Callable[[], int] = wall_clock.now_ms
-    """Returns the time by which replaced data expires."""
+    now_ms: Callable[[], int] = wall_clock.now_ms
 
     def serve(self, endpoint: Endpoint) -> None:
         """Answer the calls of clients and other nodes."""
@@ -83,15 +82,14 @@ class Copies:
         serve_stream(endpoint, calls.READ_OPENED, partial(_sent, self._of_staged))
 
     async def run(self) -> None:
-        """Delete replaced data when it expires, until cancelled."""
+        """Remove the leftovers of replaced data that a user has deleted, until cancelled."""
         while True:
-            await asyncio.sleep(EXPIRE_S)
-            for store in (self.replaced, self.pool):
-                try:
-                    with translated(self.data.node_name):
-                        await store.expire(self.expiry_ms() - REPLACED_DAYS * 86_400_000)
-                except MeshswarmError as error:  # the next round tries again
-                    log.warning("cannot delete expired data: %s", error.message)
+            await asyncio.sleep(TIDY_S)
+            try:
+                with translated(self.data.node_name):
+                    await self.replaced.tidy(self.now_ms() - NOTED_DAYS * 86_400_000)
+            except MeshswarmError as error:  # the next round tries again
+                log.warning("cannot remove the leftovers of replaced data: %s", error.message)
 
     async def stage(self, row: Restore, origin: Origin, part: Part) -> None:
         """Put one part of a copy beside the present data."""

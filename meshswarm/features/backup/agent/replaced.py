@@ -5,7 +5,6 @@ saves the restore's row, which says where the data lies and whether it is comple
 """
 
 import asyncio
-import logging
 from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
@@ -22,8 +21,6 @@ from meshswarm.model.backup import Restore
 from meshswarm.model.backup_messages import Replaced
 from meshswarm.model.host_data import is_path
 from meshswarm.model.volume_transfer import ASIDE, aside_name, staged_name
-
-log = logging.getLogger(__name__)
 
 MAX_LISTED = 1_000
 
@@ -78,20 +75,15 @@ class ReplacedData:
     def _half_deleted(self) -> set[str]:
         return {str(one.readlink()) for one in self._folder.glob("*.deleting")}
 
-    async def expire(self, before_ms: int) -> None:
-        """Delete the data that was replaced before this time, and the rows without data."""
+    async def tidy(self, before_ms: int) -> None:
+        """Complete interrupted deletions, and delete the rows from before this time without data.
+
+        The data itself never expires: no backup has the last writes before a restore.
+        """
         for place in await asyncio.to_thread(self._half_deleted):
             await self._remove(place)
         if not (rows := await asyncio.to_thread(self._rows)):
             return
-        found = await self._by_place()
-        for place, one in found.items():
-            if one.expires and one.at_ms < before_ms:
-                try:
-                    await self._remove(place)
-                    log.info("replaced data has expired place=%s", place)
-                except Conflict as error:
-                    log.warning("cannot delete expired data: %s", error.message)
         volumes = set(await self._data.own_names())
         for row in (one for one in rows.values() if one.started_at_ms < before_ms):
             places = (aside_name(row.folders.get(name, name), row.staging) for name in row.names)
@@ -104,7 +96,7 @@ class ReplacedData:
             return {x.stem: codec.decode(x.read_bytes(), Restore, lenient=True) for x in files}
 
     async def _by_place(self) -> dict[str, Replaced]:
-        """Return the data whose transfer has ended. Release 0.4 left volumes without a row."""
+        """Return the data whose transfer has ended. `volume restore` saves no row."""
         volumes, rows = set(await self._data.own_names()), await asyncio.to_thread(self._rows)
         pairs = {(name, key) for key, row in rows.items() for name in row.names}
         pairs |= {one.rpartition(".before-")[::2] for one in volumes if ASIDE.fullmatch(one)}
@@ -123,7 +115,7 @@ class ReplacedData:
     async def _look(self, place: str, one: Replaced, row: Restore | None) -> Replaced:
         if row is not None:
             paths = row.paths.get(one.name, ())
-            one = evolve(one, at_ms=row.started_at_ms, paths=paths, expires=True)
+            one = evolve(one, at_ms=row.started_at_ms, paths=paths)
         folder = Path(place) if is_path(place) else await self._data.place_of(place)
         with translated(self._data.node_name):
             return await asyncio.to_thread(_measured, one, folder) if folder else one

@@ -12,9 +12,6 @@ from meshswarm.model.standby_messages import Aside
 MOST_FILES = 100_000
 """Retained data with more files has no known size and no known last write."""
 
-EXPIRES = "expires"
-"""The file that marks retained data which its node deletes after `REPLACED_DAYS`."""
-
 _ID = re.compile(r"(.+)\.([0-9]+)\.([0-9]+)")
 
 
@@ -39,7 +36,6 @@ def _described(path: Path) -> Aside | None:
         epoch=int(parts[2]),
         volumes=tuple(sorted(one.name for one in (path / "volumes").glob("*"))),
         at_ms=int(parts[3]),
-        expires=(path / EXPIRES).exists(),
     )
     sizes, written_ms = _measured(path / "volumes")
     size_bytes = None if written_ms is None else sum(sizes.values())

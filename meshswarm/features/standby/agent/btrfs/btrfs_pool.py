@@ -23,7 +23,7 @@ from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.agent.volumes.data import translated
 from meshswarm.errors import Conflict, MeshswarmError, Unavailable
 from meshswarm.features.standby.agent.btrfs import system
-from meshswarm.features.standby.agent.btrfs.aside_folders import EXPIRES, aside_of
+from meshswarm.features.standby.agent.btrfs.aside_folders import aside_of
 from meshswarm.features.standby.agent.btrfs.engine import PoolEngine, check_unmounted
 from meshswarm.features.standby.agent.btrfs.live_volumes import (
     LiveVolume,
@@ -286,8 +286,6 @@ class BtrfsPool:
             # No snapshot has the subvolumes that a task has created.
             if names and (keeps or await self._do(system.has_subvolumes, folder / "live")):
                 aside = self.root / "asides" / f"{set_id}.{epoch}.{time.time_ns() // 1_000_000}"
-                with suppress(OSError):  # in a full pool, the data stays until a user removes it
-                    await self._do((folder / "live" / EXPIRES).touch)
                 await self._do((folder / "live").rename, aside)
                 await self._do(system.sync, self.root)
             else:

@@ -1,17 +1,13 @@
 """Let restores use the snapshots and the retained data of a pool."""
 
 import asyncio
-import logging
 from pathlib import Path
 
 from meshswarm.errors import Conflict
 from meshswarm.features.standby.agent.btrfs import system
-from meshswarm.features.standby.agent.btrfs.aside_folders import asides_in
 from meshswarm.features.standby.agent.btrfs.asides import AsidePool, pool_with
 from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool, names_in
 from meshswarm.model.backup import Origin, OriginKind
-
-log = logging.getLogger(__name__)
 
 
 class PoolCopies:
@@ -49,12 +45,3 @@ class PoolCopies:
         """Delete an opened copy, if there is one."""
         async with self._pool.used():
             await self._pool.discard(self._asides / f"opened-{staging}")
-
-    async def expire(self, before_ms: int) -> None:
-        """Delete the data that was retained before this time."""
-        for pool in self._pools:
-            async with pool.used():
-                for aside in await asyncio.to_thread(asides_in, pool.root / "asides"):
-                    if aside.expires and aside.at_ms < before_ms:
-                        log.info("replaced data has expired id=%s", aside.id)
-                        await pool.discard(pool.root / "asides" / aside.id)

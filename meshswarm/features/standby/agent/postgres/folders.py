@@ -9,14 +9,13 @@ import secrets
 import shutil
 import time
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.agent.volumes.data import translated
 from meshswarm.errors import Conflict
 from meshswarm.features.standby.agent.btrfs import system
-from meshswarm.features.standby.agent.btrfs.aside_folders import EXPIRES
 from meshswarm.features.standby.agent.btrfs.live_volumes import LiveVolume
 from meshswarm.features.standby.agent.btrfs.pool_health import PoolHealth
 from meshswarm.features.standby.agent.postgres.containers import Containers
@@ -94,8 +93,6 @@ class Folders:
 
     def _move_aside(self, folder: SetFolder) -> None:
         parts = folder.path.parent.name, folder.text("epoch") or 0, time.time_ns() // 10**6
-        with suppress(OSError):  # on a full disk, the data stays until a user removes it
-            (folder.path / EXPIRES).touch()
         folder.move(self.root / "asides" / ".".join(map(str, parts)))
 
     async def give_up(

@@ -97,7 +97,7 @@ class PostgresServers:
             if aside is None or self.pool.room_bytes() >= max(SPARE_BYTES, aside.size_bytes or 0):
                 return None
             path = folder / aside.id
-            return path if aside.expires and not SetFolder(path).data().stranger() else None
+            return None if SetFolder(path).data().stranger() else path
 
         for key in self.spare():
             if (path := await self._do(in_the_way, *key)) is not None and key in self.spare():
