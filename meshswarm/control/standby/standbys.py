@@ -37,10 +37,7 @@ PATIENCE_MS = 300_000
 should not cost a copy of everything."""
 
 SHORT_PATIENCE_MS = 45_000
-"""How long a standby may be shut down or stuck before it is replaced. A usual reboot is shorter.
-
-A lost primary has as long after the takeover. If it returns, it usually needs only the difference.
-Meanwhile no full copy takes the disk and the processors from the services that are starting."""
+"""How long a standby may be shut down or stuck before it is replaced. A usual reboot is shorter."""
 
 HOLD_MS = 20_000
 """How long new connections wait for a streamed volume group that moves."""
@@ -134,6 +131,7 @@ def _chosen(
         chosen |= {one.node_id for one in present}
     elif not whole.issuperset(node.id for node in best):
         chosen |= {one.node_id for one in present if _is_worth_keeping(view, row, one)}
+        chosen |= {copy.node_id for copy in present if _needs_only_difference(view, row, copy)}
     heir = row.moves_to if row.moves_to in chosen else next((node.id for node in best), None)
     return {node_id for node_id in chosen if node_id is not None}, heir
 
@@ -187,6 +185,13 @@ def _is_worth_keeping(view: View, row: VolumeSet, standby: Standby) -> bool:
     return bool(has_handed_over) and node.state is not NodeState.DOWN and not slows_commits
 
 
+def _needs_only_difference(view: View, row: VolumeSet, standby: Standby) -> bool:
+    """Return whether the standby is the lost primary, which may catch up before a full copy."""
+    last = None if row.policy.streams else row.last_switch
+    was_lost = last is not None and (last.kind, last.source) == (TakeoverKind.LOST, standby.node_id)
+    return was_lost and not view.nodes[standby.node_id].is_sick_for_sets
+
+
 def _lacks_room_everywhere(view: View, row: VolumeSet) -> bool:
     """Return whether the replacement of a copy lacks capacity too, so that more would fill all
     pools."""
@@ -216,10 +221,6 @@ def _counts_until_ms(row: VolumeSet, standby: Standby, node: Node) -> int | None
     is_down, is_off = node.state is NodeState.DOWN, node.is_shutting_down and node.restart_ms > 0
     if node.is_sick_for_sets or (is_down and is_off):
         return 0
-    last = None if row.policy.streams else row.last_switch
-    was_lost = last and (last.kind, last.source) == (TakeoverKind.LOST, node.id)
-    if last and was_lost and is_down and standby.state is CopyState.COPYING:
-        return last.at_ms + SHORT_PATIENCE_MS
     if is_down or is_off:
         patience_ms = SHORT_PATIENCE_MS if is_off or row.policy.streams else PATIENCE_MS
         return 0 if standby.state is CopyState.COPYING else node.since_ms + patience_ms

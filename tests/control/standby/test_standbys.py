@@ -1,6 +1,6 @@
 """Which nodes keep the copies of a set."""
 
-from meshswarm.control.standby.standbys import PATIENCE_MS, SHORT_PATIENCE_MS
+from meshswarm.control.standby.standbys import PATIENCE_MS
 from meshswarm.model.node import Availability, NodeRole
 from meshswarm.model.standby import StandbyPolicy
 from meshswarm.store.commands import UpdateNode
@@ -44,26 +44,28 @@ def test_a_standby_that_reboots_keeps_its_place_and_a_lost_one_is_replaced() -> 
     assert ("c", (B.id,)) == (world.standbys(), world.row.dropped)
 
 
-def test_no_full_copy_competes_with_the_start_after_a_takeover() -> None:
+def test_a_new_copy_begins_with_the_takeover() -> None:
     world = SetWorld.with_db()
+    world.slow = {C.id}
     world.kill(A)
     world.wait(15_000)
     world.offer(B)
-    world.wait(SHORT_PATIENCE_MS - 1)
-    assert (B.id, "a") == (world.row.owner, world.standbys())
-    world.wait(1)
+    assert (B.id, "ac") == (world.row.owner, world.standbys())
+    world.slow = set()
+    world.work()
     assert ("c", (A.id,)) == (world.standbys(), world.row.dropped)
 
 
-def test_a_lost_primary_that_soon_returns_is_the_standby() -> None:
+def test_a_lost_primary_that_catches_up_before_the_full_copy_is_the_standby() -> None:
     world = SetWorld.with_db()
+    world.slow = {C.id}
     world.kill(A)
     world.wait(15_000)
     world.offer(B)
     world.wait(30_000)
     world.revive(A)
     world.wait(PATIENCE_MS)
-    assert (B.id, "a", ()) == (world.row.owner, world.standbys(), world.row.dropped)
+    assert (B.id, "a", (C.id,)) == (world.row.owner, world.standbys(), world.row.dropped)
 
 
 def test_a_former_standby_is_chosen_again_only_after_it_has_removed_its_copy() -> None:

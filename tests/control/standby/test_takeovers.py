@@ -47,7 +47,7 @@ def test_a_lost_owner_is_replaced_only_after_its_lease() -> None:
     assert A.id == world.row.owner
     world.wait(1)
     assert (B.id, 2, "1-7-0") == (world.row.owner, world.row.epoch, world.row.base)
-    assert ({"db.1": "b"}, "a", 14_600) == (world.running(), world.standbys(), _lost_ms(world))
+    assert ({"db.1": "b"}, "c", 14_600) == (world.running(), world.standbys(), _lost_ms(world))
 
 
 def test_without_an_offer_the_task_stays_with_its_node() -> None:
