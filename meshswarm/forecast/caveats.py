@@ -20,7 +20,7 @@ from meshswarm.model.standby import PROTECTION, Protection, VolumeSet
 from meshswarm.model.volume import LostNode
 from meshswarm.reports.verdict import MOST_NAMED, Caveat, Gap
 from meshswarm.store.lookups.protection import protection_of
-from meshswarm.store.lookups.standby import sets_of, why_cannot_start
+from meshswarm.store.lookups.standby import is_bearable, sets_of, why_cannot_start
 from meshswarm.store.lookups.standby_prospects import whole_copies
 from meshswarm.store.view import View
 
@@ -67,7 +67,7 @@ def _why_stuck(end: View, row: VolumeSet, lost: NodeId) -> Caveat | None:
         state = "is on a server that is down" if whole_copies(end, row) else "is missing"
         said = f"a complete copy of the data of {WHO} {state}"
         return Caveat(Gap.NO_COPY, said, "see `meshswarm volume ls`")
-    if any(row.policy.bears(one.lacks_ms) for one in offers):
+    if any(is_bearable(end, row, offer) for offer in offers):
         return None
     said = f"the copy of {WHO} may lack too many writes, so the takeover waits for you"
     return Caveat(Gap.COPY_BEHIND, said, "see `max_loss`, and `meshswarm volume ls`")

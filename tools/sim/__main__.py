@@ -15,9 +15,13 @@ from tools.sim.postgres.world import CAST
 from tools.sim.standby import run as standby_run
 from tools.sim.standby.growth import GROWTH
 from tools.sim.standby.joins import JOINS
+from tools.sim.standby.second_loss import SECOND_LOSS, SECOND_STREAM_LOSS
 from tools.sim.standby.witness import WITH_SNAPSHOTS, WITH_STREAMS
 
-CASTS = (standby_run.SNAPSHOTS, JOINS, GROWTH, CAST, WITH_SNAPSHOTS, WITH_STREAMS)
+CASTS = (
+    *(standby_run.SNAPSHOTS, JOINS, GROWTH, CAST, WITH_SNAPSHOTS, WITH_STREAMS),
+    *(SECOND_LOSS, SECOND_STREAM_LOSS),
+)
 
 PROGRESS_EVERY_S = 60
 """Seconds between two progress lines of a long batch."""
@@ -125,6 +129,7 @@ def parser() -> argparse.ArgumentParser:
         help="bare: only managers; whole: also agents and tasks; ideal: no consensus; "
         "standby: volumes with standby copies; joins: their sets become one; "
         "growth: they begin without a copy; "
+        "second-loss, second-loss-postgres: a new primary is lost too; "
         "witness, witness-postgres: two servers and a distant witness; "
         "postgres: a database that streams; placement: full nodes, moves and priorities "
         "(default: bare or whole, by chance)",

@@ -42,6 +42,8 @@ WORLDS = {
     "standby": ("--world", "standby", "--ms", "40000"),
     "joins": ("--world", "joins", "--ms", "40000"),
     "growth": ("--world", "growth", "--ms", "60000"),
+    "second-loss": ("--world", "second-loss", "--ms", "70000"),
+    "second-loss-postgres": ("--world", "second-loss-postgres", "--ms", "70000"),
     "postgres": ("--world", "postgres", "--ms", "40000"),
     "witness": ("--world", "witness", "--ms", "40000"),
     "witness-postgres": ("--world", "witness-postgres", "--ms", "40000"),
@@ -133,6 +135,7 @@ def long_stages() -> list[Stage]:
     computing, others = local_tests(*examples)
     seeds = {"ideal": 100, "mixed": 120, "standby": 1_000, "joins": 300, "postgres": 1_000}
     seeds |= {"growth": 200, "witness": 150, "witness-postgres": 150, "placement": 1_000}
+    seeds |= {"second-loss": 150, "second-loss-postgres": 50}
     tests = {"computing": computing, "local": others, "hosts": host_tests("long")}
     tests |= {f"sim-{world}": simulator(world, count) for world, count in seeds.items()}
     chaos = Part("long-chaos", ("-m", "tools.chaos", "--minutes", "10"))

@@ -270,7 +270,7 @@ async def plan_takeover(client: Client, volume: str) -> PlannedTakeover:
 async def _best_copy(client: Client, view: View, row: VolumeSet) -> tuple[NodeId, str]:
     """Return the node that would take over, and the writes that it lacks."""
     if (best := best_offer(view, row)) is not None:
-        return best[0], lack_of(row, best[1])
+        return best[0], lack_of(view, row, best[1])
     # Standbys make no offer while the tasks may still run.
     may_run = not is_lost(view, row.owner) or is_deputised(view, row) or row.may_have_other_writer
     statuses = await copy_statuses(client, view) if may_run else {}
@@ -285,9 +285,10 @@ async def _best_copy(client: Client, view: View, row: VolumeSet) -> tuple[NodeId
     after_ms, node_id = max(copies)
     if row.stream.sync in {one for _, one in copies}:
         node_id = row.stream.sync
+    if not row.policy.streams:
+        return node_id, writes_in_words(None, after_ms)
     is_sync = node_id == row.stream.sync and not row.may_have_other_writer
-    offer = Offer(snapshot="", lacks_ms=0 if is_sync else None)
-    return node_id, lack_of(row, offer) if row.policy.streams else writes_in_words(None, after_ms)
+    return node_id, lack_of(view, row, Offer(snapshot="", lacks_ms=0 if is_sync else None))
 
 
 async def plan_return(client: Client, volume: str) -> PlannedTakeover:

@@ -51,6 +51,7 @@ from meshswarm.store.handlers.standby.takeovers import UNHEARD_MS
 from meshswarm.store.lookups.standby import (
     can_start_sets,
     gives_no_snapshot,
+    is_bearable,
     members_of,
     why_cannot_start,
 )
@@ -191,7 +192,7 @@ class Wait(Enum):
     CAPACITY = auto()
     """The tasks fit on no standby."""
     CONSENT = auto()
-    """The best copy may lack more writes than the policy allows."""
+    """The best copy may lack more writes than the policy allows, or predates the present data."""
     FENCE = auto()
     """A person must rule out that something still writes on the primary."""
     COPY = auto()
@@ -203,7 +204,7 @@ def wait_of(view: View, row: VolumeSet, takeover: Takeover) -> Wait | None:
     if without_room(view, row):
         return Wait.CAPACITY
     best = best_offer(view, row)
-    if best is not None and (takeover.is_accepted or is_bearable(row, best[1])):
+    if best is not None and (takeover.is_accepted or is_bearable(view, row, best[1])):
         return Wait.OFFER if _is_awaited(view, row) else None
     if doubt_of_fence(view, row):
         return Wait.FENCE
@@ -235,18 +236,13 @@ def best_offer(view: View, row: VolumeSet) -> tuple[NodeId, Offer] | None:
     def worth(node_id: NodeId, offer: Offer) -> tuple[object, ...]:
         has_space = not view.nodes[node_id].description.low_volume_pool
         fits = has_space and not lack_of_room(view, row, node_id)
-        return order_of(offer.snapshot)[:2], is_bearable(row, offer), fits, node_id
+        return order_of(offer.snapshot)[:2], is_bearable(view, row, offer), fits, node_id
 
     offers = [(one.node_id, one.offer) for one in row.standbys if one.offer is not None]
     up = [(node_id, offer) for node_id, offer in offers if _is_up(view, node_id)]
     up.sort(key=lambda one: worth(*one), reverse=True)
-    usable = (one for one in up if one is up[0] or is_bearable(row, one[1]))
+    usable = (one for one in up if one is up[0] or is_bearable(view, row, one[1]))
     return min(usable, key=lambda one: bool(why_cannot_start(view, row, one[0])), default=None)
-
-
-def is_bearable(row: VolumeSet, offer: Offer) -> bool:
-    """Return whether the offer may take over without a user's word."""
-    return row.policy.bears(offer.lacks_ms)
 
 
 def _is_awaited(view: View, row: VolumeSet) -> bool:
@@ -295,7 +291,7 @@ def _take_from_sick(state: PassState, row: VolumeSet, takeover: Takeover) -> Non
     view, cancel = state.view, CancelTakeover(id=row.id, takeover=takeover.number)
     best, is_down = best_offer(view, row), is_lost(view, row.owner)
     is_well = not is_down and not view.nodes[row.owner].ailments
-    is_too_old = best and not (is_bearable(row, best[1]) or _is_awaited(view, row))
+    is_too_old = best and not (is_bearable(view, row, best[1]) or _is_awaited(view, row))
     if (is_down and not takeover.is_stopped) or is_well:
         state.do(cancel)
     elif not takers_of(view, row) or state.now_ms >= takeover.began_ms + STALL_MS:

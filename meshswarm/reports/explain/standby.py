@@ -17,6 +17,7 @@ from meshswarm.store.view import Table, View
 TABLES = (
     *(Table.NODES, Table.SERVICES, Table.JOBS, Table.RUNS, Table.NETWORKS),
     *(Table.HELD_VOLUMES, Table.VOLUME_SETS, Table.TASKS, Table.REVISIONS, Table.ROLLOUTS),
+    Table.VOLUME_TRANSFERS,
 )
 
 

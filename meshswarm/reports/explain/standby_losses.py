@@ -9,7 +9,7 @@ from meshswarm.formats.text_codes import WAY_BACK, in_words
 from meshswarm.formats.wording import listed, span
 from meshswarm.model.standby import LEASE_S, Offer, Switch, TakeoverKind, VolumeSet
 from meshswarm.reports.problems.problem import MAX_SENTENCE
-from meshswarm.store.lookups.standby import copied_ms, sets_of, way_back_of
+from meshswarm.store.lookups.standby import copied_ms, sets_of, undone_by, way_back_of
 from meshswarm.store.lookups.standby_prospects import Prospect
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
@@ -29,8 +29,10 @@ def writes_in_words(lost_ms: int | None, after_ms: int = 0) -> str:
     return f"all writes after {_time(after_ms)}" if after_ms else "an unknown amount of writes"
 
 
-def lack_of(row: VolumeSet, offer: Offer) -> str:
+def lack_of(view: View, row: VolumeSet, offer: Offer) -> str:
     """Return the writes that an offered copy may lack."""
+    if undone := undone_by(view, row, offer):
+        return f"all writes since the last {undone}"
     sync = row.standby(row.stream.sync)
     if row.may_have_other_writer and sync is not None and sync.offer is offer:
         return "any commits that were made outside the cluster"

@@ -44,7 +44,7 @@ def ways_out(view: View, outage: Outage) -> list[Remedy]:
             step = "free capacity on its standby, or let the service ask for less"
             return [*ways, Remedy("wait", step, _once_there_is_room(view, row), crowded.command)]
         if best := best_offer(view, row):  # a backup or an empty start is refused beside a copy
-            volume, harm = min(row.volumes), f"it loses {lack_of(row, best[1])}"
+            volume, harm = min(row.volumes), f"it loses {lack_of(view, row, best[1])}"
             if doubt := doubt_of_fence(view, row):
                 harm += f"; {doubt} before you go on"
             step = f"take the standby on {name_of(view, best[0])}"
@@ -78,7 +78,8 @@ def _once_there_is_room(view: View, row: VolumeSet) -> str:
     if command := prospect_of_data(view, row).command:
         return f"you must then confirm with `{command}`"
     best = best_offer(view, row)
-    return "the standby then takes over" + (f", and loses {lack_of(row, best[1])}" if best else "")
+    loss = f", and loses {lack_of(view, row, best[1])}" if best else ""
+    return f"the standby then takes over{loss}"
 
 
 def _new_start(view: View, outage: Outage) -> str:

@@ -370,8 +370,9 @@ def _awaiting_person(view: View, row: VolumeSet, wait: Wait) -> tuple[str, tuple
     """Return why a takeover waits for a person, and what helps apart from the primary's return."""
     best = best_offer(view, row)
     if wait is Wait.CONSENT and best is not None:
-        taker, lack = name_of(view, best[0]), losses.lack_of(row, best[1])
-        limit = f", and `max_loss` is {seconds(row.policy.max_loss_s)}" * (not row.policy.streams)
+        taker, lack = name_of(view, best[0]), losses.lack_of(view, row, best[1])
+        is_limited = not (row.policy.streams or row.policy.bears(best[1].lacks_ms))
+        limit = f", and `max_loss` is {seconds(row.policy.max_loss_s)}" * is_limited
         remedy = _take_over(row, taker, f"it loses {lack}")
         return f"the copy on {taker} may lack {lack}{limit}", (remedy,)
     way = prospect_of(view, row)

@@ -12,9 +12,10 @@ from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.resources import Resources
 from meshswarm.model.service import ServiceSpec, TaskSpec
-from meshswarm.model.standby import SetPeer, Switch, TakeoverKind, VolumeSet, order_of
+from meshswarm.model.standby import Offer, SetPeer, Switch, TakeoverKind, VolumeSet, order_of
 from meshswarm.model.task import Task
 from meshswarm.model.volume import MountKind
+from meshswarm.model.volume_transfer import TransferKind, TransferPhase
 from meshswarm.store.versions import WITH_START_CHECKS, is_earlier
 from meshswarm.store.view import View
 
@@ -84,6 +85,35 @@ def copied_ms(row: VolumeSet, snapshot: str) -> int:
     """Return when the present primary took this snapshot, by its wall clock; 0 if another did."""
     revision, _, taken_ms = order_of(snapshot)
     return taken_ms if revision == row.revision else 0
+
+
+def is_bearable(view: View, row: VolumeSet, offer: Offer) -> bool:
+    """Return whether the offer may take over without a user's word."""
+    return row.policy.bears(offer.lacks_ms) and not undone_by(view, row, offer)
+
+
+def undone_by(view: View, row: VolumeSet, offer: Offer) -> str:
+    """Return the "takeover", "move" or "restore" that the offered copy predates; "" if none.
+
+    Such a copy has nothing of the present data, however young it is. Tasks start only once the
+    primary has set its epoch up, so until then the epoch's base is the present data.
+    """
+    if row.last_switch and row.started_epoch == row.epoch and offer.snapshot == row.base != "":
+        words = {TakeoverKind.LOST: "takeover", TakeoverKind.PLANNED: "move"}
+        return words.get(row.last_switch.kind, "restore")
+    if row.takeover is None or row.policy.streams or offer.lacks_ms is None:
+        return ""
+    # A backup is restored within an epoch. The offer's loss bounds the time of its snapshot.
+    earliest_ms = row.takeover.last_seen_ms + row.takeover.unheard_ms - offer.lacks_ms
+    is_restored_since = any(
+        transfer.kind is TransferKind.RESTORE
+        and transfer.phase in (TransferPhase.CLEANING, TransferPhase.DONE)
+        and transfer.target == row.owner
+        and transfer.advanced_at_ms >= earliest_ms
+        and not row.volumes.isdisjoint(transfer.names)
+        for transfer in view.volume_transfers.values()
+    )
+    return "restore" if is_restored_since else ""
 
 
 def can_start_sets(view: View, node_id: NodeId) -> bool:

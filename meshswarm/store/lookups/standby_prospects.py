@@ -17,6 +17,7 @@ from meshswarm.store.lookups.standby import (
     needs_room,
     sets_by_volume,
     sorted_sets,
+    undone_by,
     why_cannot_start,
 )
 from meshswarm.store.lookups.volume_backups import is_lost
@@ -88,15 +89,17 @@ def _without_owner(view: View, row: VolumeSet) -> Prospect:
     if not any(can_start_sets(view, one) for one in whole):
         text = f"it waits for the copy on {_names(view, whole)}, which is unhealthy"
         return Prospect(text, "meshswarm doctor", "see")
+    command = f"meshswarm volume takeover {volume}"
     if doubt := doubt_of_fence(view, row):
-        return Prospect(
-            f"{doubt}, and then let the standby take over", f"meshswarm volume takeover {volume}"
-        )
+        return Prospect(f"{doubt}, and then let the standby take over", command)
+    undone = [undone_by(view, row, copy.offer) for copy in row.standbys if copy.offer]
+    if undone and all(undone):
+        text = f"the copy may lack all writes since the last {undone[0]}"
+        return Prospect(text, command, "to accept that")
     if row.policy.streams and not (row.takeover and row.takeover.is_accepted):
         offers = [0 if one == row.stream.sync else None for one in whole if not is_lost(view, one)]
     if offers and not any(map(row.policy.bears, offers)):
         lack = "confirmed commits" if row.policy.streams else "more writes than `max_loss` allows"
-        command = f"meshswarm volume takeover {volume}"
         return Prospect(f"the copy may lack {lack}", command, "to accept that")
     return Prospect(f"the standby on {_names(view, whole)} takes over")
 

@@ -362,18 +362,6 @@ def test_nothing_moves_if_the_standby_is_stopped_just_after_the_owner():
     assert ({"db.1": "a"}, 0) == (world.running(), world.row.takeovers)
 
 
-def test_a_set_returns_by_itself_if_its_new_owner_fails_before_the_first_copy():
-    world = SetWorld.with_db()
-    world.do(MoveSet(id=world.row.id, node_id=B.id))
-    hand_over(world, B)
-    world.sicken(B, AilmentKind.BROKEN_POOL)
-    fence(world)
-
-    world.do(standby_report(world.row, A.id, takeover=2, snapshot=world.row.base))
-
-    assert {"db.1": "a"} == world.running()
-
-
 @pytest.mark.parametrize(("obstacle", "is_seized"), [(f"{DATA_GONE} data", True), ("", False)])
 def test_only_the_set_whose_data_is_gone_is_seized_at_once(obstacle, is_seized):
     world = SetWorld.with_db()

@@ -3,6 +3,7 @@
 The ledger loses writes in three ways only: by the switch to a copy, by the return to a snapshot,
 and by a power cut before they are durable. Each is checked when it happens. If a takeover follows
 the power cut, its stated loss must cover the writes that were not durable, then and ever after.
+Only a user may give writes up for a copy from before the last takeover, move or restore.
 """
 
 from collections.abc import Iterator, Mapping
@@ -42,6 +43,8 @@ class Ledger(ControlChecker):
         self._spans: dict[tuple[str, int], int] = {}
         """The time between the first and the last lost write, by set and lost epoch."""
         self._given_up: list[tuple[SetHost, Live]] = []
+        self._earlier: dict[str, set[str]] = {}
+        """The snapshots of each set that any host had when the present epoch began."""
 
     # --- tasks ------------------------------------------------------------------------------------
 
@@ -100,6 +103,8 @@ class Ledger(ControlChecker):
                 self._asked.setdefault((key, kept.name), dict(self.confirmed))
             if old and new and new.last_switch and new.epoch != old.epoch:
                 self._switched(old, new, new.last_switch)
+                pools = (host.storage.snapshots for host in self._hosts.values())
+                self._earlier[key] = {name for pool in pools for name in pool.get(key, ())}
             if old and new and old.history != new.history:
                 self._check_record(new)
 
@@ -127,6 +132,7 @@ class Ledger(ControlChecker):
             elif not _begins(right, base[name]):
                 raise Violation(f"{new.owner} takes {name} over with writes of another history")
             elif switch.kind is TakeoverKind.LOST:
+                self._check_going_back(old, new, name, right[len(base[name]) :])
                 self._check_loss(old, switch, name, right[len(base[name]) :])
             elif base[name] != right:
                 raise Violation(f"a planned move of {name} loses writes: {right[-1]} is the last")
@@ -134,6 +140,13 @@ class Ledger(ControlChecker):
         live = source.storage.live.get(new.id)
         if switch.kind is not TakeoverKind.PLANNED and live and live.epoch == old.epoch:
             self._given_up.append((source, live))
+
+    def _check_going_back(self, old: VolumeSet, new: VolumeSet, name: str, lost: History) -> None:
+        assert old.takeover is not None, "a switch ends a takeover"
+        if lost and new.base in self._earlier.get(new.id, ()):
+            if not old.takeover.is_accepted:
+                raise Violation(f"{name} goes back to data from before epoch {old.epoch} by itself")
+            self._trace.counts["accepted return to earlier data"] += 1
 
     def _check_loss(self, old: VolumeSet, switch: Switch, name: str, lost: History) -> None:
         assert old.takeover is not None, "a switch ends a takeover"

@@ -178,7 +178,7 @@ class Copies:
         assert known is not None, "only a standby renews a copy"
         have: frozenset[str] = frozenset()
         if copy.is_checked:
-            have = (await self._pool.contents(row.id)).snapshots
+            have = await self._usable(row)
         elif not copy.obstacle:
             return None
         lag_ms = now_ms - (copy.began_ms if copy.fresh_ms is None else copy.fresh_ms)
@@ -207,6 +207,18 @@ class Copies:
             )
         is_known = known.state is state and bool(known.obstacle) == bool(obstacle)
         return None if is_known else report
+
+    async def _usable(self, row: VolumeSet) -> frozenset[str]:
+        """Return the snapshots that count as a copy.
+
+        A lost primary retains newer data than the snapshot with which its successor began. So it
+        does not offer that snapshot, and a user can fail back to the retained data.
+        """
+        have, last = (await self._pool.contents(row.id)).snapshots, row.last_switch
+        if last and (last.kind, last.source) == (TakeoverKind.LOST, self._me) and row.base in have:
+            is_retained = await self._pool.aside(row.id, last.epoch) is not None
+            return have - {row.base} if is_retained else have
+        return have
 
     def _offered(self, row: VolumeSet, have: frozenset[str]) -> str:
         """Return the snapshot with which this node can take over now; "" if it cannot."""
