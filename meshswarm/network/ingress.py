@@ -133,7 +133,7 @@ def _rank(outlook: Outlook, key: PortKey, service_id: ServiceId) -> tuple[bool, 
 def _ingress(outlook: Outlook, key: PortKey, service_id: ServiceId, *, is_held: bool) -> Ingress:
     me, (number, protocol) = outlook.me, key
     endpoints = [one for one in outlook.endpoints.get(service_id, ()) if key in one.ingress_ports]
-    best = chosen(endpoints)
+    best = chosen(one for one in endpoints if not _is_refused(outlook, one))
     near = [one for one in best if one.node_id == me.id]
     far = [one for one in best if one.node_id != me.id]
     own = chosen(one for one in endpoints if one.node_id == me.id)
@@ -157,6 +157,11 @@ def _ingress(outlook: Outlook, key: PortKey, service_id: ServiceId, *, is_held: 
         waits=service_id in outlook.held and protocol is Protocol.TCP,
         is_private=is_closed,
     )
+
+
+def _is_refused(outlook: Outlook, task: Endpoint) -> bool:
+    node = outlook.routes.nodes.get(task.node_id)
+    return node is not None and outlook.refuses(node)
 
 
 def _here(outlook: Outlook, tasks: Sequence[Endpoint], key: PortKey, host: str) -> Iterator[Target]:

@@ -184,7 +184,8 @@ def _sets(outlook: Outlook, ingresses: Sequence[Ingress]) -> Iterator[str]:
     me, peers = outlook.me, outlook.peers.values()
     at = {node.id: node_address(me.wire.pool, node.number) for node in (me, *peers)}
     used = {address for one in ingresses for address, _ in one.targets}
-    plain = (peer.wire.address for peer in peers if not outlook.is_encrypted(peer))
+    unkeyed = (peer for peer in peers if not outlook.is_encrypted(peer))
+    plain = (peer.wire.address for peer in unkeyed if not outlook.refuses(peer))
     processes = (
         f"{one.protocol.value} . {port}"
         for one in ingresses
