@@ -20,7 +20,6 @@ GC_THRESHOLD = (50_000, 20, 100)
 
 gc.set_threshold(*GC_THRESHOLD)
 
-hypothesis.settings.register_profile("dev", max_examples=25, deadline=None)
 hypothesis.settings.register_profile(
     "ci",
     max_examples=25,
@@ -29,9 +28,9 @@ hypothesis.settings.register_profile(
     suppress_health_check=[hypothesis.HealthCheck.too_slow],  # some run with the least priority
 )
 hypothesis.settings.register_profile(
-    "long", hypothesis.settings.get_profile("ci"), max_examples=300
+    "long", hypothesis.settings.get_profile("ci"), max_examples=300, derandomize=False
 )
-hypothesis.settings.load_profile("ci" if os.environ.get("CI") else "dev")
+hypothesis.settings.load_profile("ci")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
