@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
+import dns.message
 import dns.query
 import dns.rcode
 import dns.tsigkeyring
@@ -88,13 +89,19 @@ class Bind:
             if one.rdtype.name not in ("SOA", "NS")
         }
 
+    def answers(self, name: str) -> list[str]:
+        """Return the addresses that a resolver gets for the name."""
+        query = dns.message.make_query(name, "A")
+        found = dns.query.tcp(query, self.host, PATIENCE_S, self.port).answer
+        return sorted(one.to_text() for some in found for one in some if one.rdtype.name == "A")
+
     def _keys(self) -> Any:
         return dns.tsigkeyring.from_text({"cluster": TOKEN})
 
 
 @contextmanager
 def bind(
-    folder: Path, types: str = "A AAAA TXT CNAME MX", more: str = "", host: str = HERE
+    folder: Path, types: str = "A AAAA TXT CNAME MX NS", more: str = "", host: str = HERE
 ) -> Iterator[Bind]:
     """Run a name server that asks no other. The key may change records of these types, and the zone
     begins with the line `more`."""
@@ -136,6 +143,9 @@ class Cloudflare:
     history: list[set[Row]] = Factory(list)
     """The records after each of those requests. The API changes one record at a time."""
     refusal: RefusalError | None = None
+    calls: int = 0
+    most_calls: int = 1_200
+    """Further calls are refused, as for five minutes at Cloudflare."""
     writes_left: int = 1_000
     """After this many writes, the token may only read."""
 
@@ -153,6 +163,9 @@ class Cloudflare:
 
     def answer(self, method: str, url: str, authorization: str, body: Any) -> dict[str, Any]:
         """Return the fields of a successful answer. Raises `RefusalError`."""
+        self.calls += 1
+        if self.calls > self.most_calls:
+            raise RefusalError(429, 971, "Please wait")
         if self.refusal:
             raise self.refusal
         if authorization != f"Bearer {TOKEN}":

@@ -2,7 +2,7 @@
 
 import pytest
 from attrs import evolve
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from meshswarm.features.entry.decide.dns import (
@@ -149,6 +149,7 @@ def test_a_node_that_has_just_returned_replaces_the_last_one():
         (of_shop(A1, FOREIGN), f"{FOREIGN} is not a server's address"),
         (of_shop(A1, "2001:db8::99"), "2001:db8::99 is not a server's address"),
         ({SHOP: {"CNAME": ("n1.example.test",)}, "n1.example.test": {"A": (A1,)}}, "a CNAME for"),
+        ({SHOP: {"A": (A1,), "NS": ()}}, "an NS record leaves shop.example.test to other"),
         ({SHOP: {"CNAME": (SHOP,)}}, "it has no A or AAAA record"),
         ({SHOP: {"TXT": ("x",)}, "*.example.test": {"A": (A1,)}}, "it has no A or AAAA record"),
     ],
@@ -170,9 +171,10 @@ def test_the_floating_address_and_the_names_of_nodes_stay():
     assert ("nodes find each other by *.example.test", (A1,)) == (found.obstacle, found.wanted)
 
 
-def test_a_challenge_does_not_hide_the_wildcard():
+def test_a_name_that_a_stale_challenge_hides_is_reported_and_its_wildcard_follows():
     records = {"*.example.test": {"A": (A1,)}, f"_acme-challenge.{SHOP}": {"TXT": ("x",)}}
-    assert (A1, A2) == judged(SHOP, records, goal_of(routed(), DNS, None, NOW_MS), ()).wanted
+    found = judged(SHOP, records, goal_of(routed(), DNS, None, NOW_MS), ())
+    assert ((A1, A2), True) == (found.wanted, "hides it from *.example.test" in found.obstacle)
 
 
 def test_an_address_without_a_spare_is_an_obstacle():
@@ -191,6 +193,13 @@ TARGETS = st.builds(
 )
 
 
+@example(
+    [
+        Target(addresses=(A1,), keeps=True, is_fit=True, is_steady=True),
+        Target(addresses=(A1, A2), keeps=True, is_fit=True, is_steady=False),
+    ],
+    {A2},
+)
 @given(st.lists(TARGETS, max_size=4), st.sets(ADDRESSES | st.just(FOREIGN)))
 def test_no_type_is_emptied_or_added_and_a_second_look_changes_nothing(targets, present):
     own = frozenset(one for target in targets for one in target.addresses)

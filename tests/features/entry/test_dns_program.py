@@ -8,7 +8,7 @@ from attrs import evolve
 from meshswarm.errors import MeshswarmError
 from meshswarm.features.entry.decide.dns import Goal, Target
 from meshswarm.features.entry.leader.dns_program import Look, report_of, set_challenge
-from tests.support.dns_providers import TOKEN, ZONE, RefusalError, addresses, bind, cloudflare
+from tests.support.dns_providers import TOKEN, ZONE, Bind, RefusalError, addresses, bind, cloudflare
 
 # octodns-bind uses parts of octoDNS that version 2 will remove. The extra excludes that version.
 pytestmark = pytest.mark.filterwarnings("ignore:.*Will be removed in 2.0:DeprecationWarning")
@@ -105,6 +105,78 @@ def test_a_challenge_follows_its_alias_within_the_zones(provider):
         set_challenge(dns, token, f"_acme-challenge.{SHOP}", "one", is_present=True)
 
 
+@pytest.mark.parametrize("host", [SHOP, f"a.{SHOP}"])
+@pytest.mark.parametrize("wildcard", [("A", A1), ("CNAME", f"www.{ZONE}")])
+def test_a_challenge_hides_no_name_from_a_wildcard(provider, host, wildcard):
+    def answer(value, is_present):
+        name = f"_acme-challenge.{host}"
+        set_challenge(provider.settings, TOKEN.encode(), name, value, is_present=is_present)
+        own = [(row[1], row[2].rstrip(".")) for row in provider.rows() if row[0] == host]
+        assert [wildcard] * is_present == own
+        for name in (host, SHOP, f"b.{host}", f"b.{SHOP}") if isinstance(provider, Bind) else ():
+            assert [A1] == provider.answers(name)
+
+    provider.add(f"www.{ZONE}", "A", A1)
+    provider.add(f"*.{ZONE}", *wildcard)
+    before = provider.rows()
+    provider.add(f"_acme-challenge.{host}", "TXT", '"stale"')
+    answer("never cleaned up", True)
+    answer("one", True)
+    answer("one", False)
+    assert before == provider.rows()
+
+
+def test_a_copy_of_a_wildcard_is_proxied_too_and_stays_if_somebody_has_changed_it(mock):
+    mock.add(f"*.{ZONE}", "A", A1, proxied=True)
+    name = f"_acme-challenge.{SHOP}"
+    set_challenge(mock.settings, TOKEN.encode(), name, "one", is_present=True)
+    (copy,) = (one for one in mock.records if one["name"] == SHOP)
+    assert copy["proxied"]
+    copy["content"] = A2
+    set_challenge(mock.settings, TOKEN.encode(), name, "one", is_present=False)
+    assert {(f"*.{ZONE}", "A", A1, 1), (SHOP, "A", A2, 1)} == mock.rows()
+
+
+@pytest.mark.parametrize("delegated", [SHOP, f"_acme-challenge.{SHOP}"])
+def test_a_challenge_that_nobody_could_see_is_refused(provider, delegated):
+    provider.add(ZONE, "NS", "ns2.test.")
+    provider.add(delegated, "NS", "ns.other.test.")
+    dns, token = provider.settings, TOKEN.encode()
+    with pytest.raises(MeshswarmError, match=f"an NS record leaves {delegated} to other"):
+        set_challenge(dns, token, f"_acme-challenge.{SHOP}", "one", is_present=True)
+    set_challenge(dns, token, CHALLENGE, "one", is_present=True)
+
+
+def test_a_name_that_the_library_refuses_harms_no_other(provider):
+    provider.add(f"xn--ls8h.{ZONE}", "A", A1)  # an emoji
+    provider.add(SHOP, "A", A1)
+    assert ("", [A2]) == (look(provider.settings, 2).error, addresses(provider, SHOP))
+
+
+def many_domains(mock):
+    """Give 50 names the addresses of three nodes."""
+    domains = tuple(f"shop{number}.{ZONE}" for number in range(50))
+    for name in domains:
+        for address in (A1, A2, A3):
+            mock.add(name, "A", address, 60)
+    return domains
+
+
+def test_a_failover_needs_one_call_for_each_lost_record(mock):
+    domains = many_domains(mock)
+    template = mock.records[0]
+    mock.records += [template | {"id": f"x{n}", "name": f"x{n}.{ZONE}"} for n in range(2_500)]
+    assert "" == look(mock.settings, 2, 3, domains=domains).error
+    assert (["DELETE"] * 50, 52) == (mock.writes, mock.calls)
+
+
+def test_no_call_follows_a_rate_limit(mock):
+    domains, mock.most_calls = many_domains(mock), 12
+    report = look(mock.settings, 2, 3, domains=domains)
+    assert (f"{ZONE}: Please wait", 13) == (report.error, mock.calls)
+    assert 10 == sum(one.addresses == (A2, A3) for one in report.domains)
+
+
 @pytest.mark.parametrize("token", ["d3Jvbmc=", "no-base64", "two\nlines", ""])
 def test_a_wrong_token_is_an_error_that_does_not_quote_it(provider, token):
     provider.add(SHOP, "A", A1)
@@ -140,6 +212,7 @@ def test_a_zone_with_many_kinds_of_records_is_read_and_kept(tmp_path):
         ),
         *("ns.sub A 198.51.100.9", f'key TXT "v=DKIM1; p={"k" * 200}" "more"', "@ HINFO a b"),
         *(f"Xn--Bcher-kva A {A1}", "@ HTTPS 1 . alpn=h2"),
+        *("here LOC 52 22 23 N 4 53 32 E 2m", 'sip NAPTR 1 1 "u" "a b" "!x y!z!" .'),
     ]
     with bind(tmp_path, more="\n".join(lines)) as server:
         others = {row for row in server.rows() if row[2] != A1}

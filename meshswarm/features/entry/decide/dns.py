@@ -26,6 +26,8 @@ GRACE_MS, STEADY_MS = 10_000, 120_000
 
 MAX_ALIASES = 8
 
+CHALLENGE = "_acme-challenge."
+
 _PRIVATE = ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "127.0.0.0/8")
 _PRIVATE_NETWORKS = tuple(map(ip_network, (*_PRIVATE, "169.254.0.0/16", "fc00::/6", "::1/128")))
 
@@ -126,11 +128,26 @@ def _kind(address: str) -> tuple[int, bool]:
 
 def owner_of(name: str, records: Records) -> str:
     """Return the name whose records answer for `name`: itself, or a wildcard (RFC 4592)."""
-    names = [f".{one}" for one in records if not one.startswith("_acme-challenge.")]  # short-lived
+    names = [f".{one}" for one in records if not one.startswith(CHALLENGE)]  # short-lived
     closest = name
     while closest and not any(one.endswith(f".{closest}") for one in names):
         closest = closest.partition(".")[2]
     return f"*.{closest}" if closest != name and f"*.{closest}" in records else name
+
+
+def hidden_by(name: str, wildcard: str) -> Iterator[str]:
+    """Yield the names for which the wildcard no longer answers once `name` has a record."""
+    while (name := name.partition(".")[2]) and name.endswith(wildcard.removeprefix("*")):
+        yield from (name, f"*.{name}")
+
+
+def delegation_of(name: str, records: Records, zone: str) -> str:
+    """Return the name at or above `name` that the zone leaves to other name servers; or ""."""
+    while name.endswith(f".{zone}"):
+        if "NS" in records.get(name, ()):
+            return name
+        name = name.partition(".")[2]
+    return ""
 
 
 def aliases_of(name: str, records: Records) -> Iterator[str]:
@@ -151,8 +168,10 @@ def judged(name: str, records: Records, goal: Goal, former: Collection[str]) -> 
     present = tuple(sorted(one for values in sets for one in values))
     foreign = [one for one in present if one not in goal.own and one not in former]
     exchanges = (one for kinds in records.values() for one in kinds.get("MX", ()))
+    delegated = delegation_of(last, records, goal.dns.zone_of(last))
     obstacles = {
         "it is in none of the provider's zones": not goal.dns.zone_of(name),
+        f"an NS record leaves {delegated} to other name servers": delegated,
         # The target may be the name of one server, which must go on leading there.
         f"it is a CNAME for {last}, and no route uses that name": last not in goal.domains,
         "it has no A or AAAA record; add one that leads to any server": not present,
@@ -167,6 +186,8 @@ def judged(name: str, records: Records, goal: Goal, former: Collection[str]) -> 
         wanted = tuple(sorted(x for values in sets for x in _wanted(values, goal.targets)))
         lone = (one for one in wanted if not _candidates((one,), goal.targets).keys() - {one})
         obstacle = next((f"no other node can replace {one}" for one in lone), "")
+    if not obstacle and owner != last and CHALLENGE + last in records:
+        obstacle = f"the record {CHALLENGE}{last} hides it from {owner}; give it its own record"
     record = owner if present else ""
     return DomainRecords(
         name=name, record=record, addresses=present, wanted=wanted, obstacle=obstacle
@@ -188,6 +209,12 @@ def _candidates(present: Collection[str], targets: Collection[Target]) -> dict[s
 
 
 def _wanted(present: Collection[str], targets: Collection[Target]) -> Collection[str]:
+    """Return the addresses for one type of record, which a second look would leave alone.
+
+    A node may prefer an address that it shares, once that is present. Later rounds only remove
+    addresses, so the recursion ends.
+    """
     pairs = [(x, one) for x, some in _candidates(present, targets).items() for one in some]
     good = {x for x, one in pairs if one.is_steady or (one.keeps and x in present)}
-    return good or {x for x, one in pairs if one.is_fit} or present
+    wanted = good or {x for x, one in pairs if one.is_fit} or set(present)
+    return wanted if wanted == set(present) else _wanted(wanted, targets)

@@ -5,7 +5,7 @@ records, so it never writes back the rest of a zone.
 """
 
 import sys
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from ipaddress import ip_address
 from typing import Any
@@ -13,12 +13,28 @@ from typing import Any
 from attrs import evolve, field, frozen
 
 from meshswarm.errors import MeshswarmError
-from meshswarm.features.entry.decide.dns import Goal, aliases_of, judged
+from meshswarm.features.entry.decide.dns import (
+    Goal,
+    aliases_of,
+    delegation_of,
+    hidden_by,
+    judged,
+    owner_of,
+)
 from meshswarm.formats import codec
 from meshswarm.formats.plain_text import plain_line
 from meshswarm.model.entry import DNS_PROVIDERS, DNS_TTL_S, DnsReport, DnsSettings, DomainRecords
 
 MAX_ERROR = 300
+
+PAGE = 5_000
+"""How many records one call to Cloudflare reads."""
+
+COPIED = "meshswarm-has-copied="
+"""Begins a value of a challenge's record that names the wildcard which was copied for it."""
+
+_READ = ("A", "AAAA", "CNAME", "MX", "TXT")
+"""Of other types of records, only the names matter."""
 
 
 @frozen(kw_only=True)
@@ -37,49 +53,80 @@ class _Zones:
 
     def __init__(self, dns: DnsSettings, token: bytes) -> None:
         self._dns, self._token = dns, token.decode(errors="replace").strip()
-        self._zones: dict[str, tuple[Any, Any]] = {}
+        self._providers: dict[str, Any] = {}
+        self._rows: dict[str, list[Any]] = {}
+        """The records of each name, in the provider's own form."""
         self._sets: dict[tuple[str, str], Any] = {}
         self.records: dict[str, dict[str, tuple[str, ...]]] = {}
-        self._proxied: set[str] = set()
         self.errors: dict[str, str] = {}
+        self._limited = ""
+        """The error with which the provider has asked for a pause. No further call is made."""
         for name in dns.zones:
             with self._noting(name):
                 self._read(name)
 
     def _read(self, name: str) -> None:
-        from octodns.zone import Zone
-
-        provider, zone = _provider(self._dns, self._token), Zone(f"{name}.", [])
-        if self._dns.provider == "cloudflare":
-            if zone.name not in provider.list_zones():  # the library would create it
-                raise MeshswarmError("the token has no access to such a zone")
-            # One proxied record makes its whole name proxied, but the library reads only the first.
-            self._proxied |= {x["name"] for x in provider.zone_records(zone) if x.get("proxied")}
-        provider.populate(zone, target=True, lenient=True)
-        self._zones[name] = provider, zone
-        for record in zone.records:
-            owner, kind = record.fqdn.rstrip(".").lower(), record._type
+        self._refuse_if_limited()
+        provider, sets = _provider(self._dns, self._token), dict[tuple[str, str], list[Any]]()
+        if self._dns.provider != "cloudflare":
+            for row in provider.zone_records(_zone(name), target=True):
+                sets.setdefault((row.name.rstrip(".").lower(), row._type), []).append(row)
+        elif f"{name}." in provider.list_zones():
+            for row in provider.zone_records(_zone(name)):
+                sets.setdefault((row["name"].lower(), row["type"]), []).append(row)
+        else:  # the library would create it
+            raise MeshswarmError("the token has no access to such a zone")
+        self._providers[name] = provider
+        for (owner, kind), rows in sets.items():
             if self._dns.zone_of(owner) == name:
-                kind = "CNAME" if kind == "ALIAS" else kind
+                record = _parsed(provider, name, rows) if kind in _READ else None
                 self._sets[owner, kind] = record
-                self.records.setdefault(owner, {})[kind] = _values(record, kind)
+                self._rows.setdefault(owner, []).extend(rows if record else ())
+                self.records.setdefault(owner, {})[kind] = _values(record, kind) if record else ()
 
     def put(self, name: str, wanted: Mapping[str, Collection[str]]) -> bool:
         """Give the name these values for each type, and a short TTL. Return whether that worked."""
+        return self._apply(
+            name, lambda zone: [self._change(zone, name, *x) for x in wanted.items()]
+        )
+
+    def copy(self, source: str, name: str) -> bool:
+        """Give a name without records those of `source`. Return whether that worked."""
+
+        def changes(zone: Any) -> Iterator[Any]:
+            from octodns.record import Create, Record
+
+            for kind in self.records[source]:
+                if old := self._sets[source, kind]:
+                    data = {**old.data, "type": kind, "ttl": DNS_TTL_S, "octodns": old.octodns}
+                    yield Create(
+                        Record.new(zone, zone.hostname_from_fqdn(name), data, lenient=True)
+                    )
+
+        return self._apply(name, changes)
+
+    def _apply(self, name: str, changes_in: Callable[[Any], Iterable[Any]]) -> bool:
         with self._noting(zone_name := self._dns.zone_of(name)):
             from octodns.provider.plan import Plan
 
-            provider, zone = self._zones[zone_name]
-            found = (self._change(zone, name, kind, values) for kind, values in wanted.items())
-            if changes := [one for one in found if one]:
+            provider, zone = self._providers[zone_name], _zone(zone_name)
+            if changes := list(filter(None, changes_in(zone))):
+                self._refuse_if_limited()
+                _show_only(provider, self._rows.get(name, []))
                 provider.apply(Plan(zone, zone, changes, exists=True))
             return True
         return False
 
+    def _refuse_if_limited(self) -> None:
+        if self._limited:
+            raise MeshswarmError(self._limited)
+
     def _change(self, zone: Any, name: str, kind: str, values: Collection[str]) -> Any:
         from octodns.record import Create, Delete, Record, Update
 
-        old, is_proxied = self._sets.get((name, kind)), name in self._proxied
+        old, rows = self._sets.get((name, kind)), self._rows.get(name, ())
+        # One proxied record makes its whole name proxied, but the library reads only the first.
+        is_proxied = self._dns.provider == "cloudflare" and any(x.get("proxied") for x in rows)
         if not values:
             return Delete(old) if old else None
         has_ttl = old and (old.ttl <= DNS_TTL_S or is_proxied)  # a proxied name has no TTL
@@ -105,6 +152,46 @@ class _Zones:
                 cause = cause.__context__  # requests wraps the reason in the names of objects
             said = (str(cause) or type(cause).__name__).replace(self._token or "...", "...")
             self.errors.setdefault(zone, f"{zone}: {plain_line(said):.{MAX_ERROR}}")
+            if type(error).__name__ == "CloudflareRateLimitError":
+                self._limited = said
+
+
+def _zone(name: str) -> Any:
+    from octodns.zone import Zone
+
+    return Zone(f"{name}.", [])
+
+
+def _show_only(provider: Any, rows: list[Any]) -> None:
+    """Let the provider take these records for the whole zone. It would read the zone anew for each
+    plan, which soon exceeds Cloudflare's 1,200 calls in five minutes."""
+    provider.zone_records = lambda *_, **__: rows
+
+
+def _parsed(provider: Any, zone_name: str, rows: list[Any]) -> Any:
+    """Return the library's record for the rows of one name and type; None if it refuses them."""
+    _show_only(provider, rows)
+    try:
+        provider.populate(zone := _zone(zone_name), target=True, lenient=True)
+    except Exception:  # noqa: BLE001 -- a foreign record must not end the failover of its zone
+        return None
+    return next(iter(zone.records))
+
+
+def _cloudflare(**options: Any) -> Any:
+    from octodns_cloudflare import CloudflareProvider
+
+    class Sparing(CloudflareProvider):  # type: ignore[misc]
+        """Does not write unchanged records again, as the library does at each update."""
+
+        def _try_request(self, method: str, path: str, **more: Any) -> Any:
+            for row in self.zone_records() if method == "PUT" else ():
+                if path.endswith(f"/{row['id']}") and more["data"].items() <= row.items():
+                    return None
+            return super()._try_request(method, path, **more)
+
+    fixed = {"pagerules": False, "retry_count": 0, "min_ttl": DNS_TTL_S}
+    return Sparing("dns", records_per_page=PAGE, **options, **fixed)
 
 
 def _provider(dns: DnsSettings, token: str) -> Any:
@@ -113,10 +200,7 @@ def _provider(dns: DnsSettings, token: str) -> Any:
         raise MeshswarmError(f"the secret {dns.secret} must have the token, and nothing else")
     options = {**DNS_PROVIDERS[dns.provider], **dns.options}
     if dns.provider == "cloudflare":
-        from octodns_cloudflare import CloudflareProvider
-
-        fixed = {"pagerules": False, "retry_count": 0, "min_ttl": DNS_TTL_S}
-        return CloudflareProvider("dns", token=token, **options, **fixed)
+        return _cloudflare(token=token, **options)
     from octodns_bind import Rfc2136Provider
 
     return Rfc2136Provider("dns", key_secret=token, **options)
@@ -129,7 +213,7 @@ def _values(record: Any, kind: str) -> tuple[str, ...]:
         return tuple(str(one.exchange).rstrip(".").lower() for one in record.values)
     if kind in ("A", "AAAA"):
         return tuple(str(ip_address(str(one))) for one in record.values)
-    return tuple(map(str, record.values)) if kind == "TXT" else ()
+    return tuple(map(str, record.values))
 
 
 def report_of(look: Look) -> DnsReport:
@@ -162,6 +246,9 @@ def set_challenge(
 ) -> None:
     """Add or remove one value of a TXT record, behind its CNAME if it has one of its own.
 
+    A record hides the names above it from a wildcard (RFC 4592). So these names have copies of the
+    wildcard's records for as long as the challenge is there.
+
     :raises MeshswarmError: if the provider fails.
     """
     zones = _Zones(dns, token)
@@ -169,9 +256,36 @@ def set_challenge(
         *_, name = aliases_of(name, zones.records)
     if not (zone := dns.zone_of(name)):
         raise MeshswarmError(f"the challenge's CNAME leads to {name}, which is in another zone")
-    others = [one for one in zones.records.get(name, {}).get("TXT", ()) if one != value]
-    if not zones.put(name, {"TXT": [*others, value] if is_present else others}):
+    if delegated := delegation_of(name, zones.records, zone):
+        raise MeshswarmError(f"an NS record leaves {delegated} to other name servers")
+    change = _add_challenge if is_present else _remove_challenge
+    if zone in zones.errors or not change(zones, name, value):
         raise MeshswarmError(zones.errors[zone])
+
+
+def _add_challenge(zones: _Zones, name: str, value: str) -> bool:
+    values, parent = {*zones.records.get(name, {}).get("TXT", ()), value}, name.partition(".")[2]
+    if (wildcard := owner_of(parent, zones.records)) != parent:
+        values.add(COPIED + wildcard)
+        if not all(zones.copy(wildcard, hidden) for hidden in hidden_by(name, wildcard)):
+            return False
+    return zones.put(name, {"TXT": sorted(values)})
+
+
+def _remove_challenge(zones: _Zones, name: str, value: str) -> bool:
+    values = zones.records.get(name, {}).get("TXT", ())
+    wildcard = next((x.removeprefix(COPIED) for x in values if x.startswith(COPIED)), "")
+    if not wildcard:
+        return zones.put(name, {"TXT": [other for other in values if other != value]})
+    # The values of earlier orders go too, or they would hide the names. A changed copy stays.
+    source = {kind: set(some) for kind, some in zones.records.get(wildcard, {}).items() if some}
+    copies = [
+        hidden
+        for hidden in hidden_by(name, wildcard)
+        if source == {kind: set(some) for kind, some in zones.records.get(hidden, {}).items()}
+    ]
+    empty = dict.fromkeys(source, ())
+    return zones.put(name, {"TXT": ()}) and all(zones.put(copy, empty) for copy in copies)
 
 
 if __name__ == "__main__":
