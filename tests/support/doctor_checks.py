@@ -6,10 +6,9 @@ from itertools import chain
 from typing import ParamSpec
 
 from meshswarm.actions.doctor.cluster_checks import (
+    check_cluster,
     check_copies,
     check_free_space,
-    check_manager_hosts,
-    check_transport,
 )
 from meshswarm.actions.doctor.finding import Finding, error, findings_of
 from meshswarm.actions.doctor.gather_cluster import ClusterFacts
@@ -21,7 +20,9 @@ from meshswarm.reports.problems import backups, managers
 from meshswarm.reports.problems.listing import problems_in
 from meshswarm.reports.problems.problem import Problem
 from meshswarm.reports.problems.services import of_outage
+from meshswarm.reports.problems.setup import of_setup
 from meshswarm.store.view import View, build_view
+from tests.support.fake_cluster import managers as answers_of
 
 P = ParamSpec("P")
 
@@ -41,7 +42,7 @@ def _only(check: str, view: View, now_ms: int = 0) -> Iterator[Finding]:
 
 def check_git(facts: ClusterFacts) -> Iterator[Finding]:
     """Judge the git sources, their stacks, and whether each manager could follow them."""
-    programs = (one for one in check_manager_hosts(facts.answers) if one.check == "git")
+    programs = findings_of(x for x in of_setup(View(), facts.answers) if x.code.check == "git")
     return chain(programs, _only("git", facts.view, facts.now_ms))
 
 
@@ -60,7 +61,8 @@ def check_room(facts: ClusterFacts) -> Iterator[Finding]:
 def check_overlay(nodes: Sequence[Node], networks: Sequence[Network]) -> Iterator[Finding]:
     """Judge the overlay."""
     view = build_view(View(), nodes=nodes, networks=networks)
-    return chain(_only("overlay", view), check_transport(nodes, networks))
+    facts = ClusterFacts(answers=answers_of("n1", leader="n1"), client_version="", view=view)
+    return (finding for finding in check_cluster(facts) if finding.check == "overlay")
 
 
 def check_services(view: View, explained: Collection[str]) -> Iterator[Finding]:

@@ -59,7 +59,7 @@ SECTIONS = (
         keys_of(doctor.row_of),
         {
             "check": "The check as one word, such as `clock`",
-            "code": "The [code](problems.md) of its problem; `null` for other findings",
+            "code": "Its [code](problems.md); `null` if the check has passed",
             "cause": _CAUSE,
             "level": ", ".join(f"`{one.value}`" for one in Level),
             "what": "What was found",

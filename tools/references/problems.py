@@ -4,6 +4,7 @@ import ast
 import inspect
 from itertools import pairwise
 
+from meshswarm.actions.doctor.finding import HostCode
 from meshswarm.reports.problems.codes import Code, Severity
 
 TITLES = {
@@ -32,7 +33,16 @@ def markdown() -> str:
                 raise ValueError(f"the docstring of {code.name} needs the paragraphs {columns[2:]}")
             lines.append(_row(cells))
         lines.append("")
-    return "\n".join(lines)
+    lines += [
+        "## Findings of doctor",
+        "",
+        "Only `doctor` sees these, on the host where it runs.",
+        "",
+    ]
+    lines += [_row(["Code", "Check", "Meaning"]), _row(["---"] * 3)]
+    for name, meaning in _paragraphs(HostCode).items():
+        lines.append(_row([f"`{HostCode[name].value}`", f"`{name.lower()}`", *meaning]))
+    return "\n".join([*lines, ""])
 
 
 def _row(cells: list[str]) -> str:

@@ -10,7 +10,6 @@ from itertools import combinations
 
 from attrs import frozen
 
-from meshswarm.control.scheduling.loads import needed_ports
 from meshswarm.formats.wording import listed
 from meshswarm.model.addresses import MAX_ADDRESSED_TASKS
 from meshswarm.model.network import is_ndots
@@ -18,8 +17,8 @@ from meshswarm.model.node import Node
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.task import Task
 from meshswarm.reports.overlay import Overlay, users_by_network
+from meshswarm.reports.ports import port_troubles
 from meshswarm.store.lookups.networks import Users
-from meshswarm.store.lookups.ports import open_ports
 from meshswarm.store.view import View
 
 MOST_NODES = 5
@@ -135,34 +134,8 @@ def resolver_warnings(view: View, specs: Iterable[ServiceSpec]) -> list[str]:
 
 
 def port_warnings(view: View, specs: Iterable[ServiceSpec]) -> list[str]:
-    """Return a warning for each other service that needs a port of one of these services, if one of
-    the two wants that port on every node. Two jobs take turns. Also warn of closed ports."""
-    found: dict[frozenset[str], str] = {}
-    others = [(one.spec, needed_ports(one.spec.task)) for one in view.sorted_services()]
-    for spec in specs:
-        if spec.task.ports and not open_ports(spec.task):
-            found[frozenset([spec.name])] = (
-                f"{spec.name} publishes no port, since all its networks are `internal`: "
-                "add another one"
-            )
-        needed = needed_ports(spec.task)
-        for other, taken in others if needed else ():
-            both = needed & taken
-            if not both or other.name == spec.name or (spec.mode.is_job and other.mode.is_job):
-                continue
-            ports = {
-                f"{port.published}/{port.protocol.value}"
-                for port in (*spec.task.ports, *other.task.ports)
-                if port.is_ingress and (port.published, port.protocol) in both
-            }
-            if ports:
-                names = frozenset((spec.name, other.name))
-                found[names] = (
-                    f"{in_words(names)} both use {in_words(ports)}, so they never share a node, "
-                    "and each node answers for only one of them. Give one of them another port, "
-                    "or both `mode: host`, and deploy again"
-                )
-    return list(found.values())
+    """Return a warning for each port of these services that is closed, or that another one has."""
+    return [f"{said}: {cure}" for said, cure in port_troubles(view, specs).values()]
 
 
 def service_warnings(view: View, service: Service) -> list[str]:

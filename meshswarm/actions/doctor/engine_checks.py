@@ -12,11 +12,9 @@ from meshswarm.actions.doctor.host_facts import (
     NoAnswer,
 )
 from meshswarm.actions.hosts.packages import AFTER_SNAP, SNAP
+from meshswarm.reports.problems.setup import too_old
 
 ROOTLESS = "unix:///run/user/"
-
-OLDEST_ENGINE = (20, 10)
-"""Older engines do not create containers for a platform."""
 
 NEEDED = ("cpu", "memory", "pids")
 """The cgroup controllers with which containers and processes are limited."""
@@ -43,8 +41,10 @@ def check_engine(facts: HostFacts) -> Iterator[Finding]:
         yield _unusable(engine, tools)
     elif engine.is_snap:
         yield error("engine", SNAP, engine.address, AFTER_SNAP)
-    elif is_too_old(engine.version):
-        yield too_old(engine.version, engine.address, tools)
+    elif what := too_old(engine.version):
+        package = PACKAGES.get(tools.installer)
+        hint = f"{tools.installer} {package}" if package else "upgrade Docker"
+        yield error("engine", what, engine.address, hint)
     else:
         yield ok("engine", f"Docker {engine.version} answers", engine.address)
         for text in engine.warnings:
@@ -72,23 +72,6 @@ def _unusable(engine: EngineFacts, tools: HostTools) -> Finding:
         case _:
             what, hint = f"the container engine cannot be used: {engine.message}", "docker version"
     return error("engine", what, engine.address, hint)
-
-
-def is_too_old(version: str) -> bool:
-    """Return whether an engine is too old. A version that cannot be read counts as new enough."""
-    parts = version.split(".")[:2]
-    if len(parts) < 2 or not all(part.isdecimal() for part in parts):
-        return False
-    return (int(parts[0]), int(parts[1])) < OLDEST_ENGINE
-
-
-def too_old(version: str, where: str, tools: HostTools) -> Finding:
-    """Return the finding about an old engine."""
-    package = PACKAGES.get(tools.installer)
-    hint = f"{tools.installer} {package}" if package else "upgrade Docker"
-    oldest = ".".join(map(str, OLDEST_ENGINE))
-    what = f"the container engine {version} is older than {oldest}, the oldest that is supported"
-    return error("engine", what, where, hint)
 
 
 def service(tools: HostTools, verb: str, name: str) -> str:

@@ -17,6 +17,37 @@ class Level(Enum):
     ERROR = "error"
 
 
+class HostCode(Enum):
+    """The codes of what only `doctor` can see. Each member has the name of its check."""
+
+    SETTINGS = "settings_wrong"
+    """The host has no node, or its settings cannot be read or used."""
+    KEY = "key_unusable"
+    """A key cannot be read, is open to other users, or is unknown to the cluster."""
+    CONTEXT = "context_unusable"
+    """The client context is missing or wrong."""
+    NODE = "node_stopped"
+    """The node of this host does not run."""
+    PORT = "node_port_wrong"
+    """The node does not listen on its port, or another program does."""
+    PORTS = "peer_unreached"
+    """This host cannot connect to a manager."""
+    ADDRESSES = "peer_address_local"
+    """The settings give a manager an address such as 127.0.0.1."""
+    NAMES = "name_unresolved"
+    """A manager's name resolves slowly, wrongly, or not at all."""
+    DISK = "data_disk_unfit"
+    """The data directory has less than 1 GiB free, cannot be written, or is in memory."""
+    CLOCK = "clock_unkept"
+    """Nothing keeps the clock of this host in step."""
+    ENGINE = "engine_unfit"
+    """The container engine is missing, silent, too old, a snap, or open to the network."""
+    CGROUPS = "cgroups_lacking"
+    """The kernel cannot limit tasks, or the node may not ask it to."""
+    VERSIONS = "client_release_differs"
+    """This machine has another release than the nodes."""
+
+
 @frozen(kw_only=True)
 class Finding:
     """The result of one check at one place."""
@@ -34,6 +65,13 @@ class Finding:
     """Whether people read it before all others, as with lost writes."""
     problem: Problem | None = None
     """The problem that it draws; None for what only a host can see."""
+
+    @property
+    def code(self) -> str | None:
+        """Return the code of what is wrong; None if the check has passed."""
+        if self.problem is not None:
+            return self.problem.code.label
+        return None if self.level is Level.OK else HostCode[self.check.upper()].value
 
 
 def findings_of(problems: Iterable[Problem]) -> Iterator[Finding]:

@@ -11,9 +11,7 @@ from meshswarm import __version__
 from meshswarm.actions.standby.copies import copy_statuses
 from meshswarm.answers import Answer, leader_of
 from meshswarm.errors import MeshswarmError
-from meshswarm.model.network import Network
 from meshswarm.model.node import Node, NodeState
-from meshswarm.model.service import Service
 from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.task import Task
 from meshswarm.pacing.timeouts import time_limit
@@ -60,9 +58,6 @@ class ClusterFacts:
     """The nodes by name, or None if no leader answered."""
     hosts: Mapping[str, HostReading] = Factory(dict)
     """The facts that agents reported, by the name of the node."""
-    networks: tuple[Network, ...] = ()
-    """The networks that span hosts."""
-    services: tuple[Service, ...] = ()
     tasks: tuple[Task, ...] = ()
     view: View = Factory(View)
     """The tables from which the problems are derived."""
@@ -81,8 +76,6 @@ async def gather_cluster(client: "Client") -> ClusterFacts:
         client_version=__version__,
         nodes=nodes,
         hosts=await _hosts(client, nodes or ()),
-        networks=() if view is None else tuple(view.networks.values()),
-        services=() if view is None else tuple(view.services.values()),
         tasks=() if view is None else tuple(view.tasks.values()),
         view=view or View(),
         copies={} if view is None else await copy_statuses(client, view),

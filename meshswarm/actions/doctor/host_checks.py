@@ -1,12 +1,14 @@
 """Judge the facts about one host. Pure."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from ipaddress import ip_address
 from pathlib import Path
 from statistics import median
 
+from attrs import evolve
+
 from meshswarm.actions.doctor.engine_checks import check_cgroups, check_engine
-from meshswarm.actions.doctor.finding import Finding, error, ok, warning
+from meshswarm.actions.doctor.finding import Finding, error, findings_of, ok, warning
 from meshswarm.actions.doctor.host_facts import (
     DiskFacts,
     HostFacts,
@@ -20,20 +22,22 @@ from meshswarm.actions.doctor.host_facts import (
 from meshswarm.agent.files.files_dir import USE_TMPFS
 from meshswarm.errors import Denied, MeshswarmError
 from meshswarm.formats.wording import size
+from meshswarm.reports.problems.codes import Code
+from meshswarm.reports.problems.problem import run
+from meshswarm.reports.problems.setup import of_sync
 
 ROOM_BYTES = 1 << 30
 """With less free space than this on the disk of the data directory, a warning is due."""
 
 FREE_FILES = 1_000
 
-SLOW_SYNC_MS = 20.0
-"""If a small synced write usually takes longer than this, the manager slows down every change."""
-
 SLOW_NAME_S = 1.0
 """A name that takes longer to resolve points to a silent name server."""
 
 HOSTS_LOOPBACK = "127.0.1.1"
 """The address that Debian and Ubuntu give to a host's own name in /etc/hosts."""
+
+_UNREACHED = (Code.MANAGER_SILENT, Code.NODE_DOWN, Code.NODE_SILENT, Code.LINK_BROKEN)
 
 
 def check_host(facts: HostFacts) -> Iterator[Finding]:
@@ -144,7 +148,7 @@ def check_disk(disk: DiskFacts | NoAnswer, node: NodeFacts | None) -> Iterator[F
             "set [node] data_dir to a directory on a disk",
         )
     if disk.sync_ms and node is not None and node.is_manager:
-        yield check_latency(median(disk.sync_ms), node.election_timeout_ms, where)
+        yield _check_latency(median(disk.sync_ms), node, where)
 
 
 def _check_room(disk: DiskFacts, where: str, node: NodeFacts | None) -> Finding:
@@ -160,18 +164,9 @@ def _check_room(disk: DiskFacts, where: str, node: NodeFacts | None) -> Finding:
     return ok("disk", f"{free} are free", where)
 
 
-def check_latency(sync_ms: float, election_timeout_ms: int, where: str) -> Finding:
-    """Judge the usual time of a small synced write on the disk of a manager."""
-    took = f"a small synced write takes {sync_ms:.3g} ms"
-    hint = "`iostat -x 1` shows what else uses the disk; put the data directory on an SSD"
-    if 2 * sync_ms > election_timeout_ms:
-        what = (
-            f"{took}, so managers lose their leader (election_timeout_ms = {election_timeout_ms})"
-        )
-        return error("latency", what, where, hint)
-    if sync_ms > SLOW_SYNC_MS:
-        return warning("latency", f"{took}, and every change waits for it", where, hint)
-    return ok("latency", took, where)
+def _check_latency(sync_ms: float, node: NodeFacts, where: str) -> Finding:
+    slow = next(findings_of(of_sync(node.name, sync_ms, node.election_timeout_ms)), None)
+    return slow or ok("latency", f"a small synced write takes {sync_ms:.3g} ms", where)
 
 
 def check_clock(facts: HostFacts) -> Iterator[Finding]:
@@ -214,6 +209,25 @@ def check_peers(facts: HostFacts) -> Iterator[Finding]:
         yield ok("addresses", f"{', '.join(well)} can be reached")
 
 
+def with_changed_address(findings: Sequence[Finding], facts: HostFacts) -> Iterator[Finding]:
+    """Yield the findings, and name a changed address as the reason why nobody reaches this node.
+
+    An address that is not on its host is no fault by itself: a provider may translate it.
+    """
+    known = (peer for peer in facts.peers.values() if isinstance(peer, PeerFacts))
+    own, node = next((peer for peer in known if peer.is_elsewhere), None), facts.node
+    for finding in findings:
+        problem = finding.problem
+        if own and node and problem and problem.subject == own.name and problem.code in _UNREACHED:
+            said = f"its address has changed: the host no longer has {own.resolved[0]}"
+            said += f", but {facts.own_address}" if facts.own_address else ""
+            cure = f"put the new address into `listen` and [[peers]] of {node.settings_file}"
+            remedies = run(f"{cure}, and restart the node", own.name)
+            yield from findings_of([evolve(problem, more=(said,), remedies=remedies)])
+        else:
+            yield finding
+
+
 def are_all_loopback(peers: Iterable[PeerFacts]) -> bool:
     """Return whether all managers are on this host, as in a test cluster."""
     return all(peer.resolved and is_loopback(peer.resolved[0]) for peer in peers)
@@ -222,15 +236,6 @@ def are_all_loopback(peers: Iterable[PeerFacts]) -> bool:
 def is_loopback(address: str) -> bool:
     """Return whether a numeric address means the host itself."""
     return ip_address(address.partition("%")[0]).is_loopback
-
-
-def means_itself(address: str) -> bool:
-    """Return whether the address means the machine that uses it, as 127.0.0.1 does."""
-    host = _host(address)
-    try:
-        return is_loopback(host)
-    except ValueError:
-        return host == "localhost"
 
 
 def _host(address: str) -> str:

@@ -77,6 +77,8 @@ class PeerFacts:
     address: str
     """`HOST:PORT` as in the settings."""
     is_own: bool = False
+    is_elsewhere: bool = False
+    """Whether this is the node's own address, although its host does not have it."""
     resolved: tuple[str, ...] = ()
     """The numeric addresses of the host."""
     resolve_s: float = 0.0

@@ -23,7 +23,7 @@ from meshswarm.model.node import NodeState
 from meshswarm.model.vitals import Requests
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.managers import may_elect
-from meshswarm.reports.problems.codes import ERROR, NOTE
+from meshswarm.reports.problems.codes import ERROR, NOTE, Code
 from meshswarm.reports.problems.folding import Fold, folded
 from meshswarm.reports.problems.listing import problems_in
 from meshswarm.reports.problems.measures import Measures
@@ -129,7 +129,8 @@ def summary(
     for key, one in sorted(busy, key=lambda x: (-x[1].error_share, -x[1].per_s))[:MOST_TOLD]:
         lines += [f"{view.services[key].spec.name}: {one}"] if key in view.services else []
     lines += verdict_lines(verdicts)
-    notes = [one.cause for one in folds if one.cause.severity is NOTE]
+    calm = (fold.cause for fold in folds if not fold.cause.is_trouble)
+    notes = [cause for cause in calm if cause.severity is NOTE or cause.code is Code.PLAIN_TRAFFIC]
     lines += (f"note: {one.sentence}" for one in notes[:MOST_TOLD])
     lines += ["for more: meshswarm why NAME, or meshswarm doctor"] if found else []
     return lines

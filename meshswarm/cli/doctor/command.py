@@ -11,7 +11,8 @@ from attrs import evolve
 from meshswarm.actions.doctor.cluster_checks import check_cluster
 from meshswarm.actions.doctor.finding import Finding, Level
 from meshswarm.actions.doctor.gather_cluster import gather_cluster
-from meshswarm.actions.doctor.host_checks import check_host, of_error
+from meshswarm.actions.doctor.host_checks import check_host, of_error, with_changed_address
+from meshswarm.actions.doctor.host_facts import HostFacts
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.doctor.gather_host import gather_host
 from meshswarm.cli.nodes.node_home import require_linux, runs_nodes
@@ -79,6 +80,7 @@ def examine(options: Options, config: Path | None) -> list[Finding]:
         options = evolve(options, context=_context_of_node(settings_file))
     context = options.context
     findings: list[Finding] = []
+    host = HostFacts()
     if context is None:
         try:
             context = current().file
@@ -86,7 +88,8 @@ def examine(options: Options, config: Path | None) -> list[Finding]:
             if choice() is not None or named_contexts() or not runs_nodes():
                 findings.append(of_error("context", error))
     if runs_nodes() and (settings_file is not None or context is None):
-        findings += check_host(gather_host(settings_file, os.environ))
+        host = gather_host(settings_file, os.environ)
+        findings += check_host(host)
     if context is not None:
         is_dev = context.resolve() in dev_contexts()
         doubt_managers()  # one that has just left would seem to be lost
@@ -95,7 +98,7 @@ def examine(options: Options, config: Path | None) -> list[Finding]:
             findings += check_cluster(evolve(facts, start=DEV_START) if is_dev else facts)
         except MeshswarmError as error:
             findings.append(of_error("context", error))
-    return findings
+    return list(with_changed_address(findings, host))
 
 
 def _context_of_node(settings_file: Path) -> Path | None:
@@ -158,7 +161,7 @@ def row_of(finding: Finding) -> Row:
     """Return a finding for programs."""
     return {
         "check": finding.check,
-        "code": finding.problem and finding.problem.code.label,
+        "code": finding.code,
         "cause": (finding.problem and finding.problem.cause) or None,
         "level": finding.level.value,
         "what": finding.what,

@@ -1,5 +1,6 @@
 """Gather the facts about this host. Each question has a time limit, and nothing is changed."""
 
+import errno
 import json
 import os
 import shutil
@@ -234,8 +235,10 @@ def peer_facts(peer: Peer, node: NodeFacts, look_up: Callable[[str], Found]) -> 
         resolve_s=time.monotonic() - began,
         resolve_problem=found.error,
     )
-    if known.is_own or not found.addresses:
+    if not found.addresses:
         return known
+    if known.is_own:
+        return evolve(known, is_elsewhere=all(map(_is_elsewhere, found.addresses)))
     try:
         socket.create_connection((found.addresses[0], int(port)), timeout=CONNECT_S).close()
     except ConnectionRefusedError:
@@ -244,6 +247,16 @@ def peer_facts(peer: Peer, node: NodeFacts, look_up: Callable[[str], Found]) -> 
         reason = "no answer" if isinstance(error, TimeoutError) else error.strerror or str(error)
         return evolve(known, connect_problem=reason)
     return known
+
+
+def _is_elsewhere(address: str) -> bool:
+    """Return whether this host lacks the numeric address."""
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as trial:
+            trial.bind((address, 0))
+    except OSError as error:
+        return error.errno == errno.EADDRNOTAVAIL
+    return False
 
 
 def own_address(peers: Iterable[PeerFacts | NoAnswer]) -> str | None:

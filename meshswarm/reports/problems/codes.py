@@ -101,7 +101,36 @@ class Code(Enum):
     """The node is not in the overlay, so its tasks do not reach those of other hosts.
 
     The problem names the setting or program that the node lacks."""
+    PLAIN_TRAFFIC = "plain_traffic", ADVICE, "overlay", "meshswarm help networks"
+    """The traffic of tasks between hosts is not encrypted. `status` prints this advice too. It is a
+    warning if a node lacks WireGuard while others use it.
 
+    Install `wireguard-tools` and a kernel with WireGuard."""
+    PORT_UNSERVED = "port_unserved", WARNING, "ports", "meshswarm help networks"
+    """A published port is closed, or does not lead to the same service on every node.
+
+    Give the service another port, or a network that is not `internal`."""
+    ENGINE_OLD = "engine_old", ERROR, "engine", "meshswarm help hosts"
+    """The node's container engine is older than 20.10.
+
+    Upgrade Docker on that host."""
+    MIXED_RELEASES = "mixed_releases", WARNING, "versions", "meshswarm help upgrade"
+    """The nodes run different releases, so some features wait.
+
+    Finish the upgrade with `cluster upgrade`."""
+
+    ADDRESS_LOCAL = "address_local", ERROR, "addresses", "meshswarm help hosts"
+    """A node of a cluster with several hosts has an address such as 127.0.0.1.
+
+    Give it an address that all hosts reach, under `[[peers]]` in the settings."""
+    DISK_SLOW = "disk_slow", ADVICE, "latency", "iostat -x 1"
+    """A manager's synced writes take more than 20 ms. Half an election timeout is an error.
+
+    Find what else uses the disk, or put the data directory on an SSD."""
+    MANAGER_BUSY = "manager_busy", ADVICE, "load", "meshswarm top"
+    """A manager is often more than 200 ms late, because its processors are busy.
+
+    Limit the CPUs of the tasks there, or move them."""
     MANAGER_SILENT = "manager_silent", ERROR, "quorum"
     """A manager answers neither this client nor the other managers.
 
@@ -374,6 +403,10 @@ class Code(Enum):
     """A git source cannot be read. The alert comes after five minutes.
 
     Repair its address or key."""
+    GIT_MISSING = "git_missing", WARNING, "git"
+    """A manager lacks a program that the git sources need, so they wait while it leads.
+
+    Install the program that the problem names."""
     COMMIT_FAILED = "commit_failed", WARNING, "git", _WHY, AlertKind.COMMIT_FAILED
     """The last commit of a stack was refused, has failed, was rolled back, or lacks the stack's
     Compose file.

@@ -20,6 +20,7 @@ from meshswarm.reports.problems.measures import START, Measures
 from meshswarm.reports.problems.nodes import of_nodes
 from meshswarm.reports.problems.problem import Problem
 from meshswarm.reports.problems.services import of_job, of_releases, of_second_writers, of_service
+from meshswarm.reports.problems.setup import of_setup
 from meshswarm.reports.problems.standby import findings, findings_of
 from meshswarm.store.lookups.backups import is_trial
 from meshswarm.store.view import Table, View
@@ -41,6 +42,7 @@ def problems_in(view: View, now_ms: int, measures: Measures | None = None) -> li
     found = [
         *of_nodes(view, measures.start),
         *_of_managers(view, now_ms, measures),
+        *of_setup(view, measures.answers),
         *of_second_writers(view),
         *of_certificates(view, at_ms),
         *of_dns(view, at_ms),

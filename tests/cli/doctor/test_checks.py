@@ -89,8 +89,8 @@ HOST_TROUBLES: dict[str, tuple[dict[str, object], tuple[str, str, str, str]]] = 
         (
             "warning",
             "latency",
-            "a small synced write takes 35 ms, and every change waits for it",
-            "`iostat -x 1` shows what else uses the disk; put the data directory on an SSD",
+            "a small synced write takes 35 ms on n1: every change waits for it",
+            "iostat -x 1",
         ),
     ),
     "a disk that is too slow for elections": (
@@ -98,9 +98,9 @@ HOST_TROUBLES: dict[str, tuple[dict[str, object], tuple[str, str, str, str]]] = 
         (
             "error",
             "latency",
-            "a small synced write takes 700 ms, so managers lose their leader "
+            "a small synced write takes 700 ms on n1: managers lose their leader "
             "(election_timeout_ms = 1000)",
-            "`iostat -x 1` shows what else uses the disk; put the data directory on an SSD",
+            "iostat -x 1",
         ),
     ),
     "a full disk": (

@@ -198,7 +198,7 @@ def test_mixed_releases_are_listed() -> None:
         (
             "warning",
             "versions",
-            "hosts have different releases (1.0: n2, n3; 1.1: this machine, n1)",
+            "nodes have different releases: 1.0 on n2, n3; 1.1 on n1",
             "meshswarm help upgrade",
         )
     ]
@@ -236,14 +236,15 @@ def test_nodes_without_an_engine_or_with_a_full_disk() -> None:
     facts = evolve(CLUSTER, nodes=nodes, hosts=hosts)
     assert [each[1:3] for each in troubles(check_cluster(facts))] == [
         (
+            "engine",
+            "n3 needs a newer engine: the container engine 19.03.1 is older than 20.10, "
+            "the oldest that is supported",
+        ),
+        (
             "nodes",
             "node n2 is down, and no further manager may fail; nothing was heard from it for 9 s",
         ),
         ("engine", "the container engine of n1 does not answer"),
-        (
-            "engine",
-            "the container engine 19.03.1 is older than 20.10, the oldest that is supported",
-        ),
         ("disk", "only 5.0 MiB are free on w1"),
     ]
 

@@ -3,10 +3,10 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.doctor.cluster_checks import check_published_ports
 from meshswarm.mesh import keys
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.stack import StackSpec
+from meshswarm.reports.problems.listing import problems_in
 from meshswarm.store.commands import PutStack
 from meshswarm.store.topics.members import PutClientKey
 from tests.support.fake_cluster import then
@@ -77,9 +77,9 @@ def test_a_clash_that_exists_does_not_stop_a_deploy_which_says_how_to_end_it(
     client.view = then(client.view, PutStack(spec=StackSpec(name="shop", services=(twin,))))
     capsys.readouterr()
     assert deploy("bank", stack(web="'8080:80'")) == 0
-    [finding] = check_published_ports(client.view.sorted_services())
-    assert "Give one of them another port" in finding.what
-    assert capsys.readouterr().err.count(f"warning: {finding.what}") == 1
+    [problem] = (x for x in problems_in(client.view, 0) if x.code.label == "port_unserved")
+    assert "Give one of them another port" in problem.text
+    assert capsys.readouterr().err.count(f"warning: {problem.text}") == 1
     assert client.run("service", "scale", "shop_web=2", "--detach") == 0
     assert deploy("bank", stack(web="'8080:80'", db="'8080:80'")) == CONFLICT
 
