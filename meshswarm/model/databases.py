@@ -30,6 +30,8 @@ class Buffering:
     """A pattern for the values that delay writes. The empty value stands for the default."""
     effect: str
     help: str
+    switch: str = ""
+    """A setting that must be `true`, or else the program saves nothing."""
 
 
 Version = tuple[int, ...]
@@ -61,6 +63,7 @@ class Series:
     """The versions that a change must not skip."""
     upgrades: bool = True
     downgrades: bool = False
+    """Whether data can return to an earlier version on which it has run before."""
 
 
 @frozen
@@ -117,24 +120,25 @@ _MYSQL = Startup(
     ),
     (
         Series(MARIADB, "mariadb", "MARIADB_VERSION"),
-        Series(MYSQL, "mysql", "MYSQL_VERSION", stops=((5, 7), (8, 0), (8, 4))),
+        Series(MYSQL, "mysql", "MYSQL_VERSION", stops=((5, 7), (8, 0), (8, 4), (9, 7))),
     ),
     "sh -c '$(command -v mariadb || echo mysql) -u USER -p'",
 )
 _MONGO_STOPS = (4, 0), (4, 2), (4, 4), (5, 0), (6, 0), (7, 0), (8, 0)
+_MONGO_IMAGES = "mongo|mongodb-(community|enterprise)-server|percona-server-mongodb"
 _MONGO = Startup(
     "/data/db",
     "--dbpath",
     (
-        Login("root password", ("MONGO_INITDB_ROOT_PASSWORD",)),
-        Login("root user", ("MONGO_INITDB_ROOT_USERNAME",)),
+        Login("root password", ("MONGODB_INITDB_ROOT_PASSWORD", "MONGO_INITDB_ROOT_PASSWORD")),
+        Login("root user", ("MONGODB_INITDB_ROOT_USERNAME", "MONGO_INITDB_ROOT_USERNAME")),
     ),
-    # A downgrade works as long as nobody has raised the data's `featureCompatibilityVersion`.
-    (Series("MongoDB", "mongo", "MONGO_VERSION", stops=_MONGO_STOPS, downgrades=True),),
+    # Data keeps the `featureCompatibilityVersion` of its first version, until somebody raises it.
+    (Series("MongoDB", _MONGO_IMAGES, "MONGO_VERSION", stops=_MONGO_STOPS, downgrades=True),),
     "mongosh admin",
 )
 
-_OWN_STARTS = re.compile("bitnami|upgrade|timescaledb-ha|spilo|percona-server-mongodb")
+_OWN_STARTS = re.compile("bitnami|upgrade|timescaledb-ha|spilo")
 """Images of these databases with other variables or paths, or that convert older data."""
 
 PROGRAMS = (
@@ -152,7 +156,12 @@ PROGRAMS = (
         Buffering("flush.log.at.trx.commit", "0", _LATE, "set `innodb_flush_log_at_trx_commit=1`"),
         _MYSQL,
     ),
-    Program("MongoDB", "mongo(db)?", "/data/configdb", startup=_MONGO),
+    Program(
+        "MongoDB",
+        f"mongodb|{_MONGO_IMAGES}",
+        "/data/configdb",
+        startup=_MONGO,
+    ),
     Program(
         "Bitnami's Redis or Valkey",
         "bitnami(legacy)?/(redis|valkey)",
@@ -177,7 +186,11 @@ PROGRAMS = (
         "Mosquitto",
         "eclipse-mosquitto",
         buffering=Buffering(
-            "autosave_interval", "[0-9]{2,}|0|", _RARELY, "set `autosave_interval 1`"
+            "autosave_interval",
+            "[0-9]{2,}|0|",
+            "saves rarely or never",
+            "set `persistence true` and `autosave_interval 1`",
+            switch="persistence",
         ),
     ),
 )
@@ -199,8 +212,11 @@ class Release:
     def __str__(self) -> str:
         return f"{self.series.name if self.series else ''} {_dotted(self.version)}".strip()
 
-    def obstacle_to(self, new: "Release") -> str:
-        """Return the way to the new release, if that cannot open this one's data; otherwise ""."""
+    def obstacle_to(self, new: "Release", *, has_run: bool = False) -> str:
+        """Return the way to the new release, if that cannot open this one's data; otherwise "".
+
+        `has_run` says whether the data has run on the new release before.
+        """
         if (series := self.series) is None or new.series is None:
             return ""
         page = "postgres" if series.name == POSTGRES else "release"
@@ -209,7 +225,8 @@ class Release:
             return "" if series.name == MYSQL and not _is_before((7,), self.version) else dump
         goes_back = _is_before(new.version, self.version)
         low, high = (new.version, self.version) if goes_back else (self.version, new.version)
-        if _is_before(low, high) and not (series.downgrades if goes_back else series.upgrades):
+        is_possible = (series.downgrades and has_run) if goes_back else series.upgrades
+        if _is_before(low, high) and not is_possible:
             return dump
         if stops := [x for x in series.stops if _is_before(low, x) and _is_before(x, high)]:
             return dump if goes_back else f"upgrade to {_dotted(stops[0])} first"
@@ -277,5 +294,10 @@ def buffering_of(task: TaskSpec, files: Iterable[str] = ()) -> Buffering | None:
     lines = [x for text in files for x in text.splitlines() if not x.lstrip().startswith("#")]
     lines += (f"{key}={value}" for key, value in task.environment.items())
     lines.append(" ".join((*(task.entrypoint or ()), *(task.command or ()))))
-    values = re.findall(rf"{rule.setting}[ \t=\"']+(\w+)", "\n".join(lines).lower())
-    return rule if re.fullmatch(rule.risky, values[-1] if values else "") else None
+
+    def value_of(setting: str) -> str:
+        values = re.findall(rf"{setting}[ \t=\"']+(\w+)", "\n".join(lines).lower())
+        return str(values[-1]) if values else ""
+
+    is_off = rule.switch and value_of(rf"\b{rule.switch}") != "true"
+    return rule if is_off or re.fullmatch(rule.risky, value_of(rule.setting)) else None

@@ -24,7 +24,9 @@ from meshswarm.model.service import TaskSpec
         ("mariadb:11", "--innodb-flush-log-at-trx-commit=0", {}, "", True),
         ("mysql", "", {}, "innodb_flush_log_at_trx_commit = 2", False),
         ("postgres", "-c synchronous_commit=off", {}, "", True),
-        ("eclipse-mosquitto", "", {}, "autosave_interval 1", False),
+        ("eclipse-mosquitto", "", {}, "persistence true\nautosave_interval 1", False),
+        ("eclipse-mosquitto", "", {}, "persistence_location /data\nautosave_interval 1", True),
+        ("eclipse-mosquitto", "", {}, "persistence true", True),
     ],
 )
 def test_settings(image, command, environment, config, is_risky):
@@ -34,3 +36,10 @@ def test_settings(image, command, environment, config, is_risky):
 
 def test_redis_is_not_a_database_whose_files_need_one_moment():
     assert "" == database_of(TaskSpec(image="redis"))
+
+
+@pytest.mark.parametrize(
+    "image", ["mongodb/mongodb-community-server:8.0-ubi9", "percona/percona-server-mongodb"]
+)
+def test_mongodb_is_known_by_the_names_of_its_other_images(image):
+    assert "MongoDB" == database_of(TaskSpec(image=image))

@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from attrs import evolve, frozen
 
-from meshswarm.actions.events import Tell, ignore, warn
+from meshswarm.actions.events import Event, Tell, ignore, note, warn
 from meshswarm.actions.stacks.prefetch import declared_volumes
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, Denied
@@ -20,8 +20,10 @@ from meshswarm.model.file import FileKind, FileUse
 from meshswarm.model.given_names import Declared, given_name
 from meshswarm.model.host_data import is_within
 from meshswarm.model.service import ServiceSpec
+from meshswarm.model.stack_revision import RevisionOutcome
 from meshswarm.model.volume import DatabaseUse, HeldVolumes
 from meshswarm.store.lookups import databases
+from meshswarm.store.lookups.stack_revisions import revisions_of, task_in
 from meshswarm.store.lookups.volumes import name_for, places_of, unnamed_home
 from meshswarm.store.view import Table, View
 
@@ -51,19 +53,51 @@ async def check_databases(
         return set()
     has_files = any(name.endswith("_FILE") for one, _ in known for name in one.task.environment)
     files = (Table.CONFIGS, Table.SECRETS, Table.KEPT_FILES) if has_files else ()
-    view = await client.read(Table.SERVICES, Table.HELD_VOLUMES, *files)
+    view = await client.read(Table.SERVICES, Table.HELD_VOLUMES, Table.STACK_REVISIONS, *files)
     found: list[_Harm] = []
+    notes: list[Event] = []
     for spec, startup in known:
         present = view.service_named(spec.name)
         accepted = present and databases.database_use(view, present.spec.task)
         for held in (one for one in view.held_volumes.values() if one.service == spec.name):
-            change = _Change(client, view, spec, startup, held, contents or {}, pull_s)
+            change = _Change(
+                client, view, spec, startup, held, contents or {}, pull_s, notes.append
+            )
             if held.database and (not accepted or await change.harms(accepted)):
                 found += await change.harms(held.database)
     if (said := list(dict.fromkeys(one.text for one in found))) and not is_accepted:
         raise Conflict(HARMS_DATABASE, details=said, hint=hint)
+    for event in dict.fromkeys(notes):
+        tell(event)
     warn(tell, said)
     return {one.service for one in found if one.is_login}
+
+
+async def upgraded_for_good(client: Client, view: View, specs: Iterable[ServiceSpec]) -> list[str]:
+    """Return the databases whose present version cannot open their data after this change."""
+    found = []
+    for spec in specs:
+        present, startup = view.service_named(spec.name), startup_of(spec.task)
+        old = databases.database_use(view, present.spec.task) if present else None
+        new = databases.database_use(view, spec.task)
+        if startup and old and new and old.mounts == new.mounts and not _has_same_image(old, new):
+            before = release_of(startup, old, await _declared(client, spec, old))
+            after = release_of(startup, new, await _declared(client, spec, new))
+            if after.obstacle_to(before, has_run=True):
+                found.append(spec.name)
+    return found
+
+
+def _has_same_image(old: DatabaseUse, new: DatabaseUse) -> bool:
+    return (old.image, old.image_digest) == (new.image, new.image_digest)
+
+
+async def _declared(
+    client: Client, spec: ServiceSpec, use: DatabaseUse, pull_s: float = 0
+) -> Declared:
+    spec = evolve(spec, task=evolve(spec.task, image=use.image).pinned(use.image_digest))
+    found = await declared_volumes(client, spec.stack or "", [spec], pull_s, ignore)
+    return found.get(spec.name, Declared())
 
 
 @frozen
@@ -84,6 +118,7 @@ class _Change:
     held: HeldVolumes
     contents: Contents
     pull_s: float
+    tell: Tell
 
     async def harms(self, old: DatabaseUse) -> list[_Harm]:
         """Return each reason why the data of `old` does not fit the spec."""
@@ -98,11 +133,32 @@ class _Change:
         ]
         if not ignored and evolve(new, marks=old.marks) == old:
             return []
-        is_same = (old.image, old.image_digest) == (new.image, new.image_digest)
-        declared = await self._declared(new, self.pull_s)
-        before = release_of(self.startup, old, declared if is_same else await self._declared(old))
+        declared = await _declared(self.client, self.spec, new, self.pull_s)
         after = release_of(self.startup, new, declared)
-        return list(self._harms(old, before, new, after, ignored))
+        if not _has_same_image(old, new):
+            declared = await _declared(self.client, self.spec, old)
+        before = release_of(self.startup, old, declared)
+        if before.version and not after.version:
+            self.tell(note(f"the version of {new.image} is checked once a node has that image"))
+            if (old.mounts, old.path) == (new.mounts, new.path):
+                after = evolve(after, path=before.path, volumes=before.volumes)
+        is_older = after.version < before.version
+        has_run = is_older and await self._has_run_on(after, old)
+        return list(self._harms(old, before, new, after, ignored, has_run=has_run))
+
+    async def _has_run_on(self, release: Release, now: DatabaseUse) -> bool:
+        """Return whether a good revision has run this version on the service's present volumes."""
+        service = self.view.service_named(self.spec.name)
+        for row in revisions_of(self.view, self.spec.stack or ""):
+            is_own = service is not None and row.created_at_ms >= service.created_at_ms
+            task = task_in(row, self.spec.name)
+            use = databases.database_use(self.view, task) if task and is_own else None
+            if use and use.mounts == now.mounts and row.outcome is RevisionOutcome.SUCCEEDED:
+                declared = await _declared(self.client, self.spec, use)
+                version = release_of(self.startup, use, declared).version
+                if version and version[:1] == release.version[:1]:
+                    return True
+        return False
 
     async def _differs(self, value: bytes | FileUse, old: str) -> bool:
         """Return whether the value is known to differ from the one with this mark."""
@@ -119,14 +175,15 @@ class _Change:
         is_comparable = databases.UNKNOWN not in (old, new) and new.rpartition(":")[0] == secret
         return not old or (is_comparable and new != old)
 
-    async def _declared(self, use: DatabaseUse, pull_s: float = 0) -> Declared:
-        task = evolve(self.spec.task, image=use.image).pinned(use.image_digest)
-        spec = evolve(self.spec, task=task)
-        found = await declared_volumes(self.client, spec.stack or "", [spec], pull_s, ignore)
-        return found.get(spec.name, Declared())
-
     def _harms(
-        self, old: DatabaseUse, before: Release, new: DatabaseUse, after: Release, names: list[str]
+        self,
+        old: DatabaseUse,
+        before: Release,
+        new: DatabaseUse,
+        after: Release,
+        names: list[str],
+        *,
+        has_run: bool,
     ) -> Iterator[_Harm]:
         name, startup = self.spec.name, self.startup
         root, folder, unnamed = self._place(old, before)
@@ -138,7 +195,7 @@ class _Change:
         is_missed = gets_unnamed and (unnamed or root in mounted)
         if folder != new_folder and root != new_root and not is_missed:
             return  # the user has chosen another volume
-        if obstacle := before.obstacle_to(after):
+        if obstacle := before.obstacle_to(after, has_run=has_run):
             yield _Harm(
                 name,
                 f"{name} has data of {before}, which {after} cannot open; name the old version in "
