@@ -38,6 +38,7 @@ from meshswarm.compose.source.yaml_source import MAIN, Origin
 from meshswarm.errors import Invalid
 from meshswarm.model.cron_labels import checked_cron_job, is_cron_job
 from meshswarm.model.given_names import Declared
+from meshswarm.model.rollout import FailureAction
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
 
@@ -70,8 +71,8 @@ class Loaded:
     """The mounts of the project's folders."""
     directory: str = ""
     """The absolute path of the project's folder."""
-    rollback_on_failure: bool = False
-    """Whether the file asks for a rollback of the whole stack if its deploy fails."""
+    rollback_on_failure: bool = True
+    """Whether the whole stack is rolled back if its deploy fails."""
     rehearses: bool = False
     """Whether the file asks for a rehearsal of each release."""
     standby: bool | None = None
@@ -196,6 +197,17 @@ def _check_left_out(session: Session) -> None:
         session.report.not_in_compose(fault.line, fault.path, fault.message, file=file)
 
 
+def _rolls_back(root: Section) -> bool:
+    """Return whether a failed deploy is undone. A file that asks for a pause gets that instead."""
+    deploys = (service.get("deploy") for service in root.get("services", {}).values())
+    policies = (deploy.get("update_config") for deploy in deploys if deploy)
+    pauses = any(
+        policy.get("failure_action") is FailureAction.PAUSE for policy in policies if policy
+    )
+    own = root.get("x-meshswarm")
+    return bool(own.get("rollback_on_failure", not pauses)) if own else not pauses
+
+
 def _made(cursor: Cursor, name: str, read: Read, look: Look | None) -> Loaded | None:
     root = value_types.section(cursor)
     _check_left_out(cursor.session)
@@ -231,7 +243,7 @@ def _made(cursor: Cursor, name: str, read: Read, look: Look | None) -> Loaded | 
         writable=writable,
         folders=folders,
         directory=cursor.session.directory,
-        rollback_on_failure=own is not None and own.get("rollback_on_failure", False),
+        rollback_on_failure=_rolls_back(root),
         rehearses=rehearses,
         standby=own.get("standby") if own else None,
         exempt=frozenset(f"{name}_{key}" for key in exempt_in(root)),

@@ -125,9 +125,8 @@ def test_a_release_that_fails_requests_is_stopped_and_a_good_one_is_not(site):
         eventually(lambda: (site.rows("why", "shop_web")["requests_per_s"] or 0) > 8)
         eventually(partial(is_busy, site))
         for _ in range(2):
-            said = deploy(
-                site, "shop", {"web": web("shop.test", 2, VERSION="2", STATUS="500")}, code=1
-            )
+            bad = {"web": web("shop.test", 2, VERSION="2", STATUS="500")}
+            said = deploy(site, "shop", bad, "--no-rollback-on-failure", code=1)
             assert "the new version failed" in said
             eventually(lambda: versions(site) == {"1"})
         assert why(site).startswith("the rollout of shop_web failed and is paused")

@@ -195,7 +195,7 @@ def test_one_replica_loses_no_request_in_good_and_bad_releases(hosts: Fleet, dev
         eventually(lambda: len(first.pages) > 30)
     with Visitors(addresses, tries=1, pause_s=0.05).visiting() as visitors:
         dev.deploy(web(1, "two", published))
-        assert refused(web(1, "crash; exit 1;", published), "--rollback-on-failure") == 9
+        assert refused(web(1, "crash; exit 1;", published)) == 9
         missing = web(1, "three", stop_first).replace(IMAGE, "127.0.0.1:1/missing")
         assert refused(missing) == 1
         dev.deploy(web(3, "three", stop_first))

@@ -156,7 +156,7 @@ class Life:
             return claims.promise(bench.rows("simulate", "--deploy", folder), app.name)
 
         def release(app: App) -> Outcome:
-            outcome = Outcome.of(bench.try_("up", "-d", "--rollback-on-failure", app=app))
+            outcome = Outcome.of(bench.try_("up", "-d", app=app))
             in_use = {one["image"] for one in bench.rows("service", "ls", is_logged=False)}
             is_live, is_bad = image_of(app) in in_use, image_of(app) == app.bad_image
             if is_live and not is_bad:

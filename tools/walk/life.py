@@ -183,9 +183,13 @@ class Life:
 
     def _release_badly(self, _: Step) -> Done:
         good, self._is_apart = self.project, True
+        has_run = bool(self.ours.running())
         self._save(evolve(good, version=BAD))
         if not (done := self._type("up", "-d", "--build")).returncode:
             self._faults.append("untrue success: the release ends at once")
+        stays = done.returncode == 1 and "to return all services" in done.stderr
+        if has_run and stays and "not rolled back" not in done.stderr:
+            self._faults.append(f"failure: the bad release stays: {done.stderr[-400:]}")
         self._save(good)
         return done
 

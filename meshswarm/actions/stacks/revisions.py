@@ -8,6 +8,8 @@ from contextlib import aclosing, asynccontextmanager, suppress
 
 from attrs import evolve
 
+from meshswarm.actions.checks.before import check_rights
+from meshswarm.actions.checks.databases import upgraded_for_good
 from meshswarm.actions.events import Tell, info, note, warning
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.waiting.crash_output import last_lines
@@ -17,6 +19,7 @@ from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import (
     Conflict,
+    Denied,
     MeshswarmError,
     NotFound,
     RolledBack,
@@ -28,7 +31,7 @@ from meshswarm.ids import Version
 from meshswarm.model.file import FileKind
 from meshswarm.model.node import NodeRole
 from meshswarm.model.service import ServiceSpec
-from meshswarm.model.stack import StackSpec
+from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.model.stack_revision import (
     RevisionNote,
     RevisionOutcome,
@@ -38,22 +41,30 @@ from meshswarm.model.stack_revision import (
 from meshswarm.model.task import Reason, TaskState
 from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.commands import PutStack
+from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.handlers.jobs import jobs_of
-from meshswarm.store.handlers.stack_revisions import check_latest
+from meshswarm.store.handlers.stack_revisions import check_latest, present_stack
 from meshswarm.store.lookups import git
 from meshswarm.store.lookups.stack_revisions import (
+    content_digest,
+    has_snapshot,
     last_succeeded,
     latest_revision,
     migrations_of,
+    migrations_run,
     replaced_secrets,
     revision_before,
     revisions_of,
+    way_back_for_data,
 )
 from meshswarm.store.versions import WITH_STACK_REVISIONS, behind
 from meshswarm.store.view import Table, View
 
 GIT_S = 5.0
 """How long git may take to name the commit."""
+
+SETTLE_S = 5.0
+"""How long a deploy waits for the leader's verdict on the changes by hand."""
 
 HISTORY = (Table.STACKS, Table.STACK_REVISIONS)
 
@@ -80,13 +91,16 @@ async def put_command(
         why = f"{late.name} still runs meshswarm {late.version}, so this deploy gets no revision"
         if choices.git_attempt:
             raise Unavailable(why, hint="meshswarm cluster upgrade")
-        if goes_back:
+        if choices.rollback_on_failure:
             tell(warning(f"{why}, and the stack is not rolled back if it fails"))
         elif choices.message:
             tell(note(why))
         return PutStack(spec=spec)
-    if goes_back and not choices.git_attempt and (old := await _job_secrets(client, before, spec)):
-        why = f"that would bring back the replaced {listed(old)}"
+    builds_on = number_of(before, spec.name) if choices.builds_on is None else choices.builds_on
+    if not choices.git_attempt:  # the cluster itself records the state that a commit finds
+        goes_back = goes_back and _has_parts(before, spec.name)
+        builds_on = await _record_present(client, spec, builds_on) if goes_back else builds_on
+    if goes_back and (why := await _harm_of_return(client, before, spec, choices)):
         tell(warning(f"the stack is not rolled back if this deploy fails: {why}"))
         goes_back = False
     folder = choices.project.directory if choices.project is not None else None
@@ -96,12 +110,72 @@ async def put_command(
         rollback_on_failure=goes_back,
         without_replicas=tuple(sorted(loaded.without_replicas)),
     )
-    builds_on = number_of(before, spec.name) if choices.builds_on is None else choices.builds_on
     if loaded.files:
         check_latest(await client.read(Table.STACKS), spec.name, builds_on)
     if choices.git_attempt:
         git.due_stack(await client.read(*git.TABLES), spec.name, choices.git_attempt)
     return PutStack(spec=spec, note=said, builds_on=builds_on, git_attempt=choices.git_attempt)
+
+
+def _has_parts(view: View, stack: str) -> bool:
+    """Return whether the stack has a service or job. If not, a deploy has nothing to return to."""
+    return bool(view.services_of(stack) or jobs_of(view, stack))
+
+
+def changed_by_hand(view: View, revision: StackRevision) -> list[str]:
+    """Return the services whose tasks are no longer as the revision has them."""
+    return [
+        spec.name
+        for spec in revision.spec.services
+        if (present := view.service_named(spec.name)) is not None
+        if not is_as_asked(spec.task, present.spec.task)
+    ]
+
+
+async def _record_present(client: Client, spec: StackSpec, builds_on: int) -> int:
+    """Give the changes by hand a revision, so that the undoing of this deploy keeps them.
+
+    Return the revision on which the deploy builds.
+    """
+    tables = (Table.SERVICES, Table.JOBS, Table.RUNS, Table.ROLLOUTS, Table.CONFIGS, Table.SECRETS)
+    view = await client.read(*HISTORY, *tables)
+    latest = latest_revision(view, spec.name)
+    rollouts = (view.rollouts.get(service.id) for service in view.services_of(spec.name))
+    if latest is None or any(rollout and rollout.is_under_way for rollout in rollouts):
+        return builds_on
+    own = ((file, view.file(file.kind, file.name)) for file in latest.files if file.is_own)
+    has_other_files = any(row and content_digest(x.kind, row) != x.digest for x, row in own)
+    present = present_stack(view, spec.name)
+    has_others = {x.name for x in specs_of(present)} != {x.name for x in specs_of(latest.spec)}
+    if not (has_other_files or has_others or changed_by_hand(view, latest)):
+        return builds_on
+    said = evolve(latest.note, message="with the changes by hand", rollback_on_failure=False)
+    try:
+        await client.propose(PutStack(spec=present, note=said, builds_on=builds_on))
+    except Denied:  # `_harm_of_return` reports it
+        return builds_on
+    made = evolve(latest, number=builds_on + 1)
+    view = await _until(client, lambda view: _has_ended(view, made), SETTLE_S)
+    return min(made.number, number_of(view, spec.name))
+
+
+async def _harm_of_return(client: Client, before: View, spec: StackSpec, choices: Choices) -> str:
+    """Return why the cluster must not undo this deploy by itself; "" if it may."""
+    if upgraded := await upgraded_for_good(client, before, spec.services):
+        return f"the earlier version of {listed(upgraded)} cannot open upgraded data"
+    if choices.git_attempt:
+        return ""
+    if choices.accepts_database_changes and not choices.rollback_on_failure:
+        return "the earlier settings may no longer fit the database"
+    if old := await _job_secrets(client, before, spec):
+        return f"that would bring back the replaced {listed(old)}"
+    try:
+        undone = PutStack(spec=spec, note=RevisionNote(rollback_on_failure=True))
+        await check_rights(client, PutStack(spec=present_stack(before, spec.name)), undone)
+    except Denied as error:
+        await check_rights(client, PutStack(spec=spec))
+        return f"this key may not bring the present version back: {error.message}"
+    return ""
 
 
 async def _job_secrets(client: Client, before: View, spec: StackSpec) -> list[str]:
@@ -145,7 +219,7 @@ def commit_of(folder: str) -> str:
 async def guarded_revision(client: Client, command: PutStack, tell: Tell) -> StackRevision | None:
     """Return the revision that the accepted command has made, if its failure rolls the stack back.
 
-    Warn if the deploy asked for that in vain.
+    Warn if a good revision exists, but the cluster cannot return to it.
     """
     if command.note is None or not command.note.rollback_on_failure:
         return None
@@ -153,7 +227,7 @@ async def guarded_revision(client: Client, command: PutStack, tell: Tell) -> Sta
     revision = (await client.read(*HISTORY)).stack_revisions.get(key)
     if revision is None or revision.restores:  # the deploy has changed nothing
         return None
-    if revision.no_fallback and not command.git_attempt:  # a failed commit says so itself
+    if revision.no_fallback and revision.proven and not command.git_attempt:  # git says so itself
         tell(warning(f"the stack is not rolled back if this deploy fails: {revision.no_fallback}"))
     return revision if revision.fallback else None
 
@@ -188,10 +262,18 @@ def _returned_secrets(left: StackRevision, back: StackRevision) -> tuple[str, ..
 async def add_way_back(
     client: Client, error: MeshswarmError, stack: str, number: int, goal: Goal | None = None
 ) -> None:
-    """Add `rollback` to the hint of a deploy that failed or timed out, if it could help."""
+    """Add `rollback` to the hint of a deploy that failed or timed out, if it could help.
+
+    If a migration has run, say so.
+    """
     if number < 2 or isinstance(error, Conflict | Unavailable):
         return
-    view = await client.read(*HISTORY, Table.VOLUME_SETS)
+    view = await client.read(*dict.fromkeys((*TABLES, *HISTORY, Table.VOLUME_SETS)))
+    failed = view.stack_revisions.get(stack_revision_key(stack, number))
+    if failed is not None and (ran := migrations_run(view, failed)):
+        error.details += (f"{listed(ran)} has run, and its changes to the data remain",)
+        if failed.outcome is RevisionOutcome.ROLLED_BACK:
+            error.hint = "; ".join(filter(None, (error.hint, way_back_for_data(view, failed))))
     if number_of(view, stack) != number:  # a rollback or another deploy has come since
         return
     try:
@@ -199,14 +281,13 @@ async def add_way_back(
     except (Conflict, NotFound):
         return
     is_late = isinstance(error, WaitTimedOut)
-    if goal and is_late and not _may_be_cause(await client.read(*TABLES), goal, good):
+    if goal and is_late and not _may_be_cause(view, goal, good):
         return
     way = (
         f"to return all services from stack revision {number} to {good.number}: "
         f"meshswarm rollback -p {stack}"
     )
-    kept = (one for row in view.volume_sets.values() for one in row.kept if one.is_taken)
-    if any((one.stack, one.stack_revision) == (stack, good.number) for one in kept):
+    if has_snapshot(view, stack, good.number):
         way += "; with --with-data, the data returns too, without all later writes"
     look = error.look if isinstance(error, RolloutFailed) else error.hint  # one rollback is enough
     error.hint = f"{look}; {way}" if look else way

@@ -20,6 +20,7 @@ from meshswarm.actions.events import (
 from meshswarm.actions.stacks.prefetch import changed_specs, fetch_for_rollback
 from meshswarm.actions.stacks.revisions import (
     HISTORY,
+    changed_by_hand,
     goal_of,
     migration_notes,
     number_of,
@@ -40,9 +41,8 @@ from meshswarm.client import Client
 from meshswarm.errors import Conflict, Denied, NotFound
 from meshswarm.formats.wording import listed
 from meshswarm.model.stack import StackSpec
-from meshswarm.model.stack_revision import RevisionOutcome, StackRevision
+from meshswarm.model.stack_revision import RevisionOutcome
 from meshswarm.model.standby import VolumeSet
-from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.lookups.stack_revisions import (
     find_revision,
     latest_revision,
@@ -74,16 +74,6 @@ class PlannedRollback:
     """The sentence that says which writes that gives up."""
 
 
-def _changed_by_hand(view: View, revision: StackRevision) -> list[str]:
-    """Return the services whose tasks are no longer as the revision has them."""
-    return [
-        spec.name
-        for spec in revision.spec.services
-        if (present := view.service_named(spec.name)) is not None
-        if not is_as_asked(spec.task, present.spec.task)
-    ]
-
-
 def _check_room(view: View, rows: list[VolumeSet], spec: StackSpec) -> None:
     """Raise `Conflict` if the tasks that a restore of these groups stops could not start again."""
     for row in (row for row in rows if row.owner in view.nodes):
@@ -106,7 +96,8 @@ async def plan_rollback(
 ) -> PlannedRollback:
     """Check the return to a revision, by default to the last one that succeeded before.
 
-    `with_data` includes the stack's volume groups, as they were when that revision was left.
+    `with_data` includes the stack's volume groups, as they were when that revision was left. After
+    a rollback, the default is then the revision to which that has returned.
 
     :raises NotFound: if the stack or the revision does not exist.
     :raises Conflict: if there is no earlier revision, or if it no longer fits the cluster.
@@ -125,6 +116,8 @@ async def plan_rollback(
         raise Denied(
             f"this key is limited to other stacks, and cannot read the revisions of {stack}"
         )
+    if to is None and with_data and left is not None and left.restores:
+        to = left.restores  # the code is back already; one release further would cost more writes
     target = revision_before(view, stack) if to is None else find_revision(view, stack, to)
     latest = view.stacks[stack].revision
     command = RollBackStack(name=stack, to=target.number, builds_on=latest, message=message)
@@ -141,7 +134,7 @@ async def plan_rollback(
     logins = sorted(await check_databases(client, specs, tell, is_accepted=True))
     secrets = tuple(secrets_brought_back(view, target, with_data=with_data))
     is_good = left is not None and left.outcome is RevisionOutcome.SUCCEEDED
-    if to is None and left is not None and is_good and (names := _changed_by_hand(view, left)):
+    if to is None and left is not None and is_good and (names := changed_by_hand(view, left)):
         tell(
             note(
                 f"{listed(names)} changed after stack revision {latest}; to undo only that: "

@@ -88,7 +88,7 @@ RollbackOnFailure = Annotated[
     typer.Option(
         "--rollback-on-failure/--no-rollback-on-failure",
         help="If a service or job fails, return the whole stack to its last good revision.",
-        show_default="`x-meshswarm.rollback_on_failure` in the file, or no",
+        show_default="`x-meshswarm.rollback_on_failure` in the file, or yes",
     ),
 ]
 Rehearse = Annotated[
@@ -109,7 +109,8 @@ WithData = Annotated[
     bool,
     typer.Option(
         "--with-data",
-        help="Also return volumes with a standby to their state at the end of that revision.",
+        help="Also return volumes with a standby to their state at the end of that revision. "
+        "After a rollback, go no further back.",
     ),
 ]
 

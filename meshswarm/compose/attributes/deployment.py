@@ -219,7 +219,7 @@ OWN_STACK: Rows = (
     yes(
         "x-meshswarm.rollback_on_failure",
         value_types.flag,
-        "Whether a failed deploy returns the whole stack to its last good revision (false)",
+        "Whether a failed deploy returns the whole stack to its last good revision (true)",
     ),
     yes(
         "x-meshswarm.rehearse",

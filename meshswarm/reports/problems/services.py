@@ -8,7 +8,7 @@ from attrs import evolve
 from meshswarm.control.services.restart import end_of
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.entry.services import has_option
-from meshswarm.formats.wording import count, size
+from meshswarm.formats.wording import count, listed, size
 from meshswarm.model.alert import FAILED
 from meshswarm.model.job import Job, Run, RunPhase
 from meshswarm.model.node import NodeState
@@ -27,7 +27,7 @@ from meshswarm.reports.problems.problem import Problem, Remedy, run
 from meshswarm.reports.wording import Tone, node_name
 from meshswarm.store.lookups import vitals
 from meshswarm.store.lookups.jobs import has_failed, last_result
-from meshswarm.store.lookups.stack_revisions import revisions_of
+from meshswarm.store.lookups.stack_revisions import migrations_run, revisions_of, way_back_for_data
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.lookups.volumes import owner_of, second_writers
 from meshswarm.store.view import View
@@ -102,11 +102,13 @@ def of_releases(view: View, now_ms: int) -> Iterator[Problem]:
         for failed, latest in pairwise(revisions_of(view, name)[-2:]):
             is_recent = now_ms - latest.created_at_ms < ROLLED_BACK_MS
             if failed.outcome is RevisionOutcome.ROLLED_BACK and is_recent:
+                ran = migrations_run(view, failed)
+                data = f"; {listed(ran)} has run; {way_back_for_data(view, failed)}" if ran else ""
                 yield Problem(
                     Code.RELEASE_UNDONE,
                     name,
                     f"revision {failed.number} of stack {name} failed and was rolled back",
-                    failed.reason,
+                    failed.reason + data,
                     since_ms=latest.created_at_ms,
                     services=tuple(one.name for one in failed.spec.services),
                     app=name,

@@ -25,6 +25,8 @@ from meshswarm.store.commands import RollBackService
 from meshswarm.store.lookups.stopped import started
 from meshswarm.store.view import View
 
+_ENDED_BY_ITSELF = (TaskState.COMPLETE, TaskState.FAILED)
+
 
 def revisions_of(view: View, stack: str) -> list[StackRevision]:
     """Return the stack's kept revisions, the oldest first."""
@@ -176,6 +178,38 @@ def migrations_of(stack: StackSpec) -> list[ServiceSpec]:
         if dependency.condition is Condition.COMPLETED
     }
     return [spec for spec in stack.services if spec.mode.is_job or spec.name in awaited]
+
+
+def migrations_run(view: View, failed: StackRevision) -> list[str]:
+    """Return the migrations that this revision has started, and which may have changed data."""
+    earlier = view.stack_revisions.get(stack_revision_key(failed.spec.name, failed.number - 1))
+
+    def has_started(spec: ServiceSpec) -> bool:
+        service = view.service_named(spec.name)
+        if service is None or f"job {spec.name} " in failed.reason:
+            return True  # the rollback has removed its tasks
+        return any(
+            task.created_at_ms >= failed.created_at_ms and view.spec_of(task).task == spec.task
+            for task in view.tasks_of(service.id)
+            if task.status.started_at_ms is not None or task.status.state in _ENDED_BY_ITSELF
+        )
+
+    changed = (x for x in migrations_of(failed.spec) if task_in(earlier, x.name) != x.task)
+    return [spec.name for spec in changed if has_started(spec)]
+
+
+def has_snapshot(view: View, stack: str, number: int) -> bool:
+    """Return whether a volume group has its data from the end of this revision."""
+    snapshots = (kept for row in view.volume_sets.values() for kept in row.kept if kept.is_taken)
+    return any((kept.stack, kept.stack_revision) == (stack, number) for kept in snapshots)
+
+
+def way_back_for_data(view: View, failed: StackRevision) -> str:
+    """Return how the data gets back to the moment before a revision that was rolled back."""
+    if has_snapshot(view, failed.spec.name, failed.fallback):
+        command = f"meshswarm rollback -p {failed.spec.name} --with-data"
+        return f"to take the data back too, without all later writes: {command}"
+    return "to take the data back too, restore a backup: meshswarm help restore"
 
 
 def restored_spec(view: View, revision: StackRevision, *, with_data: bool = False) -> StackSpec:

@@ -15,9 +15,12 @@ from meshswarm.formats import codec
 from meshswarm.mesh.requests import Chunk
 from meshswarm.model.given_names import Declared
 from meshswarm.model.registry import PrefetchReport
+from meshswarm.model.stack_revision import RevisionOutcome
 from meshswarm.model.task import Health, TaskState
 from meshswarm.store.commands import ReportTasks, TaskReport
+from meshswarm.store.lookups.stack_revisions import latest_revision
 from meshswarm.store.lookups.vitals import image_problem
+from meshswarm.store.topics.stack_revisions import SettleRevision
 from meshswarm.store.topics.volumes import HoldVolumes
 from tests.actions.registries.engines import with_engine
 from tests.actions.registries.test_resolving import NEW, OLD, has
@@ -27,6 +30,7 @@ from tests.support.fake_cluster import SINCE_MS, then, with_task
 REFUSED = 6
 HOME, ANYWAY = "/var/lib/postgresql", "--accept-database-changes"
 PATHS = {"mysql": "/var/lib/mysql", "maria": "/var/lib/mysql", "mongo": "/data/db"}
+COMMUNITY = "mongodb/mongodb-community-server"
 FROM_FILE = {"env": "POSTGRES_PASSWORD_FILE=/run/secrets/pw", "more": "secrets: [pw]"}
 
 
@@ -73,6 +77,11 @@ class Cluster(test_same_images.Cluster):
         report = TaskReport(task_id=task.id, status=status)
         self.view = then(self.view, ReportTasks(node_id=task.node_id, reports=(report,)))
         self.control()
+
+    def succeed(self):
+        latest = latest_revision(self.view, "t")
+        good = SettleRevision(name="t", version=latest.version, outcome=RevisionOutcome.SUCCEEDED)
+        self.view = then(self.view, good)
 
     def control(self):
         for is_settled in (False, True):
@@ -134,7 +143,12 @@ CHANGES = [
     images("mysql:5.7", "mariadb:10.11"),
     images("mysql:8", "mariadb:11", "with a dump"),
     images("mongo:6", "mongo:7"),
-    images("mongo:7", "mongo:6"),
+    images("mongo:7", "mongo:6", "with a dump"),
+    images("mysql:8.4", "mysql:26.10", "upgrade to 9.7 first"),
+    images("mysql:9.3", "mysql:26.10", "upgrade to 9.7 first"),
+    images("mysql:9.7", "mysql:26.10"),
+    images(f"{COMMUNITY}:6.0-ubi9", f"{COMMUNITY}:8.0-ubi9", "upgrade to 7.0 first"),
+    variables(COMMUNITY, "", "MONGODB_INITDB_ROOT_USERNAME=root", "new root user"),
     images("mongo:6", "mongo:8.0", "upgrade to 7.0 first"),
     ({}, {"env": f"PGDATA={HOME}/data/pg"}, "which is in t_data, since"),
     ({}, {"env": f"PGDATA={HOME}/data/"}, ""),
@@ -242,3 +256,37 @@ def test_a_moved_tag_is_judged_by_its_image(cluster, monkeypatch, major, digest)
     service = cluster.view.find_service("t_db")
     assert digest == service.spec.task.image_digest
     assert (digest == OLD) == ("18 cannot open" in image_problem(cluster.view, service))
+
+
+def test_mongodb_may_return_to_a_version_on_which_its_data_has_run(cluster):
+    cluster.start(image="mongo:7")
+    cluster.succeed()
+    cluster.start(image="mongo:8")
+    cluster.write(image="mongo:7.0")
+    assert 0 == cluster.ask(), cluster.said
+
+
+def test_an_image_that_no_node_has_yet_is_expected_to_keep_the_path(cluster):
+    cluster.images[OLD] = Declared(pgdata=f"{HOME}/19/docker", versions={"PG_MAJOR": "19"})
+    cluster.start(image="postgres", at=f"data:{HOME}")
+    cluster.answer = has(NEW)
+    assert 0 == cluster.ask("plan --resolve-image always"), cluster.said
+    assert 1 == cluster.said.count("the version of postgres is checked once a node has")
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "flag", "fallback"),
+    [
+        ({"image": "mysql:8.0.39"}, {"image": "mysql:8.0.40"}, "", 1),
+        ({"image": "mongo:7"}, {"image": "mongo:8"}, "", 1),
+        ({"image": "mysql:8.0"}, {"image": "mysql:8.4"}, "", 0),
+        ({}, {"env": "POSTGRES_PASSWORD=second"}, ANYWAY, 0),
+    ],
+)
+def test_no_automatic_rollback_harms_a_database(cluster, old, new, flag, fallback):
+    cluster.start(**old)
+    cluster.succeed()
+    cluster.write(**new)
+    assert 0 == cluster.ask(f"up --no-wait {flag}"), cluster.said
+    assert fallback == latest_revision(cluster.view, "t").fallback
+    assert (not fallback) == ("is not rolled back if this deploy fails" in cluster.said)

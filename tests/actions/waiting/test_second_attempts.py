@@ -37,7 +37,8 @@ class Cluster(FakeClient):
 
     def deploy(self, version: str) -> int:
         self.file.write_text(self.text.replace("VERSION", version))
-        return main(["deploy", str(self.file), "--name", "shop", "--timeout", "20"], self.connect)
+        options = ["--name", "shop", "--timeout", "20", "--no-rollback-on-failure"]
+        return main(["deploy", str(self.file), *options], self.connect)
 
     def serving(self) -> list[str]:
         tasks = self.view.tasks_of(self.view.find_service("shop_web").id)

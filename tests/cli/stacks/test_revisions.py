@@ -11,6 +11,7 @@ from attrs import evolve
 from meshswarm.cli.main import main
 from meshswarm.model.file import FileKind
 from meshswarm.model.network import Port
+from meshswarm.reports.problems.services import of_releases
 from meshswarm.store.commands import PutConfig, PutSecret, PutService, PutStack
 from meshswarm.store.lookups.stack_revisions import revisions_of
 from meshswarm.store.view import View
@@ -148,7 +149,9 @@ def test_each_rollback_goes_further_back(shop):
 @pytest.mark.parametrize("bad", [{"web": "crash"}, {"migrate": "crash"}])
 def test_a_failed_deploy_returns_as_a_whole_and_exits_with_9(shop, bad):
     shop.released(1)
-    assert shop.deploy(2, GOES_BACK, **bad) == 9, shop.err
+    assert shop.deploy(2, **bad) == 9, shop.err
+    assert "shop_migrate has run, and its changes to the data remain" in shop.err
+    assert shop.err.endswith("restore a backup: meshswarm help restore\n")
     assert "stack shop was rolled back to revision 1" in shop.err
     assert [shop.version_of(name) for name in ("web", "worker")] == ["1", "1"]
     assert shop.version_of("migrate") == ("1" if "migrate" in bad else "2")
@@ -156,13 +159,33 @@ def test_a_failed_deploy_returns_as_a_whole_and_exits_with_9(shop, bad):
     assert shop.outcomes == ["succeeded", "rolled_back", "succeeded"]
 
 
-def test_the_key_in_the_file_works_without_a_client_also_for_a_new_service(shop):
+def test_a_first_deploy_has_nothing_to_return_to_and_does_not_mention_it(shop):
+    assert shop.deploy(1, web="crash") == 1
+    assert shop.deploy(2) == 0, shop.err
+    assert "rolled back" not in shop.err
+
+
+def test_a_failed_deploy_keeps_the_changes_by_hand(shop):
     shop.released(1)
-    top, mail = "x-meshswarm: {rollback_on_failure: true}", f"mail: {{{PROCESS}, command: [crash]}}"
-    assert shop.deploy(2, "-d", top=top, more=mail) == 0, shop.err
+    assert shop.run("service", "update", "shop_worker", "--env-add", "VERSION=hand") == 0
+    assert shop.deploy(2, web="crash") == 9, shop.err
+    assert [shop.version_of(name) for name in ("web", "worker")] == ["1", "hand"]
+
+
+def test_a_failed_deploy_mentions_no_migration_that_it_has_not_changed(shop):
+    shop.released(1)
+    assert shop.deploy(1, web="crash") == 9, shop.err
+    assert "has run" not in shop.err
+
+
+def test_a_failed_deploy_returns_without_a_client_also_for_a_new_service(shop):
+    shop.released(1)
+    assert shop.deploy(2, "-d", more=f"mail: {{{PROCESS}, command: [crash]}}") == 0, shop.err
     shop.rest(60)
     assert shop.outcomes == ["succeeded", "rolled_back", "succeeded"]
     assert shop.client.view.service_named("shop_mail") is None
+    [problem] = of_releases(shop.client.view, shop.client.view.clock_ms)
+    assert "shop_migrate has run; to take the data back too" in str(problem)
 
 
 @pytest.mark.parametrize("is_cause", [False, True], ids=["another service", "the changed one"])
@@ -183,9 +206,20 @@ def test_a_deploy_that_times_out_offers_a_rollback_only_if_it_may_be_the_cause(s
     assert is_cause == ("meshswarm rollback" in shop.err), shop.err
 
 
-def test_without_the_option_a_failed_deploy_stays(shop):
+PAUSES = "deploy: {update_config: {failure_action: pause}}"
+
+
+@pytest.mark.parametrize(
+    ("flags", "parts"),
+    [
+        (["--no-rollback-on-failure"], {}),
+        ([], {"top": "x-meshswarm: {rollback_on_failure: false}"}),
+        ([], {"more": f"mail: {{{PROCESS}, command: [work], {PAUSES}}}"}),
+    ],
+)
+def test_a_failed_deploy_stays_on_request(shop, flags, parts):
     shop.released(1)
-    assert shop.deploy(2, web="crash") == 1
+    assert shop.deploy(2, *flags, web="crash", **parts) == 1
     shop.rest(2)
     assert shop.outcomes == ["succeeded", "failed"]
     assert shop.err.endswith(
@@ -324,8 +358,9 @@ def test_the_cluster_never_brings_back_a_secret_that_was_replaced_before_the_dep
     shop.released(1)
     (shop.folder / "new.txt").write_text("two")
     assert shop.run("secret", "update", "shop_key", str(shop.folder / "new.txt")) == 0, shop.err
-    assert shop.deploy(2, GOES_BACK, key="two", web="crash") == 1
-    assert "revision 1 would bring back the replaced shop_key" in shop.err
+    digest = shop.client.view.secrets["shop_key"].digest
+    assert shop.deploy(2, key="two", web="crash") == 9
+    assert (shop.version_of("web"), shop.client.view.secrets["shop_key"].digest) == ("1", digest)
 
 
 def test_the_cluster_never_brings_back_a_secret_that_was_replaced_during_the_deploy(shop):
@@ -376,7 +411,11 @@ def test_a_rollback_that_fails_too_is_the_last(shop):
     *others, worker = rows["shop/1"].spec.services
     broken = evolve(worker, task=evolve(worker.task, command=("crash",)))
     first = evolve(rows["shop/1"], spec=evolve(rows["shop/1"].spec, services=(*others, broken)))
-    shop.client.view = evolve(shop.client.view, stack_revisions=rows.set("shop/1", first))
+
+    def with_broken_first(view):
+        return running(evolve(view, stack_revisions=view.stack_revisions.set("shop/1", first)))
+
+    shop.client.on_change = with_broken_first
     assert shop.deploy(2, GOES_BACK, web="crash") == 1
     assert "the rollback of shop_worker is paused" in shop.err
     shop.rest(40)
@@ -437,9 +476,8 @@ secrets: {{key: {{file: key.txt}}}}
     assert 0 == shop.run("secret", "update", "shop_key", "--literal", "new")
     digest = shop.client.view.secrets["shop_key"].digest
 
-    assert 1 == deploy("crash", "new")
+    assert 9 == deploy("crash", "new")
 
-    assert "would bring back the replaced shop_key" in shop.err
     shop.rest()
     assert digest == shop.client.view.secrets["shop_key"].digest
 

@@ -395,5 +395,5 @@ def test_a_plan_counts_the_restart_that_ends_a_standby(cluster, monkeypatch):
 def test_the_task_that_serves_after_a_bad_release_ends_a_wait(cluster, line):
     web = "image: web, deploy: {update_config: {order: start-first}}"
     assert 0 == cluster.deploy(web=web), cluster.err
-    assert 1 == cluster.deploy(web=f"{web}, command: [fail]"), cluster.err
+    assert 1 == cluster.deploy("deploy --no-rollback-on-failure", web=f"{web}, command: [fail]")
     assert 0 == cluster.run(f"{line} --timeout 5"), cluster.err

@@ -233,7 +233,7 @@ def test_only_a_deploy_that_starts_other_tasks_takes_a_snapshot_first(guarded):
 
 def test_a_snapshot_of_code_that_was_changed_by_hand_belongs_to_no_revision(guarded):
     assert 0 == guarded.run("service update t_db --env-add A=1"), guarded.err
-    assert 0 == guarded.deploy(db=NEW_DB)
+    assert 0 == guarded.deploy("deploy --no-rollback-on-failure", db=NEW_DB)
     assert [1, None] == [row["stack_revision"] for row in guarded.rows("volume snapshot ls")]
 
 
@@ -274,6 +274,31 @@ def test_code_and_data_return_together_and_the_migration_runs_again(cluster, db_
     assert 0 == release(2)
     migrations = [image for name, image, _ in cluster.started if name == "t_migrate"]
     assert ["app:1", "app:2", "app:1", "app:2"] == migrations
+
+
+@pytest.mark.parametrize("flag", ["", "--no-rollback-on-failure"], ids=["automatic", "by hand"])
+def test_after_a_rollback_the_data_returns_to_the_moment_before_the_failed_release(cluster, flag):
+    def release(number, command="finish"):
+        done = "depends_on: {migrate: {condition: service_completed_successfully}}"
+        migrate = f"image: 'app:{number}', command: [{command}], restart: 'no'"
+        web = f"image: 'app:{number}', {done}"
+        return cluster.deploy(f"deploy {flag}", db=DB, migrate=migrate, web=web)
+
+    for number in (1, 2):
+        assert 0 == release(number), cluster.err
+        cluster.settle(20)
+    assert (1 if flag else 9) == release(3, "fail"), cluster.err
+    assert "t_migrate has run, and its changes to the data remain" in cluster.err
+    if flag:
+        assert 0 == cluster.run("stack rollback t"), cluster.err
+    else:
+        assert cluster.err.endswith("meshswarm rollback -p t --with-data")
+    newest = cluster.set.kept[-1]
+
+    assert 0 == cluster.run("rollback -p t --with-data --yes"), cluster.err
+
+    assert {cluster.set.id: newest.name} == cluster.proposed[-1].snapshots
+    assert "app:2" == cluster.view.find_service("t_web").spec.task.image
 
 
 def test_no_replica_keeps_the_new_code_for_the_old_data(cluster):
