@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import sys
 from collections.abc import Iterator
 from functools import partial
@@ -14,6 +15,7 @@ from meshswarm.cli.terminal.options import Options
 from meshswarm.contexts.new_cluster import NewNode, write_cluster
 from meshswarm.model.service import RuntimeKind
 from meshswarm.network.devices import WIRE
+from meshswarm.reports.overlay import Overlay
 from tests.support.dev import Dev, eventually
 from tests.support.firewalls import LIKE_ORACLE, manual_lines
 from tests.support.patience import PATIENCE_S
@@ -33,8 +35,22 @@ ip saddr {source} ip length > 1499 drop
 """Loses only packets of the very largest size."""
 
 
+NO_WIREGUARD = """#!/bin/sh
+case "$*" in *"type wireguard"*) echo 'Error: Unknown device type.' >&2; exit 2;; esac
+exec {ip} "$@"
+"""
+"""The program `ip` of a host whose kernel lacks WireGuard."""
+
+
 @pytest.fixture
-def rig() -> Iterator[Rig]:
+def rig(request, monkeypatch, tmp_path) -> Iterator[Rig]:
+    """Hosts that have turned WireGuard off; with a subnet as the parameter, hosts that lack it."""
+    plain = os.environ | {"MESHSWARM_NETWORK_WIREGUARD": "false"}
+    if subnet := getattr(request, "param", None):
+        monkeypatch.setattr("tools.rig.rig.SUBNET", subnet)
+        (tmp_path / "ip").write_text(NO_WIREGUARD.format(ip=shutil.which("ip")))
+        (tmp_path / "ip").chmod(0o755)
+        plain = os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
     with raised(*NAMES, "client") as rig, rig.entered("client"):
         folder = rig.scratch
         nodes = [
@@ -49,7 +65,6 @@ def rig() -> Iterator[Rig]:
             for name in NAMES
         ]
         write_cluster(nodes, name="t", client=folder / "client.toml", client_key=folder / "t.key")
-        plain = os.environ | {"MESHSWARM_NETWORK_WIREGUARD": "false"}
         for node in nodes:
             start = [sys.executable, "-m", "meshswarm", "node", "start", f"--config={node.config}"]
             with (folder / f"{node.name}.log").open("ab") as log:
@@ -101,3 +116,13 @@ def test_the_lines_of_the_manual_open_the_rules_of_oracles_images(rig, monkeypat
     for name in "bc":
         rig.run(name, "sh", "-ec", manual_lines(rig.address(name), "iptables -I"))
     assert "The overlay works between a, b and c, but is not encrypted." == tried(rig).summary
+
+
+@pytest.mark.parametrize("rig", ["44.0.0"], indirect=True)  # only inside the rig's namespaces
+def test_no_plain_packet_passes_between_public_addresses(rig, monkeypatch):
+    monkeypatch.setattr(overlay_trial, "ROUNDS", 4)
+    assert [True] * 3 == ["so it is refused" in one for one in tried(rig).failures]
+    assert "node b cannot encrypt its traffic" in Dev(rig.scratch).try_("status").stdout
+
+    monkeypatch.setattr(Overlay, "refusal", lambda *_: "")  # the trial then goes by its pings
+    assert ["no ping is answered"] * 3 == [one[:19] for one in tried(rig).failures]
