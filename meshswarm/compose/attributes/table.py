@@ -10,6 +10,7 @@ from meshswarm.compose.attributes.build import BUILD
 from meshswarm.compose.attributes.deployment import DEPLOY, OWN_ROLLOUT, OWN_STACK, UPDATE
 from meshswarm.compose.attributes.notation import Rows as _Rows
 from meshswarm.compose.attributes.notation import ignored as _ignored
+from meshswarm.compose.attributes.notation import later as _later
 from meshswarm.compose.attributes.notation import refused as _refused
 from meshswarm.compose.attributes.notation import under as _under
 from meshswarm.compose.attributes.notation import yes as _yes
@@ -272,6 +273,7 @@ _SERVICE: _Rows = (
         inert.whole_number,
     ),
     _ignored("networks.*.interface_name", "`interface_name` has no effect before engine 28", text),
+    *_later("networks.*.use_service_name_alias", "give the service another name", value_types.flag),
     _yes(
         "network_mode",
         written(networks.mode),
@@ -340,11 +342,7 @@ _SERVICE: _Rows = (
         list_of(text),
         "The profiles: the service is deployed only if one of them is chosen with `--profile`",
     ),
-    *_refused(
-        "umask",
-        "Compose has no such key; write `command: sh -c 'umask 027; exec app'`",
-        is_in_compose=False,
-    ),
+    *_later("umask", "write `command: sh -c 'umask 027; exec app'`", value_types.anything),
     *_refused("credential_spec", "it is for Windows", shape=inert.credential_spec),
     _ignored(
         "develop",

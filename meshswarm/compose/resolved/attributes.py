@@ -299,7 +299,9 @@ _ENDPOINT = fields(
         "link_local_ips": once,
         "aliases": once,
         "priority": whole,
-    }
+        "use_service_name_alias": flag,
+    },
+    kept=["use_service_name_alias"],
 )
 
 _RATE = fields({"rate": lambda rate: size(rate) or "0"}, kept=["path"])

@@ -4,6 +4,7 @@ import pytest
 
 from meshswarm.compose.attributes.attribute import Attribute, Support
 from meshswarm.compose.attributes.table import TABLE
+from meshswarm.errors import MeshswarmError
 from tests.compose.loading import in_service, loaded
 
 ROWS = tuple(TABLE.values())
@@ -52,3 +53,12 @@ def test_a_raised_oom_score_below_that_of_other_tasks_is_kept_with_a_warning(sco
     found = loaded(in_service(f"oom_score_adj: {score}"))
     assert {"oom_score_adj": score} == found.spec.services[0].task.options
     assert warnings == sum("below the 500 of other tasks" in one for one in found.warnings)
+
+
+@pytest.mark.parametrize(
+    "lines", ["umask: '027'", "networks: {default: {use_service_name_alias: false}}"]
+)
+def test_the_keys_of_compose_5_7_are_known_as_not_supported_yet(lines):
+    with pytest.raises(MeshswarmError) as raised:
+        loaded(in_service(lines))
+    assert "not supported yet" in str(raised.value)
