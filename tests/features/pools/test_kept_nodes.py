@@ -177,8 +177,9 @@ def test_a_task_whose_successor_never_works_keeps_running_and_keeps_its_node():
     assert (True, True) == (task.is_live, task.is_healthy)
 
 
-def test_the_volume_of_a_removed_service_keeps_its_node():
-    mount = Mount(kind=MountKind.VOLUME, source="data", target="/data")
+@pytest.mark.parametrize(("kind", "source"), [(MountKind.VOLUME, "data"), (MountKind.BIND, "/srv")])
+def test_the_data_of_a_removed_service_keeps_its_node(kind, source):
+    mount = Mount(kind=kind, source=source, target="/data")
     world = grown(1, constraints=constrained("p"), mounts=(mount,))
     world.do(RemoveService(service_id=world.view.service_ids["web"]))
     world.settle()
