@@ -141,15 +141,15 @@ async def test_a_command_runs_in_one_task_and_in_the_next_after_a_failure():
 
 
 async def test_the_last_line_of_a_command_must_be_a_number(monkeypatch):
-    row, not_a_number = web(COMMAND), "which is not a number of 0 or more"
+    row, not_a_number = web(COMMAND), "the last line of the command is not a number of 0 or more"
     cases = [
         (0, "a warning\n 1.5e2\r\n\n", 150, ""),
         (0, "0", 0, ""),
-        (0, "\n", None, "printed nothing"),
-        (0, "-1", None, f"printed '-1', {not_a_number}"),
-        (0, "inf", None, f"printed 'inf', {not_a_number}"),
-        (0, "\x1b[31m7 jobs", None, f"printed '7 jobs', {not_a_number}"),
-        (1, "0", None, "exited with code 1: 0"),
+        (0, "\n", None, "the command printed nothing"),
+        (0, "-1", None, not_a_number),
+        (0, "inf", None, not_a_number),
+        (0, "\x1b[31m7 jobs", None, not_a_number),
+        (1, "redis://:secret@db", None, "the command exited with code 1; try it with `exec`"),
     ]
     async with agent() as n1:
         for code, output, value, why in cases:
@@ -159,7 +159,7 @@ async def test_the_last_line_of_a_command_must_be_a_number(monkeypatch):
 
             monkeypatch.setattr(n1.fake, "execute", execute)
             found = await readings(CommandSource(n1.reach), row, task(row, 1, N1))
-            missing = why and f"web.1: the command {why}"
+            missing = why and f"web.1: {why}"
             assert found == {Metric.COMMAND: Reading(value=value, missing=missing)}
 
 

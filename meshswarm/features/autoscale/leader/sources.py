@@ -130,16 +130,17 @@ class PrometheusSource(_AmountSource):
             query,  # most managers never need h11
         )
 
-        return _amount_of(await query(target.url, target.query), "the query gave")
+        text = await query(target.url, target.query)
+        return _amount_of(text, f"the query gave {text!r:.60}, which")
 
 
 def _printed(answer: CommandAnswer) -> float:
+    """Return the command's number. All clients see errors, so these quote none of its output."""
     if answer.code:
-        said = f": {answer.last_line}" if answer.last_line else ""
-        raise Unavailable(f"the command exited with code {answer.code}{said}")
+        raise Unavailable(f"the command exited with code {answer.code}; try it with `exec`")
     if not answer.last_line:
         raise Unavailable("the command printed nothing")
-    return _amount_of(answer.last_line, "the command printed")
+    return _amount_of(answer.last_line, "the last line of the command")
 
 
 def _amount_of(text: str, subject: str) -> float:
@@ -149,7 +150,7 @@ def _amount_of(text: str, subject: str) -> float:
     except ValueError:
         amount = math.nan
     if not 0 <= amount < math.inf:
-        raise Unavailable(f"{subject} {text!r:.60}, which is not a number of 0 or more")
+        raise Unavailable(f"{subject} is not a number of 0 or more")
     return amount
 
 
