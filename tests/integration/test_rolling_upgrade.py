@@ -55,6 +55,8 @@ def writing(dev: Dev) -> Iterator[list[str]]:
 
 def use_release(hosts: Hosts) -> None:
     hosts.wrapper = [str(earlier_python()), "-m", "meshswarm"]
+    for file in (hosts.directory / f"{name}.toml" for name in NAMES):
+        file.write_text(file.read_text().replace("standby_by_default = true\n", ""))  # new in 0.7
 
 
 def await_more(written: list[str]) -> None:
