@@ -17,6 +17,7 @@ from meshswarm.mesh.peers import Lane
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.credential import CredentialKind, credential_id, digest_of
 from meshswarm.model.member import Member, MemberRole
+from meshswarm.model.powers import checked_grants
 from meshswarm.settings import ManagerRow
 from meshswarm.store.commands import Group
 from meshswarm.store.topics.credentials import EndCredentials, PutCredential
@@ -99,6 +100,7 @@ async def add_client(
     public_key: bytes,
     role: AccessRole,
     stacks: list[str],
+    powers: Sequence[str] = (),
 ) -> list[ManagerRow]:
     """Add the client, and return the present managers."""
     for stack in stacks:
@@ -120,7 +122,8 @@ async def add_client(
             f"role: `meshswarm client add {name} --role ROLE --key "
             f"'{present.public_key.decode()}'`",
         )
-    access = Access(role=role, stacks=tuple(stacks), hides_others=bool(stacks))
+    granted = checked_grants(powers)
+    access = Access(role=role, stacks=tuple(stacks), hides_others=bool(stacks), powers=granted)
     if present is not None:
         clients[name] = evolve(present, access=access)
         _refuse_without_admin(clients.values())

@@ -34,6 +34,8 @@ class Access:
     """Empty for all stacks. Only the role `DEPLOY` can be limited."""
     hides_others: bool = False
     """Makes managers of release 0.6 hide the other stacks. Later ones go by `stacks` alone."""
+    powers: tuple[str, ...] = ()
+    """The powers over hosts that an admin has granted a client with `stacks`, or a git source."""
 
 
 @frozen

@@ -1,11 +1,16 @@
-"""Define the options that give a container power over its host. A node can forbid them (`[agent]
-forbid`)."""
+"""Define the options that give a container power over its host.
+
+A node can forbid them (`[agent] forbid`). Limited keys and git sources need a grant for them.
+"""
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any
 
+from attrs import evolve
+
+from meshswarm.errors import Invalid
 from meshswarm.model.network import ENCRYPTED, MTU, NetworkMode, NetworkUse
-from meshswarm.model.service import TaskSpec
+from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.model.volume import Mount, MountKind
 
 _NAMESPACES = ("cgroup", "ipc", "pid", "userns_mode", "uts")
@@ -22,6 +27,19 @@ POWERS = (
 )
 """The options that a node can forbid, by their names in Compose. `bind` means host paths in
 `volumes`."""
+
+PROCESS = "process"
+
+GRANTS = tuple(sorted((*POWERS, PROCESS)))
+"""The powers that an admin can grant. A plain process has all rights of its node's user."""
+
+_USUAL_CAPABILITIES = frozenset(
+    """AUDIT_WRITE CHOWN DAC_OVERRIDE FOWNER FSETID KILL MKNOD NET_BIND_SERVICE NET_RAW SETFCAP
+    SETGID SETPCAP SETUID SYS_CHROOT""".split()  # noqa: SIM905
+)
+"""The capabilities that Docker gives each container. Files add them after `cap_drop: [ALL]`."""
+
+_TIME_ZONE = ("/etc/localtime", "/etc/timezone", "/usr/share/zoneinfo")
 
 OWN_LABELS = "io.meshswarm."
 """The prefix of the labels by which an agent knows its containers, and the hooks to run in them."""
@@ -82,6 +100,28 @@ def powers_of(spec: TaskSpec) -> frozenset[str]:
         power, asks = POWER_OF_OPTION.get(name, _UNKNOWN)
         found[power] = found.get(power) or asks(spec.options[name])
     return frozenset(name for name, is_asked in found.items() if is_asked)
+
+
+def grants_for(spec: TaskSpec) -> frozenset[str]:
+    """Return the `GRANTS` that a task needs. The time zone and usual capabilities need none."""
+    if spec.runtime is RuntimeKind.PROCESS:
+        return frozenset({PROCESS})
+    mounts = tuple(mount for mount in spec.mounts if not _is_time_zone(mount))
+    added = {str(name).upper().removeprefix("CAP_") for name in spec.options.get("cap_add", ())}
+    options = {**spec.options, "cap_add": sorted(added - _USUAL_CAPABILITIES)}
+    return powers_of(evolve(spec, mounts=mounts, options=options))
+
+
+def checked_grants(names: Iterable[str]) -> tuple[str, ...]:
+    """Return the powers of `--allow`, sorted. Raises `Invalid` for an unknown one."""
+    powers = set(names) - {"none"}
+    if unknown := sorted(powers - set(GRANTS)):
+        raise Invalid(f"there is no power `{unknown[0]:.80}`", hint=f"use {', '.join(GRANTS)}")
+    return tuple(sorted(powers))
+
+
+def _is_time_zone(mount: Mount) -> bool:
+    return mount.kind is MountKind.BIND and mount.read_only and mount.source in _TIME_ZONE
 
 
 def joined(several: Iterable[Mapping[str, Any]]) -> dict[str, Any]:

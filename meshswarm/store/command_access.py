@@ -18,12 +18,13 @@ from meshswarm.model.backup import Restore
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.job import JobSpec
 from meshswarm.model.service import ServiceSpec
-from meshswarm.model.stack import StackSpec
+from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.store import commands
 from meshswarm.store.command_registry import REGISTRY
 from meshswarm.store.command_text import in_words
 from meshswarm.store.commands import Batch, Command, Group, Simple
 from meshswarm.store.guards.folders import stacks_in_manifest, stacks_in_mounts
+from meshswarm.store.guards.powers import check_powers, needs_grants, powers_in
 from meshswarm.store.guards.restores import check_restore, stack_of_trial, used_by_restore
 from meshswarm.store.guards.specs import SpecGuard
 from meshswarm.store.handlers.files import services_using
@@ -91,6 +92,48 @@ def check_command(command: Command, client: str, access: Access, view: View) -> 
                 guard.check(spec)
                 mounted = (Touched("stack", name, name) for name in stacks_in_mounts(view, spec))
                 _check_touched(mounted, client, access, owners)
+        if needs_grants(client, access):
+            for name, powers in _powers_used(one, view):
+                check_powers(view, name, powers, client, access)
+
+
+def _powers_used(command: Simple, view: View) -> Iterator[tuple[str, frozenset[str]]]:
+    """Yield each service whose code the command chooses, with its powers over a host."""
+    specs = list(_new_specs(command, view))
+    asked = list(specs_of(command.spec)) if isinstance(command, commands.PutStack) else specs
+    new = {spec.name: spec for spec in asked}
+    for spec in specs:
+        powers, present = powers_in(view, spec, new), spec_named(view, spec.name)
+        # The rollback after a failure may keep what runs now, so that a deploy can drop a power.
+        if powers and present and (spec not in asked or _only_scales(command, present)):
+            powers -= powers_in(view, present, {})
+        yield spec.name, powers
+    for spec in _getting_input(command, view):
+        yield spec.name, powers_in(view, spec, {})
+
+
+def _only_scales(command: Simple, present: ServiceSpec) -> bool:
+    """Return whether the command runs nothing new in the service, as `stop` and `start` do."""
+    if not isinstance(command, commands.PutService | docker_commands.PostService):
+        return False
+    spec = command.spec
+    is_back = isinstance(command, docker_commands.PostService) and command.back_to
+    measures = spec.autoscale is not None and spec.autoscale.target(Metric.COMMAND)
+    return (spec.task, spec.backup) == (present.task, present.backup) and not (is_back or measures)
+
+
+def _getting_input(command: Simple, view: View) -> Iterator[ServiceSpec]:
+    """Yield the services and jobs that get other files, or import a dump. Jobs use new files."""
+    if isinstance(command, BeginRestores):
+        names = (step.service for row in command.restores for step in row.imports)
+        yield from filter(None, (spec_named(view, name) for name in names))
+    elif isinstance(command, commands.UseNewest):
+        users = services_using(view, command.kind, command.name)
+        yield from (view.services[service_id].spec for service_id in users)
+    elif isinstance(command, commands.PutConfig | commands.PutSecret):
+        for job in view.jobs.values():
+            if any(use.source == command.name for use in job.spec.service.task.files):
+                yield job.spec.service
 
 
 def _by_label(command: Simple) -> Iterator[Touched]:

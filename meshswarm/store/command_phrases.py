@@ -94,7 +94,8 @@ def put_client_key(command: PutClientKey, _: View) -> str:
     """Name the client, and say what it may do."""
     access = command.access
     where = f" in {', '.join(access.stacks)}" if access.stacks else ""
-    return f"let client {command.name} connect: {access.role.value}{where}"
+    powers = f", with {', '.join(access.powers)}" if access.powers else ""
+    return f"let client {command.name} connect: {access.role.value}{where}{powers}"
 
 
 def put_service(command: commands.PutService, _: View) -> str:

@@ -77,7 +77,12 @@ def test_hiding_others_may_still_be_asked_for(client):
 
 @pytest.mark.parametrize(
     ("options", "words"),
-    [([], "give the client a role"), (["--stack=pr-*"], "patterns are not supported")],
+    [
+        ([], "give the client a role"),
+        (["--stack=pr-*"], "patterns are not supported"),
+        (["--stack=shop", "--allow=root"], "there is no power `root`"),
+        (["--role=view", "--allow=bind"], "it needs --stack"),
+    ],
 )
 def test_a_client_without_clear_rights_is_not_added(client, capsys, options, words):
     before = client.view

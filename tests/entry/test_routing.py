@@ -112,7 +112,7 @@ def test_of_two_equal_rules_the_first_wins() -> None:
     assert "Host(`a`) is routed by shop_web already" in second.problems[0]
 
 
-BLOG = Access(role=AccessRole.DEPLOY, stacks=("blog",))
+BLOG = Access(role=AccessRole.DEPLOY, stacks=("blog",), powers=("process",))
 VIEW = then(
     cluster_of("n1"),
     PutConfig(name=ENTRY, data=b""),

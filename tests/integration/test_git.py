@@ -52,7 +52,7 @@ def test_pushes_over_ssh_are_deployed_or_undone(tmp_path):
     with git_server(tmp_path) as server, dev_cluster(tmp_path) as dev:
         recipient = dev.run("git", "keys").strip()
         server.commit(shop(1) | {"shop/password": encrypted(PASSWORD, recipient)})
-        refused = dev.try_("git", "add", server.url("ssh"), "--path", "shop")
+        refused = dev.try_("git", "add", server.url("ssh"), "--path", "shop", "--allow=process")
         key = state(dev).git_sources["repo"].spec.login.deploy_key
         assert key in refused.stdout + refused.stderr
         server.allow(key)
@@ -106,7 +106,14 @@ def test_leaders_that_die_during_syncs_lose_no_commit_and_keep_the_order(tmp_pat
     with git_server(tmp_path) as server, dev_cluster(tmp_path) as dev:
         push()
         began_s = time.monotonic()
-        dev.run("git", "add", server.url(), "--poll", "1d", *(f"--path={one}" for one in stacks))
+        dev.run(
+            "git",
+            "add",
+            server.url(),
+            "--poll=1d",
+            "--allow=process",
+            *(f"--path={one}" for one in stacks),
+        )
         sync_s = time.monotonic() - began_s
         for stop, start in [("kill", "start")] * kills + [("pause", "resume")] * (kills // 2):
             leader = dev.leader()

@@ -42,7 +42,7 @@ from tests.support.builders import service_spec
 from tests.support.fake_cluster import cluster_of, then
 from tests.support.samples import sample
 
-SHOP = Access(role=AccessRole.DEPLOY, stacks=("shop",))
+SHOP = Access(role=AccessRole.DEPLOY, stacks=("shop",), powers=("process",))
 
 
 def stack(name: str) -> StackSpec:

@@ -45,7 +45,7 @@ def measure(stacks: int, runs: int) -> None:
         lab.dev("start", "n3")
         server.commit({f"s{number}/compose.yml": idle_stack() for number in range(stacks)})
         paths = (f"--path=s{number}" for number in range(stacks))
-        lab.run("git", "add", server.url(), "--poll=1d", *paths)
+        lab.run("git", "add", server.url(), "--poll=1d", "--allow=process", *paths)
         keys, copy = (
             json.loads(lab.run("git", "keys", "repo", "-o", "json")),
             lab.directory / "copy",

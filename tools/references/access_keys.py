@@ -8,8 +8,9 @@ CLIENT = {
     "age": "The time since then, in words",
     "public_key": "Its public key",
     "hides_others": "Whether it reads only its own stacks",
+    "powers": "The powers over hosts that `--allow` has granted a client with `stacks`",
     "role": ", ".join(f"`{one.value}`" for one in AccessRole),
-    "stacks": "The only stacks that it may change; empty for all",
+    "stacks": "The only stacks that it may read and change; empty for all",
 }
 
 CREDENTIAL = {

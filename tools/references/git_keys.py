@@ -37,6 +37,7 @@ _SOURCE = {
     "mend": "Whether changes by hand are undone",
     "build_on": "The node that builds images, if a user has chosen one",
     "role": "`deploy` or `admin`",
+    "allowed_powers": "The powers over hosts that `--allow` has granted the source",
     "allowed_stacks": "The stacks to which the source is limited; null for all",
     "has_login": "Whether it has a token, an authority's certificate or a deploy key",
     "host_keys": "Fingerprints of the trusted keys of the SSH server",

@@ -23,6 +23,7 @@ from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.store.command_access import check_command
 from meshswarm.store.commands import Command
 from meshswarm.store.guards.clashes import refuse_clashes, refuse_taken_names
+from meshswarm.store.guards.powers import needs_grants
 from meshswarm.store.guards.volume_changes import changes_held_volumes, refuse_changed_volumes
 from meshswarm.store.lookups import git
 from meshswarm.store.view import Table, View
@@ -107,12 +108,12 @@ async def rights_first(client: Client, *commands: Command) -> AsyncIterator[None
 
 
 async def check_rights(client: Client, *commands: Command, is_plan: bool = False) -> None:
-    """Raise `Denied` if the client is limited to stacks, and a manager would deny a command.
+    """Raise `Denied` if a manager would deny a command of this limited key or git source.
 
     For a plan, a client that may only look is judged as if it could deploy.
     """
     member = (await client.read(Table.MEMBERS)).members.get(client.member_id, client.stand_in)
-    if member is not None and member.access.stacks:
+    if member is not None and needs_grants(member.name, member.access):
         access = evolve(member.access, role=AccessRole.DEPLOY) if is_plan else member.access
         view = await client.read(*(table for table in Table if table is not Table.TASKS))
         for command in commands:

@@ -11,6 +11,7 @@ from meshswarm.features.git.decide.addresses import check_branch, parsed
 from meshswarm.formats.wording import listed
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.git import Folder, GitSource, SourceSpec, SyncOutcome
+from meshswarm.model.powers import checked_grants
 from meshswarm.store.view import View
 
 
@@ -29,6 +30,7 @@ class SourceChange:
     role: AccessRole | None = None
     other_stacks: Sequence[str] = ()
     all_stacks: bool | None = None
+    powers: Sequence[str] = ()
 
 
 def changed_spec(view: View, change: SourceChange) -> SourceSpec:
@@ -160,9 +162,11 @@ def _access(old: SourceSpec, change: SourceChange, folders: Sequence[Folder]) ->
         raise Invalid("the role admin cannot be limited to stacks", hint="use --role deploy")
     if change.all_stacks and others:
         raise Invalid("--all-stacks and --stack exclude each other")
-    had_all = bool(old.folders) and old.access == Access(role=AccessRole.DEPLOY)
+    powers = checked_grants(change.powers) if change.powers else old.access.powers
+    had_all = bool(old.folders) and old.access.role is AccessRole.DEPLOY and not old.access.stacks
     if role is AccessRole.ADMIN or change.all_stacks or (had_all and not is_limited):
-        return Access(role=role)
+        return Access(role=role, powers=powers)
     if change.all_stacks is None:
         others |= set(old.access.stacks) - {one.stack for one in old.folders}
-    return Access(role=role, stacks=tuple(sorted(others | {one.stack for one in folders})))
+    stacks = tuple(sorted(others | {one.stack for one in folders}))
+    return Access(role=role, stacks=stacks, powers=powers)

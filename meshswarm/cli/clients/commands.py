@@ -22,6 +22,7 @@ from meshswarm.formats.wording import age
 from meshswarm.mesh import keys
 from meshswarm.model.access import AccessRole
 from meshswarm.model.member import Member
+from meshswarm.model.powers import GRANTS
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.settings import ClientRow
 from meshswarm.store.view import Table, View
@@ -63,6 +64,15 @@ def add(
             autocompletion=complete_stack,
         ),
     ] = None,
+    powers: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--allow",
+            metavar="POWER",
+            help="With --stack, grant the client this power over hosts, with which it can reach "
+            f"other stacks too: {', '.join(GRANTS)}. Repeat the option for several.",
+        ),
+    ] = None,
     key: Annotated[
         str | None,
         typer.Option(
@@ -91,13 +101,15 @@ def add(
             "give the client a role (view, deploy or admin), or limit it with --stack STACK",
             param_hint="--role",
         )
-    if hide_others and not stacks:
-        raise typer.BadParameter("it needs --stack", param_hint="--hide-others")
+    if (powers or hide_others) and not stacks:
+        option = "--allow" if powers else "--hide-others"
+        raise typer.BadParameter("it needs --stack", param_hint=option)
     _check(name, key)
     cluster = cluster_used(options)
     pair = keys.generate() if key is None else None
     public_key = pair.public if pair is not None else (key or "").encode()
-    put = partial(add_client, role=role or AccessRole.DEPLOY, stacks=stacks or [])
+    role = role or AccessRole.DEPLOY
+    put = partial(add_client, role=role, stacks=stacks or [], powers=powers or [])
     managers = ask(options, lambda client: put(client, name, public_key))
     if pair is None:
         say(f"{name} may use the cluster with this client.toml, in the folder of client.key:")
@@ -166,6 +178,7 @@ def ls(
         Column("NAME", "name", is_kept=True),
         Column("ROLE", "role", is_kept=True),
         Column("STACKS", lambda row: row["stacks"] or "all"),
+        Column("POWERS", _powers),
         Column("AGE", "age"),
         Column("PUBLIC KEY", "public_key", is_wide=True),
     )
@@ -178,6 +191,10 @@ def ls(
     show_list(options_of(ctx, output), (Table.MEMBERS,), make, filters=filters, watch=watch)
 
 
+def _powers(row: Row) -> object:
+    return "all" if row["role"] != AccessRole.VIEW.value and not row["stacks"] else row["powers"]
+
+
 def client_row(member: Member, now_ms: int) -> Row:
     """Return a client for programs."""
     return {
@@ -186,6 +203,7 @@ def client_row(member: Member, now_ms: int) -> Row:
         "role": member.access.role.value,
         "stacks": list(member.access.stacks),
         "hides_others": bool(member.access.stacks),
+        "powers": list(member.access.powers),
         "public_key": member.public_key.decode(),
         "created_at": instant(member.since_ms),
         "age": age(member.since_ms, now_ms),

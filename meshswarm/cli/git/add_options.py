@@ -12,6 +12,7 @@ from meshswarm.cli.terminal.complete import complete_git_source, complete_node, 
 from meshswarm.cli.terminal.options import seconds_of
 from meshswarm.errors import Invalid
 from meshswarm.model.git import POLL_S
+from meshswarm.model.powers import GRANTS
 
 
 class SourceRole(Enum):
@@ -108,6 +109,15 @@ AllStacks = Annotated[
         help="Let the source change all stacks. --own-stacks limits it again, and drops the "
         "rights of earlier --stack options.",
         show_default="own-stacks",
+    ),
+]
+Powers = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--allow",
+        metavar="POWER",
+        help=f"Grant whoever can push this power over hosts: {', '.join(GRANTS)}. Repeat the "
+        "option for several. They replace earlier grants, so `--allow none` takes all back.",
     ),
 ]
 TokenFile = Annotated[

@@ -72,6 +72,7 @@ def add(
     role: given.Role = None,
     stacks: given.OtherStacks = None,
     all_stacks: given.AllStacks = None,
+    powers: given.Powers = None,
     token_file: given.TokenFile = None,
     user: given.User = None,
     ca_file: given.CaFile = None,
@@ -100,6 +101,7 @@ def add(
         role=AccessRole(role.value) if role else None,
         other_stacks=stacks or (),
         all_stacks=all_stacks,
+        powers=powers or (),
     )
     token = given.content_of(token_file, "--token-file", MAX_TOKEN_BYTES)
     login = LoginChange(

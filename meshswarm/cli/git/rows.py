@@ -111,6 +111,7 @@ def source_row(view: View, source: GitSource) -> Row:
         "mend": spec.mends,
         "build_on": spec.build_on or None,
         "role": spec.access.role.value,
+        "allowed_powers": list(spec.access.powers),
         "allowed_stacks": list(spec.access.stacks) or None,
         "has_login": login is not None,
         "deploy_key": (login and login.deploy_key) or None,

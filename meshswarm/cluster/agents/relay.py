@@ -24,6 +24,7 @@ from meshswarm.model.entry import STATUS
 from meshswarm.model.node import Node
 from meshswarm.model.task import Task
 from meshswarm.store.command_access import Touched, check_stacks, stack_of
+from meshswarm.store.guards.powers import check_entering
 from meshswarm.store.guards.restores import stack_of_trial
 from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
 from meshswarm.store.view import View
@@ -163,12 +164,12 @@ class Relay:
             check_reader(access, stack or stack_of(task.service_name, access.stacks, view), what)
 
     def _check_stacks(self, request: Request) -> None:
-        """Raise `Denied` if the task's service belongs to a stack that the client may not
-        change."""
+        """Raise `Denied` if the client may not change the task's stack, or lacks its powers."""
         view, peer = self._driver.feed.view, request.peer
         task = _task(view, request)
         service = Touched("service", task.service_name, task.stack)
         check_stacks([service], peer.name, peer.access, view)
+        check_entering(view, task, peer.name, peer.access)
 
     # --- ways ---------------------------------------------------------------------------------
 

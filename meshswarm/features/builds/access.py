@@ -5,21 +5,19 @@ from meshswarm.errors import Denied
 from meshswarm.formats import codec
 from meshswarm.model.access import AccessRole, Need
 from meshswarm.model.build import OWN_NETWORKS, PUT, RUN, BuildRequest
+from meshswarm.store.guards.powers import check_powers
 from meshswarm.store.view import View
 
 _NEED = Need(AccessRole.DEPLOY, "building an image")
 
 
-def _check_stack(_: View, call: NodeCall) -> None:
-    name, stacks = call.peer.name, call.peer.access.stacks
+def _check_stack(view: View, call: NodeCall) -> None:
+    name, access, stacks = call.peer.name, call.peer.access, call.peer.access.stacks
     asked: BuildRequest = codec.structure(call.body, BuildRequest)
     if stacks and asked.stack not in stacks:
         raise Denied(f"{name} may build only for {', '.join(stacks)}, not for {asked.stack:.80}")
-    if stacks and asked.recipe.network not in OWN_NETWORKS:
-        raise Denied(
-            f"{name} is limited to stacks, so its builds cannot join a network of the node",
-            hint="remove `network` from the build",
-        )
+    if asked.recipe.network not in OWN_NETWORKS:
+        check_powers(view, "a build in a network of its node", ["network_mode"], name, access)
 
 
 METHODS = {

@@ -9,6 +9,7 @@ from meshswarm.model import volume_backup as backups
 from meshswarm.model.access import AccessRole, Need
 from meshswarm.model.volume_backup import BackupSource, Upload, name_parts
 from meshswarm.store.command_access import Touched, check_stacks
+from meshswarm.store.guards.powers import check_entering
 from meshswarm.store.lookups.volume_backups import NodeDown, source_of
 from meshswarm.store.view import View
 
@@ -26,6 +27,7 @@ def _check_source(view: View, call: NodeCall) -> None:
             raise Unavailable(f"this manager knows no task {source.task_id:.100}")
         service = Touched("service", task.service_name, task.stack)
         check_stacks([service], call.peer.name, call.peer.access, view)
+        check_entering(view, task, call.peer.name, call.peer.access)
 
 
 def _check_keeper(view: View, call: NodeCall) -> None:

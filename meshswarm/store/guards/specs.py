@@ -2,7 +2,7 @@
 
 The client's stacks may keep the ports, networks and priorities that they have now. So an admin can
 grant one by deploying it once, and a key of an earlier release can still deploy its running stack.
-Powers over a host are not judged here, since each node says which of them it forbids.
+Powers over a host need a grant of their own: see `guards.powers`.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -40,7 +40,7 @@ class Reach:
     stacks: str = ""
     """These can reach other stacks. `command_access` or `guards.specs` checks their values."""
     host: str = ""
-    """These can give power over a host. `model.powers` checks their values for the nodes."""
+    """These can give power over a host. `model.powers` checks their values."""
 
     @property
     def names(self) -> frozenset[str]:
@@ -64,9 +64,8 @@ FIELDS: Mapping[type, Reach] = {
         healthcheck_disabled stop_signal stop_grace_period_s limits reservations restart constraints
         platform placement devices files reload probes networks lost_after_s stop_after_s exposed
         pull_policy image_digest resolved_image unset_variables is_one_off""",
-        # `[agent] runtimes` is the nodes' guard against plain processes.
         stacks="runtime labels network_service pid_service ipc_service options port_variables",
-        host="labels network_mode options",
+        host="runtime labels network_mode options",
     ),
     Mount: Reach(
         """target read_only external propagation selinux create_host_path no_copy size_bytes mode

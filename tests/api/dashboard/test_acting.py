@@ -38,7 +38,7 @@ FIELDS = {
     "replicas": "2",
     "to": "1",
 }
-SHOP_ONLY = Access(role=AccessRole.DEPLOY, stacks=("shop",))
+SHOP_ONLY = Access(role=AccessRole.DEPLOY, stacks=("shop",), powers=("process",))
 
 
 @asynccontextmanager

@@ -32,7 +32,7 @@ def test_each_field_of_a_spec_is_classified(kind):
 
 def test_a_limited_key_leaves_an_unclassified_field_at_its_default(monkeypatch):
     monkeypatch.setitem(FIELDS, Port, Reach("target published protocol is_ingress"))
-    shop = Access(role=AccessRole.DEPLOY, stacks=("shop",))
+    shop = Access(role=AccessRole.DEPLOY, stacks=("shop",), powers=("process",))
 
     def put(**fields):
         return PutService(spec=service_spec("shop_web", ports=(Port(target=80, **fields),)))
