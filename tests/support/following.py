@@ -18,9 +18,9 @@ def idle_stack(version: int = 1, more: str = "") -> str:
 
 
 def source_spec(*stacks, url="http://127.0.0.1/repo.git", **fields):
-    """The source `repo`, with a folder for each stack, and rights for these stacks."""
+    """The source `repo`, with a folder for each stack, and rights for them and their processes."""
     folders = tuple(Folder(stack=name, path=name) for name in stacks)
-    access = Access(role=AccessRole.DEPLOY, stacks=stacks)
+    access = Access(role=AccessRole.DEPLOY, stacks=stacks, powers=("process",))
     return SourceSpec(
         **{"name": "repo", "url": url, "folders": folders, "access": access, **fields}
     )

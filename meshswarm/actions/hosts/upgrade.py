@@ -11,6 +11,7 @@ from meshswarm.actions.hosts.facts import Facts
 from meshswarm.actions.hosts.health import Health, health_of, until_working
 from meshswarm.actions.hosts.host import Ask, Host, Job, Plan, prepare_all, refuse, words_of
 from meshswarm.actions.hosts.layout import GO_BACK
+from meshswarm.actions.hosts.narrowed_keys import lost_rights
 from meshswarm.actions.hosts.steps import Goal, Step
 from meshswarm.errors import Conflict, MeshswarmError
 from meshswarm.formats.wording import listed
@@ -23,6 +24,8 @@ STEADY_S = 3.0
 
 def plan_upgrade(hosts: Sequence[Host], goal: Goal, health: Health) -> Plan:
     """Check the hosts, and return their steps in the order of the upgrade.
+
+    `health` must have all tables.
 
     :raises Conflict: with all obstacles.
     """
@@ -41,7 +44,9 @@ def plan_upgrade(hosts: Sequence[Host], goal: Goal, health: Health) -> Plan:
         for host in hosts
         for one in (*checks.cautions(host.facts), *checks.docker_cautions(host.facts, goal))
     ]
-    return Plan(steps=planned, warnings=[*cautions, *_warnings(hosts, health)])
+    return Plan(
+        steps=planned, warnings=[*cautions, *_warnings(hosts, health), *lost_rights(health.view)]
+    )
 
 
 def _obstacles(facts: Facts, goal: Goal, health: Health, may_repair: bool) -> Iterator[str]:

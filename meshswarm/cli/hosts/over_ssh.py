@@ -214,13 +214,13 @@ def _health(cluster_id: str, hosts: Sequence[Host], chosen: Choices, asking: Ask
     before = known.load(cluster_id)
     own = [one for one in hosts if one.facts.node and one.facts.node.cluster_id == cluster_id]
     try:
-        return asking(health_of)
+        return asking(reboot.whole_health)
     except Unavailable:
         if before.needs_tunnel or not own:
             raise
     try:
         _remember(cluster_id, own, chosen, is_manager=True)
-        return asking(health_of)
+        return asking(reboot.whole_health)
     except BaseException:  # the cluster itself does not answer
         known.save(cluster_id, before)
         raise

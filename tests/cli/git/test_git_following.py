@@ -18,7 +18,7 @@ from meshswarm.mesh import keys
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.git_messages import MAX_CA_BYTES, HookPort, LoginChange
-from meshswarm.store.topics.git import PutSource
+from meshswarm.store.topics.git import PauseSource, PutSource, SyncSource
 from tests.support.following import following, idle_stack, source_spec
 from tests.support.git_server import git_server
 from tests.support.http_api import free_address
@@ -128,15 +128,15 @@ async def test_a_limited_key_only_syncs_and_pauses_the_sources_of_its_stacks(tmp
         async with connected(pair, name="ci", managers=[leader.peer]) as client:
             assert await sources.sync_source(client, "repo", ["shop"], None, ignore) == "repo"
             await sources.pause_source(client, "repo", is_paused=True)
-            for forced in (None, ["docs"]):
+            for forced in (None, [], ["docs"]):
                 with pytest.raises(WaitTimedOut):  # nothing polls here
                     await sources.sync_source(client, "shared", forced, 0.1, ignore)
             for refused in (
                 sources.sync_source(client, "shared", ["docs", "wiki"], None, ignore),
                 sources.sync_source(client, "shared", ["wiki"], None, ignore),
                 sources.pause_source(client, "shared", is_paused=True),
-                sources.sync_source(client, "other", None, None, ignore),
-                sources.pause_source(client, "other", is_paused=True),
+                client.propose(SyncSource(name="other")),
+                client.propose(PauseSource(name="other", is_paused=True)),
                 sources.remove_source(client, "repo", (), ignore),
                 sources.add_source(client, SourceChange(url=spec.url), LoginChange(), None, ignore),
                 keys_of(client, "repo"),

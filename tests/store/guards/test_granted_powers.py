@@ -132,7 +132,7 @@ def before_upgrade(version="0.6.0"):
         return PutClientKey(name=name, public_key=keys.generate().public, access=access)
 
     blog = Access(role=AccessRole.DEPLOY, stacks=("blog",))
-    folders = (Folder(stack="blog", path="."),)
+    folders = (Folder(stack="blog", path=".", is_named=True),)
     source = SourceSpec(name="apps", url="https://git.test/apps", folders=folders, access=blog)
     view = then(
         EMPTY,
