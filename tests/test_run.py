@@ -94,3 +94,18 @@ def test_a_python_without_optimizations_leaves_the_venv_to_the_systems(
     assert (options == "--enable-shared") == (tmp_path / "calls").exists()
     prefix = subprocess.check_output([run.PYTHON, "-c", "import sys; print(sys.prefix)"], text=True)
     assert str(run.VENV) == prefix.strip()
+
+
+def test_an_older_python_starts_the_newer_one_or_says_how_to_get_it(tmp_path):
+    older = "import runpy, sys; sys.version_info = (3, 9); del sys.argv[0]; "
+    older += "runpy.run_path(sys.argv[0], run_name='__main__')"
+    command = [sys.executable, "-c", older, run.__file__, "bench", "a b"]
+
+    def started():
+        return subprocess.run(command, env={"PATH": str(tmp_path)}, capture_output=True, text=True)
+
+    refused = started()
+    assert (2, True) == (refused.returncode, "`uv python install 3.15`" in refused.stderr)
+    (newer := tmp_path / "python3.15").write_text('#!/bin/sh\nprintf "%s\\n" "$@"')
+    newer.chmod(0o755)
+    assert [run.__file__, "bench", "a b"] == started().stdout.splitlines()

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Every job of this project, on a bare machine with Python 3.11: `python3 tools/run.py [JOB ...]`.
+"""Every job of this project, on a bare machine with Python 3.15: `python3 tools/run.py [JOB ...]`.
 
 Makes `.venv` first, with the pinned packages that the job needs: the demo gets only those of
 meshswarm itself. A stamp of the pins lets the next run skip that.
-Needs nothing but the standard library, and reads on older Pythons far enough to say so.
+Needs nothing but the standard library, and runs on older Pythons far enough to start 3.15.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ FUZZ_VENV, FUZZ_PYTHON = VENV / "fuzz", "python3.14"
 STAMP = VENV / "meshswarm-stamp"
 DEV_STAMP = VENV / "meshswarm-dev-stamp"
 SYSTEM_PYTHON = Path("/usr/bin/python{}.{}".format(*sys.version_info))
-OLDEST_PYTHON = (3, 11)
+OLDEST_PYTHON = (3, 15)
 DEMO_PORTS = {"DEMO_PORT": 8080, "DEMO_SOLVER_PORT": 8090}
 
 FAILED: list[str] = []
@@ -49,9 +49,11 @@ def main(arguments: Sequence[str]) -> int:
     if job is None:
         print(usage(), file=sys.stderr)
         return 0 if name in ("-h", "--help", "help") else complain(f"no job `{name}`")
+    if sys.version_info < OLDEST_PYTHON:
+        return start_newer_python(arguments)
     os.chdir(ROOT)
     prepare(prefers_speed=job is not install)
-    if job in (demo, install):
+    if job in (demo, install, download):
         compile_sources("meshswarm")
     else:
         add_dev_packages()
@@ -60,6 +62,17 @@ def main(arguments: Sequence[str]) -> int:
     code = job(rest)
     print("\n".join(FAILED), end="\n" if FAILED else "", file=sys.stderr, flush=True)
     return code
+
+
+def start_newer_python(arguments: Sequence[str]) -> int:
+    """Continue with the Python that the project needs, or return 2 after saying how to get it."""
+    wanted = "{}.{}".format(*OLDEST_PYTHON)
+    if program := shutil.which(f"python{wanted}"):
+        os.execv(program, [program, __file__, *arguments])
+    return complain(
+        "this is Python {}.{}, and meshswarm needs {}".format(*sys.version_info[:2], wanted),
+        f"put python{wanted} on the PATH, for example with `uv python install {wanted}`",
+    )
 
 
 def usage() -> str:
@@ -144,6 +157,19 @@ def references(arguments: Sequence[str]) -> int:
     return run("-m", "tools.references")
 
 
+def pin(arguments: Sequence[str]) -> int:
+    """Pin the newest Python and restic of conda-forge, which hosts get."""
+    refuse_arguments("pin", arguments)
+    return run("-m", "tools.bundles")
+
+
+def download(arguments: Sequence[str]) -> int:
+    """Fill a folder for `--wheels` with all that hosts get: `download FOLDER`."""
+    if len(arguments) != 1:
+        return complain("`download` takes one folder", "python3 tools/run.py download FOLDER")
+    return run("-m", "tools.bundles", CALLED_IN / arguments[0])
+
+
 def picture(arguments: Sequence[str]) -> int:
     """Draw the README's picture anew: the demo in a terminal."""
     refuse_arguments("picture", arguments)
@@ -222,6 +248,8 @@ JOBS: dict[str, Callable[[Sequence[str]], int]] = {
         check,
         fix,
         references,
+        pin,
+        download,
         picture,
         screenshots,
         bench,
@@ -282,14 +310,11 @@ def complain(message: str, hint: str = "") -> int:
 
 def prepare(*, prefers_speed: bool = False) -> None:
     """Make `.venv` with this tree and the packages that it runs on, unless the stamp fits."""
-    if sys.version_info < OLDEST_PYTHON:
-        present, wanted = (".".join(map(str, v)) for v in (sys.version_info[:2], OLDEST_PYTHON))
-        sys.exit(complain(f"this is Python {present}", f"run it with Python {wanted} or newer"))
     stamp = stamp_of(PINS, ROOT / "pyproject.toml")
     if PYTHON.exists() and STAMP.exists() and STAMP.read_text() == stamp:
         return
     print("run: preparing .venv (once; a minute on a slow line)", file=sys.stderr, flush=True)
-    if not PYTHON.exists():
+    if not (VENV / "lib" / "python{}.{}".format(*sys.version_info)).exists() or not PYTHON.exists():
         make_venv()
         if prefers_speed:
             use_optimized_python()

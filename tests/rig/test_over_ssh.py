@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.actions.hosts.build import this_build
+from meshswarm.actions.hosts.bundles import pinned
+from meshswarm.actions.hosts.layout import BUNDLES
 from meshswarm.actions.hosts.uninstall import BACKUPS
 from tests.support.dev import eventually
-from tests.support.released import ROOT, released
+from tests.support.released import ROOT
 from tests.support.servers import reporting, roles, running_release
 from tools.rig import s3
-from tools.rig.packages import EARLIER
 from tools.rig.servers import disks
 from tools.rig.servers.disks import PACKAGES_INSIDE, PASSWORD
 from tools.rig.servers.mirror import BUSYBOX
@@ -145,39 +145,39 @@ def test_a_forced_uninstall_ends_the_containers_of_a_member(site: Site) -> None:
         assert_uninstalled(site, name, *staying)
 
 
-HANDMADE = """
-python3 -m venv --without-pip /opt/meshswarm; cd /opt/meshswarm
-add() {
-    bin/python "$(echo /srv/wheels/pip-*.whl)/pip" install --quiet --no-index --no-compile \\
-        --find-links /srv/wheels "$@"
-}
-add --requirement /srv/new/requirements.txt
-add --no-deps --target /srv/new --constraint /srv/new/requirements.txt typer uvicorn
-add --no-deps $2
-echo /srv/old > "$(echo lib/*/site-packages)/old.pth"
-printf '#!/opt/meshswarm/bin/python3\\nimport meshswarm.__main__\\n' > bin/meshswarm
-chmod +x bin/meshswarm; ln -s /opt/meshswarm/bin/meshswarm /usr/local/bin/
-cd /; /opt/meshswarm/bin/meshswarm cluster init --address "$1"
+TRUSTS = """
+import ssl
+authorities = ssl.create_default_context().get_ca_certs()
+print(((("commonName", "own"),),) in [authority["subject"] for authority in authorities])
 """
 
 
-def test_install_takes_over_a_handmade_release_0_3(site: Site, tmp_path: Path) -> None:
+def test_a_host_installs_a_new_build_from_a_folder_with_the_python_that_it_has(site: Site) -> None:
     c = site["c"]
-    shutil.copytree(released(tmp_path, "1ccc3a87"), c.path("/srv/old"))
+    c.run("dpkg --remove restic")
+    site.meshswarm("--context=meshswarm", "node", "add", jumping(site), "root@c", "--yes")
+    assert c.run("restic version").startswith(f"restic {pinned()['restic', 'x86_64'].version} ")
+    old = running_release(site, "c")
     shutil.copytree(disks.wheels(), c.path("/srv/wheels"))
     for name in ("meshswarm", "config"):
         shutil.copytree(ROOT / name, c.path("/srv/new") / name)
-    for name in ("pyproject.toml", "tools/requirements.txt"):
-        shutil.copy(ROOT / name, c.path("/srv/new"))
-    c.run(HANDMADE, c.address, " ".join(EARLIER))
-    assert "/opt/meshswarm" == running_release(site, "c")
+    shutil.copy(ROOT / "pyproject.toml", c.path("/srv/new"))
+    c.run("echo another build > /srv/new/meshswarm/note")
 
-    c.run("cd /srv/new; /opt/meshswarm/bin/python -m meshswarm install --yes --wheels ../wheels")
+    python = "/opt/meshswarm/bin/python"
+    plan = c.run(f"cd /srv/new; {python} -m meshswarm install --yes --wheels ../wheels")
 
-    assert this_build().name in running_release(site, "c")
-    assert "/opt/meshswarm" == c.run("readlink /opt/meshswarm/previous")
-    assert c.run("/opt/meshswarm/previous/bin/meshswarm version").startswith("0.3")
-    eventually(lambda: " ready " in c.try_("meshswarm node ls").stdout)
-    assert "nothing to do" in c.run("meshswarm install")
-    c.run("meshswarm uninstall --yes")
+    assert ("install meshswarm" in plan, "install Python" in plan) == (True, False)
+    assert running_release(site, "c") != old == c.run("readlink /opt/meshswarm/previous")
+    assert 1 == len(c.run(f"ls -d {BUNDLES}/python-*").split())
+    nodes = ("--context=meshswarm", "node", "ls")
+    eventually(lambda: ["ready"] == [x["state"] for x in site.rows(*nodes) if x["name"] == "c"])
+
+    assert "False" == c.run(f'{python} -c "$1"', TRUSTS)
+    authority = "-keyout /dev/null -out /usr/local/share/ca-certificates/own.crt -subj /CN=own"
+    c.run(f"openssl req -x509 -newkey rsa:2048 -nodes {authority}; update-ca-certificates")
+    assert "True" == c.run(f'{python} -c "$1"', TRUSTS)
+
+    c.run("meshswarm uninstall --yes --force")
     assert_uninstalled(site, "c")
+    assert "" == c.run("ls /usr/local/bin")

@@ -179,6 +179,9 @@ def reader(first_reader: Owner) -> Iterator[Owner]:
 
 @pytest.mark.smoke
 def test_three_empty_servers_become_a_cluster(reader: Owner) -> None:
+    assert not any(
+        server.try_("command -v python3").stdout for server in reader.site.servers.values()
+    )
     printed = reader.follow("servers", "Create the cluster")
     reader.follow("servers", "Serve HTTP and HTTPS")
     printed += reader.follow("grow", "Add a second server")

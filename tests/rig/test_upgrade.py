@@ -1,7 +1,7 @@
-"""`cluster upgrade` from release 0.5.13, on servers, while clients visit an app and write rows.
+"""`cluster upgrade` from release 0.6.0, on servers, while clients visit an app and write rows.
 
-The old release sets up both kinds of standby, and archives WAL. A long run also upgrades from
-release 0.4. The tests of this file build on each other.
+The old release sets up both kinds of standby, and archives WAL. It runs on the Python of Debian 12
+and 13. The tests of this file build on each other.
 """
 
 import logging
@@ -18,7 +18,7 @@ from attrs import Factory, define, frozen
 
 from meshswarm import __version__
 from meshswarm.actions.hosts.build import this_build
-from meshswarm.actions.hosts.layout import GO_BACK, UNIT
+from meshswarm.actions.hosts.layout import BUNDLES, GO_BACK, UNIT
 from tests.rig.test_hosts import PORT, Visitors
 from tests.support.dev import eventually
 from tests.support.guide import Reader
@@ -33,7 +33,6 @@ from tests.support.servers import (
 )
 from tools.rig import postgres, s3
 from tools.rig.database import more_writes, next_server
-from tools.rig.packages import earlier_python
 from tools.rig.postgres import Write, Writer
 from tools.rig.servers import kept
 from tools.rig.servers.mirror import BUSYBOX, POSTGRES
@@ -103,12 +102,6 @@ volumes:
 
 COPIED, STREAMED = Database("copied", "true", 5432), Database("streamed", "postgres", 5433)
 
-DATABASES = {kept.RELEASE_0_5: (COPIED, STREAMED), kept.RELEASE_0_4: (COPIED,)}
-"""By the commit of the old release: a database for each kind of standby that it has."""
-
-FROM_0_5 = pytest.param(kept.RELEASE_0_5, id="0.5")
-FROM_0_4 = pytest.param(kept.RELEASE_0_4, id="0.4", marks=pytest.mark.long)
-
 
 @define
 class Cluster:
@@ -122,7 +115,7 @@ class Cluster:
 
     def old(self, *words: str) -> str:
         """Run a command of the old release."""
-        return self.site.meshswarm(*words, tree=self.old_tree, python=earlier_python())
+        return self.site.meshswarm(*words, tree=self.old_tree)
 
     def deploy(self, stack: str, compose: str) -> None:
         (self.site.home / f"{stack}.yml").write_text(compose)
@@ -186,21 +179,20 @@ class Cluster:
             }
 
 
-@pytest.fixture(scope="module", params=[FROM_0_5, FROM_0_4])
-def old_cluster(request, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+@pytest.fixture(scope="module")
+def old_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Servers with the old release, which has deployed the stacks and made a backup of them.
 
     All primaries run on `a`, so that one power cut needs each copy that the old release began.
     """
     assert (None, None) == (postgres.install(), s3.install())
-    earlier_python()  # the site has no way out
-    tree = released(tmp_path_factory.mktemp("old"), request.param)
+    tree = released(tmp_path_factory.mktemp("old"), kept.LAST_RELEASE)
     with (
-        kept.cluster(request.param) as site,
+        kept.cluster(kept.LAST_RELEASE) as site,
         s3.server(site.rig.address(LAPTOP)) as storage,
         reporting(site),
     ):
-        made = Cluster(site, tree, DATABASES[request.param])
+        made = Cluster(site, tree, (COPIED, STREAMED))
         eventually(partial(all_ready, site))
         made.deploy("t", WEB)
         for database in made.databases:
@@ -215,8 +207,8 @@ def old_cluster(request, tmp_path_factory: pytest.TempPathFactory) -> Iterator[C
         made.note("first")
         site.variables |= {**storage.login, "MESHSWARM_BACKUP_PASSPHRASE": "correct horse"}
         made.old("backup", "enable", storage.repository("shop"), "--schedule=off", "--drill=off")
-        if STREAMED in made.databases:  # its first backup begins by itself
-            eventually(lambda: any(one.ended_at_ms for one in state_of(site).backups.values()))
+        # The first backup of the streamed database begins by itself.
+        eventually(lambda: any(one.ended_at_ms for one in state_of(site).backups.values()))
         made.note("archived")
         made.note("saved")
         made.old("backup", "run")
@@ -263,13 +255,14 @@ def test_it_restarts_no_container_and_loses_no_request_or_write(old_cluster, sit
         assert 1 == len({one.server for one in writer.confirmed})
     calls = site.meshswarm("logs", "t_caller").splitlines()[earlier_calls:]
     assert (True, []) == (len(calls) > 50, [line for line in calls if "FAILED" in line])
-    expected = 7 if STREAMED in writers else 5  # the streamed standby is a container too
-    assert (expected, before) == (len(before), containers(site))
+    assert (7, before) == (len(before), containers(site)), "a streamed standby is a container too"
     eventually(lambda: old_cluster.is_copied(last[COPIED]) and old_cluster.is_in_sync())
 
     assert {__version__} == {one["version"] for one in site.rows("node", "ls")}
     assert all(this_build().name in running_release(site, name) for name in NAMES)
     assert old == site["c"].run("readlink /opt/meshswarm/previous")
+    running = "readlink /proc/$(systemctl show --property MainPID --value meshswarm)/exe"
+    assert all(site[name].run(running).startswith(f"{BUNDLES}/python-3.15") for name in NAMES)
     loaded = site["c"].run("systemctl show meshswarm --property Nice,NeedDaemonReload")
     assert {"Nice=1", "NeedDaemonReload=no"} == set(loaded.split())
     assert 3 == site.meshswarm("cluster", "upgrade").count("nothing to do")
@@ -287,8 +280,7 @@ def test_the_copies_that_the_old_release_began_take_over(old_cluster, site) -> N
             next_server(writer, last[database])
 
     assert copied <= old_cluster.rows(COPIED)
-    if STREAMED in writers:
-        assert {one.number for one in writers[STREAMED].confirmed} <= old_cluster.rows(STREAMED)
+    assert {one.number for one in writers[STREAMED].confirmed} <= old_cluster.rows(STREAMED)
     site.boot("a")
     assert "" == site["a"].run("cat /unsynced 2>/dev/null || true"), "the cut was too gentle"
     eventually(lambda: all_ready(site) and old_cluster.is_in_sync())
@@ -305,7 +297,6 @@ def test_backups_go_on_and_the_one_of_the_old_release_opens(old_cluster, site) -
         assert ["first", "archived", "saved", "last", "new"] == old_cluster.notes_at(database, new)
 
 
-@pytest.mark.parametrize("old_cluster", [FROM_0_5], indirect=True)
 def test_the_seconds_before_the_upgrade_are_opened_and_restored(old_cluster, site) -> None:
     seconds = old_cluster.seconds
     assert ["first", "archived"] == old_cluster.notes_at(STREAMED, seconds["archived"])

@@ -2,6 +2,7 @@
 
 from attrs import evolve
 
+from meshswarm.actions.hosts.bundles import pinned
 from meshswarm.actions.hosts.facts import Facts, HostNode
 from meshswarm.actions.hosts.layout import PROGRAM, RELEASES, example_text
 from meshswarm.actions.hosts.packages import PROGRAMS
@@ -16,12 +17,11 @@ EMPTY = Facts(
     system="debian 13",
     installer="apt",
     programs=frozenset(one.name for one in PROGRAMS),
-    python="/usr/bin/python3",
-    python_version="3.13",
+    bundles=frozenset({pinned()["python", "x86_64"].folder}),
     has_docker=True,
     docker_runs=True,
 )
-"""A server with all packages, and without meshswarm."""
+"""A server with all packages and with Python, but without meshswarm."""
 
 
 def member_facts(name: str) -> Facts:
@@ -41,7 +41,7 @@ def member_facts(name: str) -> Facts:
 
 def installed(facts: Facts) -> Facts:
     """Return the facts of this host once its node runs the new release."""
-    new = GOAL.release_on(facts)
+    new = GOAL.release
     return evolve(
         facts,
         releases=facts.releases | {new},

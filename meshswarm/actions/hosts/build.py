@@ -1,4 +1,4 @@
-"""Pack this very build of meshswarm, and fetch the wheels that it needs on a host."""
+"""Pack this very build of meshswarm, and fetch the wheels and bundles that it needs on a host."""
 
 import base64
 import hashlib
@@ -11,19 +11,22 @@ import tempfile
 import threading
 import tomllib
 import zipfile
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from importlib import metadata
 from pathlib import Path
 
 from attrs import field, frozen
 from packaging.requirements import Requirement
-from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_name
 
 import meshswarm
+from meshswarm.actions.hosts.bundles import WITHOUT_INDEX, Bundle, archive_of
 from meshswarm.actions.hosts.facts import Facts
 from meshswarm.actions.hosts.shell import run_program
 from meshswarm.errors import MeshswarmError
+
+PYTHON = "3.15"
+"""The version of the Python that hosts get."""
 
 _OLDEST_GLIBC = 5
 """The minor version of glibc in the oldest tag of wheels (PEP 600)."""
@@ -115,24 +118,17 @@ def _installed(name: str) -> tuple[str, list[str]] | None:
     return found.version, found.requires or []
 
 
-def _pythons_of(name: str) -> str:
-    """Return the `Requires-Python` of a package on this machine; empty if there is none."""
-    found = next(iter(metadata.distributions(name=name)), None)
-    return "".join(found.metadata.get_all("Requires-Python") or ()) if found else ""
-
-
 def needed_on(
     facts: Facts, requires: Iterable[str], *, pin: bool, installed: Installed = _installed
 ) -> list[str]:
     """Return all requirements on this host, also indirect ones; with `pin`, in the versions that
-    this machine has. If the host's Python cannot take such a version, pip chooses the version of
-    that package and of the packages below it.
+    this machine has.
 
     pip would evaluate their markers for this machine, whatever platform it is told to fetch for.
     """
     host = {
-        "python_version": facts.python_version,
-        "python_full_version": f"{facts.python_version}.0",
+        "python_version": PYTHON,
+        "python_full_version": f"{PYTHON}.0",
         "os_name": "posix",
         "sys_platform": "linux",
         "platform_system": "Linux",
@@ -141,22 +137,19 @@ def needed_on(
         "platform_python_implementation": "CPython",
     }
     needed, seen = {"pip"}, set()
-    waiting = [(line, "", False) for line in requires]
+    waiting = [(line, "") for line in requires]
     while waiting:
-        line, extra, is_free = waiting.pop()
-        one = Requirement(line)
-        name = canonicalize_name(one.name)
-        if one.marker is not None and not one.marker.evaluate({**host, "extra": extra}):
+        line, extra = waiting.pop()
+        requirement = Requirement(line)
+        name = canonicalize_name(requirement.name)
+        if requirement.marker and not requirement.marker.evaluate({**host, "extra": extra}):
             continue
-        # This machine's pip may be too old for the host's Python.
-        present = None if name == "pip" else installed(name)
-        fits = not present or host["python_full_version"] in SpecifierSet(_pythons_of(name))
-        version = f"=={present[0]}" if present and pin and fits else str(one.specifier)
-        needed.add(name if is_free else name + version)
-        for wanted in {"", *one.extras}:
+        present = None if name == "pip" else installed(name)  # an old pip may be a system's own
+        needed.add(name + (f"=={present[0]}" if present and pin else str(requirement.specifier)))
+        for wanted in {"", *requirement.extras}:
             if present and (name, wanted) not in seen:
                 seen.add((name, wanted))
-                waiting += [(below, wanted, is_free or not fits) for below in present[1]]
+                waiting += [(below, wanted) for below in present[1]]
     return sorted(needed)
 
 
@@ -165,31 +158,37 @@ def pip_target(facts: Facts) -> list[str]:
     minors = range(int(facts.glibc.split(".")[1]), _OLDEST_GLIBC - 1, -1)
     tags = [*(f"manylinux_2_{minor}" for minor in minors), "manylinux2014"]
     return [
-        *("--only-binary=:all:", "--implementation=cp", f"--python-version={facts.python_version}"),
+        *("--only-binary=:all:", "--implementation=cp", f"--python-version={PYTHON}"),
         *(f"--platform={tag}_{facts.machine}" for tag in tags),
     ]
 
 
-class Wheels:
-    """The wheels of a build for each kind of host. They come from `folder` if one is named, and
-    otherwise from the package index that pip uses on this machine."""
+class Archives:
+    """The wheels and bundles of a build for each kind of host. They come from `folder` if one is
+    named, and otherwise from conda-forge and the package index that pip uses on this machine."""
 
     def __init__(self, build: Build, folder: Path | None) -> None:
         self.build = build
         self._folder = folder
-        self._archives: dict[tuple[str, ...], bytes] = {}
+        self._archives: dict[Hashable, bytes] = {}
         self._fetching = threading.Lock()
 
-    def archive_for(self, facts: Facts) -> bytes:
+    def of_wheels(self, facts: Facts) -> bytes:
         """Return a tar archive with all wheels for this host, those of meshswarm and pip too.
 
         :raises MeshswarmError: if a wheel cannot be fetched.
         """
-        kind = tuple(pip_target(facts))
+        return self._made_once(tuple(pip_target(facts)), lambda: self._archive(facts))
+
+    def of_bundle(self, bundle: Bundle) -> bytes:
+        """Return a tar archive with the bundle. Raises the errors of `bundles.archive_of`."""
+        return self._made_once(bundle, lambda: archive_of(bundle, self._folder))
+
+    def _made_once(self, key: Hashable, make: Callable[[], bytes]) -> bytes:
         with self._fetching:
-            if kind not in self._archives:
-                self._archives[kind] = self._archive(facts)
-            return self._archives[kind]
+            if key not in self._archives:
+                self._archives[key] = make()
+            return self._archives[key]
 
     def _archive(self, facts: Facts) -> bytes:
         content = io.BytesIO()
@@ -217,7 +216,7 @@ class Wheels:
         done = run_program([*pip, "-q", f"--dest={folder}", *source, *pip_target(facts), *needed])
         if done.code != 0:
             raise MeshswarmError(
-                f"cannot get the wheels for Python {facts.python_version} on {facts.machine}",
+                f"cannot get the wheels for Python {PYTHON} on {facts.machine}",
                 details=done.last_words,
-                hint="without a package index, name a folder that has them: `--wheels FOLDER`",
+                hint=WITHOUT_INDEX,
             )

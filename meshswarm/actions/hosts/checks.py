@@ -7,8 +7,8 @@ from packaging.version import InvalidVersion, Version
 
 from meshswarm.actions.hosts.facts import Facts
 from meshswarm.actions.hosts.layout import DATA, PORT, UNIT
-from meshswarm.actions.hosts.packages import AFTER_SNAP, SNAP, docker_package, python_package
-from meshswarm.actions.hosts.steps import Goal, missing_packages, uses_docker
+from meshswarm.actions.hosts.packages import AFTER_SNAP, SNAP, docker_package
+from meshswarm.actions.hosts.steps import Goal, missing_packages, restic_for, uses_docker
 from meshswarm.features.backup.restic import HOW_TO_INSTALL, OLDEST
 from meshswarm.network.host_routes import clash
 
@@ -23,12 +23,6 @@ _OLDEST_NFT = (1, 0)
 _SPARE_POOLS = ("172.28.0.0/14", "198.18.0.0/15")
 """The ranges to suggest if the default pool is taken. Docker uses the first one late, and the
 second is reserved for benchmarks (RFC 2544)."""
-
-_NO_FINAL_PYTHON = (
-    "it has no final release of Python 3.11 or newer, and a pre-release has known faults.\n"
-    "      Upgrade the system, such as Ubuntu 22.04 to 24.04 with `do-release-upgrade`,\n"
-    "      or install a final release so that root finds it as `python3.12` or `python3.13`."
-)
 
 _KEEP_RULES = "# For reboots, add each rule from `-I` on to /etc/iptables/rules.v4"
 """`netfilter-persistent save` would also save Docker's rules of the moment."""
@@ -55,13 +49,6 @@ def against_install(facts: Facts, goal: Goal) -> Iterator[str]:
 
 def _against_programs(facts: Facts, goal: Goal) -> Iterator[str]:
     lacking = [] if facts.installer else missing_packages(facts)
-    package = python_package(facts.installer, facts.system, facts.has_old_python)
-    if not facts.python and facts.system == "ubuntu 22.04":
-        yield _NO_FINAL_PYTHON
-    elif not facts.python and not package:
-        lacking.insert(0, "Python 3.11 or newer")
-    elif not facts.is_python_final and facts.node is None:  # a present node must get upgrades
-        yield _NO_FINAL_PYTHON
     is_known = docker_package(facts.installer, facts.system)
     if goal.docker_on(facts) and not facts.has_docker and not is_known:
         lacking.append(f"Docker. {_FROM_DOCKER}")
@@ -113,8 +100,6 @@ def _against_docker(facts: Facts) -> Iterator[str]:
 
 def cautions(facts: Facts) -> Iterator[str]:
     """Yield what will not work on the host after the install, each with its way out."""
-    if not facts.is_python_final:
-        yield _NO_FINAL_PYTHON
     if facts.is_witness:
         return
     if trouble := restic_trouble(facts):
@@ -147,6 +132,8 @@ def docker_cautions(facts: Facts, goal: Goal) -> Iterator[str]:
 
 def restic_trouble(facts: Facts) -> str:
     """Return why backups cannot work on the host after the install, and what helps; or ""."""
+    if restic_for(facts):
+        return ""
     if facts.restic_version and facts.restic_version < OLDEST:
         own, oldest = (".".join(map(str, one)) for one in (facts.restic_version, OLDEST))
         return f"backups need restic {oldest} or newer, and it has {own}: {HOW_TO_INSTALL}"

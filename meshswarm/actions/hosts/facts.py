@@ -10,6 +10,7 @@ from ipaddress import IPv4Address, IPv4Network
 from attrs import frozen
 
 from meshswarm.actions.hosts.layout import (
+    BUNDLES,
     CONFIG,
     CREATING,
     CURRENT,
@@ -20,7 +21,7 @@ from meshswarm.actions.hosts.layout import (
     RELEASES,
     UNIT,
 )
-from meshswarm.actions.hosts.packages import PROGRAMS, PYTHONS
+from meshswarm.actions.hosts.packages import PROGRAMS
 from meshswarm.agent.runtimes.docker.engine.address import is_snap
 from meshswarm.errors import Invalid
 
@@ -37,17 +38,6 @@ for one in {" ".join(one.name for one in PROGRAMS)}; do has $one && echo program
 has restic && echo "restic=$(restic version)"
 has nft && echo "nft=$(nft --version)"
 {{ [ -d /sys/module/wireguard ] || modprobe --dry-run wireguard; }} && echo wireguard=yes
-for one in {" ".join(PYTHONS)}; do
-    # The system's own comes first, because a service cannot count on a user's.
-    for file in /usr/bin/$one $(command -v $one); do
-        $file -I -c 'import sys, ssl, tomllib, venv
-is_final = sys.version_info.releaselevel == "final"
-print("python=" if is_final else "prerelease=", end="")
-print("%d.%d" % sys.version_info[:2], sys.executable)
-sys.exit(not is_final)' && break 2
-    done
-done
-has python3 && python3 -I -c 'import sys; sys.version_info < (3, 11) and print("old_python=yes")'
 {{ has dockerd || [ -S /run/docker.sock ]; }} && echo docker=yes
 [ -S /run/docker.sock ] && echo docker_runs=yes
 (PATH=$PATH:/snap/bin; has docker &&
@@ -68,7 +58,7 @@ fi
 sed '1d; s/^/route=/' /proc/net/route
 grep -qs ':{PORT:04X} 0*:0000 0A' /proc/net/tcp /proc/net/tcp6 && echo port_taken=yes
 for one in {RELEASES}/*; do [ -e "$one/complete" ] && echo "release=$one"; done
-[ -e {HOME}/pyvenv.cfg ] && echo "handmade={HOME}"
+for one in {BUNDLES}/*; do [ -e "$one/complete" ] && echo "bundle=$one"; done
 echo "current=$(readlink {CURRENT})"; echo "previous=$(readlink {HOME}/previous)"
 echo "link=$(readlink {LINK})"
 [ -e {CREATING} ] && echo creating=yes
@@ -128,12 +118,6 @@ class Facts:
     restic_version: tuple[int, ...] = ()
     nft_version: tuple[int, ...] = ()
     """The major and the minor number, or nothing if the program is missing or names none."""
-    python: str = ""
-    """The path of a Python that is new enough."""
-    python_version: str = ""
-    is_python_final: bool = True
-    """False if the host has only a pre-release, such as a release candidate."""
-    has_old_python: bool = False
     has_docker: bool = False
     docker_runs: bool = False
     is_docker_snap: bool = False
@@ -149,6 +133,7 @@ class Facts:
     """The target and the device of each IPv4 route."""
     is_port_taken: bool = False
     releases: frozenset[str] = frozenset()
+    bundles: frozenset[str] = frozenset()
     current: str = ""
     previous: str = ""
     running: str = ""
@@ -186,7 +171,6 @@ def facts_in(output: str, ssh_address: str = "") -> Facts:
         name, _, value = line.partition("=")
         every[name].append(value.strip())
     one = defaultdict(str, {name: values[0] for name, values in every.items()})
-    python_version, _, python = (one["python"] or one["prerelease"]).partition(" ")
     return Facts(
         hostname=one["hostname"],
         boot_id=one["boot"],
@@ -200,10 +184,6 @@ def facts_in(output: str, ssh_address: str = "") -> Facts:
         programs=frozenset(every["program"]),
         restic_version=_version_in(one["restic"]),
         nft_version=_version_in(one["nft"]),
-        python=python,
-        is_python_final=bool(one["python"]) or not one["prerelease"],
-        python_version=python_version,
-        has_old_python=bool(one["old_python"]),
         has_docker=bool(one["docker"]),
         docker_runs=bool(one["docker_runs"]),
         is_docker_snap=is_snap(one["docker_root"]),
@@ -214,7 +194,8 @@ def facts_in(output: str, ssh_address: str = "") -> Facts:
         addresses=_usable([ssh_address, *every["address"]]),
         is_port_taken=bool(one["port_taken"]),
         releases=frozenset(every["release"]),
-        current=one["current"] or one["handmade"],
+        bundles=frozenset(every["bundle"]),
+        current=one["current"],
         previous=one["previous"],
         running=one["running"],
         is_active=bool(one["active"]),

@@ -10,7 +10,8 @@ from attrs import evolve, frozen
 
 from meshswarm.actions.events import Tell, info
 from meshswarm.actions.hosts import facts as looking
-from meshswarm.actions.hosts.build import Wheels
+from meshswarm.actions.hosts.build import Archives
+from meshswarm.actions.hosts.bundles import Bundle
 from meshswarm.actions.hosts.facts import Facts, HostNode
 from meshswarm.actions.hosts.shell import Passwords, Shell
 from meshswarm.actions.hosts.steps import Feed, Goal, Step, prepare
@@ -59,7 +60,7 @@ class Job:
     """The values that all hosts of one command share."""
 
     goal: Goal
-    wheels: Wheels
+    archives: Archives
     tell: Tell
 
 
@@ -125,7 +126,9 @@ class Host:
 
     def _input(self, step: Step, job: Job, token: Callable[[], str]) -> bytes:
         if step.feed is Feed.WHEELS:
-            return job.wheels.archive_for(self.facts)
+            return job.archives.of_wheels(self.facts)
+        if isinstance(step.feed, Bundle):
+            return job.archives.of_bundle(step.feed)
         return token().encode() if step.feed is Feed.TOKEN else step.given
 
 

@@ -8,10 +8,14 @@ from pathlib import Path
 import meshswarm
 
 HOME = "/opt/meshswarm"
-"""The manual of release 0.3 made a virtual environment here. It counts as one more release."""
 
 RELEASES = f"{HOME}/releases"
 """Holds a virtual environment for each build. None is changed once it has the file `complete`."""
+
+BUNDLES = f"{HOME}/bundles"
+"""Holds Python and restic, each complete like a release. Releases share their Python."""
+
+RESTIC_LINK = "/usr/local/bin/restic"
 
 CURRENT = f"{HOME}/current"
 PROGRAM = f"{CURRENT}/bin/meshswarm"

@@ -30,28 +30,11 @@ PROGRAMS = (
 OF_WITNESS = ("ip", "ssh", "tar")
 """The programs that a witness needs. Any manager may be asked for the keys of a git server."""
 
-PYTHONS = ("python3", "python3.15", "python3.14", "python3.13", "python3.12", "python3.11")
-"""The first of these that is new enough is used. A pre-release is the last choice."""
-
 WITH_OLD_RESTIC = ("debian 11", "ubuntu 20.04", "ubuntu 22.04")
 """The package of these systems is too old for backups, so it is not installed."""
 
 SNAP = "Docker is the snap, which cannot start the entry, mount a standby, or see the host's paths"
 AFTER_SNAP = "save the data of its volumes, then `snap remove docker && apt-get install docker.io`"
-
-
-def python_package(installer: str, system: str, has_older: bool) -> str | None:
-    """Return the package with Python 3.11 or newer, or None if the system has none.
-
-    `system` is `ID VERSION_ID` of os-release(5), and `has_older` says that `python3` is too old.
-    """
-    if installer == "dnf":
-        version = system.partition(" ")[2]
-        is_old = has_older or version.partition(".")[0] in ("8", "9", "2023")
-        return "python3.12" if is_old else "python3"
-    if system == "ubuntu 22.04":  # its python3.11 is a release candidate
-        return None
-    return "python3" if installer and not has_older else None
 
 
 def docker_package(installer: str, system: str) -> str | None:

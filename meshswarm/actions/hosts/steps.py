@@ -6,8 +6,10 @@ from shlex import join, quote
 
 from attrs import field, frozen
 
+from meshswarm.actions.hosts.bundles import Bundle, pinned
 from meshswarm.actions.hosts.facts import Facts
 from meshswarm.actions.hosts.layout import (
+    BUNDLES,
     CREATING,
     CURRENT,
     GO_BACK,
@@ -15,6 +17,7 @@ from meshswarm.actions.hosts.layout import (
     LINK,
     PROGRAM,
     RELEASES,
+    RESTIC_LINK,
     UNIT,
     unit_text,
 )
@@ -23,8 +26,8 @@ from meshswarm.actions.hosts.packages import (
     PROGRAMS,
     WITH_OLD_RESTIC,
     docker_package,
-    python_package,
 )
+from meshswarm.features.backup.restic import OLDEST as OLDEST_RESTIC
 from meshswarm.model.addresses import DEFAULT_POOL
 
 
@@ -42,7 +45,7 @@ class Step:
 
     words: str
     script: str
-    feed: Feed = Feed.NOTHING
+    feed: Feed | Bundle = Feed.NOTHING
     changes_facts: bool = False
     """Whether the following steps must be planned again after this one."""
     given: bytes = field(default=b"", repr=False)
@@ -64,9 +67,10 @@ class Goal:
         """Return whether to install and start Docker on this host."""
         return self.docker and not facts.is_witness
 
-    def release_on(self, facts: Facts) -> str:
-        """Return the build's folder. A host that gets another Python needs another one."""
-        return f"{RELEASES}/{self.build}-py{facts.python_version}"
+    @property
+    def release(self) -> str:
+        """Return the build's folder."""
+        return f"{RELEASES}/{self.build}"
 
     def unit_on(self, facts: Facts) -> str:
         """Return the unit for this host, which keeps the path of its settings."""
@@ -134,6 +138,13 @@ dnf_install() {
 }
 """
 
+_TRUST_THE_HOST = """
+# OpenSSL looks for authorities only in the bundle. The last file is Debian's, and may come later.
+for file in /etc/pki/tls/certs/ca-bundle.crt /etc/ssl/ca-bundle.pem \\
+    /etc/ssl/certs/ca-certificates.crt; do [ ! -e $file ] || break; done
+ln -sf $file "$folder/ssl/cert.pem"
+"""
+
 _ENABLE_DOCKER = Step("let Docker start at each boot", "systemctl enable docker")
 
 
@@ -144,11 +155,20 @@ def missing_packages(facts: Facts) -> list[str]:
         lacking = [one for one in lacking if one.name in OF_WITNESS]
     if facts.installer != "apt" and not facts.system.startswith("fedora"):
         lacking = [one for one in lacking if not one.is_optional]
-    if facts.system in WITH_OLD_RESTIC:
+    if facts.system in WITH_OLD_RESTIC or restic_for(facts):
         lacking = [one for one in lacking if one.name != "restic"]
-    names = [one.dnf if facts.installer == "dnf" else one.apt for one in lacking]
-    python = python_package(facts.installer, facts.system, facts.has_old_python)
-    return names if facts.python or python is None else [python, *names]
+    return [one.dnf if facts.installer == "dnf" else one.apt for one in lacking]
+
+
+def restic_for(facts: Facts) -> Bundle | None:
+    """Return the restic that the host gets, if its own is missing or too old and one is pinned."""
+    if facts.is_witness or ("restic" in facts.programs and not _has_old_restic(facts)):
+        return None
+    return pinned().get(("restic", facts.machine))
+
+
+def _has_old_restic(facts: Facts) -> bool:
+    return bool(facts.restic_version) and facts.restic_version < OLDEST_RESTIC
 
 
 def prepare(facts: Facts, goal: Goal) -> list[Step]:
@@ -167,9 +187,17 @@ def prepare(facts: Facts, goal: Goal) -> list[Step]:
         steps.append(Step("start Docker", "systemctl enable --now docker"))
     elif goal.docker_on(facts) and facts.is_docker_disabled:
         steps.append(_ENABLE_DOCKER)
-    if goal.release_on(facts) not in facts.releases:
+    if restic := restic_for(facts):
+        script = f"{_unpack_bundle(restic)}point {RESTIC_LINK} {restic.folder}/bin/restic\n"
+        words = f"install restic {restic.version} as {RESTIC_LINK}"
+        steps.append(Step(words, _FUNCTIONS + script, restic))
+    if goal.release not in facts.releases:
+        python = pinned()["python", facts.machine]
+        if python.folder not in facts.bundles:
+            words = f"install Python {python.version} in {BUNDLES}"
+            steps.append(Step(words, _unpack_bundle(python, _TRUST_THE_HOST), python))
         words = f"install meshswarm {goal.build} in {RELEASES}"
-        steps.append(Step(words, _unpack(facts, goal.release_on(facts)), Feed.WHEELS))
+        steps.append(Step(words, _unpack_release(python, goal.release), Feed.WHEELS))
     return steps
 
 
@@ -179,32 +207,45 @@ def _install(facts: Facts, names: Sequence[str], *apt_options: str) -> str:
     return f"{_AWAIT_CLOUD_INIT}{_APT}apt_get install --yes {join([*apt_options, *names])}"
 
 
-def _unpack(facts: Facts, release: str) -> str:
-    """Return the script that makes a release from the archive of wheels on standard input."""
-    return f"""release={quote(release)}
-mkdir -p {RELEASES}
-exec 9<{RELEASES}; flock 9  # an interrupted attempt may still run
-[ -e "$release/complete" ] && exit
-trap '[ -e "$release/complete" ] || rm -rf "$release"' EXIT  # it may have filled the disk
-rm -rf "$release"; mkdir -p "$release/wheels"
-tar -x --no-same-owner -C "$release/wheels"
-# The environment links to this path, and an upgrade of the system gives python3 another meaning.
-"$(readlink -f {quote(facts.python)})" -I -m venv --without-pip "$release"
-pip=$(echo "$release"/wheels/pip-*.whl)
-PIP_CONFIG_FILE=/dev/null "$release/bin/python" -I "$pip/pip" --isolated install --quiet \\
-    --no-index --no-compile --no-cache-dir --disable-pip-version-check "$release"/wheels/*.whl
-rm -r "$release/wheels"
-"$release/bin/python" -I -m compileall -q "$release"/lib/*/site-packages/meshswarm
-# A build that cannot be loaded fails here, before a node depends on it.
-"$release/bin/python" -I -c 'import docker, meshswarm.cli.main, meshswarm.node.lifecycle'
-! command -v restorecon >/dev/null || restorecon -R "$release"
-sync -f "$release"; touch "$release/complete"
+def _filled(folder: str, filling: str) -> str:
+    """Return a script that runs `filling` in an empty `$folder`, unless that folder is complete."""
+    parent = folder.rpartition("/")[0]
+    return f"""folder={quote(folder)}
+mkdir -p {parent}
+exec 9<{parent}; flock 9  # an interrupted attempt may still run
+if [ ! -e "$folder/complete" ]; then
+    trap '[ -e "$folder/complete" ] || rm -rf "$folder"' EXIT  # it may have filled the disk
+    rm -rf "$folder"; mkdir "$folder"
+    {filling}
+    ! command -v restorecon >/dev/null || restorecon -R "$folder"
+    sync -f "$folder"; touch "$folder/complete"
+fi
 """
+
+
+def _unpack_bundle(bundle: Bundle, finish: str = "") -> str:
+    """Return the script that makes a bundle's folder from the archive on standard input."""
+    return _filled(bundle.folder, f'tar -xz --no-same-owner -C "$folder"\n{finish}')
+
+
+def _unpack_release(python: Bundle, release: str) -> str:
+    """Return the script that makes a release from the archive of wheels on standard input."""
+    filling = f"""mkdir "$folder/wheels"
+tar -x --no-same-owner -C "$folder/wheels"
+{python.folder}/bin/python3 -I -m venv --without-pip "$folder"
+pip=$(echo "$folder"/wheels/pip-*.whl)
+PIP_CONFIG_FILE=/dev/null "$folder/bin/python" -I "$pip/pip" --isolated install --quiet \\
+    --no-index --no-compile --no-cache-dir --disable-pip-version-check "$folder"/wheels/*.whl
+rm -r "$folder/wheels"
+"$folder/bin/python" -I -m compileall -q "$folder"/lib/*/site-packages/meshswarm
+# A build that cannot be loaded fails here, before a node depends on it.
+"$folder/bin/python" -I -c 'import docker, meshswarm.cli.main, meshswarm.node.lifecycle'"""
+    return _filled(release, filling)
 
 
 def switch(facts: Facts, goal: Goal) -> list[Step]:
     """Return the steps that make the build the current release, and renew an installed unit."""
-    release, steps = goal.release_on(facts), []
+    release, steps = goal.release, []
     if facts.current != release or facts.link != PROGRAM:
         script = _keep(_way_back(facts, release)) + _point_to(release)
         steps.append(Step(f"make it the current release, and link {LINK}", _FUNCTIONS + script))
@@ -232,7 +273,7 @@ write {GO_BACK} {quote(_GO_BACK)}; chmod +x {GO_BACK}
 
 
 def _point_to(release: str) -> str:
-    """Return the script that switches, and removes releases that nothing needs any more."""
+    """Return the script that switches, and removes the releases and Pythons that nothing needs."""
     return f"""point {CURRENT} {quote(release)}
 mkdir -p {LINK.rpartition("/")[0]}; point {LINK} {PROGRAM}
 is_needed() {{
@@ -240,9 +281,9 @@ is_needed() {{
         cat /proc/[0-9]*/cmdline 2>/dev/null | grep -a "$1/[b]in/python" >/dev/null
 }}
 for one in {RELEASES}/*; do is_needed "$one" || {{ rm -f "$one/complete"; rm -r "$one"; }}; done
-if [ -e {HOME}/pyvenv.cfg ] && ! is_needed {HOME}; then
-    (cd {HOME}; rm -rf bin include lib lib64 pyvenv.cfg)
-fi
+for one in {BUNDLES}/python-*; do
+    grep -qsF "$one/" {RELEASES}/*/pyvenv.cfg || {{ rm -f "$one/complete"; rm -rf "$one"; }}
+done
 [ -e {HOME}/bin ] || point {HOME}/bin current/bin
 """
 
@@ -253,7 +294,7 @@ def _write_unit(facts: Facts, goal: Goal) -> str:
 
 def restart(facts: Facts, goal: Goal) -> list[Step]:
     """Return the step that restarts the node, unless it runs the build with its unit already."""
-    release = goal.release_on(facts)
+    release = goal.release
     if facts.running == release and facts.unit == goal.unit_on(facts):
         return []
     script = f"""systemctl daemon-reload; start restart

@@ -5,7 +5,7 @@ from pathlib import Path, PurePosixPath
 from shlex import join
 
 from meshswarm.actions.hosts.facts import Facts
-from meshswarm.actions.hosts.layout import DATA, HOME, LINK, SETTINGS, UNIT
+from meshswarm.actions.hosts.layout import BUNDLES, DATA, HOME, LINK, RESTIC_LINK, SETTINGS, UNIT
 from meshswarm.actions.hosts.steps import Step
 from meshswarm.formats.wording import listed
 from meshswarm.store.view import View
@@ -41,7 +41,8 @@ cd /; rmdir {BACKUPS} 2>/dev/null || true; rmdir {DATA}/agent {DATA} 2>/dev/null
 
 _DELETE_PROGRAM = f"""cd {HOME}
 [ ! -e pyvenv.cfg ] || rm -rf include lib lib64 pyvenv.cfg
-rm -rf bin previous previous.service go-back creating releases current
+case $(readlink {RESTIC_LINK}) in {BUNDLES}/*) rm {RESTIC_LINK} ;; esac
+rm -rf bin previous previous.service go-back creating bundles releases current
 rmdir {HOME} 2>/dev/null || true
 """
 """Files that users have put into the folder stay."""
@@ -103,7 +104,7 @@ systemctl daemon-reload"""
         own += map(config.with_name, ("client.key", "client.toml"))
         script = f"rm -f {join(map(str, [*own, config]))}\n{_TIDY}"
         steps.append(Step(f"delete the node's settings and keys in {config.parent}", script))
-    if facts.current or facts.releases:
+    if facts.current or facts.releases or facts.bundles:
         unlink = f"rm -f {LINK}\n" if facts.link.startswith(f"{HOME}/") else ""
         steps.append(Step(f"delete the program in {HOME}", unlink + _DELETE_PROGRAM))
     return steps

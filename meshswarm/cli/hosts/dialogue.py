@@ -9,7 +9,7 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.actions.hosts.build import Wheels, this_build
+from meshswarm.actions.hosts.build import Archives, this_build
 from meshswarm.actions.hosts.host import Host, Job, Plan, refuse, repeated
 from meshswarm.actions.hosts.layout import example_text
 from meshswarm.actions.hosts.shell import Passwords, over_ssh
@@ -24,7 +24,7 @@ def new_job(wheels: Path | None, *, docker: bool) -> Job:
     """Return the job that brings this build to hosts."""
     build = this_build()
     goal = Goal(build=build.name, unit=example_text("meshswarm.service"), docker=docker)
-    return Job(goal=goal, wheels=Wheels(build, wheels), tell=say_notice)
+    return Job(goal=goal, archives=Archives(build, wheels), tell=say_notice)
 
 
 def ask_password(host: str) -> str:
@@ -99,8 +99,8 @@ WheelFolder = Annotated[
         exists=True,
         file_okay=False,
         resolve_path=True,
-        help="Take the wheels of the Python packages that meshswarm needs from this folder.",
-        show_default="from this machine's package index",
+        help="Take Python, restic and the wheels for the hosts from this folder.",
+        show_default="from conda-forge and this machine's package index",
     ),
 ]
 SshConfig = Annotated[

@@ -8,7 +8,7 @@ import pytest
 from attrs import evolve
 
 import meshswarm
-from meshswarm.actions.hosts.build import Wheels, needed_on, pip_target, this_build, wheel_of
+from meshswarm.actions.hosts.build import Archives, needed_on, pip_target, this_build, wheel_of
 from meshswarm.errors import MeshswarmError
 from tests.support.planned_hosts import EMPTY
 
@@ -49,30 +49,11 @@ def test_requirements_follow_the_hosts_python_and_this_machines_versions():
         "pip": ("23.0", []),
     }
 
-    def needed(python, *, pin=True):
-        host = evolve(EMPTY, python_version=python)
-        return needed_on(host, ["Top[fast]>=1", "pip"], pin=pin, installed=here.get)
+    def needed(*, pin):
+        return needed_on(EMPTY, ["Top[fast]>=1", "pip"], pin=pin, installed=here.get)
 
-    assert ["backport>=1", "fast==3.0", "pip", "top==2.0"] == needed("3.11")
-    assert ["fast==3.0", "pip", "top==2.0"] == needed("3.14")
-    assert "top>=1" in needed("3.14", pin=False)
-
-
-def test_a_version_that_the_hosts_python_cannot_take_is_left_to_pip(tmp_path, monkeypatch):
-    for name, more in {
-        "modern": "Requires-Python: >=3.12\nRequires-Dist: modern-core==9.0",
-        "modern_core": "",
-        "modest": "Requires-Python: >=3.9",
-    }.items():
-        (folder := tmp_path / f"{name}-9.0.dist-info").mkdir()
-        (folder / "METADATA").write_text(f"Name: {name}\nVersion: 9.0\n{more}\n")
-    monkeypatch.syspath_prepend(tmp_path)
-
-    def needed(python):
-        return needed_on(evolve(EMPTY, python_version=python), ["modern>=7", "modest"], pin=True)
-
-    assert ["modern-core", "modern>=7", "modest==9.0", "pip"] == needed("3.11")
-    assert ["modern-core==9.0", "modern==9.0", "modest==9.0", "pip"] == needed("3.12")
+    assert ["fast==3.0", "pip", "top==2.0"] == needed(pin=True)
+    assert "top>=1" in needed(pin=False)
 
 
 def test_no_wheel_needs_a_newer_glibc_than_the_host_has():
@@ -84,5 +65,5 @@ def test_no_wheel_needs_a_newer_glibc_than_the_host_has():
 @pytest.mark.slow
 def test_a_wheel_that_the_folder_lacks_is_named(tmp_path):
     build = evolve(this_build(), files={}, requires=("meshswarm-absent",))
-    with pytest.raises(MeshswarmError, match=r"(?s)Python 3\.13 on x86_64.*meshswarm-absent"):
-        Wheels(build, tmp_path).archive_for(EMPTY)
+    with pytest.raises(MeshswarmError, match=r"(?s)Python 3\.15 on x86_64.*meshswarm-absent"):
+        Archives(build, tmp_path).of_wheels(EMPTY)

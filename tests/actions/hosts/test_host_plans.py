@@ -3,14 +3,16 @@
 import base64
 import shutil
 import subprocess
+from pathlib import Path
 
 import pytest
 from attrs import evolve
 
 from meshswarm.actions.hosts import checks, steps
+from meshswarm.actions.hosts.bundles import pinned
 from meshswarm.actions.hosts.facts import HostNode, facts_in
 from meshswarm.actions.hosts.host import words_of
-from meshswarm.actions.hosts.layout import DATA, HOME, LINK, RELEASES, UNIT
+from meshswarm.actions.hosts.layout import BUNDLES, DATA, HOME, LINK, RELEASES, UNIT
 from meshswarm.actions.hosts.uninstall import (
     against_uninstall,
     against_unknown_state,
@@ -25,18 +27,18 @@ from meshswarm.node.root_key import NUMBER_FILE
 from tests.support.builders import node, service, view
 from tests.support.planned_hosts import EMPTY, GOAL, OLD, installed, member_facts
 
-BARE = evolve(EMPTY, python="", python_version="")
+BARE = evolve(EMPTY, bundles=frozenset())
 DOCKER = evolve(GOAL, docker=True)
 
 
 def test_facts_are_read_between_other_lines_and_the_address_of_ssh_comes_first():
     settings = b'[node]\nname="a"\n[cluster]\nid="c1"\n[[peers]]\nname="a"\npublic_key="k"\n'
     lines = ["Welcome!", "hostname=a.example.org", "bits=64", "libc=glibc 2.36", "current="]
-    lines += ["address=10.0.0.1", "address=169.254.0.1", "address=192.0.2.1", f"handmade={HOME}"]
-    lines += ["python=3.12 /usr/bin/python3.12", f"settings={base64.b64encode(settings).decode()}"]
+    lines += ["address=10.0.0.1", "address=169.254.0.1", "address=192.0.2.1"]
+    lines += ["bundle=/b", f"settings={base64.b64encode(settings).decode()}"]
     facts = facts_in("\n".join(lines), "192.0.2.1")
-    assert (("192.0.2.1", "10.0.0.1"), HOME) == (facts.addresses, facts.current)
-    assert ("3.12", "2.36", False) == (facts.python_version, facts.glibc, facts.has_systemd)
+    assert (("192.0.2.1", "10.0.0.1"), "") == (facts.addresses, facts.current)
+    assert ({"/b"}, "2.36", False) == (facts.bundles, facts.glibc, facts.has_systemd)
     assert (
         HostNode(name="a", cluster_id="c1", cluster_name="meshswarm", public_key=b"k") == facts.node
     )
@@ -49,22 +51,43 @@ def test_settings_that_describe_no_node_are_not_taken_for_an_empty_host(settings
 
 
 @pytest.mark.parametrize(
-    ("installer", "system", "has_old", "packages"),
+    ("installer", "system", "package"),
     [
-        ("apt", "debian 13", False, ["python3", "iproute2"]),
-        ("dnf", "rocky 9.5", True, ["python3.12", "iproute"]),
-        ("dnf", "rhel 9.4", False, ["python3.12", "iproute"]),
-        ("dnf", "fedora 43", False, ["python3", "iproute"]),
+        ("apt", "debian 11", "iproute2"),
+        ("apt", "ubuntu 22.04", "iproute2"),
+        ("dnf", "rhel 9.4", "iproute"),
     ],
 )
-def test_each_system_gets_a_python_that_is_new_enough(installer, system, has_old, packages):
-    facts = evolve(BARE, installer=installer, system=system, has_old_python=has_old)
-    facts = evolve(facts, programs=facts.programs - {"ip"})
-    first = steps.install(facts, GOAL)[0]
+def test_each_system_gets_its_packages_and_our_python(installer, system, package):
+    facts = evolve(BARE, installer=installer, system=system, programs=BARE.programs - {"ip"})
+    packages, python, release, _ = steps.install(facts, GOAL)
     assert [] == list(checks.against_install(facts, GOAL))
-    assert first.changes_facts
-    assert installer in first.script
-    assert first.script.endswith(" ".join(packages))
+    assert packages.changes_facts
+    assert installer in packages.script
+    assert packages.script.endswith(f" {package}")
+    assert pinned()["python", "x86_64"] is python.feed
+    assert f"{python.feed.folder}/bin/python3 -I -m venv" in release.script
+
+
+@pytest.mark.parametrize(
+    ("facts", "is_sent"),
+    [
+        (evolve(EMPTY, programs=EMPTY.programs - {"restic"}), True),
+        (evolve(EMPTY, restic_version=(0, 12)), True),
+        (evolve(EMPTY, restic_version=(0, 14)), False),
+        (evolve(EMPTY, programs=EMPTY.programs - {"restic"}, becomes_witness=True), False),
+    ],
+)
+def test_a_server_gets_our_restic_unless_its_own_will_do(facts, is_sent):
+    feeds = [step.feed for step in steps.prepare(facts, GOAL)]
+    assert [pinned()["restic", "x86_64"]] * is_sent + [steps.Feed.WHEELS] == feeds
+    assert "" == checks.restic_trouble(facts) or facts.is_witness
+
+
+def test_a_machine_without_a_pinned_restic_gets_that_of_its_system():
+    facts = evolve(EMPTY, machine="aarch64", programs=EMPTY.programs - {"restic"})
+    packages, python, _ = steps.prepare(facts, GOAL)
+    assert ("install the packages restic", "aarch64") == (packages.words, python.feed.machine)
 
 
 @pytest.mark.parametrize(
@@ -74,11 +97,8 @@ def test_each_system_gets_a_python_that_is_new_enough(installer, system, has_old
         (evolve(EMPTY, machine="armv7l"), "64-bit"),
         (evolve(EMPTY, machine="aarch64", is_64_bit=False), "64-bit"),
         (evolve(EMPTY, has_systemd=False), "systemd"),
-        (evolve(BARE, system="debian 11", has_old_python=True), "Python 3.11 or newer"),
         (evolve(EMPTY, installer="", programs=EMPTY.programs - {"nft"}), "for it: nftables"),
         (evolve(EMPTY, installer="dnf", system="rocky 9.5", has_docker=False), "for it: Docker"),
-        (evolve(BARE, system="ubuntu 22.04", has_old_python=True), "`do-release-upgrade`"),
-        (evolve(EMPTY, is_python_final=False), "install a final release"),
         (evolve(EMPTY, is_docker_snap=True), "`snap remove docker"),
         (evolve(EMPTY, is_port_taken=True), "port 4747"),
         (evolve(EMPTY, has_data=True), "data of an earlier node"),
@@ -143,8 +163,12 @@ def test_a_release_that_never_ran_does_not_replace_the_way_back():
 def test_of_three_years_of_monthly_releases_only_the_last_two_stay(tmp_path):
     earlier = [f"{RELEASES}/{number}" for number in range(36)]
     facts = evolve(member_facts("a"), current=earlier[-1], running=earlier[-1])
-    for release in (*earlier, new := GOAL.release_on(facts)):
+    for release in (*earlier, new := GOAL.release):
         (tmp_path / release[1:]).mkdir(parents=True)
+        python = f"{tmp_path}{BUNDLES}/python-{release[-1]}"
+        Path(python).mkdir(parents=True, exist_ok=True)
+        (tmp_path / release[1:] / "pyvenv.cfg").write_text(f"home = {python}/bin\n")
+    (tmp_path / BUNDLES[1:] / "restic-1").mkdir()
     script = steps.switch(facts, GOAL)[0].script
     for path in (HOME, LINK.rpartition("/")[0], UNIT):
         script = script.replace(path, f"{tmp_path}{path}")
@@ -153,6 +177,8 @@ def test_of_three_years_of_monthly_releases_only_the_last_two_stay(tmp_path):
 
     left = {f"{RELEASES}/{one.name}" for one in (tmp_path / RELEASES[1:]).iterdir()}
     assert {earlier[-1], new} == left
+    bundles = {folder.name for folder in (tmp_path / BUNDLES[1:]).iterdir()}
+    assert {"python-5", "python-w", "restic-1"} == bundles
 
 
 def test_joining_touches_no_node_that_runs_and_gives_the_token_as_input():
@@ -204,7 +230,7 @@ def test_uninstall_deletes_only_what_the_node_has_made(tmp_path, kept):
     for name in (*own, "agent/process/x", "raft/log", "raft.outdated-1/log", *kept):
         (data / name).parent.mkdir(parents=True, exist_ok=True)
         (data / name).touch()
-    (step,) = removal(evolve(EMPTY, has_data=True), DATA, "clear")
+    (step,) = removal(evolve(BARE, has_data=True), DATA, "clear")
     subprocess.run(["sh", "-euc", step.script.replace(DATA, str(data))], cwd=tmp_path, check=True)
     assert kept == sorted(str(one.relative_to(data)) for one in data.rglob("*") if one.is_file())
     assert bool(kept) == data.exists()

@@ -12,7 +12,6 @@ from attrs import evolve
 from meshswarm.actions.hosts import facts as looking
 from meshswarm.actions.hosts import steps
 from meshswarm.actions.hosts.host import words_of
-from meshswarm.actions.hosts.layout import RELEASES
 from meshswarm.agent.network import programs
 from tests.support.firewalls import LIKE_ORACLE
 from tests.support.planned_hosts import EMPTY, GOAL, member_facts
@@ -172,20 +171,6 @@ def test_cloud_init_ends_first_unless_it_has_started_the_command(system, unit, f
 
 # --- facts ----------------------------------------------------------------------------------------
 
-PYTHON = """exec {real} -I -S -c 'import collections, ssl, sys, tomllib, venv
-sys.version_info = collections.namedtuple("V", "major minor micro releaselevel")(*{version})
-exec(sys.argv[1])' "$3" """
-
-
-def test_a_final_python_is_preferred_to_a_release_candidate(system):
-    def add(name, version):
-        system.program(name, PYTHON.format(real=sys.executable, version=version))
-        facts = system.facts()
-        return facts.python_version, facts.is_python_final
-
-    assert ("3.14", False) == add("python3.14", '(3, 14, 0, "candidate")')
-    assert ("3.12", True) == add("python3.12", '(3, 12, 3, "final")')
-
 
 def test_the_versions_of_restic_and_nftables_are_read(system):
     assert ((), ()) == (system.facts().restic_version, system.facts().nft_version)
@@ -230,15 +215,6 @@ def test_a_docker_that_was_started_by_hand_is_enabled_once(system, goal):
 
 
 # --- the node's own files -------------------------------------------------------------------------
-
-
-def test_a_release_is_made_with_a_name_of_python_that_keeps_its_version(system):
-    system.program("tar")
-    system.program("python3.11", 'echo "$0" >&2; exit 1')
-    (system.bin / "python3").symlink_to("python3.11")
-    (step,) = steps.prepare(evolve(EMPTY, python=str(system.bin / "python3")), GOAL)
-    done = system.run(step.script.replace(RELEASES, "releases"))
-    assert f"{system.bin}/python3.11\n" == done.stderr
 
 
 def test_the_network_is_set_once_before_the_node_starts(system):

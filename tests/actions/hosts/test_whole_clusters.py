@@ -21,7 +21,7 @@ from tests.support.firewalls import MANUAL, manual_lines
 from tests.support.planned_hosts import EMPTY, GOAL, installed, member_facts
 from tests.support.wired import PLAIN
 
-JOB = Job(goal=GOAL, wheels=None, tell=ignore)
+JOB = Job(goal=GOAL, archives=None, tell=ignore)
 WITH_DOCKER = NodeDescription(runtimes=(RuntimeKind.DOCKER,))
 
 
@@ -370,7 +370,10 @@ def without(*programs):
     return EMPTY.programs - set(programs)
 
 
-ROCKY = {"installer": "dnf", "system": "rocky 9.7", "programs": without("restic", "btrfs")}
+ARM = {"machine": "aarch64"}
+"""No restic is pinned for it."""
+
+ROCKY = {**ARM, "installer": "dnf", "system": "rocky 9.7", "programs": without("restic", "btrfs")}
 
 
 @pytest.mark.parametrize(
@@ -378,8 +381,12 @@ ROCKY = {"installer": "dnf", "system": "rocky 9.7", "programs": without("restic"
     [
         ({"programs": without("restic", "btrfs")}, []),
         ({"restic_version": (0, 14), "nft_version": (1, 0)}, []),
-        ({"restic_version": (0, 12)}, ["it has 0.12: unpack"]),
-        ({"system": "ubuntu 22.04", "programs": without("restic")}, ["/usr/local/bin/restic"]),
+        ({"restic_version": (0, 12)}, []),
+        ({**ARM, "restic_version": (0, 12)}, ["it has 0.12: unpack"]),
+        (
+            {**ARM, "system": "ubuntu 22.04", "programs": without("restic")},
+            ["/usr/local/bin/restic"],
+        ),
         (ROCKY, ["enable EPEL", "Ubuntu for these volumes. `standby: postgres` works"]),
         ({"nft_version": (0, 9)}, ["nftables is older than 1.0"]),
     ],
@@ -390,7 +397,7 @@ def test_the_plan_warns_of_what_a_system_cannot_do(facts, ways_out):
     assert not ways_out or "restic" not in " ".join(planned.steps["root@a"])
 
 
-@pytest.mark.parametrize("facts", [ROCKY, {"restic_version": (0, 12)}])
+@pytest.mark.parametrize("facts", [ROCKY, {**ARM, "restic_version": (0, 12)}])
 def test_a_restore_does_not_begin_on_hosts_that_cannot_fetch_its_data(facts):
     with pytest.raises(Conflict, match="root@a: backups need restic"):
         plan(servers(**facts), state=b"a backup")
@@ -409,8 +416,7 @@ def test_a_docker_that_will_not_do_keeps_out_only_nodes_that_need_one(facts, way
 @pytest.mark.parametrize(
     ("facts", "way_out"),
     [
-        ({"system": "ubuntu 22.04", "is_python_final": False}, "`do-release-upgrade`"),
-        ({"restic_version": (0, 12)}, "/usr/local/bin"),
+        ({**ARM, "restic_version": (0, 12)}, "/usr/local/bin"),
         ({"is_docker_snap": True}, "`snap remove docker"),
         ({"is_docker_disabled": True}, "`systemctl enable docker`"),
     ],
@@ -422,12 +428,3 @@ def test_a_node_on_an_unfit_system_is_still_upgraded_and_told_its_way_out(facts,
     assert (warning.startswith("root@a: "), way_out in warning) == (True, True)
     cluster.upgrade()
     assert list("wbca") == cluster.restarted
-
-
-def test_an_upgrade_of_the_same_build_follows_a_system_that_has_got_another_python():
-    cluster = Cluster()
-    for host in cluster.hosts:
-        host.facts = installed(host.facts)
-    cluster.hosts[1].facts = evolve(cluster.hosts[1].facts, python_version="3.14")
-    cluster.upgrade()
-    assert (["b"], "py3.14") == (cluster.restarted, cluster.hosts[1].facts.running[-6:])

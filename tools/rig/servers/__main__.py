@@ -45,8 +45,7 @@ def build_fresh() -> None:
 def build() -> None:
     """Build all that the tests on servers take from the cache."""
     build_fresh()
-    kept.state(kept.RELEASE_0_4)
-    kept.state(kept.RELEASE_0_5)
+    kept.state(kept.LAST_RELEASE)
 
 
 def _parser() -> argparse.ArgumentParser:

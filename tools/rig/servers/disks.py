@@ -1,10 +1,11 @@
 """The disks of servers, built once into the user's cache folder.
 
-A fresh disk has Debian with systemd, sshd, sudo and Python, as a provider delivers a server. Its
+A fresh disk has Debian with systemd, sshd and sudo, and no Python. Its
 apt installs from a folder of downloaded packages, so the server needs no way out.
 """
 
 import os
+import platform
 import shutil
 import sys
 import tempfile
@@ -13,15 +14,16 @@ from pathlib import Path
 
 from attrs import frozen
 
+from meshswarm.actions.hosts.bundles import pinned
 from meshswarm.actions.hosts.packages import PROGRAMS
+from tools import bundles
 from tools.rig import debian
 from tools.rig.debian import PINS, call
-from tools.rig.packages import EARLIER
 
 CACHE = debian.CACHE.with_name("servers")
 SUITES = {12: "bookworm", 13: "trixie"}
 PYTHONS = ("3.11", "3.13")
-"""The versions of Python in these suites."""
+"""The versions of Python in these suites, on which release 0.6 runs."""
 
 TOOLS = {
     "debootstrap": "debootstrap",
@@ -38,10 +40,11 @@ TOOLS = {
 """The programs that this machine needs for servers, each with its Debian package."""
 
 DELIVERED = (
-    *("systemd", "systemd-sysv", "dbus", "openssh-server", "sudo", "python3", "iproute2"),
+    *("systemd", "systemd-sysv", "dbus", "openssh-server", "sudo", "iproute2"),
     *("ca-certificates", "procps", "curl", "kmod"),
 )
-NEEDED = tuple(one.apt for one in PROGRAMS)
+NEEDED = (*(program.apt for program in PROGRAMS), "python3")
+"""The packages that meshswarm, its last release and the tests' own scripts need."""
 OFFERED = ("docker.io", "wireguard-go", "ufw")
 """Packages that apt offers with their recommendations, in addition to `NEEDED`."""
 
@@ -88,15 +91,15 @@ def key() -> Path:
 
 
 def wheels() -> Path:
-    """Return a folder with the wheels that meshswarm and its earlier releases need on servers."""
+    """Return a folder with the wheels and bundles that this release and the last one need."""
 
     def build(folder: Path) -> None:
+        bundles.download(folder, [platform.machine()])
         for version in PYTHONS:
             fitting = ("--python-version", version, "--only-binary", ":all:", "--dest", folder)
             call(sys.executable, "-m", "pip", "download", *fitting, "--requirement", PINS)
-            call(sys.executable, "-m", "pip", "download", *fitting, "--no-deps", *EARLIER)
 
-    return cached("wheels", (*PYTHONS, *EARLIER, PINS.read_text()), build)
+    return cached("wheels", (*PYTHONS, PINS.read_text(), repr(pinned())), build)
 
 
 def fresh(release: int) -> Disk:

@@ -11,14 +11,14 @@ from attrs import evolve
 from meshswarm.actions.hosts.build import this_build
 from tests.support.released import released
 from tools.rig import debian
-from tools.rig.packages import earlier_python
 from tools.rig.servers import disks, site
 from tools.rig.servers.site import Site
 
 RELEASES = {"a": 12, "b": 13, "c": 13}
 """The servers of a kept cluster, each with its release of Debian. All three are managers."""
 
-RELEASE_0_4, RELEASE_0_5 = "378bb76a", "78622f10"
+LAST_RELEASE = "7d990b63"
+"""The commit of release 0.6.0."""
 
 LAPTOP_FOLDERS = (".config", ".local")
 """They have the context of the cluster, and the record of its hosts."""
@@ -32,11 +32,10 @@ def state(commit: str = "") -> Path:
     plain = {name: disks.with_docker(release) for name, release in RELEASES.items()}
 
     def build(folder: Path) -> None:
-        python = earlier_python() if commit else None  # it is built while there is a way out
         with tempfile.TemporaryDirectory() as source, site.raised(**plain) as made:
             tree = released(Path(source), commit) if commit else None
             hosts = [f"root@{name}" for name in RELEASES]
-            made.meshswarm("cluster", "create", *hosts, "--yes", tree=tree, python=python)
+            made.meshswarm("cluster", "create", *hosts, "--yes", tree=tree)
             for name, server in made.servers.items():
                 server.run("systemctl stop meshswarm")  # or it would wait for its tasks to move
                 server.shut_down()

@@ -5,8 +5,8 @@
         site["b"].cut_power()
         site.boot("b")
 
-On the laptop, `ssh` knows the servers by name, and pip finds the wheels that they need. The laptop
-is their default route, but forwards nothing. It runs the mirror from which they pull images.
+On the laptop, `ssh` knows the servers by name, and a folder has the packages that they need. The
+laptop is their default route, but forwards nothing. It runs the mirror from which they pull images.
 """
 
 import json
@@ -68,6 +68,7 @@ class Site:
             "PIP_CONFIG_FILE": "/dev/null",
             "PIP_NO_INDEX": "1",
             "PIP_FIND_LINKS": str(disks.wheels()),
+            "CONDA_CHANNEL_ALIAS": disks.wheels().as_uri(),
         }
         """The environment of the laptop's commands."""
 
@@ -94,14 +95,14 @@ class Site:
         self.boot(*chosen)
 
     def try_(
-        self, *arguments: str, tree: Path | None = None, python: Path | None = None, typed: str = ""
+        self, *arguments: str, tree: Path | None = None, typed: str = ""
     ) -> "subprocess.CompletedProcess[str]":
-        """Run `meshswarm` on the laptop, with another source tree and Python if they are named."""
+        """Run `meshswarm` on the laptop, from another source tree if one is named."""
         # A fork saves a second of imports. Installs and upgrades run as they do for users.
         if not (tree or typed or "cluster" in arguments):
             return run_forked(arguments, self.variables, None, self.home)
         return subprocess.run(
-            [python or sys.executable, "-P", "-m", "meshswarm", *arguments],
+            [sys.executable, "-P", "-m", "meshswarm", *arguments],
             cwd=self.home,
             env=self.variables | ({"PYTHONPATH": str(tree)} if tree else {}),
             input=typed,
@@ -110,11 +111,9 @@ class Site:
             check=False,
         )
 
-    def meshswarm(
-        self, *arguments: str, tree: Path | None = None, python: Path | None = None, typed: str = ""
-    ) -> str:
+    def meshswarm(self, *arguments: str, tree: Path | None = None, typed: str = "") -> str:
         """Return the output of such a command, which must succeed."""
-        done = self.try_(*arguments, tree=tree, python=python, typed=typed)
+        done = self.try_(*arguments, tree=tree, typed=typed)
         if done.returncode != 0:
             line = shlex.join(arguments)
             raise RuntimeError(f"{line}: exit code {done.returncode}\n{done.stdout}{done.stderr}")

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from tools import with_engine
 from tools.rig import debian, postgres
 from tools.rig.debian import CannotRun
-from tools.rig.servers import mirror
+from tools.rig.servers import disks, mirror
 from tools.rig.vm import image, machines, slow_time
 from tools.rig.vm.steps import STEPS
 
@@ -23,7 +23,7 @@ def main(arguments: Sequence[str]) -> None:
         machines.remove()
         return
     files = image.built()
-    image.wheels()  # the machines' network has no way out
+    disks.wheels()  # the machines' network has no way out
     if obstacle := postgres.install() or with_engine.install_packages():
         raise CannotRun(obstacle)
     mirror.stock()

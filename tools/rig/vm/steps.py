@@ -12,7 +12,8 @@ from functools import partial
 from tests.support.docker_engine import IMAGE
 from tests.support.firewalls import manual_lines
 from tools.rig import answerer, traffic
-from tools.rig.vm import guide, image, laptop, power_cuts, slow_time
+from tools.rig.servers import disks
+from tools.rig.vm import guide, laptop, power_cuts, slow_time
 from tools.rig.vm.laptop import PORT, command, rows
 from tools.rig.vm.machines import (
     FOLDER,
@@ -210,4 +211,4 @@ def _of_nodes(key: str) -> list[object]:
 
 
 def _over_ssh() -> str:
-    return f"--yes --timeout 15m --ssh-config {SSH_CONFIG} --wheels {image.wheels()}"
+    return f"--yes --timeout 15m --ssh-config {SSH_CONFIG} --wheels {disks.wheels()}"
