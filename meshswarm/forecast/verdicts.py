@@ -1,6 +1,7 @@
 """Give each stack its verdict, from one forecast for the power cut of each server.
 
 A first forecast lets the cluster come to rest, so that rollouts end and first copies complete.
+Missing votes, broken links and copies that are behind count as the list of problems has them.
 """
 
 import math
@@ -8,6 +9,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 
 from attrs import evolve, frozen
 
+from meshswarm.answers import Answer
 from meshswarm.features.standby.agent.streams.owner import STALL_MS
 from meshswarm.forecast import caveats
 from meshswarm.forecast.forecast import Question, forecast_with_view
@@ -17,14 +19,15 @@ from meshswarm.forecast.narrowing import narrowed
 from meshswarm.forecast.outage_log import wanted
 from meshswarm.forecast.standby import USUAL_LAG_MS, Lags
 from meshswarm.ids import NodeId
-from meshswarm.model.node import NodeRole, NodeState
+from meshswarm.model.node import NodeState
 from meshswarm.model.service import Service
 from meshswarm.model.standby import CopyState, VolumeSet
 from meshswarm.model.task import TaskState
-from meshswarm.raft.quorum import majority_of
+from meshswarm.reports.problems.managers import broken_links, needed_managers
 from meshswarm.reports.verdict import Caveat, Gap, Outcome, Verdict
 from meshswarm.store.lookups.backups import is_trial
 from meshswarm.store.lookups.standby import sets_of, why_cannot_start
+from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 
 SPAN_MS = 240_000
@@ -51,17 +54,26 @@ class _Cut:
     has_quorum: bool
 
 
+@frozen
+class _Margin:
+    """The managers that the majority needs, and the pairs of names whose link is broken."""
+
+    needed: Collection[NodeId]
+    broken: Collection[frozenset[str]]
+
+
 def verdicts(
     view: View,
     question: Question,
     now_ms: int,
     only: Collection[str] | None = None,
     is_late: Callable[[], bool] = bool,
+    answers: Sequence[Answer] = (),
 ) -> list[Verdict]:
     """Return the verdict of each running stack, or of those in `only`, by name.
 
     They hold after the commands of `question`, which also has the managers and the copies' lags.
-    No further forecast begins once `is_late` returns True.
+    No further forecast begins once `is_late` returns True. `answers` are the managers' statuses.
     """
     nodes = view.servers()
     if len(nodes) > 1 and all(one.description.wire.is_loopback for one in nodes):
@@ -75,17 +87,18 @@ def verdicts(
     stacks = _stacks(rest, only)
     if len(nodes) == 1:
         return [_of_one_server(rest, stack) for stack in stacks]
-    question = evolve(question, lags=_peak_lags(view, rest, question.lags))
+    question = evolve(question, lags=_lags(view, rest, question.lags))
+    margin = _Margin([node.id for node in needed_managers(rest, answers)], broken_links(answers))
     hosts = {stack: _hosts_of(rest, services) for stack, services in stacks.items()}
     cuts: dict[NodeId, _Cut] = {}
     judged = []
     for stack, services in stacks.items():
         for node_id in (one for one in hosts[stack] if one not in cuts and not is_late()):
             hit = [name for name in stacks if node_id in hosts[name]]
-            cuts[node_id] = _cut(narrowed(rest, hit), question, node_id, now_ms)
+            cuts[node_id] = _cut(narrowed(rest, hit), question, margin, node_id, now_ms)
         if all(one in cuts for one in hosts[stack]):
             own = [cuts[one] for one in hosts[stack]]
-            judged.append(_judge(view, rest, services, own, question.lags))
+            judged.append(_judge(view, rest, services, own, question.lags, margin))
         else:
             judged.append(Verdict(stack=stack, outcome=Outcome.UNKNOWN))
     return judged
@@ -127,11 +140,8 @@ def _stacks(view: View, only: Collection[str] | None) -> dict[str, list[Service]
     return found
 
 
-def _peak_lags(now: View, rest: View, measured: Lags) -> Lags:
-    """Return the greatest lag that each copy at rest reaches before its next snapshot is there.
-
-    A long lag may be the time that one snapshot takes, and then the next one takes as long.
-    """
+def _lags(now: View, rest: View, measured: Lags) -> Lags:
+    """Return the lag of each copy at rest. Only a copy that is listed as behind can be too old."""
     found: dict[tuple[str, NodeId], int | None] = {}
     for row in (one for one in rest.volume_sets.values() if not one.policy.streams):
         present = now.volume_sets.get(row.id)
@@ -140,11 +150,22 @@ def _peak_lags(now: View, rest: View, measured: Lags) -> Lags:
             lag_ms: int | None = USUAL_LAG_MS
             if copy is not None and copy.state is not CopyState.COPYING:
                 lag_ms = measured.get(key, lag_ms if copy.state is CopyState.WHOLE else None)
-            if lag_ms is not None:
-                is_long = lag_ms > 2 * INTERVAL_MS
-                lag_ms = INTERVAL_MS + (2 * lag_ms if is_long else max(lag_ms, USUAL_LAG_MS))
+            if copy is not None and copy.state is CopyState.WHOLE:
+                limit_ms = row.policy.behind_ms
+                lag_ms = limit_ms if lag_ms is None else min(lag_ms, limit_ms)
             found[key] = lag_ms
     return found
+
+
+def _peak_loss_ms(row: VolumeSet, lag_ms: int | None) -> int:
+    """Return the most writes that a copy lacks before its next snapshot is there, if it takes over.
+
+    A long lag may be the time that one snapshot takes, and then the next one takes as long.
+    """
+    if lag_ms is None:
+        return 0
+    peak_ms = INTERVAL_MS + (2 * lag_ms if lag_ms > 2 * INTERVAL_MS else max(lag_ms, USUAL_LAG_MS))
+    return min(peak_ms, round(1_000 * row.policy.max_loss_s))
 
 
 def _sets(view: View, services: Sequence[Service]) -> list[VolumeSet]:
@@ -158,9 +179,11 @@ def _hosts_of(view: View, services: Sequence[Service]) -> list[NodeId]:
     return [x.id for x in view.sorted_nodes() if x.id in used and x.state is not NodeState.DOWN]
 
 
-def _cut(view: View, question: Question, node_id: NodeId, now_ms: int) -> _Cut:
+def _cut(view: View, question: Question, margin: _Margin, node_id: NodeId, now_ms: int) -> _Cut:
     managers = question.managers  # at worst, the lost manager is the leader
     managers = evolve(managers, leader=node_id if node_id in managers.voters else None)
+    if node_id in margin.needed:  # a forecast knows no broken links, so it gets a single voter
+        managers = evolve(managers, voters=frozenset({node_id}))
     question = evolve(
         question, commands=(), killed=(node_id,), managers=managers, assumed=AFTER_CUT
     )
@@ -183,6 +206,7 @@ def _judge(
     services: Sequence[Service],
     cuts: Sequence[_Cut],
     lags: Lags,
+    margin: _Margin,
 ) -> Verdict:
     """Return the verdict of one stack."""
     stack, rows = services[0].spec.stack or "", _sets(rest, services)
@@ -191,7 +215,8 @@ def _judge(
     found = [Caveat(Gap.NOT_RUNNING, said, f"see `meshswarm why {x}`", (x,), True) for x in idle]
     working = [one for one in services if one.spec.name not in idle]
     harms = [(cut.node_id, one) for cut in cuts for one in _harms(cut, working)]
-    harms += ((one, caveats.NO_MAJORITY) for one in _needed_voters(rest, rows))
+    needed = margin.needed if idle else _needed_for_leases(rest, rows, margin)
+    harms += ((node_id, caveats.NO_MAJORITY) for node_id in needed)
     found += (*(one for _, one in harms), *caveats.of_data(rest, services))
     found += caveats.of_address(now, rest, services)
     verdict = Verdict(
@@ -205,7 +230,8 @@ def _judge(
     fates = (cut.fates[one.spec.name] for cut in cuts for one in services)
     away_ms = [_away_ms(one, sets_of(rest, one.name)) for one in fates if one.serving]
     away_ms += (STALL_MS for row in rows if row.policy.streams)
-    losses_ms = [lags.get((row.id, x.node_id)) or 0 for row in rows for x in row.standbys]
+    copies = ((row, copy.node_id) for row in rows for copy in row.standbys)
+    losses_ms = [_peak_loss_ms(row, lags.get((row.id, node_id))) for row, node_id in copies]
     is_ready = all(_is_ready(now, row) for row in rows)
     outcome = Outcome.IN_PART if verdict.is_partial else Outcome.SURVIVES
     return evolve(
@@ -225,15 +251,15 @@ def _harms(cut: _Cut, services: Sequence[Service]) -> Iterator[Caveat]:
             yield found if is_own else caveats.NO_MAJORITY
 
 
-def _needed_voters(view: View, rows: Sequence[VolumeSet]) -> list[NodeId]:
+def _needed_for_leases(view: View, rows: Sequence[VolumeSet], margin: _Margin) -> list[NodeId]:
     """Return the managers without which neither a leader nor the standbys could renew a lease."""
-    managers = [one for one in view.nodes.values() if one.role is NodeRole.MANAGER]
-    up = [one.id for one in managers if one.state is not NodeState.DOWN]
-    if len(up) > majority_of(len(managers)):
-        return []
-    standbys = {one.node_id for row in rows for one in row.standbys}
-    is_one_down = any(x.state is NodeState.DOWN for x in view.nodes.values() if x.id in standbys)
-    return [one for one in up if is_one_down or one in standbys]
+    pairs = [(row.owner, copy.node_id) for row in rows for copy in row.standbys]
+    standbys = {standby for _, standby in pairs}
+    links = (frozenset(name_of(view, node_id) for node_id in pair) for pair in pairs)
+    lacks_promise = any(link in margin.broken for link in links) or any(
+        node.state is NodeState.DOWN for node in view.nodes.values() if node.id in standbys
+    )
+    return [node_id for node_id in margin.needed if lacks_promise or node_id in standbys]
 
 
 def _away_ms(fate: ServiceForecast, rows: Sequence[VolumeSet]) -> int:

@@ -20,6 +20,12 @@ node. It outlasts an election."""
 STREAM_LEASE_S = 6.0
 """The lease of a streamed volume group. It can be shorter, since a takeover loses nothing."""
 
+BEHIND_MS, SOON_BEHIND_MS = 30_000, 7_000
+"""The longest and the shortest lag beyond which a copy is behind."""
+
+SILENCE_MS = 13_000
+"""What a takeover adds to a copy's lag, for the time in which a silent primary may have served."""
+
 MAX_COPIES = 4
 """How many standbys a service may ask for."""
 
@@ -66,6 +72,11 @@ class StandbyPolicy:
     def lease_s(self) -> float:
         """Return the lease of the volume group's tasks."""
         return STREAM_LEASE_S if self.streams else LEASE_S
+
+    @property
+    def behind_ms(self) -> int:
+        """Return the lag beyond which a copy is behind. Until then, it takes over by itself."""
+        return min(BEHIND_MS, max(round(1_000 * self.max_loss_s) - SILENCE_MS, SOON_BEHIND_MS))
 
     def bears(self, lacks_ms: int | None) -> bool:
         """Return whether a copy that lacks these writes may take over without a user's word."""

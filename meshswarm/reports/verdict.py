@@ -7,6 +7,7 @@ from attrs import frozen
 
 from meshswarm.formats.plain_text import plain_line
 from meshswarm.formats.wording import listed, seconds
+from meshswarm.model.standby import LEASE_S
 
 MOST_NAMED, MOST_STACKS = 3, 10
 
@@ -82,6 +83,11 @@ class Verdict:
         return self.outcome is Outcome.SURVIVES
 
     @property
+    def cut_loss_s(self) -> int | None:
+        """Return the loss if the primary is only cut off: it confirms writes for one more lease."""
+        return self.loss_s and self.loss_s + round(LEASE_S)
+
+    @property
     def is_partial(self) -> bool:
         """Return whether a service would stay down, or would start without its data."""
         return any(one.code in _PARTIAL for one in self.exceptions)
@@ -113,8 +119,9 @@ class Verdict:
         back = "it keeps running"
         if self.back_s:
             back = f"back in about {seconds(self.back_s)} plus startup time"
-        if self.loss_s:
-            return f"{back}, and up to {seconds(self.loss_s)} of writes are lost"
+        if self.loss_s and self.cut_loss_s:
+            lost = f"up to {seconds(self.loss_s)} of writes are lost"
+            return f"{back}, and {lost} ({seconds(self.cut_loss_s)} in a network cut)"
         may_lose = any(one.code in COSTS_DATA for one in self.exceptions)
         return back if may_lose else f"{back}, and no writes are lost"
 
@@ -153,6 +160,7 @@ def verdict_row(verdict: Verdict) -> dict[str, object]:
         "outcome": verdict.outcome.value,
         "back_s": verdict.back_s,
         "loss_s": verdict.loss_s,
+        "cut_loss_s": verdict.cut_loss_s,
         "fatal_nodes": list(verdict.fatal_nodes),
         "sentence": verdict.sentence,
         "exceptions": [caveat_row(one) for one in verdict.exceptions],

@@ -5,17 +5,22 @@ from attrs import evolve
 
 from meshswarm.actions.simulation import question_of
 from meshswarm.actions.stacks.prepare import USUAL, checked_stack
+from meshswarm.answers import LEADER, Answer, ManagerStatus
 from meshswarm.features.entry.decide.traefik import service_of
 from meshswarm.forecast import verdicts as judging
 from meshswarm.forecast.narrowing import narrowed
 from meshswarm.model.entry import ENTRY, EntrySettings
 from meshswarm.model.node import NodeRole
 from meshswarm.model.resources import Resources
+from meshswarm.model.standby import CopyState, StandbyPolicy
+from meshswarm.reports.problems.codes import Code
+from meshswarm.reports.problems.listing import problems_in
+from meshswarm.reports.problems.measures import Measures
 from meshswarm.reports.verdict import Outcome, Verdict, verdict_lines, verdict_row
 from meshswarm.store.commands import PutConfig, PutService, PutStack
 from meshswarm.store.topics.entry import ConfigureEntry
 from tests.actions.standby.test_protection import AUTO, CACHE, DB, WEB, Shop, keyed, project
-from tests.support.set_world import A, B, C, SetWorld, pooled, stateful
+from tests.support.set_world import A, B, C, SetWorld, pooled, standby_report, stateful
 
 
 def judged(world, lags=None, commands=(), **more):
@@ -39,12 +44,12 @@ def test_a_protected_stack_survives_except_for_the_memory_of_redis():
     (verdict,) = judged(Shop().up(db=DB, web=WEB, redis=CACHE))
     assert [
         "shop survives the loss of any one server: back in about 21 s plus startup time, and up to "
-        "4 s of writes are lost",
+        "4 s of writes are lost (14 s in a network cut)",
         "  except: redis saves only every few minutes; add `--appendonly yes` to its command "
         "(to keep its data, first run `config set appendonly yes` in it)",
     ] == [*verdict.lines()]
     row = verdict_row(verdict)
-    assert (True, 21, 4) == (row["survives"], row["back_s"], row["loss_s"])
+    assert [True, 21, 4, 14] == [row[key] for key in ("survives", "back_s", "loss_s", "cut_loss_s")]
     assert ["shop_redis"] == row["exceptions"][0]["services"]
 
 
@@ -131,10 +136,74 @@ def test_the_loss_follows_the_present_lag(lag_ms, loss_s):
     assert loss_s == judged(world, {(world.row.id, B.id): lag_ms})[0].loss_s
 
 
-@pytest.mark.parametrize("lag_ms", [90_000, None])
-def test_a_copy_beyond_max_loss_does_not_take_over(lag_ms):
+@pytest.mark.parametrize("state", [CopyState.WHOLE, CopyState.BEHIND])
+@pytest.mark.parametrize("lag_ms", [29_000, 42_000, 50_000, None])
+def test_a_copy_fails_the_verdict_only_if_it_is_a_problem_and_would_wait(lag_ms, state):
     world = with_db()
-    assert ("fails", "copy_behind") == brief(world, lags={(world.row.id, B.id): lag_ms})
+    world.do(standby_report(world.row, B.id, state))
+    codes = {problem.code for problem in problems_in(world.view, world.now_ms)}
+    fails = Code.STANDBY_BEHIND in codes and lag_ms in (50_000, None)
+    assert (state is CopyState.BEHIND) == (Code.STANDBY_BEHIND in codes)
+    expected = ("fails", "copy_behind") if fails else ("survives",)
+    assert expected == brief(world, lags={(world.row.id, B.id): lag_ms})
+
+
+@pytest.mark.parametrize("max_loss_s", [20, 30, 60])
+def test_a_copy_that_is_in_sync_takes_over_without_consent(max_loss_s):
+    world = SetWorld.with_db(StandbyPolicy(max_loss_s=max_loss_s))
+    world.kill(A)
+    world.wait(15_000)
+    world.offer(B, age_ms=world.row.policy.behind_ms)
+    assert B.id == world.row.owner
+
+
+def answers_with(leader, cut=(), recovering=None):
+    """Return the statuses of three managers, of which the two in `cut` do not reach each other."""
+    nodes = A, B, C
+
+    def status(node):
+        unreached = {other.name: "no answer" for other in cut if node in cut and other != node}
+        follows = leader.name not in unreached
+        return ManagerStatus(
+            name=node.name,
+            id=node.id,
+            raft_state=LEADER if node == leader else "Follower",
+            leader_id=leader.id if follows else None,
+            voters={voter.id: voter.name for voter in nodes},
+            unreached=unreached,
+            recovering=node == recovering,
+            heartbeat_ms=100,
+            election_timeout_ms=1_000,
+            **dict.fromkeys(("term", "last_index", "commit_index", "applied_index"), 1),
+        )
+
+    return [Answer(name=node.name, address="127.0.0.1:1", status=status(node)) for node in nodes]
+
+
+@pytest.mark.parametrize(
+    ("answers", "fatal"),
+    [
+        (answers_with(A), ()),
+        (answers_with(A, cut=(A, B)), ("c",)),
+        (answers_with(C, cut=(A, B)), ("c",)),
+        (answers_with(A, cut=(A, C)), ("b",)),
+        (answers_with(A, cut=(B, C)), ("a",)),
+        (answers_with(A, recovering=C), ("a", "b")),
+    ],
+)
+def test_the_verdict_counts_the_votes_and_links_that_are_problems(answers, fatal):
+    world = with_db()
+    (verdict,) = judged(world, answers=answers)
+    problems = problems_in(world.view, world.now_ms, Measures(answers=answers))
+    is_listed = any(problem.code in (Code.MAJORITY_THIN, Code.LINK_BROKEN) for problem in problems)
+    assert (fatal, not is_listed) == (verdict.fatal_nodes, verdict.survives)
+
+
+def test_an_app_that_is_down_needs_both_remaining_managers():
+    shop = Shop().up(x=PINNED % "c")
+    shop.kill(C)
+    shop.wait(20_000)
+    assert ("a", "b") == judged(shop)[0].fatal_nodes
 
 
 def test_a_large_cluster_says_that_it_has_no_verdict(monkeypatch):
@@ -157,7 +226,7 @@ def test_a_task_on_a_lost_server_does_not_count_as_working():
     shop = Shop().up(x=PINNED % "c")
     shop.kill(C)
     shop.wait(20_000)
-    assert ("fails", "not_running") == brief(shop)
+    assert ("fails", "not_running", "no_majority") == brief(shop)
 
 
 def test_a_migration_that_has_yet_to_run_is_no_reason_to_fail():

@@ -53,7 +53,7 @@ async def verdicts_of(
 
     def judge() -> list[Verdict]:
         end_s = time.thread_time() + budget_s
-        return verdicts(view, question, now_ms(), only, lambda: time.thread_time() > end_s)
+        return verdicts(view, question, now_ms(), only, lambda: time.thread_time() > end_s, answers)
 
     try:
         return await asyncio.to_thread(judge)

@@ -6,11 +6,8 @@ from meshswarm.ids import NodeId
 from meshswarm.model.standby import KEPT_PREFIX, CopyState, TakeoverKind, VolumeSet, order_of
 from meshswarm.model.standby_messages import Listing
 
-BEHIND_MS = 30_000
-"""A copy that is older than this, or than the volume group's `max_loss_s`, is behind."""
-
 UNANSWERED_MS = 10_000
-"""If its primary does not answer, a copy is behind after this shorter time."""
+"""If its primary does not answer, a copy is behind after this time at the latest."""
 
 FROZEN_MS = 22_000
 """How long a standby waits for a silent primary that systemd is expected to restart."""
@@ -25,8 +22,7 @@ def state_of(row: VolumeSet, snapshots: Collection[str], lag_ms: int) -> CopySta
     """Return the state of a copy that had all writes `lag_ms` ago."""
     if not newest_copy(row, snapshots):
         return CopyState.COPYING
-    is_behind = lag_ms > min(BEHIND_MS, max(1_000 * row.policy.max_loss_s, BEHIND_MS / 3))
-    return CopyState.BEHIND if is_behind else CopyState.WHOLE
+    return CopyState.BEHIND if lag_ms > row.policy.behind_ms else CopyState.WHOLE
 
 
 def to_fetch(row: VolumeSet, listing: Listing, snapshots: Set[str]) -> list[str]:

@@ -107,23 +107,11 @@ def app_title(view: View, row: VolumeSet, most: int = MAX_TITLE) -> str:
     return (is_only and stacks.pop()) or short_title(row, most)
 
 
-def total_ms(lost: Sequence[Switch]) -> int | None:
-    """Return the upper bound of what these takeovers have lost together; None if it is unknown."""
-    bounds = [lost_ms_of(one) for one in lost]
-    return None if None in bounds else sum(filter(None, bounds))
-
-
-def loss_sentence(view: View, row: VolumeSet, now_ms: int) -> str:
-    """Return what the group's takeovers of the last day have lost; "" without such a loss."""
-    lost = recent_losses(row, now_ms)
-    return losses_in_words(view, row, lost) if lost else ""
-
-
 def losses_in_words(view: View, row: VolumeSet, lost: Sequence[Switch]) -> str:
-    """Return what these takeovers have lost."""
+    """Return what the last of these takeovers has lost."""
     last = lost[-1]
-    writes = writes_in_words(total_ms(lost), 0 if lost[1:] else last.copied_ms)
-    when = f"{len(lost)} takeovers, the last" if lost[1:] else "a takeover"
+    writes = writes_in_words(lost_ms_of(last), last.copied_ms)
+    when = f"the last of {len(lost)} takeovers," if lost[1:] else "a takeover"
     source, target = last.source_name or name_of(view, last.source), name_of(view, last.target)
     rest = f" lost {writes} in {when} from {source} to {target}"
     return app_title(view, row, MAX_SENTENCE - len(rest)) + rest

@@ -4,7 +4,6 @@ from collections.abc import Iterator, Sequence
 
 from attrs import evolve
 
-from meshswarm.control.standby.standbys import ANSWERING
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import Service
@@ -80,8 +79,7 @@ def _with_causes(view: View, found: Sequence[Problem], now_ms: int) -> list[Prob
 
 def _of_managers(view: View, now_ms: int, measures: Measures) -> Iterator[Problem]:
     if answers := measures.answers:
-        silent = {one.name for one in view.nodes.values() if one.state not in ANSWERING}
-        yield from managers.of_quorum(answers, measures.start, silent)
+        yield from managers.of_quorum(answers, measures.start, managers.silent_nodes(view))
         yield from managers.of_witness(view, answers, now_ms)
         yield from managers.of_links(answers)
         yield from managers.of_managers(answers)

@@ -6,8 +6,11 @@ from statistics import median_low
 from meshswarm.answers import LOCKED, Answer, ManagerStatus, leader_of
 from meshswarm.control.clock import AHEAD_MS
 from meshswarm.control.nodes.events import LEADER
+from meshswarm.control.standby.standbys import ANSWERING
 from meshswarm.formats.text_codes import NO_CONNECTION
 from meshswarm.formats.wording import listed, span
+from meshswarm.model.node import Node, NodeRole, NodeState
+from meshswarm.raft.quorum import majority_of
 from meshswarm.reports.managers import (
     LAG_MAX,
     differences,
@@ -51,7 +54,7 @@ def of_quorum(
             remedies = run(start.format(name="NODE"))
             yield Problem(Code.TASKS_FENCED, "cluster", "tasks are fenced", text, remedies=remedies)
     else:
-        yield from _of_margin(answers, leader, active, silent)
+        yield from _of_margin(answers, leader, silent)
 
 
 def _of_silent(answer: Answer, error: str, start: str, is_reached: bool) -> Problem:
@@ -65,18 +68,53 @@ def _of_silent(answer: Answer, error: str, start: str, is_reached: bool) -> Prob
     return Problem(Code.MANAGER_SILENT, name, said, why, remedies=remedies, node=name)
 
 
-def _of_margin(
-    answers: Sequence[Answer], leader: ManagerStatus, active: Set[str], silent: Set[str]
-) -> Iterator[Problem]:
+def _absent(answers: Sequence[Answer], leader: ManagerStatus, silent: Set[str]) -> list[str]:
+    """Return the names of the voters that take no part in the leader's decisions."""
     # The leader clears `active` at each check of its quorum, so a manager's own word counts too.
+    active = {peer.name for peer in leader.peers if peer.active}
     behind = {peer.name for peer in leader.peers if peer.lag > LAG_MAX} | silent
     following = {x.name for x in answers if x.status and x.status.leader_id == leader.id}
     present, recovering = (
         {leader.name, *active, *(following - behind)},
         votes_of(answers).recovering,
     )
-    absent = sorted(x for id_, x in leader.voters.items() if x not in present or id_ in recovering)
-    managers = len(leader.voters)
+    return sorted(x for id_, x in leader.voters.items() if x not in present or id_ in recovering)
+
+
+def broken_links(answers: Sequence[Answer]) -> set[frozenset[str]]:
+    """Return the pairs of names that `of_links` reports."""
+    return {frozenset((answer.name, other.name)) for answer, other, _ in _unreached(answers)}
+
+
+def needed_managers(view: View, answers: Sequence[Answer]) -> list[Node]:
+    """Return the running managers after whose loss no other one could gather a majority.
+
+    The missing votes and broken links are those that `of_quorum` and `of_links` report.
+    """
+    managers = [node for node in view.sorted_nodes() if node.role is NodeRole.MANAGER]
+    running = [node for node in managers if node.state is not NodeState.DOWN]
+    voting, broken = {node.name for node in running}, broken_links(answers)
+    if (leader := leader_of(answers)) is not None:
+        absent = _absent(answers, leader, silent_nodes(view))
+        # A manager that lacks only its link to the leader can vote for another one.
+        voting -= {name for name in absent if frozenset((name, leader.name)) not in broken}
+
+    def has_majority(names: Set[str]) -> bool:
+        votes = (sum(frozenset((own, other)) not in broken for other in names) for own in names)
+        return max(votes, default=0) >= majority_of(len(managers))
+
+    return [node for node in running if not has_majority(voting - {node.name})]
+
+
+def silent_nodes(view: View) -> set[str]:
+    """Return the names of the nodes that no manager hears."""
+    return {node.name for node in view.nodes.values() if node.state not in ANSWERING}
+
+
+def _of_margin(
+    answers: Sequence[Answer], leader: ManagerStatus, silent: Set[str]
+) -> Iterator[Problem]:
+    absent, managers = _absent(answers, leader, silent), len(leader.voters)
     if absent:
         spare = (managers - 1) // 2 - len(absent)
         said = f"{managers - len(absent)} of {managers} managers take part in decisions"
@@ -108,14 +146,20 @@ def of_witness(view: View, answers: Sequence[Answer], now_ms: int) -> Iterator[P
 
 def of_links(answers: Sequence[Answer]) -> Iterator[Problem]:
     """Yield the managers that others do not reach. Managers that answer nobody are left out."""
-    hosts = {answer.name: answer.address for answer in answers if answer.status is not None}
+    for answer, other, reason in _unreached(answers):
+        source, port = answer.address.rpartition(":")[0], other.address.rpartition(":")[2]
+        said = f"{answer.name} does not reach {other.name} at {other.address}"
+        rule = f"ufw allow from {source.strip('[]')} to any port {port} proto tcp"
+        yield Problem(Code.LINK_BROKEN, other.name, said, reason, remedies=run(rule, other.name))
+
+
+def _unreached(answers: Sequence[Answer]) -> Iterator[tuple[Answer, Answer, str]]:
+    """Yield each manager, another one that answers but that it does not reach, and the reason."""
+    answering = {answer.name: answer for answer in answers if answer.status is not None}
     for answer in answers:
-        for other, reason in answer.status.unreached.items() if answer.status else ():
-            if other in hosts:
-                source, port = answer.address.rpartition(":")[0], hosts[other].rpartition(":")[2]
-                said = f"{answer.name} does not reach {other} at {hosts[other]}"
-                rule = f"ufw allow from {source.strip('[]')} to any port {port} proto tcp"
-                yield Problem(Code.LINK_BROKEN, other, said, reason, remedies=run(rule, other))
+        for name, reason in answer.status.unreached.items() if answer.status else ():
+            if name in answering:
+                yield answer, answering[name], reason
 
 
 def of_managers(answers: Sequence[Answer]) -> Iterator[Problem]:

@@ -208,7 +208,8 @@ def _of_history(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]
     if lost := losses.recent_losses(row, now_ms):
         said = losses.losses_in_words(view, row, lost)
         found = _of_loss(view, row, lost[-1], said, in_words(lost[-1].cause), now_ms)
-        yield evolve(found, lost_ms=losses.total_ms(lost))
+        earlier = (f"earlier, {losses.switched(view, row, switch)}" for switch in lost[-2:-5:-1])
+        yield evolve(found, more=(*found.more, *earlier))
     if last and last in recent and last.kind is TakeoverKind.LOST and losses.lost_ms_of(last) == 0:
         said, source = f"{name} has failed over", name_of(view, last.source)
         how = losses.switched(view, row, last)

@@ -34,7 +34,7 @@ def test_the_newest_copy_is_a_state_of_the_present_data(snapshots: set[str], new
     assert newest == decide.newest_copy(ROW, snapshots)
 
 
-@pytest.mark.parametrize(("loss_s", "limit_ms"), [(600, 30_000), (20, 20_000), (1, 10_000)])
+@pytest.mark.parametrize(("loss_s", "limit_ms"), [(600, 30_000), (30, 17_000), (1, 7_000)])
 def test_a_copy_is_behind_after_a_time_that_follows_max_loss(loss_s: int, limit_ms: int) -> None:
     row = evolve(ROW, policy=StandbyPolicy(max_loss_s=loss_s))
     states = [decide.state_of(row, {"2-1-0"}, lag_ms) for lag_ms in (limit_ms, limit_ms + 1)]

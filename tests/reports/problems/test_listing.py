@@ -59,6 +59,7 @@ def test_a_lost_host_is_one_line_with_one_more_for_the_app_from_the_cut_to_its_r
         "    - db is down: it ran on a; it is about to fail over",
     ] == status(world)
     world.wait(9_000)
+    world.slow.add(C.id)
     world.offer(B, age_ms=2_000)
     effect = "    - db works again; it lost at most 15 s of writes, and lacks a standby"
     assert [effect] == status(world)[2:]
@@ -238,7 +239,7 @@ def test_long_names_do_not_cut_a_sentence():
     assert said == Problem(Code.SERVICE_DOWN, "web", said).sentence
 
 
-def test_the_losses_of_a_day_add_up_under_the_name_of_the_app():
+def test_each_takeover_of_a_day_has_its_own_loss():
     world = SetWorld()
     world.deploy(evolve(stateful("db", "data"), stack="shop"))
     for _ in range(2):
@@ -251,10 +252,10 @@ def test_the_losses_of_a_day_add_up_under_the_name_of_the_app():
         world.revive(primary)
         world.wait(120_000)
     (loss,) = (one for one in problems_in(world.view, world.now_ms) if one.is_loss)
-    assert loss.sentence.startswith(
-        "shop lost at most 30 s of writes in 2 takeovers, the last from"
-    )
-    assert loss.lost_ms > 29_000
+    said = "shop lost at most 15 s of writes in the last of 2 takeovers, from b to c"
+    assert (said, 14_600) == (loss.sentence, loss.lost_ms)
+    earlier = "earlier, b has taken data over from a, with a loss of at most 15 s of writes"
+    assert earlier == loss.details[-1]
     world.kill(world.view.nodes[world.row.standbys[0].node_id])
     world.wait(6_000)
     assert "the standby of shop on" in str(problems_in(world.view, world.now_ms))

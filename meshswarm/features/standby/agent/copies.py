@@ -58,6 +58,10 @@ class _Copy:
     is_checked: bool = False
     """Whether the node is known to have no live data, and no other volumes of these names."""
 
+    def lag_ms(self, now_ms: int) -> int:
+        """Return the lag, or else the time for which this revision has been known."""
+        return now_ms - (self.began_ms if self.fresh_ms is None else self.fresh_ms)
+
 
 class Copies:
     """The standby's part for all volume groups of a node."""
@@ -133,6 +137,19 @@ class Copies:
             copy.listing, copy.received_bytes = None, 0
         return await self._report(row, copy)
 
+    def overdue(self, row: VolumeSet) -> ReportStandby | None:
+        """Return the report that a copy has fallen behind while `work` is still fetching."""
+        known, copy = row.standby(self._me), self._copies.get(row.id)
+        if known is None or known.state is not CopyState.WHOLE or row.takeover is not None:
+            return None
+        if copy is None or copy.revision != row.revision or copy.listing is None:
+            return None
+        if copy.lag_ms(self._boot_ms()) <= row.policy.behind_ms:
+            return None
+        return ReportStandby(
+            id=row.id, node_id=self._me, revision=row.revision, state=CopyState.BEHIND
+        )
+
     async def _check(self, row: VolumeSet, copy: _Copy) -> None:
         if not copy.is_checked:
             await self._retire(row)
@@ -181,7 +198,7 @@ class Copies:
             have = await self._usable(row)
         elif not copy.obstacle:
             return None
-        lag_ms = now_ms - (copy.began_ms if copy.fresh_ms is None else copy.fresh_ms)
+        lag_ms = copy.lag_ms(now_ms)
         state = decide.state_of(row, have, lag_ms)
         if copy.fresh_ms is None and state is CopyState.WHOLE is not known.state:
             state = CopyState.BEHIND  # nobody knows how old the copy is

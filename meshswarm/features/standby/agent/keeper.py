@@ -224,6 +224,7 @@ class SetKeeper:
         running: dict[Hashable, tuple[object, asyncio.Task[None]]] = {}
         async with asyncio.TaskGroup() as group:
             group.create_task(self._keep_asking(), name="promises")
+            group.create_task(self._keep_telling_lags(), name="lags of copies")
             group.create_task(self._keep_images(), name="images of standbys")
             group.create_task(self._keep_giving_up(), name="seized volume groups")
             if self._latest or self._starts.sets:
@@ -356,6 +357,12 @@ class SetKeeper:
                 self._nudges[row.id].set()
             pause_s = HURRY_S if any(row.takeover for row in rows) else POLL_S
             await asyncio.sleep(max(HURRY_S, began_s + pause_s - loop.time()))
+
+    async def _keep_telling_lags(self) -> None:
+        while True:
+            await asyncio.sleep(POLL_S)
+            for report in filter(None, map(self._copies.overdue, self._saved.values())):
+                await self._propose(report)
 
     async def _keep_asking(self) -> None:
         while True:
