@@ -13,7 +13,7 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.beside import next_beside
 from meshswarm.control.scheduling.fit import WITHOUT_COMPANY, fit, fits
 from meshswarm.control.scheduling.followers import tasks_beside, with_followers
-from meshswarm.control.scheduling.loads import Load, part_of
+from meshswarm.control.scheduling.loads import UNOCCUPIED, part_of
 from meshswarm.control.scheduling.low_disks import cannot_get_image
 from meshswarm.control.scheduling.max_skew import Skew, skew_of
 from meshswarm.control.scheduling.nowhere import spec_to_place
@@ -258,7 +258,11 @@ def _tell_awaited_copies(
         if node is None or view.service_ids.get(database) not in spared:
             continue
         lack = partial(shortage, view, unit, node.id)
-        if fits(unit, node, Load(), WITHOUT_COMPANY) and lack(lower) and not lack(lower | spared):
+        if (
+            fits(unit, node, UNOCCUPIED, WITHOUT_COMPANY)
+            and lack(lower)
+            and not lack(lower | spared)
+        ):
             said = f"it waits until {database} has a synchronous copy"
             yield f"{said}, and can be preempted on {node.name}"
 

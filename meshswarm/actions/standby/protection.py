@@ -24,7 +24,7 @@ from meshswarm.compose.convert.shared_folders import with_services
 from meshswarm.compose.load import Loaded
 from meshswarm.control.scheduling.filters import suits
 from meshswarm.control.scheduling.fit import WITHOUT_COMPANY, fits
-from meshswarm.control.scheduling.loads import Load
+from meshswarm.control.scheduling.loads import UNOCCUPIED
 from meshswarm.control.scheduling.units import Unit
 from meshswarm.control.standby.candidates import can_run
 from meshswarm.control.standby.wanted import volumes_in
@@ -288,4 +288,4 @@ def _why_apart(view: View, stack: str, specs: Specs, joint: Sequence[ServiceSpec
 
 
 def _has_node(view: View, unit: Unit) -> bool:
-    return any(fits(unit, node, Load(), WITHOUT_COMPANY) for node in view.nodes.values())
+    return any(fits(unit, node, UNOCCUPIED, WITHOUT_COMPANY) for node in view.nodes.values())

@@ -12,7 +12,7 @@ from functools import cached_property
 from meshswarm.control.scheduling.claimants import Request, moves_in, returns_to, ways_out_in
 from meshswarm.control.scheduling.filters import devices_for, suits
 from meshswarm.control.scheduling.fit import CAPACITY, fits
-from meshswarm.control.scheduling.loads import Claim, Load, load_of, more_of, with_claims
+from meshswarm.control.scheduling.loads import Claim, Load, Occupied, load_of, more_of, with_claims
 from meshswarm.control.scheduling.priorities import lesser, making_way
 from meshswarm.control.scheduling.units import Unit
 from meshswarm.ids import NodeId, ServiceId
@@ -88,8 +88,8 @@ class Claims:
             return True
         own = {view.service_ids[name] for name, _ in request.unit.tasks}
         outranks = lesser(view, request.unit.priority) - own if request.preempts else frozenset()
-        load = load_of(view, node_id, without=set(making_way(view, node_id, outranks)))
-        load = with_claims(load, against(view, others, rest, outranks))
+        of_tasks = load_of(view, node_id, without=set(making_way(view, node_id, outranks)))
+        load = with_claims(of_tasks, against(view, others, rest, outranks))
         if claim := _claim(request, rest, view.nodes[node_id], load):
             found[node_id].append(claim)
         return claim is not None
@@ -130,7 +130,7 @@ def share_of(unit: Unit, node: Node, load: Load) -> Load:
     return share
 
 
-def _claim(request: Request, unit: Unit, node: Node, load: Load) -> Claim | None:
+def _claim(request: Request, unit: Unit, node: Node, load: Occupied) -> Claim | None:
     """Return the unit's claim on the node; None if it could not start there."""
     checks = filter(None, (suits(spec) for _, spec in unit.tasks))
     if not fits(unit, node, load, CAPACITY) or not all(check(node) for check in checks):

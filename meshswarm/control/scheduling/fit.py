@@ -10,7 +10,7 @@ from attrs import evolve
 
 from meshswarm.control.scheduling import filters
 from meshswarm.control.scheduling.filters import FILTERS, Filter, Refusal
-from meshswarm.control.scheduling.loads import ClaimedLoad, Load
+from meshswarm.control.scheduling.loads import ClaimedLoad, Load, Occupied
 from meshswarm.control.scheduling.units import Unit
 from meshswarm.formats.wording import listed
 from meshswarm.model.node import Node
@@ -34,7 +34,7 @@ WITHOUT_COMPANY = tuple(filters.keeps_apart if x is filters.keeps_company else x
 def fit(
     unit: Unit,
     node: Node,
-    load: Load,
+    load: Occupied,
     checks: Iterable[Filter] = FILTERS,
     holders: Mapping[str, Load] | None = None,
 ) -> Iterator[Refusal]:
@@ -56,13 +56,13 @@ def fit(
 
 
 def misfit(
-    unit: Unit, node: Node, load: Load, checks: Iterable[Filter] = FILTERS
+    unit: Unit, node: Node, load: Occupied, checks: Iterable[Filter] = FILTERS
 ) -> Refusal | None:
     """Return the first refusal of `fit`; None if the node takes the unit."""
     return next(fit(unit, node, load, checks), None)
 
 
-def fits(unit: Unit, node: Node, load: Load, checks: Iterable[Filter] = FILTERS) -> bool:
+def fits(unit: Unit, node: Node, load: Occupied, checks: Iterable[Filter] = FILTERS) -> bool:
     """Return whether `fit` has no refusal. The scheduler asks this for thousands of nodes."""
     if len(unit.tasks) != 1:
         return not any(_refusal(check, unit, node, load) for check in checks)

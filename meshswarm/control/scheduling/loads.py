@@ -7,7 +7,7 @@ of a pass does not grow with the number of tasks on a node.
 from collections import defaultdict
 from collections.abc import Collection, Container, Iterable, Sequence
 from functools import reduce
-from typing import TypeVar
+from typing import NewType, TypeVar
 
 from attrs import asdict, evolve, frozen
 
@@ -144,12 +144,24 @@ class ClaimedLoad(Load):
     claims: Sequence[Claim]
 
 
-def with_claims(load: Load, claims: Sequence[Claim]) -> Load:
+Occupied = NewType("Occupied", Load)
+"""A node's load with the claims that count. `fit` takes no other, so no caller can forget them."""
+
+UNOCCUPIED = Occupied(Load())
+"""The load by which to ask whether a node could ever take a unit."""
+
+
+def with_task(load: Occupied, more: "More", devices: tuple[DeviceGrant, ...] = ()) -> Occupied:
+    """Return the load with one more task."""
+    return Occupied(load.plus(more, devices))
+
+
+def with_claims(load: Load, claims: Sequence[Claim]) -> Occupied:
     """Return the load together with these claims."""
     if not claims:
-        return load
+        return Occupied(load)
     total = reduce(Load.and_of, (one.load for one in claims), load)
-    return ClaimedLoad(**asdict(total, recurse=False), of_tasks=load, claims=claims)
+    return Occupied(ClaimedLoad(**asdict(total, recurse=False), of_tasks=load, claims=claims))
 
 
 def _sum(counts: Map[T, int], others: Map[T, int], times: int = 1) -> Map[T, int]:

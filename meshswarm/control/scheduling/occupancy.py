@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterable
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.claims import against, claims_in, share_of
 from meshswarm.control.scheduling.fit import CAPACITY, misfit
-from meshswarm.control.scheduling.loads import Load, load_of, with_claims
+from meshswarm.control.scheduling.loads import Load, Occupied, load_of, with_claims
 from meshswarm.control.scheduling.priorities import making_way
 from meshswarm.control.scheduling.units import Unit
 from meshswarm.ids import NodeId, ServiceId, TaskId
@@ -32,15 +32,20 @@ class Occupancy:
         self.special = {*self._claims.nodes, *state.nominated, *self._left}
         """The nodes whose load may differ from that of their tasks."""
 
-    def of(self, node_id: NodeId, gone: Collection[TaskId] = ()) -> Load:
+    def of(self, node_id: NodeId, gone: Collection[TaskId] = ()) -> Occupied:
         """Return the node's load, without the tasks in `gone` too."""
         state = self._state
         if gone or node_id in self._left:
             load = state.load_without(node_id, {*self._without, *gone})
         else:
             load = state.load_of(node_id)
+        return self.with_claims_on(node_id, load)
+
+    def with_claims_on(self, node_id: NodeId, load: Load) -> Occupied:
+        """Return this load of the node's tasks together with the claims of others."""
+        state = self._state
         if not (nominated := state.held_on(node_id)) and node_id not in self.special:
-            return load
+            return Occupied(load)
         names = {one.claimant for one in nominated}
         derived = (one for one in self._claims.on(node_id) if one.claimant not in names)
         claims = against(state.view, (*derived, *nominated), self._unit, self._outranks)

@@ -19,7 +19,7 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.filters import filters_by_load, suits, value_of
 from meshswarm.control.scheduling.fit import fits
 from meshswarm.control.scheduling.followers import followers_of
-from meshswarm.control.scheduling.loads import Load, More, more_of
+from meshswarm.control.scheduling.loads import More, Occupied, more_of, with_task
 from meshswarm.control.scheduling.occupancy import Occupancy
 from meshswarm.control.scheduling.score import MEMORY_BYTES, NANO_CPUS, WHOLE
 from meshswarm.control.scheduling.units import Unit
@@ -166,10 +166,10 @@ class _Loads:
     def __init__(self, state: PassState) -> None:
         self._state = state
         self._occupancy = Occupancy(state, Unit())
-        self._changed: dict[NodeId, Load] = {}
+        self._changed: dict[NodeId, Occupied] = {}
         self._less: dict[NodeId, tuple[int, int]] = {}
 
-    def of(self, node_id: NodeId) -> Load:
+    def of(self, node_id: NodeId) -> Occupied:
         """Return the node's load with the tasks that move there.
 
         Tasks that leave still count, since they run until their successors have started.
@@ -192,7 +192,7 @@ class _Loads:
             nano_cpus + more.weighed_nano_cpus,
             memory_bytes + more.weighed_memory_bytes,
         )
-        self._changed[target] = self.of(target).plus(more)
+        self._changed[target] = with_task(self.of(target), more)
 
 
 class _Board:

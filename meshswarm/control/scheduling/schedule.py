@@ -25,7 +25,7 @@ from meshswarm.control.scheduling.filters import (
 )
 from meshswarm.control.scheduling.fit import fits
 from meshswarm.control.scheduling.followers import followers_of, tasks_beside
-from meshswarm.control.scheduling.loads import Load, more_of
+from meshswarm.control.scheduling.loads import Load, Occupied, more_of, with_task
 from meshswarm.control.scheduling.max_skew import skew_of
 from meshswarm.control.scheduling.nowhere import spec_to_place, why_nowhere
 from meshswarm.control.scheduling.occupancy import Occupancy
@@ -277,9 +277,8 @@ def _place_group(state: PassState, group: Group, failures: Counter[NodeId]) -> S
     for node in _candidates(state, group):
         if suited is not None and not suited(node):
             continue
-        load = known.get(node.id)
-        if load is None or node.id in special:
-            load = occupancy.of(node.id)
+        unclaimed = None if node.id in special else known.get(node.id)
+        load = occupancy.of(node.id) if unclaimed is None else Occupied(unclaimed)
         is_let_in_by_all = asks_only_to_be_let_in and not (
             load.shunned or node.description.low_disk
         )
@@ -327,16 +326,16 @@ class _Following:
         """How many of the spec's devices are for the members. The rest are for sidecars, which get
         them when they start."""
         self._by_more, self._more = filters_by_more(spec, name), more_of(spec, name)
-        self._loads: dict[NodeId, Load] = {}
+        self._loads: dict[NodeId, Occupied] = {}
         self._placed: dict[NodeId, int] = {}
         self.is_plain = not (self._by_more or spec.devices or spec.placement.affinities)
         """Whether no member can keep the next one off a node. The nodes' loads are then counted
         only once, at the end."""
 
-    def loads(self) -> dict[NodeId, Load]:
+    def loads(self) -> dict[NodeId, Occupied]:
         """Return the loads of the nodes that got members."""
         for node_id, times in self._placed.items():
-            self._loads[node_id] = self._loads[node_id].plus(self._more, times=times)
+            self._loads[node_id] = Occupied(self._loads[node_id].plus(self._more, times=times))
         self._placed.clear()
         return self._loads
 
@@ -360,7 +359,7 @@ class _Following:
         devices = granted(node, spec, load) if spec.devices else ()
         own = devices[: self._own_devices]
         self.bound.append(_bound(self._group.members[len(self.bound)], node_id, own))
-        load = self._loads[node_id] = load.plus(self._more, devices)
+        load = self._loads[node_id] = with_task(load, self._more, devices)
         return self._score(node, load) if fits(self._unit, node, load, self._by_more) else None
 
 

@@ -16,7 +16,7 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.filters import Refusal, suits
 from meshswarm.control.scheduling.fit import misfit
 from meshswarm.control.scheduling.followers import followers_of
-from meshswarm.control.scheduling.loads import Load, shunned_by
+from meshswarm.control.scheduling.loads import Occupied, shunned_by
 from meshswarm.control.scheduling.low_disks import waits_for_space
 from meshswarm.control.scheduling.units import single
 from meshswarm.control.standby.candidates import can_run, is_only_manager, is_open
@@ -280,7 +280,7 @@ def is_being_left(view: View, node_id: NodeId, name: str) -> bool:
 
 
 def why_not_home(
-    view: View, home: Home, spec: TaskSpec, name: str, loads: Mapping[NodeId, Load], now_ms: int
+    view: View, home: Home, spec: TaskSpec, name: str, loads: Mapping[NodeId, Occupied], now_ms: int
 ) -> str:
     """Return why no node with the slot's volumes takes it, and the command that helps, if any.
 

@@ -6,6 +6,8 @@ Each node has 8 GiB, so it takes either the database or its rival. Both have the
 import pytest
 from attrs import evolve
 
+from meshswarm.features.pools.decide.room import Room
+from meshswarm.model.node_pool import NodeOffer, NodePool, PoolSpec
 from meshswarm.model.service import Mode
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase
 from meshswarm.reports.why import why
@@ -68,6 +70,16 @@ def test_why_tells_a_claim_from_a_task():
     assert (TO_MOVE,) == slot.refusals["b"]
     assert slot.refusals["a"][-1].endswith("unreserved because of vip")
     assert TO_MOVE in slot.message
+
+
+def test_a_pool_adds_a_node_for_a_task_that_a_claim_keeps_waiting():
+    world = _two_nodes([_database("db", 5)], [], _SlowCopies)
+    world.deploy(_vip(5), _app(5, "rival"))
+    assert TO_MOVE in why_rival_waits(world)
+    offer = NodeOffer(resources=B.description.resources, runtimes=B.description.runtimes)
+    pool = NodePool(name="p", spec=PoolSpec(provider=("x",), max_nodes=3, offer=offer))
+    demand = Room(world.view, world.now_ms).demand(pool)
+    assert (1, ("rival",)) == (demand.nodes, demand.services)
 
 
 @pytest.mark.parametrize("kind", ["replicated", "global", "sidecar"])

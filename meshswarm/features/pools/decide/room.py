@@ -10,10 +10,11 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.filters import granted
 from meshswarm.control.scheduling.fit import fits, misfit
 from meshswarm.control.scheduling.followers import with_followers
-from meshswarm.control.scheduling.loads import Load, more_of
+from meshswarm.control.scheduling.loads import UNOCCUPIED, Load, Occupied, more_of, with_task
 from meshswarm.control.scheduling.max_skew import skew_of
+from meshswarm.control.scheduling.occupancy import Occupancy
 from meshswarm.control.scheduling.schedule import home_of_task
-from meshswarm.control.scheduling.units import Unit
+from meshswarm.control.scheduling.units import Unit, single
 from meshswarm.control.services.slots import Slot
 from meshswarm.features.pools.decide.kept_nodes import job_on
 from meshswarm.ids import NodeId
@@ -94,7 +95,7 @@ class Room:
             if one.phase.is_coming
         }
         nodes = [*(node for node in self._open if node.id not in coming), *coming.values()]
-        loads = {node.id: self._base_load(node) for node in coming.values()}
+        loads: dict[NodeId, Load] = {node.id: self._base_load(node) for node in coming.values()}
         new, sample = imagined(pool.spec.offer, f"{pool.name}-new"), sample_of(self._view, pool)
         with_new = evolve(self._view, nodes=self._view.nodes.set(new.id, new))
         packing = _Packing(PassState(with_new, self._now_ms), nodes, loads)
@@ -183,14 +184,14 @@ class Room:
         ]
         return sorted(groups, key=_size, reverse=True)
 
-    def _base_load(self, node: Node) -> Load:
+    def _base_load(self, node: Node) -> Occupied:
         """Return the load that global services would put on the node if it were empty."""
-        load = Load()
+        load = UNOCCUPIED
         for service in self._view.sorted_services():
             spec, name = service.spec.task, service.spec.name
             is_standing = service.spec.mode.is_global and service.id not in self._view.runs
             if is_standing and fits(Unit(tasks=((name, spec),)), node, load):
-                load = load.plus(more_of(spec, name), granted(node, spec, load))
+                load = with_task(load, more_of(spec, name), granted(node, spec, load))
         return load
 
 
@@ -235,7 +236,8 @@ class _Packing:
         if skew is not None:
             for known in placed.elements():
                 skew.note(self._nodes[known])
-        position, unit = start, Unit(tasks=((name, spec),))
+        unit = single(self._state.view, name, spec, {task.slot for task in group.tasks})
+        position, occupancy = start, Occupancy(self._state, unit)
         while count:
             if position >= (len(self._nodes) if stop is None else stop):
                 if more is None or (skew is not None and skew.against(more[0])):
@@ -243,11 +245,12 @@ class _Packing:
                 self._nodes.append(evolve(more[0], id=NodeId(f"new-{position}")))
                 self._loads[self._nodes[-1].id] = more[1]
             node = self._nodes[position]
-            load = self._loads.get(node.id) or self._state.load_of(node.id)
+            of_tasks = self._loads.get(node.id) or self._state.load_of(node.id)
+            load = occupancy.with_claims_on(node.id, of_tasks)
             if not fits(unit, node, load) or (skew is not None and skew.against(node)):
                 position += 1
                 continue
-            self._loads[node.id] = load.plus(weight, granted(node, spec, load))
+            self._loads[node.id] = of_tasks.plus(weight, granted(node, spec, load))
             placed[position] += 1
             count -= 1
             if skew is not None:  # a zone that was too full may take a task now

@@ -21,6 +21,7 @@ from meshswarm.store.view import Table, View
 TABLES = (
     *(Table.NODE_POOLS, Table.NODES, Table.MEMBERS, Table.SERVICES, Table.REVISIONS, Table.TASKS),
     *(Table.RUNS, Table.JOBS, Table.HELD_VOLUMES, Table.VOLUME_TRANSFERS, Table.IMAGES),
+    *(Table.VOLUME_SETS, Table.ROLLOUTS),
 )
 """The tables that the decision reads."""
 
