@@ -133,3 +133,5 @@ class Examination:
     task: TaskSpec
     former: NeededImage | None = None
     """The image with which the data has run so far."""
+    only_library: bool = False
+    """Whether only the C libraries of the two images are compared, as for any PostgreSQL."""

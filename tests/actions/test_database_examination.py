@@ -47,11 +47,11 @@ class Cluster(test_same_images.Cluster):
 
         return SimpleNamespace(call=call)
 
-    def up(self, image="postgres:17"):
+    def up(self, image="postgres:17", options="--resolve-image always"):
         db = f"image: '{image}', volumes: ['data:/var/lib/postgresql/data']"
         db += f", x-meshswarm: {{{AUTO}, volumes: {{standby: postgres}}}}"
         web = f"image: 'app:1', x-meshswarm: {{{AUTO}}}"
-        self.deploy(web, others=f"db: {{{db}}}", below="volumes: {data: {}}")
+        self.deploy(web, options, others=f"db: {{{db}}}", below="volumes: {data: {}}")
         return self.digests
 
     @property
@@ -73,7 +73,7 @@ def cluster(tmp_path, monkeypatch):
 
 
 def test_up_deploys_the_rest_and_keeps_the_database_as_the_plan_foretells(cluster, capsys):
-    assert 0 == cluster.run("plan")
+    assert 0 == cluster.run("plan --resolve-image always")
     assert "t_db keeps its image if the new one has another glibc" in capsys.readouterr().err
     assert {"t_web": NEW, "t_db": OLD} == cluster.up()
     assert KEPT in capsys.readouterr().err
@@ -85,18 +85,21 @@ def test_a_moved_tag_passes_unless_the_node_names_a_change(cluster, finding):
     assert NEW == cluster.up()["t_db"]
 
 
-def test_another_name_only_warns(cluster, capsys):
-    assert NEW == cluster.up("postgres:17-trixie")["t_db"]
+def test_another_name_is_refused_until_the_change_is_accepted(cluster, capsys):
+    line = "service update -d t_db --image postgres:17-trixie"
+    assert (test_same_images.CONFLICT, OLD) == (cluster.run(line), cluster.digests["t_db"])
+    assert CHANGED in capsys.readouterr().err
+    assert NEW == cluster.up("postgres:17-trixie", "--accept-database-changes")["t_db"]
     assert CHANGED in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("is_rollback", [False, True], ids=["a build", "a rollback"])
-def test_a_chosen_image_with_the_same_name_only_warns(cluster, is_rollback):
+def test_a_build_is_refused_and_a_rollback_only_warns(cluster):
     view, record = cluster.view, Recorder(ignore)
-    if not is_rollback:
-        cluster.view = evolve(view, images=view.images.set(NEW, object()))
+    cluster.view = evolve(view, images=view.images.set(NEW, object()))
     specs = [pinned(view.find_service("t_db").spec, NEW)]
-    call = examination.examine_databases(cluster, view, specs, record, is_rollback=is_rollback)
+    with pytest.raises(Conflict):
+        asyncio.run(examination.examine_databases(cluster, view, specs))
+    call = examination.examine_databases(cluster, view, specs, record, is_accepted=True)
     assert {} == asyncio.run(call)
     (warning,) = record.result.warnings
     assert CHANGED in warning

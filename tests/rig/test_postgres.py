@@ -453,10 +453,11 @@ def test_the_recipe_for_a_new_major_version_brings_all_rows_or_leaves_the_app_st
     shop.protected()
 
 
-def test_another_glibc_gets_a_warning_and_doctor_names_the_databases_with_an_old_order(shop):
+def test_another_glibc_needs_consent_and_doctor_names_the_databases_with_an_old_order(shop):
     old = "locale_provider builtin builtin_locale 'C' collation_version '0' template template0"
     shop.sql(f"create database sorted {old}")
     shop.choose(18, "18-next")
 
-    assert "from glibc 2.36 to glibc 2.41" in shop.shell("meshswarm up -d").stderr
+    assert "from glibc 2.36 to glibc 2.41" in shop.shell("meshswarm up -d", fails=True).stderr
+    shop.shell("meshswarm up -d --accept-database-changes")
     eventually(lambda: "(found: sorted)" in " ".join(shop.cli.try_("doctor").stdout.split()))

@@ -5,16 +5,16 @@ from collections.abc import Iterable, Sequence
 
 from attrs import evolve, frozen
 
-from meshswarm.actions.events import Level, Notice, Tell, ignore, info, note, warn, warning
+from meshswarm.actions.events import Level, Notice, Tell, ignore, info, note, warning
+from meshswarm.actions.registries.data_images import KeptImage
 from meshswarm.actions.registries.logins import check_login, store_login
 from meshswarm.actions.registries.pins import (
-    Unpinned,
     Unresolved,
     known_digest,
     pinned,
     present_digest,
 )
-from meshswarm.actions.registries.resolving import TABLES, resolve_digests, resolve_stack
+from meshswarm.actions.registries.resolving import TABLES, Remark, resolve_digests, resolve_stack
 from meshswarm.client import Client
 from meshswarm.errors import Denied, Invalid, NotFound, Unavailable
 from meshswarm.model.image import short
@@ -145,13 +145,14 @@ async def take_logins(client: Client, specs: Iterable[ServiceSpec], tell: Tell) 
             tell(info(f"stored this host's login for {host} in the cluster"))
 
 
-async def _warn(client: Client, warnings: Sequence[Unresolved | Unpinned], tell: Tell) -> None:
-    warn(tell, map(str, warnings))
+async def _warn(client: Client, warnings: Sequence[Remark], tell: Tell) -> None:
+    for remark in warnings:
+        tell((note if isinstance(remark, KeptImage) else warning)(str(remark)))
     for hint in sorted({await _hint(client, one) for one in _unresolved(warnings)} - {""}):
         tell(Notice(Level.HINT, hint))
 
 
-def _unresolved(warnings: Sequence[Unresolved | Unpinned]) -> list[Unresolved]:
+def _unresolved(warnings: Sequence[Remark]) -> list[Unresolved]:
     return [one for one in warnings if isinstance(one, Unresolved)]
 
 

@@ -96,11 +96,12 @@ def is_of_hosts(view: View, spec: ServiceSpec, copies: Copies) -> bool:
 
 
 def chosen_digest(
-    view: View, spec: ServiceSpec, copies: Copies, answer: RegistryAnswer
+    view: View, spec: ServiceSpec, copies: Copies, answer: RegistryAnswer, kept: str = ""
 ) -> tuple[str, Unresolved | Unpinned | None]:
     """Return the digest to run after the registry's answer, and the warning if one is due.
 
-    If the service `runs_unpinned`, the view must have the tasks.
+    `kept` is the digest that the service's data has run with. If the service `runs_unpinned`, the
+    view must have the tasks.
     """
     held = [copy for copy in copies if copy is not None]
     if answer.verdict is Verdict.ACCEPTED:
@@ -108,12 +109,17 @@ def chosen_digest(
         if is_current and _stays_unpinned(view, spec):
             return "", Unpinned(service=spec.name)
         return answer.digest, None
-    pulled = [(copy.created_ms, copy.digests[0]) for copy in held if copy.is_pulled]
-    digest = _cluster_digest(view, spec)
-    if not digest and len(pulled) < len(held):
+    digest = kept or _cluster_digest(view, spec)
+    if not digest and not all(copy.is_pulled for copy in held):
         return "", None  # some hosts have an image of their own
-    digest = "" if _stays_unpinned(view, spec) else digest or max(pulled, default=(0, ""))[1]
+    digest = "" if _stays_unpinned(view, spec) else digest or newest_pulled(held)
     return digest, Unresolved(image=str(spec.task.image), answer=answer, fallback=digest)
+
+
+def newest_pulled(copies: Copies) -> str:
+    """Return the digest of the newest image that a node has pulled; "" if none has."""
+    pulled = ((copy.created_ms, copy.digests[0]) for copy in copies if copy and copy.is_pulled)
+    return max(pulled, default=(0, ""))[1]
 
 
 def present_digest(view: View, spec: ServiceSpec) -> str:

@@ -7,7 +7,10 @@ await client.propose(PutStack(spec=stack))
 import asyncio
 from collections.abc import Sequence
 
-from meshswarm.actions.registries import pins
+from attrs import evolve
+
+from meshswarm.actions.registries import data_images, pins
+from meshswarm.actions.registries.data_images import KeptImage
 from meshswarm.actions.registries.pins import Copies, Unpinned, Unresolved
 from meshswarm.client import Client
 from meshswarm.control.scheduling.filters import suits
@@ -36,6 +39,8 @@ from meshswarm.store.view import Table, View
 
 TABLES = (Table.NODES, Table.SERVICES, Table.JOBS, Table.IMAGES)
 
+Remark = Unresolved | Unpinned | KeptImage
+
 MAX_NODES = 12
 """How many of a service's nodes are asked which image they have."""
 
@@ -44,8 +49,8 @@ COPIES_S = 3.0
 
 
 async def resolve_stack(
-    client: Client, stack: StackSpec, resolve: Resolve = Resolve.ALWAYS
-) -> tuple[StackSpec, list[Unresolved | Unpinned]]:
+    client: Client, stack: StackSpec, resolve: Resolve = Resolve.STATELESS
+) -> tuple[StackSpec, list[Remark]]:
     """Return the stack with digests, and warnings about the tags and services that got none."""
     specs = [*stack.services, *(job.service for job in stack.jobs)]
     digests, warnings = await resolve_digests(client, specs, resolve)
@@ -58,7 +63,7 @@ async def resolve_digests(
     resolve: Resolve = Resolve.ALWAYS,
     *,
     is_forced: bool = False,
-) -> tuple[dict[str, str], list[Unresolved | Unpinned]]:
+) -> tuple[dict[str, str], list[Remark]]:
     """Return the digests by service name, and warnings about the tags and services that got none.
 
     A spec that has a digest keeps it. With `is_forced`, images in the engines do not count.
@@ -72,12 +77,24 @@ async def resolve_digests(
     copies = {spec.name: () if is_forced else survey.copies_of(spec) for spec in left}
     left = [spec for spec in left if not pins.is_of_hosts(view, spec, copies[spec.name])]
     answers = await survey.ask_registries(left)
-    if any(pins.runs_unpinned(view, spec) for spec in left):
-        view = await client.read(*TABLES, Table.TASKS)
-    warnings = []
+    keeps = resolve is not Resolve.ALWAYS and bool(left)
+    tables = [*data_images.TABLES] if keeps else []
+    tables += [Table.TASKS] if any(pins.runs_unpinned(view, spec) for spec in left) else []
+    if tables:
+        view = await client.read(*dict.fromkeys((*TABLES, *tables)))
+    warnings: list[Remark] = []
     for spec in left:
         answer = answers[_tag(spec)]
-        digests[spec.name], warning = pins.chosen_digest(view, spec, copies[spec.name], answer)
+        kept = data_images.kept_digest(view, spec) if keeps else None
+        if kept == "":
+            kept = pins.newest_pulled(copies[spec.name])
+        if kept and answer.verdict is Verdict.ACCEPTED and answer.digest != kept:
+            answer = evolve(answer, digest=kept)
+            if (remark := KeptImage(image=str(spec.task.image))) not in warnings:
+                warnings.append(remark)
+        digests[spec.name], warning = pins.chosen_digest(
+            view, spec, copies[spec.name], answer, kept or ""
+        )
         # Without any engine no task starts, and the tasks say why.
         if warning is not None and warning not in warnings and (survey.nodes or is_forced):
             warnings.append(warning)

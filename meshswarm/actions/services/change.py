@@ -120,9 +120,10 @@ async def _submit(
     updates = [one.spec for one in commands if isinstance(one, PutService | PostService)]
     goes_back = any(isinstance(one, RollBackService) for one in commands)
     specs = _new_specs(view, commands)
-    if held := await examine_databases(client, view, specs, tell, is_rollback=goes_back):
+    is_accepted |= goes_back
+    if held := await examine_databases(client, view, specs, tell, is_accepted=is_accepted):
         raise Conflict("; ".join(held.values()), details=["nothing was changed"])
-    await check_databases(client, specs, tell, is_accepted=is_accepted or goes_back, pull_s=WAIT_S)
+    await check_databases(client, specs, tell, is_accepted=is_accepted, pull_s=WAIT_S)
     await before_update(client, view, updates, tell)
     tell(Proposing())
     outcomes = [await client.propose(command) for command in commands]

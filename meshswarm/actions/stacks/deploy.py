@@ -23,6 +23,7 @@ from meshswarm.actions.events import (
     note,
     warn,
 )
+from meshswarm.actions.registries import data_images
 from meshswarm.actions.registries.deploying import resolved_stack, take_logins, tell_of_digests
 from meshswarm.actions.registries.pins import present_digest, with_digests
 from meshswarm.actions.services.stopping import dependencies_first
@@ -244,14 +245,17 @@ async def _fetched(
     part = await with_contents(client, before, loaded, part, tell, sends=True)
     await prefetch_images(client, before, with_rest(before, part, choices.only), fetch_s, tell)
     part = await with_kept_digests(client, before, part, fetch_s, tell)
-    spec = await _examined(client, before, with_rest(before, part, choices.only), tell)
+    spec = await _examined(client, before, with_rest(before, part, choices.only), choices, tell)
     await check_data(client, loaded, part_of(spec, choices.only), choices, tell, pull_s=fetch_s)
     return part, spec
 
 
-async def _examined(client: Client, before: View, stack: StackSpec, tell: Tell) -> StackSpec:
+async def _examined(
+    client: Client, before: View, stack: StackSpec, choices: Choices, tell: Tell
+) -> StackSpec:
     """Return the stack with the present digests of the databases that must keep their images."""
-    held = await examine_databases(client, before, stack.services, tell)
+    accepts = choices.accepts_database_changes
+    held = await examine_databases(client, before, stack.services, tell, is_accepted=accepts)
     warn(tell, held.values())
     return with_digests(
         stack, lambda x: present_digest(before, x) if x.name in held else x.task.image_digest
@@ -396,6 +400,14 @@ async def pull(
         return
     stack = await resolved_stack(client, part_of(loaded.spec, names), Resolve.ALWAYS, tell)
     ready = await fetch_images(client, stack.name, list(specs_of(stack)), timeout_s, tell)
+    fetched = [spec for spec in specs_of(stack) if spec.name in ready]
+    try:
+        data_images.note_pulls(await client.read(*data_images.TABLES), fetched)
+    except OSError as error:
+        raise MeshswarmError(
+            f"cannot note the pulled images for the next deploy: {error}",
+            hint="meshswarm up -d --pull always",
+        ) from error
     tell(Accepted(tuple((name, "image ready") for name in sorted(ready))))
     if missing := sorted(set(names) - ready):
         raise Unavailable(f"no node got the image of {listed(missing)}", hint="meshswarm node ls")

@@ -6,12 +6,10 @@ first one, and run on its data.
 """
 
 import contextlib
-import fcntl
-import json
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from meshswarm.actions.user_folders import state_home
+from meshswarm.actions.user_folders import notes_in, put_note, state_home
 from meshswarm.compose.default_names import normalised
 from meshswarm.errors import Conflict
 from meshswarm.model.stack import Stack, StackSpec
@@ -20,9 +18,6 @@ from meshswarm.store.view import Table, View
 if TYPE_CHECKING:
     from meshswarm.client import Client
     from meshswarm.compose.project import Project
-
-KEPT = 1_000
-"""The number of stacks that are remembered; the oldest are forgotten."""
 
 
 async def check_project(client: "Client", spec: StackSpec, project: "Project") -> None:
@@ -50,7 +45,7 @@ def deployed_from(view: View, name: str) -> Path | None:
 
     A removed stack counts too, because its volumes stay.
     """
-    known = _remembered(_record())
+    known = notes_in(_record())
     if (stack := view.stacks.get(name)) is not None:
         file = known.get(_key(stack))
     else:
@@ -68,7 +63,7 @@ def refuse_other_project(record: Path, stack: Stack, project: "Project") -> None
     This concerns only stacks that are named after their folder, since two folders can have the same
     name by accident. A name in the file or after `-p` was chosen on purpose.
     """
-    before = _remembered(record).get(_key(stack))
+    before = notes_in(record).get(_key(stack))
     now = project.files[0].path
     is_from_folder = project.name is None and normalised(Path(now).parent.name) == stack.name
     if before is None or not is_from_folder or Path(before).parent == Path(now).parent:
@@ -85,27 +80,9 @@ def remember(record: Path, stack: Stack, project: "Project") -> None:
     """Note that the stack was deployed from this project's file."""
     # Without a home directory, as in many CI jobs, only the check for other projects is missing.
     with contextlib.suppress(OSError):
-        record.parent.mkdir(parents=True, exist_ok=True)
-        with record.with_suffix(".lock").open("a") as lock:
-            with contextlib.suppress(OSError):  # some network file systems have no locks
-                fcntl.flock(lock, fcntl.LOCK_EX)
-            known = _remembered(record)
-            known.pop(_key(stack), None)
-            known[_key(stack)] = project.files[0].path
-            aside, newest = record.with_suffix(".new"), dict(list(known.items())[-KEPT:])
-            aside.write_text(json.dumps(newest, indent=0), encoding="utf-8")
-            aside.replace(record)
+        put_note(record, _key(stack), project.files[0].path)
 
 
 def _key(stack: Stack) -> str:
     """Return a key that differs for stacks of the same name in other clusters."""
     return f"{stack.name} {stack.created_at_ms}"
-
-
-def _remembered(record: Path) -> dict[str, str]:
-    """Return the files by stack. A missing or damaged record counts as empty."""
-    try:
-        known = json.loads(record.read_text(encoding="utf-8"))
-    except (OSError, ValueError):
-        return {}
-    return {key: str(file) for key, file in known.items()} if isinstance(known, dict) else {}

@@ -28,6 +28,7 @@ from meshswarm.errors import Conflict, Invalid, MeshswarmError
 from meshswarm.forecast.forecast import Forecast, Question, forecast_with_view
 from meshswarm.formats.wording import count
 from meshswarm.ids import Index
+from meshswarm.model.databases import POSTGRES, database_of
 from meshswarm.model.image import familiar
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.service import ServiceSpec
@@ -100,8 +101,10 @@ async def dry_run(
         files = [*trial_commands(view, loaded), *await sealed_again(client, view, loaded)]
     except (Conflict, Invalid) as error:
         return Planned(refused=error)
-    for one in streamed(stack.services):
-        if has_moved_tag(view, one, view.images):
+    for one in stack.services:
+        if (streamed([one]) or database_of(one.task) == POSTGRES) and has_moved_tag(
+            view, one, view.images
+        ):
             tell(note(f"{one.name} keeps its image if the new one has another glibc"))
     commands = (*files, *bindings, PutStack(spec=stack))
     own = (one for one in commands if not isinstance(one, PutSecretsKey))  # a manager adds that

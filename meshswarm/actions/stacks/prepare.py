@@ -52,7 +52,7 @@ class Choices:
     """Whether the stack may take the place of another project with the same name."""
     may_remove: Collection[str] | None = None
     """The only services and jobs that may be removed, such as those of a plan; None for any."""
-    resolve: Resolve = Resolve.ALWAYS
+    resolve: Resolve = Resolve.STATELESS
     rebuild: bool | None = None
     """Whether all images are built, or none; None for those that the cluster lacks."""
     build_on: str | None = None

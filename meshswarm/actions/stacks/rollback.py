@@ -174,7 +174,7 @@ async def roll_back(
     view = await client.read(*before.TABLES)
     await fetch_for_rollback(client, changed_specs(view, plan.spec), wait_s, record)
     if not plan.sets:
-        await examine_databases(client, view, plan.spec.services, record, is_rollback=True)
+        await examine_databases(client, view, plan.spec.services, record, is_accepted=True)
     async with replayed(client, [(x, plan.command.snapshots[x.id]) for x in plan.sets], record):
         record(Proposing())
         effects = (await client.propose(plan.command)).effects

@@ -109,7 +109,7 @@ def up(
     replace: Replace = False,
     timeout: Timeout = WAIT_S,
     output: Output = None,
-    resolve: ResolveImage = Resolve.ALWAYS,
+    resolve: ResolveImage = Resolve.STATELESS,
     with_logins: WithRegistryAuth = False,
     no_wait: NoWait = False,
     dry_run: DryRun = False,
@@ -258,7 +258,8 @@ def pull(
 ) -> None:
     """Pull a project's images for its next deploy.
 
-    The nodes that run a service pull its image. For a new service, one suitable node does.
+    The nodes that run a service pull its image. For a new service, one suitable node does. Your
+    next deploy runs these images, also in services with data.
 
     Example: `meshswarm pull`
     """

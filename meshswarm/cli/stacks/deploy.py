@@ -80,7 +80,7 @@ def deploy(
     profiles: Profiles = None,
     env_files: EnvFiles = None,
     replace: Replace = False,
-    resolve: ResolveImage = Resolve.ALWAYS,
+    resolve: ResolveImage = Resolve.STATELESS,
     with_logins: WithRegistryAuth = False,
     build: Rebuild = None,
     build_on: BuildOn = None,

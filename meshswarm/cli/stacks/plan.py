@@ -45,7 +45,7 @@ def plan(
             "--replace", help="Plan the removal of another project that has the same name."
         ),
     ] = False,
-    resolve: ResolveImage = Resolve.ALWAYS,
+    resolve: ResolveImage = Resolve.STATELESS,
     build: Rebuild = None,
     exit_code: Annotated[
         bool,

@@ -118,8 +118,8 @@ ResolveImage = Annotated[
     Resolve,
     typer.Option(
         "--resolve-image",
-        help="When to ask registries for the digests of tags: at every deploy, only for new "
-        "services and changed names, or never.",
+        help="Which services get the newest image of their tag: all, those without data, only "
+        "new services and changed names, or none.",
     ),
 ]
 

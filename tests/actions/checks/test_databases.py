@@ -250,7 +250,7 @@ def test_a_moved_tag_is_judged_by_its_image(cluster, monkeypatch, major, digest)
         image="postgres", more="x-meshswarm: {image: {update: auto, window: '* * * * *'}}"
     )
     cluster.answer = has(NEW)
-    assert (0 if digest == NEW else REFUSED) == cluster.ask("plan")
+    assert (0 if digest == NEW else REFUSED) == cluster.ask("plan --resolve-image always")
     for _ in range(2):
         asyncio.run(update_images(cluster, SINCE_MS, ignore))
     service = cluster.view.find_service("t_db")

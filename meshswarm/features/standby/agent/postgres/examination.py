@@ -18,9 +18,11 @@ from meshswarm.pacing.timeouts import time_limit
 
 ANSWER_S = 60.0
 
-_PROBE = """
+_LIBRARY = "echo /lib/ld-musl-*; getconf GNU_LIBC_VERSION || true"
+
+_PROBE = f"""
 for one in psql pg_basebackup pg_waldump awk; do command -v $one || exit 0; done
-postgres --version; echo /lib/ld-musl-*; getconf GNU_LIBC_VERSION || true
+postgres --version; {_LIBRARY}
 """
 
 _MUSL = "musl"
@@ -34,6 +36,9 @@ async def examine(containers: Containers, pool: Folders, asked: Examination) -> 
     Return how glibc changes for the data, as in "glibc 2.36 to glibc 2.41"; "" if it does not.
     """
     do, engine, image = containers.calls.run, containers.engine, images_needed(asked.task)[0]
+    if asked.only_library:
+        old = _library_in(await _output_of(containers, asked.former or image, _LIBRARY))
+        return _change(old, _library_in(await _output_of(containers, image, _LIBRARY)))
     described = await do(engine.image, await containers.image_of(image))
     launch = launch_of(asked.task, (described or {}).get("Config") or {})
     version, library = await _build_of(containers, image)
@@ -53,21 +58,33 @@ async def examine(containers: Containers, pool: Folders, asked: Examination) -> 
     if not data.volume.is_relative_to(pool.root):
         await pool.require_room(asked.volume, await do(folders.size_of, data.volume))
         await _check_server(containers, asked.volume, data, launch)
-    return f"{before} to {library}" if before and library and before != library else ""
+    return _change(before, library)
+
+
+def _change(old: str, new: str) -> str:
+    return f"{old} to {new}" if old and new and old != new else ""
+
+
+async def _output_of(containers: Containers, image: NeededImage, script: str) -> str:
+    config = await containers.config(image, "65534:65534", ("sh", "-c", script), {})
+    async with time_limit(ANSWER_S), containers.passing(config) as name:
+        return await containers.ended(name)
 
 
 async def _build_of(containers: Containers, image: NeededImage) -> tuple[int, str]:
     """Return the image's major version of PostgreSQL, and its C library; "" if that is unknown."""
-    config = await containers.config(image, "65534:65534", ("sh", "-c", _PROBE), {})
-    async with time_limit(ANSWER_S), containers.passing(config) as name:
-        output = await containers.ended(name)
+    output = await _output_of(containers, image, _PROBE)
     if (found := re.search(r"\(PostgreSQL\) (\d{1,3})", output)) is None:
         said = f"{image.image} lacks one of postgres, psql, pg_basebackup, pg_waldump and awk"
         raise Conflict(said, hint="`standby: true` works with any image")
+    return int(found[1]), _library_in(output)
+
+
+def _library_in(output: str) -> str:
     if "ld-musl-*" not in output:
-        return int(found[1]), _MUSL
+        return _MUSL
     glibc = re.search(r"^glibc \d{1,3}\.\d{1,3}", output, re.MULTILINE)
-    return int(found[1]), glibc[0] if glibc else ""
+    return glibc[0] if glibc else ""
 
 
 def _check_data(data: DataFolder, version: int) -> bool:
