@@ -9,6 +9,7 @@ from meshswarm.model.git import Folder, GitSource, SyncOutcome
 from meshswarm.model.git_messages import HOOKS, Keys
 from meshswarm.reports import git as words
 from meshswarm.reports.explain.slots import is_down
+from meshswarm.store.lookups.git import folders_of
 from meshswarm.store.view import View
 
 AUTHOR_WIDTH = 18
@@ -35,7 +36,7 @@ def stacks(view: View, sources: Iterable[GitSource], now_ms: int) -> Listing:
     def message(row: Row) -> str:
         stack = view.git_stacks[str(row["name"])]
         source = view.git_sources[stack.source]
-        is_first = source.spec.folders[0].stack == stack.name
+        is_first = folders_of(view, source)[0].stack == stack.name
         remarks = words.source_remarks(view, source, now_ms) if is_first else []
         remarks += words.stack_remarks(view, stack, now_ms, names_commit=False)
         more = f"meshswarm git inspect {source.name}"
@@ -62,7 +63,7 @@ def stacks(view: View, sources: Iterable[GitSource], now_ms: int) -> Listing:
             Column("SUBJECT", "subject", is_wide=True),
             Column("MESSAGE", message, is_note=True, has_lines=True),
         ),
-        rows=[stack_row(view, one, folder) for one in sources for folder in one.spec.folders],
+        rows=[stack_row(view, one, folder) for one in sources for folder in folders_of(view, one)],
         if_empty=NO_SOURCE,
     )
 
@@ -116,7 +117,7 @@ def source_row(view: View, source: GitSource) -> Row:
         "has_login": login is not None,
         "deploy_key": (login and login.deploy_key) or None,
         "host_keys": list(login.host_keys) if login else [],
-        "stacks": [stack_row(view, source, folder) for folder in spec.folders],
+        "stacks": [stack_row(view, source, folder) for folder in folders_of(view, source)],
     }
 
 

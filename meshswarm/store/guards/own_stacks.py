@@ -74,15 +74,9 @@ class _Reader:
             )
         if table is Table.HTTP_ENTRIES:
             return tuple(map(self._with_own_domains, rows))
-        if table is Table.GIT_SOURCES:
-            return tuple(row for row in map(self._with_own_folders, rows) if row.spec.folders)
         if table is Table.NODES:
             return tuple(map(self._with_own_containers, rows))
         return tuple(row for row in rows if table in SHARED or self._is_own(row))
-
-    def _with_own_folders(self, source: GitSource) -> GitSource:
-        own = tuple(folder for folder in source.spec.folders if folder.stack in self._stacks)
-        return evolve(source, spec=evolve(source.spec, folders=own))
 
     def _with_own_containers(self, node: Node) -> Node:
         def own(services: Mapping[str, str]) -> dict[str, str]:
@@ -128,6 +122,8 @@ class _Reader:
                 )
             case Stack(name=name) | GitStack(name=name) | StackRevision(spec=StackSpec(name=name)):
                 return name in self._stacks
+            case GitSource():
+                return any(folder.stack in self._stacks for folder in row.spec.folders)
             case Config(labels=labels) if OWNER_LABEL in labels:
                 return labels[OWNER_LABEL] in self._stacks
             case Config() | KeptFile(kind=FileKind.CONFIG):

@@ -1,7 +1,7 @@
 """Look up git sources and their stacks."""
 
 from meshswarm.errors import Conflict, NotFound
-from meshswarm.model.git import GitSource, GitStack, SyncOutcome
+from meshswarm.model.git import Folder, GitSource, GitStack, SyncOutcome
 from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.view import Table, View
 
@@ -18,7 +18,12 @@ def find_source(view: View, name: str) -> GitSource:
 
 def stacks_of(view: View, source: GitSource) -> list[GitStack]:
     """Return the source's stacks, in the order of its folders."""
-    return [view.git_stacks[folder.stack] for folder in source.spec.folders]
+    return [view.git_stacks[folder.stack] for folder in folders_of(view, source)]
+
+
+def folders_of(view: View, source: GitSource) -> list[Folder]:
+    """Return the source's folders, without those whose stacks are hidden from a limited key."""
+    return [folder for folder in source.spec.folders if folder.stack in view.git_stacks]
 
 
 def is_followed(view: View, source: GitSource) -> bool:

@@ -7,7 +7,9 @@ import pytest
 from attrs import evolve
 
 from meshswarm.cli.main import main
+from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.git import Commit, Drift, Reading, SyncOutcome
+from meshswarm.store.guards.own_stacks import own_view
 from meshswarm.store.topics.git import Found, PauseSource, RecordPoll
 from tests.support.fake_cluster import FakeClient, cluster_of, stack, then, with_stack
 
@@ -273,3 +275,10 @@ def test_sync_tells_steps_and_only_new_warnings_and_one_whole_reason(git):
     assert [one in said for one in ("fresh", "stale", "bad file", "detail")] == [True, False] * 2
     assert "  - hint: forged\n  - end\n" in said
     assert said.endswith("--force --stack a\n")
+
+
+def test_a_limited_key_lists_only_its_stacks_of_a_source(git):
+    git.add("--path shop --path blog")
+    git.view = own_view(git.view, Access(role=AccessRole.DEPLOY, stacks=("blog",)))
+    assert ["blog"] == [line.split()[0] for line in git("ls").splitlines()[1:]]
+    assert ["blog"] == [row["name"] for row in json.loads(git("inspect -o json"))["stacks"]]
