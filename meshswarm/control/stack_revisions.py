@@ -18,6 +18,7 @@ from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.services.slots import Slot, is_on_unready_node, slots_of
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.errors import Conflict, MeshswarmError
+from meshswarm.formats.text_codes import without_output
 from meshswarm.ids import Version
 from meshswarm.model.job import RunPhase
 from meshswarm.model.rollout import Rollout, RolloutReason
@@ -92,7 +93,7 @@ def _settle(state: PassState, revision: StackRevision) -> None:
     verdict = min(verdicts, key=lambda one: _WORST_FIRST.index(one.outcome), default=_DONE)
     if verdict is _UNDECIDED or (revision.outcome is RevisionOutcome.FAILED and verdict != _DONE):
         return
-    reason = verdict.reason
+    reason = without_output(verdict.reason)
     if verdict.outcome is RevisionOutcome.FAILED and revision.fallback:
         if _is_migrating(state.view, revision):
             return

@@ -5,6 +5,8 @@ Code reads no other text of ours. To show people other words, add them to `_WORD
 A new fact gets a field or an enumeration instead.
 """
 
+import re
+
 # The message of a node.
 GONE = "it was left behind when the cluster was restored from a backup"
 
@@ -21,6 +23,9 @@ ON_NO_NODE = "is on no node that answers"
 GONE_FROM = ": {name} is gone from"
 KEPT_ON = " is kept on "
 USER_ROLLBACK = "a user wants"
+
+# The starts of a quote of what a task, or a check, hook or dump command in it, has printed.
+_OUTPUT = re.compile(r", last lines?: |(health check failed|probe failed|with exit code -?\d+): ")
 
 # The gap in a log that closes by itself, and the gap that is not certain.
 COPYING = "its node is still copying it"
@@ -56,3 +61,14 @@ _WORDS = {CROWDED: "it lacked the capacity for the tasks"}
 def in_words(text: str) -> str:
     """Return the words for people if the text is a code that has any, or else the text itself."""
     return _WORDS.get(text, text)
+
+
+def without_output(text: str) -> str:
+    """Return the text up to its first quote of a task's output, which may have a password.
+
+    The rest goes too, because a quote has no certain end.
+    """
+    if (quote := _OUTPUT.search(text)) is None:
+        return text
+    start = text[: quote.start()] + (quote[1] or "")
+    return start + ")" * (start.count("(") - start.count(")"))

@@ -26,6 +26,7 @@ from meshswarm.errors import (
     Unavailable,
     WaitTimedOut,
 )
+from meshswarm.formats.text_codes import without_output
 from meshswarm.formats.wording import listed
 from meshswarm.ids import Version
 from meshswarm.model.file import FileKind
@@ -446,7 +447,10 @@ async def _last_words(client: Client, revision: StackRevision, tell: Tell) -> li
         return []
     slot = slot_name(view, task)
     lines = await last_lines(client, task.id, slot, task.status.message, tell)
-    return [f"{slot} | {line}" for line in lines]
+    # The revision's reason leaves out what the message quotes, such as a failed health check.
+    message = task.status.message
+    said = [] if without_output(message) == message else [f"{slot}: {message}"]
+    return [*said, *(f"{slot} | {line}" for line in lines)]
 
 
 def goal_of(spec: StackSpec, left: StackSpec | None = None) -> Goal:

@@ -24,6 +24,7 @@ from meshswarm.cli.terminal.progress import act
 from meshswarm.client import Client
 from meshswarm.errors import Denied, NotFound
 from meshswarm.formats.plain_text import plain_line
+from meshswarm.formats.text_codes import without_output
 from meshswarm.model.git import SHORT_COMMIT
 from meshswarm.model.stack_revision import StackRevision
 from meshswarm.reports.git import outcome_remark
@@ -44,7 +45,7 @@ def revision_row(revision: StackRevision) -> Row:
         "message": revision.note.message,
         "restores": revision.restores or None,
         "outcome": revision.outcome.value,
-        "reason": revision.reason,
+        "reason": without_output(revision.reason),  # release 0.6 has stored the output
     }
 
 

@@ -10,6 +10,7 @@ from typing import Any
 
 from attrs import evolve
 
+from meshswarm.formats.text_codes import without_output
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.backup import TRIAL, Restore
 from meshswarm.model.config import PATH_LABEL, UNDATED_LABEL, Config
@@ -95,7 +96,8 @@ def _stack_revision(row: StackRevision) -> StackRevision:
         evolve(file, digest=file.digest[:MARK_BYTES], labels=_without_digest(file.labels))
         for file in row.files
     )
-    return evolve(row, spec=evolve(row.spec, services=services, jobs=jobs), files=files)
+    spec = evolve(row.spec, services=services, jobs=jobs)
+    return evolve(row, spec=spec, files=files, reason=without_output(row.reason))
 
 
 def _posted(row: PostedService) -> PostedService:
@@ -122,8 +124,12 @@ def _restore(row: Restore) -> Restore:
 
 
 def _git_stack(row: GitStack) -> GitStack:
-    events = tuple(evolve(one, detail=summary_of(one.detail)) for one in row.events)
-    return evolve(row, reason=summary_of(row.reason), events=events, replaced={})
+    events = tuple(evolve(one, detail=_summary(one.detail)) for one in row.events)
+    return evolve(row, reason=_summary(row.reason), events=events, replaced={})
+
+
+def _summary(reason: str) -> str:
+    return without_output(summary_of(reason))
 
 
 HIDING: Mapping[Table, Callable[[Any], object]] = {
@@ -135,5 +141,7 @@ HIDING: Mapping[Table, Callable[[Any], object]] = {
     Table.RESTORES: _restore,
     Table.GIT_STACKS: _git_stack,
     Table.CONFIGS: _config,
+    # The complaint of a receiver's command may quote a login.
+    Table.NOTIFICATIONS: lambda row: evolve(row, error=row.error.partition(": ")[0]),
 }
-"""The tables whose rows have or quote specs or files, each with the function that hides them."""
+"""The tables whose rows have or quote such values, each with the function that hides them."""

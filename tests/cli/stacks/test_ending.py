@@ -125,6 +125,22 @@ def test_a_stack_that_is_rolled_back_reports_the_revision_that_failed(shop):
     assert row["error"]["message"].startswith("stack shop was rolled back to revision 1: ")
 
 
+def test_the_error_of_a_release_quotes_its_task_and_the_history_does_not(shop):
+    def with_output(view):
+        view = running(view)
+        for task in view.tasks.values():
+            if task.status.message:
+                status = evolve(task.status, message="its health check failed: hunter2")
+                view = evolve(view, tasks=view.tasks.set(task.id, evolve(task, status=status)))
+        return view
+
+    shop.deploy(WEB)
+    shop.on_change = with_output
+    _, [row] = shop.rows(CRASH % "pause", "--rollback-on-failure")
+    assert "shop_web.1: its health check failed: hunter2" in row["error"]["details"]
+    assert shop.view.stack_revisions["shop/2"].reason.endswith("its health check failed")
+
+
 def test_a_timeout_has_the_reasons_of_the_service_that_waits(shop, monkeypatch):
     shop.deploy(WEB)
     shop.on_change = None

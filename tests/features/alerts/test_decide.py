@@ -66,7 +66,7 @@ class Cluster:
         return ["+-"[one.is_over] + one.alert.key for row in queue for one in row.changes]
 
 
-def crashed(of, times=5, *, then=TaskState.PENDING, ran_ms=100):
+def crashed(of, times=5, *, then=TaskState.PENDING, ran_ms=100, message="exit 1"):
     """The tasks of a slot that has failed several times, and its next task, created at NOW_MS."""
     failed = [
         task(
@@ -76,7 +76,7 @@ def crashed(of, times=5, *, then=TaskState.PENDING, ran_ms=100):
             TaskState.FAILED,
             id=f"{of.id}-{n}",
             attempt=n,
-            message="exit 1",
+            message=message,
             created_at_ms=NOW_MS - (times - n) * ran_ms,
             ran_ms=ran_ms,
         )
@@ -152,6 +152,28 @@ def test_a_task_that_is_stopped_by_hand_is_no_part_of_an_old_crash_loop(ran_ms, 
     alerts = firing(view([UP], [WEB], [*failed, last, follows]), NOW_MS + ran_ms)
     said = "service web keeps crashing: an earlier task failed (exit 1)"
     assert [said] * told == [one.message for one in alerts]
+
+
+@pytest.mark.parametrize(
+    ("start", "quote"),
+    [
+        ("exit code 1", ", last line: "),
+        ("its pre_start step failed with exit code 4", ", last lines: "),
+        ("its health check failed", ": "),
+        ("its liveness probe failed", ": "),
+        ("its post_start command `seed` failed with exit code 2", ": "),
+        ("the command before the backup ended with exit code 1", ": "),
+    ],
+)
+def test_an_alert_carries_no_output_of_a_task(start, quote):
+    message = f"{start}{quote}no way to (db); tried postgres://shop:hunter2@db"
+    cluster = Cluster()
+    cluster.look(view([UP], [WEB], crashed(WEB, message=message)))
+    (alert,), (row,) = cluster.view.alerts.values(), queue_of(cluster.view, "chat")
+    assert f"service web keeps crashing: the last task failed ({start})" == alert.message
+    earlier = evolve(row.changes[0], alert=evolve(alert, message=message))  # as 0.6 has queued it
+    sent = json.loads(notification_json("prod", evolve(row, changes=(earlier,))))
+    assert (start, False) == (sent["alerts"][0]["message"], "hunter" in sent["text"])
 
 
 def test_a_deploy_ends_a_crash_loop_only_once_its_tasks_last():

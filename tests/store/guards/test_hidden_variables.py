@@ -8,6 +8,7 @@ import attrs
 from meshswarm.api.docker.service_rows import service_row
 from meshswarm.ids import Version
 from meshswarm.model.access import Access, AccessRole
+from meshswarm.model.alert import Notification
 from meshswarm.model.backup import TRIAL, Opening, Rehearsal, Restore
 from meshswarm.model.config import PATH_LABEL, UNDATED_LABEL
 from meshswarm.model.file import FileKind
@@ -38,6 +39,7 @@ def test_each_table_with_specs_is_hidden():
     assert {table for table in Table if has_task_spec(kinds[table.value])} == set(HIDING) - {
         Table.GIT_STACKS,
         Table.CONFIGS,
+        Table.NOTIFICATIONS,
     }
 
 
@@ -90,3 +92,12 @@ def test_no_digest_is_left_with_which_a_guess_at_a_file_could_be_checked():
 def test_the_copy_of_a_file_for_a_drill_is_hidden_too():
     view = then(cluster_of("n1"), PutConfig(name="copy0", data=b"hunter1", labels={TRIAL: "r"}))
     assert b"(hidden)" == readable_view(view, Access(role=AccessRole.VIEW)).configs["copy0"].data
+
+
+def test_the_complaint_of_a_receivers_command_is_hidden():
+    error = "the command exited with code 6: cannot reach https://hunter1@chat.test"
+    times = {"created_at_ms": 0, "not_before_ms": 0}
+    row = Notification(id="n", receiver="chat", number=1, error=error, **times)
+    view = attrs.evolve(cluster_of("n1"), notifications=Map({row.id: row}))
+    seen = readable_view(view, Access(role=AccessRole.VIEW)).notifications[row.id]
+    assert "the command exited with code 6" == seen.error

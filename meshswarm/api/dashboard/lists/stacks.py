@@ -40,6 +40,7 @@ from meshswarm.api.dashboard.models.words import (
     stack_link,
 )
 from meshswarm.formats.plain_text import plain_line
+from meshswarm.formats.text_codes import without_output
 from meshswarm.model.access import AccessRole
 from meshswarm.model.git import SHORT_COMMIT
 from meshswarm.model.job import Job
@@ -219,7 +220,8 @@ def _row(view: View, revision: StackRevision, *, is_latest: bool, is_chosen: boo
     number, note, has_failed = revision.number, revision.note, revision.outcome in _FAILED
     address = f"{stack_link(revision.spec.name).address}?revision={number}"
     restores = f"rollback to {revision.restores}" if revision.restores else ""
-    why = plain_line("; ".join(filter(None, (restores, note.message, revision.reason))))
+    reason = without_output(revision.reason)  # release 0.6 has stored the output
+    why = plain_line("; ".join(filter(None, (restores, note.message, reason))))
     word = revision.outcome.value.replace("_", " ").capitalize() + (why and ":")
     cells = (
         Link(f"{number} (present)" if is_latest else str(number), address),

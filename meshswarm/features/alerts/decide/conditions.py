@@ -9,6 +9,7 @@ from attrs import evolve
 
 from meshswarm.control.rollouts.turns import began_ms
 from meshswarm.control.services.slot_steps import slots_wanted
+from meshswarm.formats.text_codes import without_output
 from meshswarm.model.alert import Alert, AlertKind, alert_key
 from meshswarm.model.git import SyncOutcome
 from meshswarm.model.job import RunPhase
@@ -70,8 +71,10 @@ def _alert_of(view: View, problem: Problem, now_ms: int) -> Alert | None:
 
 
 def _message(problem: Problem) -> str:
-    """Return the text, with the remedies if there is a choice."""
-    message, joint = problem.text, ". You can "
+    """Return the text without the output of tasks, with the remedies if there is a choice."""
+    reason, *more = map(without_output, (problem.reason, *problem.more))
+    problem = evolve(problem, reason=reason, more=tuple(more))
+    message, joint = without_output(problem.text), ". You can "
     for remedy in problem.remedies if len(problem.remedies) > 1 else ():
         # A command that is cut off could do something else. Only `why` names the empty start.
         if remedy.kind != "empty" and len(longer := f"{message}{joint}{remedy}") <= MAX_TEXT:

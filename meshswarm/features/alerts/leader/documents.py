@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 from attrs import evolve
 
 from meshswarm.formats.plain_text import plain_line
+from meshswarm.formats.text_codes import without_output
 from meshswarm.formats.wording import count
 from meshswarm.ids import digest_id
 from meshswarm.model.alert import Alert, AlertChange, AlertKind, Notification
@@ -179,7 +180,7 @@ def _alert(change: AlertChange) -> dict[str, object]:
         "code": alert.code or None,
         "subject": alert.subject,
         "status": "resolved" if change.is_over else "firing",
-        "message": plain_line(alert.message),
+        "message": _message(alert),
         "hint": _HINTS[alert.kind].format(alert.subject),
         "started_at": _instant(alert.since_ms),
         "ended_at": _instant(change.at_ms) if change.is_over else None,
@@ -191,14 +192,19 @@ def _line(cluster: str, change: AlertChange) -> str:
     if change.is_over:
         return f"[{cluster}] RESOLVED: {_ENDS[alert.kind].format(alert.subject)}"
     hint = _HINTS[alert.kind].format(alert.subject)
-    return f"[{cluster}] FIRING: {plain_line(alert.message)}; try `{hint}`"
+    return f"[{cluster}] FIRING: {_message(alert)}; try `{hint}`"
+
+
+def _message(alert: Alert) -> str:
+    """Return the alert's message. If release 0.6 has stored it, it may quote a task's output."""
+    return plain_line(without_output(alert.message))
 
 
 def _instant(at_ms: int) -> str:
     return f"{datetime.fromtimestamp(at_ms // 1_000, UTC):%Y-%m-%dT%H:%M:%SZ}"
 
 
-# A line may quote a task's output, so no chat may read it as markup or as a mention.
+# A line may quote users and other programs, so no chat may read it as markup or as a mention.
 def text_for(payload: Payload, lines: Sequence[str]) -> str:
     """Return the lines as one text, with the chat's markup escaped."""
     text = "\n".join(lines)
