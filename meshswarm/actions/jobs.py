@@ -14,6 +14,7 @@ from meshswarm.model.job import Job, Run
 from meshswarm.store.commands import Command
 from meshswarm.store.lookups import git
 from meshswarm.store.topics.jobs import CancelRun, PauseJob, RemoveJob, ResumeJob, RunJob
+from meshswarm.store.versions import WITH_SAFE_DEFAULTS, managers_know
 from meshswarm.store.view import Table, View
 
 TABLES = (*names.TABLES, Table.RUNS, Table.TASKS, Table.NODES, Table.BACKUP_PLANS)
@@ -55,7 +56,8 @@ async def remove(
     """Remove the jobs with all their runs."""
     view = await client.read(*TABLES, *git.TABLES)
     ids = [find_job(view, name, to_act=True).id for name in jobs]
-    await _stop(client, view, [RemoveJob(job_id=key) for key in ids], tell)
+    keeps = managers_know(view, WITH_SAFE_DEFAULTS)
+    await _stop(client, view, [RemoveJob(job_id=key, keeps_stack=keeps) for key in ids], tell)
     await _await_end(client, view, [run for key in ids for run in view.runs_of(key)], wait_s, tell)
 
 

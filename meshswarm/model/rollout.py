@@ -151,12 +151,19 @@ class Rollout:
     """Whether the new tasks have yet to show that they answer requests as well as the old ones."""
     rejection: str = ""
     """How the new tasks fail requests, for people; empty unless the leader has found that."""
+    rolls_back: bool = False
+    """Whether a failure undoes this rollout, although the service's policy would pause it."""
     version: Version = Version(0)
 
     @property
     def is_under_way(self) -> bool:
         """Return whether the rollout has not ended: it is active or paused."""
         return self.phase.is_active or self.phase.is_paused
+
+    def is_undone_by_failure(self, policy: UpdatePolicy) -> bool:
+        """Return whether a failure under this policy leads to a rollback."""
+        is_asked = self.rolls_back or policy.failure_action is FailureAction.ROLLBACK
+        return is_asked and not self.phase.goes_back
 
     @property
     def cause(self) -> str:

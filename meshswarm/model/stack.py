@@ -35,6 +35,8 @@ class Stack:
     secrets: tuple[str, ...] = ()
     revision: int = 0
     """The number of the stack's latest revision; 0 if it has none."""
+    outlives_parts: bool = False
+    """Whether the stack stays when its last service or job goes. A deploy resets this."""
 
 
 @frozen(kw_only=True)

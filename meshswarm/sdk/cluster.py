@@ -103,7 +103,9 @@ class AsyncCluster:
             return record.result
         name = _full_name(view, name)
         _check_secrets(await verbs.secrets_of_rollback(client, name, to), is_allowed=with_secrets)
-        return await verbs.rollback(client, name, to, wait_s=wait_s, tell=record)
+        return await verbs.rollback(
+            client, name, to, with_secrets=with_secrets, wait_s=wait_s, tell=record
+        )
 
     async def remove_stack(self, stack: str, *, wait_s: float | None = WAIT_S) -> Result:
         """Remove a stack with its services and jobs. Its named volumes stay."""
@@ -126,6 +128,7 @@ class AsyncCluster:
         edit: verbs.Edit,
         *,
         accept_database_changes: bool = False,
+        rollback_on_failure: bool = True,
         wait_s: float | None = WAIT_S,
     ) -> Result:
         """Give a service the spec that `edit` makes of its present one. `edit` may run repeatedly.
@@ -137,6 +140,7 @@ class AsyncCluster:
             self.client,
             name,
             edit,
+            rollback_on_failure=rollback_on_failure,
             accepts_database_changes=accept_database_changes,
             wait_s=wait_s,
             tell=self._tell,

@@ -65,6 +65,8 @@ class RemoveStack:
     """Remove the stack and all its services."""
 
     name: str
+    keeps_revisions: bool = False
+    """Whether its revisions stay, for a rollback or a later stack of this name."""
 
 
 @frozen(kw_only=True)
@@ -73,6 +75,8 @@ class PutService:
 
     spec: ServiceSpec
     version: Version | None = None
+    rolls_back: bool = False
+    """Whether the rollout that this begins is undone if it fails, instead of pausing."""
 
 
 @frozen(kw_only=True)
@@ -88,6 +92,8 @@ class RemoveService:
     """Remove the service. Its tasks are stopped, then forgotten."""
 
     service_id: ServiceId
+    keeps_stack: bool = False
+    """Whether its stack stays, with its files and revisions, even if nothing else is in it."""
 
 
 @frozen(kw_only=True)

@@ -223,12 +223,15 @@ class Transaction:
         self.put_row(Table.STACKS, stack.name, stack)
 
     def drop_stack(self, name: str) -> None:
-        """Delete a stack's row, if it is there, and its revisions."""
+        """Delete a stack's row, if it is there."""
         if name not in self.view.stacks:
             return
         self._set(stacks=self.view.stacks.delete(name))
         self._touched.append((Table.STACKS, name))
-        rows = () if self._replaying else self.view.stack_revisions.values()
+
+    def drop_stack_revisions(self, name: str) -> None:
+        """Delete the revisions of a stack."""
+        rows = self.view.stack_revisions.values()
         for key in sorted(row.key for row in rows if row.spec.name == name):
             self.drop_row(Table.STACK_REVISIONS, key)
 

@@ -73,7 +73,9 @@ async def check_databases(
     return {one.service for one in found if one.is_login}
 
 
-async def upgraded_for_good(client: Client, view: View, specs: Iterable[ServiceSpec]) -> list[str]:
+async def upgraded_for_good(
+    client: Client, view: View, specs: Iterable[ServiceSpec], *, pull_s: float = 0
+) -> list[str]:
     """Return the databases whose present version cannot open their data after this change."""
     found = []
     for spec in specs:
@@ -82,7 +84,7 @@ async def upgraded_for_good(client: Client, view: View, specs: Iterable[ServiceS
         new = databases.database_use(view, spec.task)
         if startup and old and new and old.mounts == new.mounts and not _has_same_image(old, new):
             before = release_of(startup, old, await _declared(client, spec, old))
-            after = release_of(startup, new, await _declared(client, spec, new))
+            after = release_of(startup, new, await _declared(client, spec, new, pull_s))
             if after.obstacle_to(before, has_run=True):
                 found.append(spec.name)
     return found

@@ -10,6 +10,7 @@ from functools import partial
 from attrs import evolve
 
 from meshswarm.actions.checks import before
+from meshswarm.actions.checks.databases import upgraded_for_good
 from meshswarm.actions.checks.git import refuse_removal
 from meshswarm.actions.checks.network_specs import as_known, fitted, upgrade_notes
 from meshswarm.actions.events import (
@@ -56,7 +57,12 @@ from meshswarm.store.lookups.stack_revisions import (
     task_in,
 )
 from meshswarm.store.lookups.stopped import is_stopped, started
-from meshswarm.store.versions import WITH_ONE_COUNTER, WITH_RECOVERY, managers_know
+from meshswarm.store.versions import (
+    WITH_ONE_COUNTER,
+    WITH_RECOVERY,
+    WITH_SAFE_DEFAULTS,
+    managers_know,
+)
 from meshswarm.store.view import Table, View
 
 Edit = Callable[[ServiceSpec], ServiceSpec]
@@ -70,13 +76,15 @@ async def update(
     force: bool = False,
     image: ImageUpdate | None = None,
     accepts_database_changes: bool = False,
+    rollback_on_failure: bool = True,
     wait_s: float | None = WAIT_S,
     tell: Tell = ignore,
 ) -> Result:
     """Give the service the spec that `edit` makes of its present one.
 
     `force` replaces the tasks even if their spec stays. Without `image`, the image is resolved to a
-    digest if the edit changes its name.
+    digest if the edit changes its name. A failed rollout is undone, unless `rollback_on_failure` is
+    false or the earlier version may no longer fit a database.
     """
     record = Recorder(tell)
 
@@ -90,9 +98,14 @@ async def update(
             else one
             for one in commands
         ]
-        return await (image or ImageUpdate(has_image=has_image)).apply(
-            client, view, commands, record
-        )
+        images = image or ImageUpdate(has_image=has_image)
+        put, *restart = await images.apply(client, view, commands, record)
+        assert isinstance(put, PutService), "an update begins with the new spec"
+        is_wanted = rollback_on_failure and not accepts_database_changes
+        if is_wanted and managers_know(view, WITH_SAFE_DEFAULTS):
+            is_final = await upgraded_for_good(client, view, [put.spec], pull_s=WAIT_S)
+            put = evolve(put, rolls_back=not is_final)
+        return [put, *restart]
 
     makes: list[Make] = [
         partial(edited, name, edit, record),
@@ -158,15 +171,20 @@ async def rollback(
     name: str,
     to: int | None = None,
     *,
+    with_secrets: bool = False,
     wait_s: float | None = WAIT_S,
     tell: Tell = ignore,
 ) -> Result:
     """Return the service to a revision, by default to the last that differs and has worked.
 
-    Warn if that brings back a replaced secret.
+    :raises Conflict: if that brings back replaced secrets, unless `with_secrets` allows it.
     """
     record = Recorder(tell)
     if secrets := await secrets_of_rollback(client, name, to):
+        if not with_secrets:
+            line = f"meshswarm service rollback {name}{f' --to {to}' if to else ''} --yes"
+            hint = f"nothing was changed; unless the old content has leaked: {line}"
+            raise Conflict(secrets_in_words(secrets), hint=hint)
         record(warning(secrets_in_words(secrets)))
 
     async def fetch(client: Client, view: View, commands: list[Command]) -> list[Command]:
@@ -279,17 +297,23 @@ async def restart(
 async def remove(
     client: Client, names: Iterable[str], *, wait_s: float | None = WAIT_S, tell: Tell = ignore
 ) -> Result:
-    """Remove the services. Their named volumes stay."""
+    """Remove the services. Their volumes stay, and so does their stack."""
 
     def make(name: str, view: View) -> Command:
-        return RemoveService(service_id=view.find_service(name, to_act=True).id)
+        keeps = managers_know(view, WITH_SAFE_DEFAULTS)
+        return RemoveService(service_id=view.find_service(name, to_act=True).id, keeps_stack=keeps)
 
     names = dependencies_first(await client.read(Table.SERVICES), [*names][::-1])[::-1]
     return await change(client, *(partial(make, name) for name in names), wait_s=wait_s, tell=tell)
 
 
 async def remove_stacks(
-    client: Client, stacks: Iterable[str], *, wait_s: float | None = WAIT_S, tell: Tell = ignore
+    client: Client,
+    stacks: Iterable[str],
+    *,
+    keeps_revisions: bool = False,
+    wait_s: float | None = WAIT_S,
+    tell: Tell = ignore,
 ) -> Result:
     """Remove the stacks with all their services and jobs. Their named volumes stay.
 
@@ -305,8 +329,9 @@ async def remove_stacks(
         elif is_last:  # programs get all effects in one document
             record(Accepted(earlier + event.effects))
 
-    def make(name: str, _: View) -> Command:
-        return RemoveStack(name=name)
+    def make(name: str, view: View) -> Command:
+        keeps = keeps_revisions and managers_know(view, WITH_SAFE_DEFAULTS)
+        return RemoveStack(name=name, keeps_revisions=keeps)
 
     while len(left) > 1:
         view = await client.read(*dict.fromkeys((*TABLES, *before.TABLES)))

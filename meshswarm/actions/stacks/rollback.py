@@ -119,7 +119,7 @@ async def plan_rollback(
     if to is None and with_data and left is not None and left.restores:
         to = left.restores  # the code is back already; one release further would cost more writes
     target = revision_before(view, stack) if to is None else find_revision(view, stack, to)
-    latest = view.stacks[stack].revision
+    latest = number_of(view, stack)
     command = RollBackStack(name=stack, to=target.number, builds_on=latest, message=message)
     command = evolve(command, with_names=managers_know(view, WITH_ONE_COUNTER))
     spec = restored_spec(view, target, with_data=with_data)
@@ -128,7 +128,8 @@ async def plan_rollback(
         _check_room(view, [row for row, _ in data], spec)
         before.check_stack(view, spec, tell)
     said = f" ({target.note.message})" if target.note.message and not target.restores else ""
-    tell(info(f"rolling {stack} back from stack revision {latest} to {target.number}{said}"))
+    origin = f"from stack revision {latest} to" if latest else "to stack revision"
+    tell(info(f"rolling {stack} back {origin} {target.number}{said}"))
     check_by_hand(view, [command], tell)
     specs = () if with_data else spec.services
     logins = sorted(await check_databases(client, specs, tell, is_accepted=True))

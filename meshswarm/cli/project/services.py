@@ -18,7 +18,6 @@ from meshswarm.cli.project.choice import (
     give_grace,
     note_guess,
     services_in,
-    stack_of,
 )
 from meshswarm.cli.services.update import update_command
 from meshswarm.cli.stacks import revisions
@@ -171,7 +170,9 @@ def rollback(
     """
     view = _read(options_of(ctx, output))
     if service is None:
-        stack = stack_of(view, folder_of(project))
+        folder = folder_of(project)
+        folder.is_source(view)  # refuses the stack of another folder; a removed one may return
+        stack = folder.stack
         revisions.rollback(ctx, stack, to, message, yes, detach, timeout, output, with_data)
     elif message or with_data:
         raise typer.BadParameter("--message and --with-data need the whole stack")

@@ -229,8 +229,7 @@ def _give_up(
     of its dependents start.
     """
     goes_back = (
-        policy.failure_action is FailureAction.ROLLBACK
-        and not rollout.phase.goes_back
+        rollout.is_undone_by_failure(policy)
         and rollout.stable_revision != rollout.revision
         and not runs_to_its_end(state.view, state.view.services[rollout.service_id])
     )

@@ -21,8 +21,10 @@ from meshswarm.control.services.slots import Slot
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import count, first_few, span
 from meshswarm.model.job import RunPhase
-from meshswarm.model.rollout import FailureAction, Rollout, RolloutPhase
+from meshswarm.model.rollout import Rollout, RolloutPhase
 from meshswarm.model.service import Service
+from meshswarm.model.stack_revision import RevisionOutcome
+from meshswarm.store.lookups.stack_revisions import latest_revision
 from meshswarm.store.lookups.vitals import awaits_answers
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
@@ -220,6 +222,7 @@ def _deadline(state: PassState, service: Service, rollout: Rollout) -> str:
     held_ms = held_since_ms(state.view, service, state.now_ms)
     began_ms = max(rollout.progressed_at_ms, rollout.not_before_ms, held_ms)
     left_ms = policy.progress_deadline_s * 1_000 - (state.now_ms - began_ms)
-    goes_back = policy.failure_action is FailureAction.ROLLBACK and not rollout.phase.goes_back
-    then = "goes back" if goes_back else "pauses"
+    latest = latest_revision(state.view, service.spec.stack or "")
+    is_guarded = latest and latest.fallback and latest.outcome is RevisionOutcome.DEPLOYING
+    then = "goes back" if is_guarded or rollout.is_undone_by_failure(policy) else "pauses"
     return f"if no further slot becomes healthy within {span(left_ms)}, it {then}"

@@ -46,6 +46,8 @@ def leave_swarm(transaction: Transaction, command: LeaveDockerSwarm) -> Effects:
         transaction.drop_job(job.id)
     for name in sorted(view.stacks):
         transaction.drop_stack(name)
+    for name in sorted({row.spec.name for row in view.stack_revisions.values()}):
+        transaction.drop_stack_revisions(name)
     files.drop_all(transaction)
     for name in sorted(view.declared_networks):
         transaction.drop_row(Table.DECLARED_NETWORKS, name)

@@ -6,6 +6,7 @@ from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.ids import ServiceId, Version, digest_id
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.stack import Stack, StackSpec
+from meshswarm.model.stack_revision import RevisionOutcome, StackRevision
 from meshswarm.store.commands import (
     MoveTasks,
     PutService,
@@ -22,6 +23,7 @@ from meshswarm.store.dependency_cycles import refuse_circle
 from meshswarm.store.handlers import autoscale, cron_services, files, jobs, runs
 from meshswarm.store.handlers.rollouts import reload, restart_dependents, roll_out, service_with
 from meshswarm.store.lookups.docker_swarm import swarm_of
+from meshswarm.store.lookups.stack_revisions import latest_revision, revisions_of
 from meshswarm.store.outcome import Effects
 from meshswarm.store.revisions import note_dependencies, put_revision
 from meshswarm.store.task_rows import altered
@@ -40,6 +42,9 @@ GRACE_MS = 600_000
 
 MAX_REPLICAS = 100_000
 """How many replicas a service may have."""
+
+KEPT_HISTORIES = 20
+"""How many removed stacks keep their revisions. Those that were deployed longest ago lose them."""
 
 
 def put_stack(transaction: Transaction, command: PutStack) -> Effects:
@@ -73,10 +78,13 @@ def put_stack(transaction: Transaction, command: PutStack) -> Effects:
 
 
 def remove_stack(transaction: Transaction, command: RemoveStack) -> Effects:
-    """Delete the stack and its services."""
+    """Delete the stack and its services, or else the revisions that a removed stack has left."""
     stack = transaction.view.stacks.get(command.name)
     if stack is None:
-        raise NotFound(f"there is no stack {command.name!r}", hint="meshswarm stack ls")
+        if command.keeps_revisions or not revisions_of(transaction.view, command.name):
+            raise NotFound(f"there is no stack {command.name!r}", hint="meshswarm stack ls")
+        transaction.drop_stack_revisions(command.name)
+        return ((command.name, "revisions removed"),)
     services = transaction.view.services_of(command.name)
     of_stack = jobs.jobs_of(transaction.view, command.name)
     for service in services:
@@ -85,9 +93,26 @@ def remove_stack(transaction: Transaction, command: RemoveStack) -> Effects:
     for job in of_stack:
         transaction.drop_job(job.id)
     files.drop_own(transaction, stack, None)
+    latest = latest_revision(transaction.view, command.name)
     transaction.drop_stack(command.name)
+    if command.keeps_revisions:
+        _keep_history(transaction, command.name, latest)
+    else:
+        transaction.drop_stack_revisions(command.name)
     names = [service.spec.name for service in services] + [job.spec.name for job in of_stack]
     return tuple((name, "removed") for name in names)
+
+
+def _keep_history(transaction: Transaction, name: str, latest: StackRevision | None) -> None:
+    """End the last revision of a removed stack, and forget the histories beyond the limit."""
+    if latest is not None and latest.outcome is RevisionOutcome.DEPLOYING:
+        ended = evolve(latest, outcome=RevisionOutcome.SUPERSEDED, reason="the stack was removed")
+        transaction.put_row(Table.STACK_REVISIONS, ended.key, ended)
+    view = transaction.view
+    rows = sorted(view.stack_revisions.values(), key=lambda row: (-row.created_at_ms, row.key))
+    removed = (row.spec.name for row in rows if row.spec.name not in view.stacks)
+    for oldest in list(dict.fromkeys((name, *removed)))[KEPT_HISTORIES:]:
+        transaction.drop_stack_revisions(oldest)
 
 
 def is_of_job(view: View, service: Service) -> bool:
@@ -109,9 +134,18 @@ def put_service(transaction: Transaction, command: PutService) -> Effects:
         spec = autoscale.with_kept_replicas(transaction.view, spec)
     effect = _put(transaction, spec)
     refuse_circle(transaction.view, [command.spec.name])
+    if command.rolls_back and present is not None:
+        _guard_rollout(transaction, present)
     if command.spec.stack is not None:
         _touch_stack(transaction, command.spec.stack, changed=effect != "unchanged")
     return ((command.spec.name, effect), *restart_dependents(transaction, before))
+
+
+def _guard_rollout(transaction: Transaction, before: Service) -> None:
+    """Let a failure undo the rollout that has just begun for this service, if one has."""
+    rollout = transaction.view.rollouts.get(before.id)
+    if rollout is not None and rollout.phase.is_active and rollout.revision != before.revision:
+        transaction.put_rollout(evolve(rollout, rolls_back=True))
 
 
 def scale_service(transaction: Transaction, command: ScaleService) -> Effects:
@@ -148,12 +182,12 @@ def set_grace(transaction: Transaction, command: SetGrace) -> Effects:
 
 
 def remove_service(transaction: Transaction, command: RemoveService) -> Effects:
-    """Delete one service, and its stack if that is empty then."""
+    """Delete one service. Without `keeps_stack`, an empty stack goes too."""
     service = service_with(transaction, command.service_id)
     cron_services.follow(transaction, service, None)
     transaction.drop_service(service)
     files.drop_of_one_off(transaction, service.spec.task)
-    _drop_if_empty(transaction, service.spec.stack)
+    _drop_if_empty(transaction, service.spec.stack, keeps=command.keeps_stack)
     return ((service.spec.name, "removed"),)
 
 
@@ -166,20 +200,27 @@ def forget_run(transaction: Transaction, command: ForgetRun) -> Effects:
 
 
 def remove_job(transaction: Transaction, command: RemoveJob) -> Effects:
-    """Delete one job and its runs, and its stack if that is empty then."""
+    """Delete one job and its runs. Without `keeps_stack`, an empty stack goes too."""
     job = transaction.view.jobs.get(command.job_id)
     if job is None:
         raise NotFound(f"there is no job {command.job_id!r}", hint="meshswarm job ls")
     jobs.drop_job(transaction, job)
-    _drop_if_empty(transaction, job.spec.stack)
+    _drop_if_empty(transaction, job.spec.stack, keeps=command.keeps_stack)
     return ((job.spec.name, "removed"),)
 
 
-def _drop_if_empty(transaction: Transaction, stack: str | None) -> None:
+def _drop_if_empty(transaction: Transaction, stack: str | None, *, keeps: bool) -> None:
     row = transaction.view.stacks.get(stack) if stack is not None else None
-    if row is not None and not _has_parts(transaction.view, row.name):
+    if row is None or row.outlives_parts:
+        return
+    if keeps and (row.revision or row.configs or row.secrets):
+        # The mark also holds if the last part to go is a run of the command `run`.
+        transaction.put_stack(evolve(row, outlives_parts=True))
+    elif not _has_parts(transaction.view, row.name):
         files.drop_own(transaction, row, None)
         transaction.drop_stack(row.name)
+        if row.revision:  # else any revisions are those that `down` has kept
+            transaction.drop_stack_revisions(row.name)
 
 
 def _has_parts(view: View, stack: str) -> bool:
@@ -321,5 +362,7 @@ def _touch_stack(
         changed = True
     if spec is not None and (present.configs, present.secrets) != (spec.configs, spec.secrets):
         present, changed = evolve(present, configs=spec.configs, secrets=spec.secrets), True
+    if spec is not None and present.outlives_parts:
+        present, changed = evolve(present, outlives_parts=False), True
     if changed:
         transaction.put_stack(evolve(present, updated_at_ms=view.clock_ms))

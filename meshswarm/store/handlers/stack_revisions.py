@@ -379,9 +379,10 @@ def _revision(transaction: Transaction, asked: StackSpec, note: RevisionNote) ->
     stored = tuple(view.services[view.service_ids[one.name]].spec for one in asked.services)
     spec = evolve(asked, services=stored)
     unsized = sorted({one.name for one in stored}.intersection(note.without_replicas))
-    good = last_succeeded(revisions_of(view, spec.name))
+    rows = revisions_of(view, spec.name)  # after `down`, they are older than the stack's row
+    good = last_succeeded(rows)
     revision = StackRevision(
-        number=view.stacks[spec.name].revision + 1,
+        number=max([view.stacks[spec.name].revision, *(row.number for row in rows)]) + 1,
         spec=spec,
         files=_files_of(view, spec),
         note=evolve(note, without_replicas=tuple(unsized)),

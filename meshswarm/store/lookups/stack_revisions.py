@@ -40,9 +40,14 @@ def latest_revision(view: View, stack: str) -> StackRevision | None:
     return view.stack_revisions.get(stack_revision_key(stack, row.revision)) if row else None
 
 
+def has_history(view: View, stack: str) -> bool:
+    """Return whether the stack exists, or has left its revisions."""
+    return stack in view.stacks or bool(revisions_of(view, stack))
+
+
 def find_revision(view: View, stack: str, number: int) -> StackRevision:
     """Return the revision with this number. Raises `NotFound`."""
-    if stack not in view.stacks:
+    if not has_history(view, stack):
         raise NotFound(f"there is no stack {stack!r}", hint="meshswarm stack ls")
     found = view.stack_revisions.get(stack_revision_key(stack, number))
     if found is None:
@@ -66,10 +71,11 @@ def revision_before(view: View, stack: str) -> StackRevision:
 
     :raises Conflict: if no such revision is kept.
     """
-    if stack not in view.stacks:
+    if not has_history(view, stack):
         raise NotFound(f"there is no stack {stack!r}", hint="meshswarm stack ls")
     rows = {row.number: row for row in revisions_of(view, stack)}
-    number = view.stacks[stack].revision
+    latest = latest_revision(view, stack)
+    number = latest.number if latest else max(rows, default=0) + 1
     while number in rows and rows[number].restores and not rows[number].only:
         number = rows[number].restores
     earlier = [row for row in _not_rejected(view, stack) if row.number < number]

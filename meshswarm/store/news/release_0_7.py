@@ -2,8 +2,12 @@
 
 from meshswarm.model.access import Access
 from meshswarm.model.network import Wire
+from meshswarm.model.rollout import Rollout
+from meshswarm.model.stack import Stack
 from meshswarm.model.task import TaskStatus
+from meshswarm.store.commands import PutService, RemoveService, RemoveStack
 from meshswarm.store.news.news import News
+from meshswarm.store.topics.jobs import RemoveJob
 
 NEWS = News()
 
@@ -15,3 +19,10 @@ NEWS |= News(attributes={Wire: frozenset({"lacks_wireguard"})})
 
 # The powers over hosts that an admin grants a key or a git source.
 NEWS |= News(attributes={Access: frozenset({"powers"})})
+
+# The undoing of a failed update, and the revisions that outlast services and stacks.
+NEWS |= News(attributes=dict.fromkeys((PutService, Rollout), frozenset({"rolls_back"})))
+NEWS |= News(attributes=dict.fromkeys((RemoveService, RemoveJob), frozenset({"keeps_stack"})))
+NEWS |= News(
+    attributes={RemoveStack: frozenset({"keeps_revisions"}), Stack: frozenset({"outlives_parts"})}
+)

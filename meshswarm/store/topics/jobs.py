@@ -42,6 +42,8 @@ class RemoveJob:
     """Delete the job and all its runs. Tasks of the runs are stopped."""
 
     job_id: JobId
+    keeps_stack: bool = False
+    """Whether its stack stays, with its files and revisions, even if nothing else is in it."""
 
 
 # --- controllers ------------------------------------------------------------------------------

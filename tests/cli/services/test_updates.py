@@ -206,7 +206,7 @@ def test_what_cannot_be_meant_is_said(
 def test_an_update_that_fails_and_is_rolled_back_ends_with_9_and_says_why(
     client: FakeClient, capsys: Capture
 ) -> None:
-    arguments = ["service", "update", WEB, "--command", "crash", "--failure-action", "rollback"]
+    arguments = ["service", "update", WEB, "--command", "crash"]
     assert main(arguments, client.connect) == 9
     assert capsys.readouterr().err.splitlines()[-2:] == [
         f"error: {WEB} was rolled back: the new version was given up: "
@@ -219,7 +219,8 @@ def test_an_update_that_fails_and_is_rolled_back_ends_with_9_and_says_why(
 def test_an_update_that_fails_and_is_paused_ends_with_1_and_can_be_taken_back(
     client: FakeClient, capsys: Capture
 ) -> None:
-    assert main(["service", "update", WEB, "--command", "crash"], client.connect) == 1
+    arguments = ["service", "update", WEB, "--command", "crash", "--no-rollback-on-failure"]
+    assert main(arguments, client.connect) == 1
     said = capsys.readouterr().err
     assert f"error: the rollout of {WEB} is paused: 1 of 2 slots failed" in said
     assert main(["why", WEB], client.connect) == 0

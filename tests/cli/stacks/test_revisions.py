@@ -343,12 +343,13 @@ def test_a_rollback_asks_before_it_brings_back_a_secret(shop, monkeypatch, comma
         assert shop.version_of("web") == version
 
 
-def test_without_a_terminal_a_stack_needs_yes_and_a_service_warns(shop):
+def test_without_a_terminal_a_stack_and_a_service_need_yes(shop):
     shop.released(1)
     first = shop.client.view.secrets["shop_key"].digest
     shop.released(2, key="two")
     assert shop.run("stack", "rollback", "shop") == 6
-    assert shop.run("service", "rollback", "shop_web") == 0
+    assert (shop.run("service", "rollback", "shop_web"), shop.version_of("web")) == (6, "2")
+    assert shop.run("service", "rollback", "shop_web", "--yes") == 0
     assert "warning: this rollback brings back the replaced secret shop_key" in shop.err
     assert shop.run("stack", "rollback", "shop", "--yes") == 0
     assert shop.client.view.file(FileKind.SECRET, "shop_key").digest == first

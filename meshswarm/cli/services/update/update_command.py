@@ -41,6 +41,14 @@ def update(
     timeout: Timeout = WAIT_S,
     output: Output = None,
     accepts_database_changes: AcceptDatabase = False,
+    rollback_on_failure: Annotated[
+        bool | None,
+        typer.Option(
+            "--rollback-on-failure/--no-rollback-on-failure",
+            help="If the new tasks fail, return to the present version instead of pausing.",
+            show_default="yes, unless --failure-action is given",
+        ),
+    ] = None,
     **given: Any,
 ) -> None:
     """Change a service, and wait until all its tasks are updated.
@@ -58,10 +66,13 @@ def update(
     has_image = given["image"] is not None
     image = ImageUpdate(has_image=has_image, pull=pull, resolve=resolve, with_logins=with_logins)
     wait_s = None if detach else timeout
+    if rollback_on_failure is None:
+        rollback_on_failure = given["failure_action"] is None
     act(
         options_of(ctx, output),
         partial(
             verbs.update,
+            rollback_on_failure=rollback_on_failure,
             name=service,
             edit=edit,
             force=force,
@@ -108,7 +119,7 @@ def rollback(
     """Return to an earlier revision, and wait until it runs.
 
     The revision becomes current again exactly as it was. If that brings back a replaced secret,
-    the command asks on a terminal, and warns elsewhere.
+    the command asks on a terminal, and needs `--yes` elsewhere.
 
     Example: `meshswarm service rollback shop_web --to 3`
     """
@@ -117,7 +128,8 @@ def rollback(
     finding = partial(verbs.secrets_of_rollback, name=service, to=to)
     if not yes and sys.stdin.isatty() and (secrets := ask(options, finding)):
         confirm(secrets_in_words(secrets))
-    act(options, partial(verbs.rollback, name=service, to=to, wait_s=wait_s))
+        yes = True
+    act(options, partial(verbs.rollback, name=service, to=to, with_secrets=yes, wait_s=wait_s))
 
 
 def pause(ctx: typer.Context, service: Service, output: Output = None) -> None:
