@@ -11,8 +11,8 @@ from meshswarm.ids import NodeId, Version
 WORK, DESCRIBE, SEND = "transfer.work", "transfer.describe", "transfer.send"
 """The agents' methods. The leader calls the first, and a move's target calls the others."""
 
-ASIDE = re.compile(r"(.+)\.before-[a-z0-9]+-[0-9]+")
-"""The names that `aside_name` gives."""
+ASIDE = re.compile(r"(.+)\.before-(?:[a-z0-9]+-[0-9]+|[0-9a-f]{12})")
+"""The names that `aside_name` gives, for the attempt of a restore or for an upload."""
 
 BEGUN = "-begun"
 """Ends the name of an empty volume beside a staged one, once the old data is retained."""

@@ -88,6 +88,10 @@ def test_only_a_sound_backup_replaces_data_and_only_with_force(
     dev.run("volume", "restore", "t_data", str(file), "--force")
     assert inside(hosts, look) == saved
     assert container(hosts) != first
+    (replaced,) = (row for row in dev.rows("backup", "ls", "t_data") if row["kind"] == "replaced")
+    dev.run("backup", "restore", "t_data", replaced["name"], "--to", str(old := tmp_path / "o.tar"))
+    assert subprocess.check_output(["tar", "-xOf", old, "./live"]) == b"two\n"
+    dev.run("backup", "rm", replaced["name"], "--yes")
     eventually(lambda: hosts.engines["a"].docker("volume", "ls", "-q").split() == ["t_data"])
 
 

@@ -4,6 +4,7 @@ import asyncio
 import secrets
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager
+from itertools import product
 
 from meshswarm.actions.events import Accepted, Tell, ignore, info, warning
 from meshswarm.actions.services.names import volume_name
@@ -17,14 +18,24 @@ from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound, WaitTi
 from meshswarm.features.volume_transfers.decide import holder_of, plan_move
 from meshswarm.formats.wording import listed, span
 from meshswarm.ids import NodeId
+from meshswarm.model.databases import program_of
+from meshswarm.model.host_data import is_within
 from meshswarm.model.volume_backup import BackupSource, Upload
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase
 from meshswarm.pacing.timeouts import time_limit_at
+from meshswarm.store.lookups.disks import can_mean
 from meshswarm.store.lookups.standby import sets_by_volume
 from meshswarm.store.lookups.standby_prospects import check_restore
 from meshswarm.store.lookups.volume_backups import holders, node_with
-from meshswarm.store.lookups.volume_transfers import name_of, title_of, transfer_using, unfinished
+from meshswarm.store.lookups.volume_transfers import (
+    name_of,
+    tasks_using,
+    title_of,
+    transfer_using,
+    unfinished,
+)
 from meshswarm.store.topics.volume_transfers import BeginTransfer, CancelTransfer
+from meshswarm.store.versions import WITH_SAFE_DEFAULTS, managers_know
 from meshswarm.store.view import Table, View
 
 START_S = 300.0
@@ -150,6 +161,23 @@ async def cancel_transfer(
     tell(Accepted(tuple((name, "cancelled") for name in rows[0].names)))
 
 
+def refuse_running_database(view: View, source: BackupSource) -> None:
+    """Raise `Conflict` if a known database has its files in the volume, and is not stopped."""
+    for task in tasks_using(view, source.node_id, [source.volume]):
+        spec = view.spec_of(task).task
+        if (program := program_of(spec)) is None or not program.database_path:
+            continue
+        paths = [program.database_path, *([program.startup.path] if program.startup else [])]
+        mounts = (mount for mount in spec.mounts if can_mean(mount.source or "", source.volume))
+        pairs = product(paths, (mount.target for mount in mounts))
+        if any(is_within(target, path) or is_within(path, target) for path, target in pairs):
+            raise Conflict(
+                f"{task.service_name} runs {program.name} on {source.volume}, so a copy of its "
+                "files may not start",
+                hint="add --stop, or write a dump with --before",
+            )
+
+
 @asynccontextmanager
 async def tasks_stopped(client: Client, source: BackupSource, tell: Tell) -> AsyncIterator[None]:
     """Keep the volume's tasks stopped during the block. Raises `Conflict` if they were not."""
@@ -219,11 +247,17 @@ def target_of(view: View, volume: str, named: str | None) -> tuple[NodeId, NodeI
 async def begin_restore(client: Client, upload: Upload, target: NodeId) -> NodeId | None:
     """Put an uploaded backup in place. Return the lost node whose place the target takes."""
     # During a long upload the volume may have moved, or its lost node may have returned.
-    _, lost = target_of(await client.read(*TABLES), upload.volume, target)
-    kind, names = TransferKind.RESTORE, (upload.volume,)
+    view = await client.read(*TABLES)
+    _, lost = target_of(view, upload.volume, target)
     await client.propose(
         BeginTransfer(
-            id=upload.id, kind=kind, names=names, source=target, target=target, replaces=lost
+            id=upload.id,
+            kind=TransferKind.RESTORE,
+            names=(upload.volume,),
+            source=target,
+            target=target,
+            replaces=lost,
+            keeps_aside=managers_know(view, WITH_SAFE_DEFAULTS),
         )
     )
     return lost

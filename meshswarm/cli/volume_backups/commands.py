@@ -71,7 +71,7 @@ def backup(
 ) -> None:
     """Save the data of a volume as a tar file with a checksum.
 
-    Tasks keep running. For a database, write a dump into the volume with --before, or use --stop.
+    Tasks keep running. A database needs --stop, or a dump that --before writes into the volume.
 
     Example: `meshswarm volume backup shop_data monday.tar --stop`
     """
@@ -105,7 +105,8 @@ def restore(
     """Give a volume the data of a backup.
 
     The whole backup is checked first. Then the volume's tasks stop, and start again with the
-    restored data. If the volume's node is lost, name a new one with --node.
+    restored data. `backup ls` lists the replaced data. If the volume's node is lost, name a new one
+    with --node.
 
     Example: `meshswarm volume restore shop_data monday.tar --force`
     """

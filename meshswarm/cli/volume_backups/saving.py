@@ -11,7 +11,7 @@ from typing import BinaryIO
 from attrs import evolve
 
 from meshswarm.actions.services.names import volume_name
-from meshswarm.actions.volumes.transfers import tasks_stopped
+from meshswarm.actions.volumes.transfers import refuse_running_database, tasks_stopped
 from meshswarm.cli.terminal.messages import say, say_notice
 from meshswarm.cli.terminal.plain_streams import unfiltered
 from meshswarm.cli.terminal.whole_file import cleaning_up_at_signals, written
@@ -45,6 +45,8 @@ async def back_up(client: Client, spec: BackupSpec, path: Path, *, stop: bool) -
     view = await client.read(*TABLES)
     spec = evolve(spec, volume=volume_name(view, spec.volume))
     source = source_of(view, spec, "--node", to_act=True)
+    if not (stop or spec.before):
+        refuse_running_database(view, source)
     pieces = streamed(client, source.node_id, MAKE, codec.unstructure(source))
     with cleaning_up_at_signals() if stop else nullcontext(), written(path) as file:
         async with tasks_stopped(client, source, say_notice) if stop else nullcontext():

@@ -75,6 +75,7 @@ def begin(transaction: Transaction, command: BeginTransfer) -> Effects:
         source=command.source,
         target=command.target,
         replaces=command.replaces,
+        keeps_aside=command.keeps_aside,
     )
     return add(transaction, row)
 

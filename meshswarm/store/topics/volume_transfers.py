@@ -17,6 +17,8 @@ class BeginTransfer:
     target: NodeId
     replaces: NodeId | None = None
     """In a restore, the lost node whose slots get the restored volumes."""
+    keeps_aside: bool = False
+    """Whether a restore retains the data that it replaces."""
 
 
 @frozen(kw_only=True)
