@@ -5,6 +5,7 @@ from enum import Enum
 
 from attrs import frozen
 
+from meshswarm.ids import ServiceId
 from meshswarm.model.image import OWN_REGISTRY, familiar
 from meshswarm.model.service import RuntimeKind, TaskSpec
 
@@ -76,6 +77,11 @@ class Item:
         if self.names:
             return self.names[0]
         return id_key(self.id) if self.kind is ItemKind.IMAGE else self.id
+
+    @property
+    def service_id(self) -> ServiceId:
+        """Return the service of an unnamed volume; empty for other items."""
+        return ServiceId(self.slot.rpartition(".")[0])
 
     @property
     def is_cluster_image(self) -> bool:

@@ -137,9 +137,11 @@ class HeldVolumes:
     elsewhere: Mapping[str, NodeId] = Factory(dict)
     """Volumes that earlier tasks of the slot left on other nodes, by name."""
     unnamed_of: ServiceId | None = None
-    """The service whose task had unnamed volumes too. These are removed with the service."""
+    """The service whose task had unnamed volumes too. The node retains them after its removal."""
     unnamed_left: Mapping[NodeId, ServiceId] = Factory(dict)
     """The former primaries that retain unnamed volumes of the slot, while that service exists."""
+    unnamed_removed: tuple[tuple[NodeId, ServiceId], ...] = ()
+    """The removed services of this name whose unnamed volumes nodes retain, the oldest first."""
     database: DatabaseUse | None = None
     """How the last healthy task started its database; None if that is unknown."""
     placed_at: Index = Index(0)

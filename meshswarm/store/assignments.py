@@ -15,9 +15,15 @@ from meshswarm.model.volume import LostNode
 from meshswarm.store.commands import RegisterNode
 from meshswarm.store.lookups.routes import route_ports_of
 from meshswarm.store.lookups.standby import has_moved, set_of
-from meshswarm.store.lookups.volumes import kept_for, retains_unnamed, running_spec
+from meshswarm.store.lookups.volumes import (
+    kept_for,
+    retains_unnamed,
+    running_spec,
+    unnamed_of_removed,
+)
 from meshswarm.store.set_assignments import SetAssignment as SetAssignment
 from meshswarm.store.set_assignments import set_assignments_of
+from meshswarm.store.versions import WITH_SAFE_DEFAULTS, is_earlier
 from meshswarm.store.view import Key, Table, View, task_order
 
 PART = 50
@@ -157,7 +163,10 @@ _recent: tuple[View | None, dict[NodeId, _Slots]] = (None, {})
 
 
 def _retained_in(view: View) -> dict[NodeId, _Slots]:
-    """Return the slots whose unnamed volumes a takeover may leave or has left, by their nodes."""
+    """Return the slots whose unnamed volumes stay without a task, by their nodes.
+
+    Those are the slots of removed services, and those that a takeover may move or has moved.
+    """
     global _recent
     if _recent[0] is not view:
         found: dict[NodeId, set[tuple[ServiceId, int]]] = {}
@@ -168,6 +177,10 @@ def _retained_in(view: View) -> dict[NodeId, _Slots]:
             for node_id, service_id in services.items():
                 if service_id in view.services and held.slot.isdecimal():
                     found.setdefault(node_id, set()).add((service_id, int(held.slot)))
+            slot = int(held.slot) if held.slot.isdecimal() else 0
+            for node_id, service_id in unnamed_of_removed(view, held):
+                if not is_earlier(view.nodes[node_id], WITH_SAFE_DEFAULTS):  # it cannot prune them
+                    found.setdefault(node_id, set()).add((service_id, slot))
         _recent = view, {node_id: tuple(sorted(slots)) for node_id, slots in found.items()}
     return _recent[1]
 
@@ -239,8 +252,9 @@ def _set_id(view: View, task: Task) -> str:
 def concerns_all_nodes(before: View, after: View, changed: Iterable[Key]) -> bool:
     """Return whether these rows may change assignments whose tasks are as they were.
 
-    That is so if a user has forgotten volumes, or has changed a route's port or how a service
-    treats its data; and if a volume group, its images or its peers may have changed.
+    That is so if a user has forgotten volumes, has removed a service with unnamed volumes, or has
+    changed a route's port or how a service treats its data; and if a volume group, its images or
+    its peers may have changed.
     """
     for table, key in changed:
         if table is Table.VOLUME_SETS or (table is Table.NODES and has_moved(before, after, key)):
@@ -251,6 +265,8 @@ def concerns_all_nodes(before: View, after: View, changed: Iterable[Key]) -> boo
                 return True
         elif table is Table.SERVICES:
             old, new = (view.services.get(ServiceId(key)) for view in (before, after))
+            if old and not new and _has_unnamed(after, old.id):
+                return True
             if old and new and _data_rules(old.spec) != _data_rules(new.spec):
                 return True
             if old and new and route_ports(old.spec) != route_ports(new.spec):
@@ -258,6 +274,10 @@ def concerns_all_nodes(before: View, after: View, changed: Iterable[Key]) -> boo
             if old and new and old.revision != new.revision and _is_in_set(after, new.spec):
                 return True
     return False
+
+
+def _has_unnamed(view: View, service_id: ServiceId) -> bool:
+    return any(held.unnamed_of == service_id for held in view.held_volumes.values())
 
 
 def _is_in_set(view: View, spec: ServiceSpec) -> bool:

@@ -81,9 +81,11 @@ def cluster() -> View:
     )
 
 
-def effects(item: Item) -> list[str]:
+def effects(item: Item, *, named: bool = True) -> list[str]:
     view = cluster()
-    found = unused(view, Needs(view), view.nodes[N1], [item], local_images=False)
+    found = unused(
+        view, Needs(view), view.nodes[N1], [item], local_images=False, named_volumes=named
+    )
     return [one.effect for one in found]
 
 
@@ -122,11 +124,19 @@ def test_needed_items_are_neither_chosen_nor_let_through(item: Item, user: str) 
         (evolve(volume("nfs"), is_local=False), ["kept"]),
         (evolve(volume("external"), is_own=False), ["kept"]),
         (evolve(volume("theirs"), is_own=False), []),
-        (evolve(volume("unnamed"), slot="s.1"), []),
+        (evolve(volume("unnamed"), slot="s.1"), ["unused"]),
     ],
 )
 def test_only_own_volumes_and_replaceable_images_go(item: Item, expected: list[str]) -> None:
     assert expected == effects(item)
+
+
+def test_without_all_only_the_unnamed_volumes_of_removed_services_go() -> None:
+    of_db = evolve(volume("db.1.x.0"), slot=f"{cluster().service_ids['db']}.1")
+    items = (volume("left"), evolve(volume("gone.1.x.0"), slot="s.1"), of_db)
+    assert [["kept"], ["unused"], []] == [effects(item, named=False) for item in items]
+    with pytest.raises(Conflict, match="needed by db"):
+        check(of_db, force=True)
 
 
 def test_a_scheduled_backup_needs_its_volume() -> None:

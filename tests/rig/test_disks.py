@@ -164,13 +164,33 @@ def test_a_volume_is_saved_from_a_disk_that_takes_no_new_file(user: User) -> Non
     assert content == (root / "volumes/shop_data/_data/f").read_bytes()
 
 
+def test_the_unnamed_volumes_of_removed_services_stay_until_a_prune_or_down_v(user: User) -> None:
+    docker = user.hosts.engines["b"].docker
+
+    def volumes() -> set[str]:
+        return {name for name in docker("volume", "ls", "-q").split() if name.startswith("notes_")}
+
+    for _ in range(3):
+        user.deploy("notes", volumes=["/d"])
+        user.run("stack rm notes")
+    user.deploy("notes", volumes=["/d"])
+    eventually(lambda: len(user.effects("volume prune --dry-run")) == 3)
+    removed = user.effects("volume prune --dry-run").keys()
+    assert removed <= {row["name"] for row in user.rows("volume ls")}
+    assert dict.fromkeys(removed, "removed") == user.effects("volume prune --yes")
+    assert 1 == len(volumes())
+    user.run("down -p notes -v --yes")
+    assert set() == volumes()
+
+
 def test_a_deploy_between_the_question_and_the_answer_loses_nothing(
     user: User, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     user.run("stack rm shop")
-    eventually(lambda: user.effects("volume prune --dry-run") == {"shop_data": "unused"})
+    eventually(lambda: user.effects("volume prune --all --dry-run") == {"shop_data": "unused"})
+    assert user.effects("volume prune --yes") == {"shop_data": "kept"}
     monkeypatch.setattr(pruning, "_confirm", lambda _: user.deploy("shop", deploy={"replicas": 0}))
-    assert user.effects("volume prune") == {"shop_data": "kept"}
+    assert user.effects("volume prune --all") == {"shop_data": "kept"}
     assert "needed by shop_db" in user.run("volume rm shop_data", 6)
 
 
@@ -181,6 +201,6 @@ def test_a_silent_engine_is_named_and_the_other_node_is_pruned(user: User) -> No
     assert "in use by the container reader" in user.run("volume rm --force shop_data", 6)
     docker("rm", "reader")
     user.hosts.engines["a"].kill()
-    assert "no answer from a" in user.run("volume prune --yes", 7)
+    assert "no answer from a" in user.run("volume prune --all --yes", 7)
     assert docker("volume", "ls", "-q") == "theirs"
     assert user.rows("volume ls") == []

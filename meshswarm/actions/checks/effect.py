@@ -68,8 +68,6 @@ def unnamed_deleted(
 ) -> Iterator[str]:
     """Yield a sentence about the slots whose unnamed volumes the change may delete."""
     rows = [row for _, row in sorted(view.held_volumes.items()) if row.unnamed_of in view.services]
-    if slots := [row.key for row in rows if row.service in removed]:
-        yield f"this deletes the unnamed volumes of {listed(slots, most=5)}"
     specs = {spec.name: spec for spec in started}
     rows = [
         x

@@ -18,7 +18,7 @@ from meshswarm.features.compose_projects.messages import Question
 from meshswarm.model.disk_use import Item, ItemKind
 from meshswarm.model.node import Node
 from meshswarm.model.volume_transfer import ASIDE, staged_name
-from meshswarm.store.lookups.backups import restores_under_way
+from meshswarm.store.lookups.backups import is_trial, restores_under_way
 from meshswarm.store.lookups.disks import TABLES, can_mean, held_on
 from meshswarm.store.lookups.owners import VOLUME, Owners
 from meshswarm.store.lookups.volumes import places_of
@@ -48,14 +48,15 @@ async def volumes_to_delete(client: Client, view: View, stack: str, tell: Tell) 
     found: Volumes = []
     for node in view.sorted_nodes():
         for item in answers.items.get(node.id, ()):
-            if item.slot or owners.of(VOLUME, item.id) != stack:
+            service = view.services.get(item.service_id)
+            owner = service.spec.stack if service else owners.of(VOLUME, item.id)
+            if owner != stack or (service and is_trial(service)):
                 continue
             is_adopted = item.project == stack and held_on(view, node.id, item.id)
+            is_private = item.slot or owners.is_private(item.id, stack)
             if item.id in staged:
                 tell(info(f"{staged[item.id].backup} stays open until its command ends"))
-            elif (
-                (item.is_own or is_adopted) and item.is_local and owners.is_private(item.id, stack)
-            ):
+            elif (item.is_own or is_adopted) and item.is_local and is_private:
                 found.append((node, item))
             else:
                 tell(
@@ -121,7 +122,8 @@ def volumes_only_of(view: View, names: Collection[str], volumes: Volumes) -> Vol
     rows = (row for row in view.held_volumes.values() if row.service in names)
     used = {name for row in rows for name in places_of(row)}
     others = [x for spec in specs_in(view) if spec.name not in names for x in volumes_of(spec.task)]
-    own = ((node, item) for node, item in volumes if item.id in used)
+    ids = {view.service_ids.get(name) for name in names}
+    own = ((node, item) for node, item in volumes if item.id in used or item.service_id in ids)
     return [(node, item) for node, item in own if not any(can_mean(x, item.id) for x in others)]
 
 

@@ -50,6 +50,12 @@ SizeTimeout = Annotated[
     ),
 ]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Only show what would be removed.")]
+Named = Annotated[
+    bool,
+    typer.Option(
+        "--all", "-a", help="Also delete unused named volumes, with their standbys and snapshots."
+    ),
+]
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="Remove without asking.")]
 Volumes = Annotated[
     list[str],
@@ -159,8 +165,9 @@ def prune(
     ctx: typer.Context,
     node: Nodes = None,
     volumes: Annotated[
-        bool, typer.Option("--volumes", help="Also delete unused volumes, with their data.")
+        bool, typer.Option("--volumes", help="Also delete the unnamed volumes of removed services.")
     ] = False,
+    named: Named = False,
     local_images: Annotated[
         bool,
         typer.Option(
@@ -181,9 +188,15 @@ def prune(
 
     Example: `meshswarm prune --dry-run`
     """
+    if named and not volumes:
+        raise typer.BadParameter("it is about volumes, so add --volumes", param_hint="--all")
     kinds = tuple(kind for kind in ItemKind if volumes or kind is not ItemKind.VOLUME)
     scope = pruning.Scope(
-        kinds=kinds, nodes=node, sizes_within_s=size_timeout, local_images=local_images
+        kinds=kinds,
+        nodes=node,
+        sizes_within_s=size_timeout,
+        local_images=local_images,
+        named_volumes=named,
     )
     pruning.prune(options_of(ctx, output), scope, dry_run=dry_run, yes=yes)
 
@@ -191,18 +204,22 @@ def prune(
 def prune_volumes(
     ctx: typer.Context,
     node: Nodes = None,
+    named: Named = False,
     dry_run: DryRun = False,
     yes: Yes = False,
     size_timeout: SizeTimeout = SIZES_S,
     output: Output = None,
 ) -> None:
-    """Delete the volumes that no service, job or rollback needs.
+    """Delete the unnamed volumes of removed services.
 
-    Shows the volumes, and asks first. Only volumes that the cluster created are deleted.
+    With `--all`, the named volumes that no service, job or rollback needs go too. The command shows
+    the volumes, and asks first. Only volumes that the cluster created are deleted.
 
     Example: `meshswarm volume prune --dry-run`
     """
-    scope = pruning.Scope(kinds=(ItemKind.VOLUME,), nodes=node, sizes_within_s=size_timeout)
+    scope = pruning.Scope(
+        kinds=(ItemKind.VOLUME,), nodes=node, sizes_within_s=size_timeout, named_volumes=named
+    )
     pruning.prune(options_of(ctx, output), scope, dry_run=dry_run, yes=yes)
 
 

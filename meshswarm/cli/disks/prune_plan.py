@@ -42,23 +42,29 @@ class Finding:
 
 
 def unused(
-    view: View, needs: Needs, node: Node, items: Sequence[Item], *, local_images: bool
+    view: View,
+    needs: Needs,
+    node: Node,
+    items: Sequence[Item],
+    *,
+    local_images: bool,
+    named_volumes: bool,
 ) -> Iterator[Finding]:
     """Yield the node's items that nobody uses, in the order of their removal."""
     free = [item for item in items if not needs.of(node.id, item)]
     ended = {item.id for item in free if item.kind is ItemKind.CONTAINER}
     for item in sorted(free, key=lambda one: (list(ItemKind).index(one.kind), one.title)):
         is_held = any(holder.task_id not in ended for holder in item.holders)
-        if is_held or item.slot or item.is_cluster_image:
+        if is_held or item.is_cluster_image:
             continue
         if item.kind is not ItemKind.VOLUME or item.is_own or held_on(view, node.id, item.id):
-            effect, message = _verdict(item, local_images=local_images)
+            effect, message = _verdict(item, local_images=local_images, named_volumes=named_volumes)
             yield Finding(
                 node=node, item=item, size_bytes=item.size_bytes, effect=effect, message=message
             )
 
 
-def _verdict(item: Item, *, local_images: bool) -> tuple[str, str]:
+def _verdict(item: Item, *, local_images: bool, named_volumes: bool) -> tuple[str, str]:
     match item.kind:
         case ItemKind.CONTAINER:
             return UNUSED, "with its logs"
@@ -72,6 +78,8 @@ def _verdict(item: Item, *, local_images: bool) -> tuple[str, str]:
             return KEPT, "it lacks the cluster's labels; `volume rm` removes it"
         case ItemKind.VOLUME if not item.is_local:
             return KEPT, "it has a driver or options; `volume rm` removes it"
+        case ItemKind.VOLUME if not (item.slot or named_volumes):
+            return KEPT, "it is a named volume; --all or `volume rm` removes it"
         case ItemKind.VOLUME:
             return UNUSED, "with its data"
 

@@ -35,6 +35,7 @@ class Scope:
     nodes: Sequence[str] | None
     sizes_within_s: float
     local_images: bool = False
+    named_volumes: bool = False
 
 
 def prune(options: Options, scope: Scope, *, dry_run: bool, yes: bool) -> None:
@@ -71,7 +72,16 @@ async def find(client: Client, scope: Scope) -> tuple[list[Finding], Survey]:
 
     async def judge(node: Node) -> None:
         items = answers.items[node.id]
-        findings.extend(unused(view, needs, node, items, local_images=scope.local_images))
+        findings.extend(
+            unused(
+                view,
+                needs,
+                node,
+                items,
+                local_images=scope.local_images,
+                named_volumes=scope.named_volumes,
+            )
+        )
         if ItemKind.IMAGE not in scope.kinds:
             return
         caches = [Finding(node=node, item=None, size_bytes=0)]

@@ -51,9 +51,12 @@ class Copies:
             for name, node_id in places_of(held).items():
                 key = engine_name(view, node_id, name), node_id
                 self._copies.setdefault(key, Copy(*key)).slots.append(held)
+        shown = {"", *(held.unnamed_of for held in view.held_volumes.values())}
         for node_id, items in stored.items():
             for item in items:
-                is_users = item.is_own and not item.slot and not item.id.startswith(FILES_VOLUME)
+                is_left = item.service_id not in shown and item.service_id not in view.services
+                is_users = item.is_own and (is_left or not item.slot)
+                is_users &= not item.id.startswith(FILES_VOLUME)
                 if (key := (item.id, node_id)) in self._copies or is_users:
                     self._copies.setdefault(key, Copy(*key)).item = item
 
@@ -121,7 +124,7 @@ class Copies:
         is_gone = (
             held.service not in self._view.service_ids and held.service not in self._view.job_ids
         )
-        if is_gone and not names:  # its unnamed volumes went with it
+        if is_gone and not names:  # its unnamed volumes may have been pruned
             return self._unnamed(held, node_id)[1] == "missing"
         return is_gone and all((name, node_id) in self._in_use for name in names)
 

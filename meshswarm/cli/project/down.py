@@ -24,6 +24,7 @@ from meshswarm.errors import Conflict
 from meshswarm.formats.wording import listed
 from meshswarm.store.lookups import git
 from meshswarm.store.lookups.disks import TABLES
+from meshswarm.store.versions import WITH_SAFE_DEFAULTS, is_earlier
 from meshswarm.store.view import Table, View
 
 
@@ -31,7 +32,7 @@ def down(
     ctx: typer.Context,
     project: Project = None,
     volumes: Annotated[
-        bool, typer.Option("--volumes", "-v", help="Also delete its named volumes, after asking.")
+        bool, typer.Option("--volumes", "-v", help="Also delete its volumes, after asking.")
     ] = False,
     remove_orphans: Annotated[
         bool,
@@ -45,7 +46,7 @@ def down(
 ) -> None:
     """Remove this folder's project, or some of its services.
 
-    Services that depend on the named ones go too. Named volumes stay unless you add `-v`. The
+    Services that depend on the named ones go too. Volumes stay unless you add `-v`. The
     command asks before it deletes data, and if you have not deployed the stack from this folder. It
     refuses a stack that you deployed from another folder.
 
@@ -64,7 +65,8 @@ def down(
         names = with_dependents(view, stack, [name for name in meant if name in names])
         doomed = volumes_only_of(view, {*meant, *names}, doomed)
     what = listed(names or services) if services else f"stack {stack}"
-    dangers = [unnamed_loss(view, names)]
+    is_mixed = any(is_earlier(node, WITH_SAFE_DEFAULTS) for node in view.nodes.values())
+    dangers = [unnamed_loss(view, names)] if is_mixed else []
     if (stack in view.stacks or doomed) and not folder.is_source(view):
         runs = f", and runs {listed(names)}" if names else ""
         dangers.append(f"stack {stack} was not deployed from this folder{runs}")

@@ -132,7 +132,7 @@ def rm(
     if not stacks and sys.stdin.isatty():
         view = ask(options_of(ctx), lambda client: client.read(Table.STACKS))
         stacks = [stack_of(view, folder_of())]
-        confirm(f"this removes stack {stacks[0]}, with any unnamed volumes", "Remove?", yes=False)
+        confirm(f"this removes stack {stacks[0]}", "Remove?", yes=False)
     if not stacks:  # an empty variable in a script must not remove the folder's stack
         raise typer.BadParameter("name a stack; `meshswarm down` removes that of this folder")
     wait_s = None if detach else timeout

@@ -31,7 +31,7 @@ def ls(
 ) -> None:
     """List the volumes of all nodes, with their services and sizes.
 
-    Volumes that no service uses now are listed too, until `volume rm` or `volume prune`.
+    Volumes that no service uses now are listed too, until `volume rm` or `volume prune --all`.
     Volumes with a standby show the node, the state and the lag of each copy.
 
     Example: `meshswarm volume ls --filter node=n1`

@@ -24,10 +24,14 @@ from meshswarm.store.lookups.volumes import (
     places_of,
     retains_unnamed,
     slot_of,
+    unnamed_of_removed,
 )
 from meshswarm.store.topics.volumes import HoldVolumes
-from meshswarm.store.versions import WITH_PROTECTION, managers_know
+from meshswarm.store.versions import WITH_PROTECTION, WITH_SAFE_DEFAULTS, managers_know
 from meshswarm.store.view import Key, Table, View
+
+MAX_REMOVED = 100
+"""How many removed services of one name leave their unnamed volumes."""
 
 MOST_NOTED = 1_000
 """How many slots' volumes are recorded in one pass; the next pass records the others."""
@@ -137,7 +141,6 @@ def _news(view: View, task: Task) -> HoldVolumes | None:
         if service
         else volumes_for(spec, task.service_name, slot)
     )
-    # Unnamed volumes are removed with their service, named ones outlive it.
     unnamed_of = service.id if service and task.status.has_unnamed_volumes else None
     if spec.is_one_off:  # it binds only the volumes that it is the first to use
         rows, unnamed_of = view.held_volumes.values(), None
@@ -153,8 +156,8 @@ def _news(view: View, task: Task) -> HoldVolumes | None:
             return None
         names |= names_on(held, task.node_id)
         is_same = (held.node_id, held.unnamed_of) == (task.node_id, task.service_id)
-        if service and is_same and task.status.state is not TaskState.RUNNING:
-            unnamed_of = service.id  # the status of an ended task may not show its volumes
+        if is_same and (service is None or task.status.state is not TaskState.RUNNING):
+            unnamed_of = task.service_id  # the status of an ended task may not show its volumes
         # Volumes that the slot no longer uses keep their data, and a user may return to them.
         elsewhere = {name: on for name, on in places_of(held).items() if name not in names}
         known = (held.node_id, frozenset(held.names), held.unnamed_of, held.elsewhere)
@@ -168,6 +171,7 @@ def _news(view: View, task: Task) -> HoldVolumes | None:
         unnamed_of=unnamed_of,
         elsewhere=elsewhere,
         unnamed_left={} if held is None else _unnamed_left(view, held, task),
+        unnamed_removed=() if held is None else _unnamed_removed(view, held),
         database=database,
         placed_at=task.fencing.index,
     )
@@ -185,6 +189,12 @@ def _database(view: View, task: Task, known: DatabaseUse | None) -> DatabaseUse 
         return use
     is_early = status.since_ms - (status.started_at_ms or 0) < REFUSAL_MS
     return None if status.state is TaskState.FAILED and is_early and use == known else known
+
+
+def _unnamed_removed(view: View, held: HeldVolumes) -> tuple[tuple[NodeId, ServiceId], ...]:
+    """Return the removed services whose unnamed volumes the slot's next row must remember."""
+    is_known = managers_know(view, WITH_SAFE_DEFAULTS)
+    return tuple(unnamed_of_removed(view, held)[-MAX_REMOVED:]) if is_known else ()
 
 
 def _unnamed_left(view: View, held: HeldVolumes, task: Task) -> dict[NodeId, ServiceId]:

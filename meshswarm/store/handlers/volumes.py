@@ -37,6 +37,7 @@ def hold_volumes(transaction: Transaction, command: HoldVolumes) -> Effects:
         unnamed_of=command.unnamed_of,
         elsewhere=command.elsewhere,
         unnamed_left=command.unnamed_left,
+        unnamed_removed=command.unnamed_removed,
         database=command.database,
         placed_at=command.placed_at,
         since_ms=view.clock_ms,
@@ -108,7 +109,7 @@ def forget_volumes(transaction: Transaction, command: ForgetVolumes) -> Effects:
         put_set(transaction, changed)
     for row in bound:
         freed = _without(row, command.node_id, names)
-        if freed.node_id is not None or freed.elsewhere or _exists(view, row):
+        if freed.node_id or freed.elsewhere or freed.unnamed_removed or _exists(view, row):
             freed = evolve(freed, placed_at=view.index, since_ms=view.clock_ms)
             transaction.put_row(Table.HELD_VOLUMES, freed.key, freed)
         else:
@@ -198,7 +199,7 @@ def forget_node_volumes(transaction: Transaction, node: Node) -> None:
                 hint=f"meshswarm volume forget {' '.join(names)} --node {node.name}",
             )
         left = _without(row, node.id, _names_on(row, node.id))
-        if left.node_id is not None or left.elsewhere:
+        if left.node_id is not None or left.elsewhere or left.unnamed_removed:
             transaction.put_row(Table.HELD_VOLUMES, left.key, left)
         else:
             transaction.drop_row(Table.HELD_VOLUMES, row.key)

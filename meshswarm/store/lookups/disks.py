@@ -128,6 +128,9 @@ class Needs:
             case ItemKind.IMAGE:
                 found = (self._images.get(key, ()) for key in item.image_keys)
                 return _without_repeats(set[str]().union(*found))
+            case ItemKind.VOLUME if item.slot:
+                service = self._view.services.get(item.service_id)
+                return [service.spec.name] if service else []
             case ItemKind.VOLUME:
                 return claims(self._view, node_id, item.id) or self.of_volume(item.id)
 
@@ -140,6 +143,7 @@ class Needs:
             if transfer_using(self._view, node_id, item.id) is not None:
                 hint = "wait for its end: meshswarm volume moves"
             raise Conflict(f"{what} is in use by {in_words(users)}", hint=hint)
+        is_volume &= not item.slot  # the unnamed volumes of a service stay, also by force
         if not (is_volume and force) and (users := self.of(node_id, item)):
             hint = "`meshswarm volume rm --force` deletes its data all the same"
             message = f"{what} is needed by {in_words(users)}"

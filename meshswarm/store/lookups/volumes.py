@@ -4,7 +4,8 @@ from attrs import evolve
 
 from meshswarm.errors import Invalid, NotFound
 from meshswarm.formats.placeholders import partly_filled
-from meshswarm.ids import NodeId
+from meshswarm.ids import NodeId, ServiceId
+from meshswarm.model.backup import TRIAL_NETWORK
 from meshswarm.model.databases import database_of
 from meshswarm.model.given_names import given_name, has_given_name
 from meshswarm.model.host_data import fenced, is_path, is_shared, path_of
@@ -87,6 +88,20 @@ def unnamed_home(view: View, held: HeldVolumes) -> NodeId | None:
     """Return the node that has the slot's unnamed volumes; None if the slot has none."""
     is_present = held.unnamed_of == OF_COMPOSE or held.unnamed_of in view.services
     return held.node_id if is_present else None
+
+
+def unnamed_of_removed(view: View, held: HeldVolumes) -> list[tuple[NodeId, ServiceId]]:
+    """Return the removed services whose unnamed volumes nodes retain for the slot, oldest first.
+
+    The runs of a job and the trials of restores take their volumes with them.
+    """
+    found = [*held.unnamed_removed, *held.unnamed_left.items()]
+    if held.node_id and held.unnamed_of not in (None, OF_COMPOSE):
+        found.append((held.node_id, ServiceId(held.unnamed_of)))
+    if not found or held.service in view.job_ids or TRIAL_NETWORK.search(held.service):
+        return []
+    removed = (pair for pair in found if pair[0] in view.nodes and pair[1] not in view.services)
+    return list(dict.fromkeys(removed))
 
 
 def awaits_carrying(view: View, spec: ServiceSpec, slot: int | str) -> bool:

@@ -5,9 +5,12 @@ from meshswarm.model.network import Wire
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.stack import Stack
 from meshswarm.model.task import TaskStatus
+from meshswarm.model.volume import HeldVolumes
 from meshswarm.store.commands import PutService, RemoveService, RemoveStack
 from meshswarm.store.news.news import News
 from meshswarm.store.topics.jobs import RemoveJob
+from meshswarm.store.topics.volume_transfers import BeginTransfer
+from meshswarm.store.topics.volumes import HoldVolumes
 
 NEWS = News()
 
@@ -26,3 +29,7 @@ NEWS |= News(attributes=dict.fromkeys((RemoveService, RemoveJob), frozenset({"ke
 NEWS |= News(
     attributes={RemoveStack: frozenset({"keeps_revisions"}), Stack: frozenset({"outlives_parts"})}
 )
+
+# Nodes retain the unnamed volumes of removed services, and what `volume restore` replaces.
+NEWS |= News(attributes=dict.fromkeys((HeldVolumes, HoldVolumes), frozenset({"unnamed_removed"})))
+NEWS |= News(attributes={BeginTransfer: frozenset({"keeps_aside"})})

@@ -24,6 +24,7 @@ class HoldVolumes:
     unnamed_of: ServiceId | None = None
     elsewhere: Mapping[str, NodeId] = Factory(dict)
     unnamed_left: Mapping[NodeId, ServiceId] = Factory(dict)
+    unnamed_removed: tuple[tuple[NodeId, ServiceId], ...] = ()
     database: DatabaseUse | None = None
 
 

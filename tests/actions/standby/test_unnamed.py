@@ -17,7 +17,12 @@ from meshswarm.model.stack_revision import RevisionNote
 from meshswarm.model.task import TaskState, TaskStatus
 from meshswarm.model.volume import OF_COMPOSE, Mount, MountKind
 from meshswarm.reports.problems.standby import findings
-from meshswarm.store.assignments import AssignmentChange, Encoder, SentAssignments
+from meshswarm.store.assignments import (
+    AssignmentChange,
+    Encoder,
+    SentAssignments,
+    concerns_all_nodes,
+)
 from meshswarm.store.commands import (
     PutStack,
     RemoveStack,
@@ -30,6 +35,7 @@ from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.topics.stack_revisions import RollBackStack
 from meshswarm.store.topics.standby import MoveSet
 from meshswarm.store.topics.volumes import BindPaths, ForgetVolumes
+from meshswarm.store.view import Table
 from tests.actions.standby.test_protection import AUTO, WEB, Shop, keyed, project
 from tests.control.standby.test_findings import describe
 from tests.support.set_world import A, B, C
@@ -305,8 +311,21 @@ def test_a_database_without_a_standby_that_starts_empty_is_a_problem_and_can_ret
     assert ("a", "b retains" in shop.codes()["unnamed_left"]) == (shop.running()["shop_db.1"], True)
 
 
-def test_retained_volumes_go_with_their_service():
+def test_retained_volumes_outlive_their_service():
     shop = as_release_0_5()
     assert shop.survives_together()
+    retained = shop.retained_on("a")
     shop.do(RemoveStack(name="shop"))
-    assert ({}, None) == (shop.codes(), shop.retained_on("a"))
+    assert ({}, retained) == (shop.codes(), shop.retained_on("a"))
+
+
+def test_each_removed_service_of_a_name_leaves_its_unnamed_volumes():
+    shop, places = Images(), []
+    cache = "image: cache, volumes: [/data], deploy: {placement: {constraints: [node.hostname==a]}}"
+    for _ in range(3):
+        before = shop.up("", cache=cache).view
+        assert sorted(places) == list(shop.retained_on("a") or ())
+        places.append((service_id := before.service_ids["shop_cache"], 1))
+        shop.do(RemoveStack(name="shop"))
+        assert sorted(places) == list(shop.retained_on("a"))
+        assert concerns_all_nodes(before, shop.view, frozenset({(Table.SERVICES, service_id)}))

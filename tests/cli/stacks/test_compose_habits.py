@@ -85,10 +85,16 @@ def test_a_service_with_a_damaged_label_still_starts(label):
 
 
 @pytest.mark.parametrize("line", ["down db", "down"])
-def test_unnamed_volumes_go_only_with_consent(shop, line, capsys):
-    shop.view = with_task(
+def test_unnamed_volumes_need_consent_only_while_an_earlier_release_would_delete_them(
+    shop, line, capsys
+):
+    before = shop.view = with_task(
         shop.view, "shop_db", 2, "n1", TaskState.RUNNING, has_unnamed_volumes=True
     )
+    assert shop(line) == 0
+    node = before.find_node("n1")
+    node = evolve(node, description=evolve(node.description, meshswarm_version="0.6.0"))
+    shop.view = evolve(before, nodes=before.nodes.set(node.id, node))
     assert (shop(line), shop.specs()["db"].replicas) == (3, 1)
     assert "unnamed volumes of shop_db" in capsys.readouterr().err
     assert shop(f"{line} --yes") == 0

@@ -303,7 +303,7 @@ async def _clean(session: Session, row: Restore) -> None:
             raise
         await _advance(session, row, RestorePhase.LEFT)
         return
-    except MeshswarmError as error:  # `volume prune` removes what is left
+    except MeshswarmError as error:  # `volume prune --all` removes what is left
         log.warning("the staged data of restore %s is left: %s", row.id, error.message)
     await _advance(session, row, RestorePhase.OVER)
 

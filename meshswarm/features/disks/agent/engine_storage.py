@@ -18,6 +18,7 @@ from meshswarm.agent.runtimes.docker.engine.clients import has_containerd_store,
 from meshswarm.agent.runtimes.docker.engine.connection import EngineConnection
 from meshswarm.agent.runtimes.docker.engine.descriptions import instant_ms
 from meshswarm.agent.runtimes.docker.labels import COMPOSE
+from meshswarm.agent.runtimes.docker.volumes.task_volumes import STANDS_FOR
 from meshswarm.agent.runtimes.docker.volumes.volume_engine import HELPER_LABEL
 from meshswarm.agent.volumes import folders
 from meshswarm.errors import Conflict
@@ -182,12 +183,21 @@ class EngineStorage(EngineConnection):
 
     def remove(self, item: Item) -> None:
         """Remove an image or volume, never by force. Raises `Conflict` if the engine refuses."""
-        why = self._delete(item.kind, item.id)
+        adopted = self._adopted_by(item.id) if item.slot else ""
+        why = (adopted and self._delete(item.kind, adopted)) or self._delete(item.kind, item.id)
         if item.names and ("multiple repositories" in why or "child images" in why):
             # Without force, such an image only goes name by name.
             why = next(filter(None, (self._delete(item.kind, name) for name in item.names)), "")
         if why:
             raise Conflict(f"the engine keeps the {item.kind.value} {item.title}: {why}")
+
+    def _adopted_by(self, marker: str) -> str:
+        """Return the volume of Compose for which only this volume stands; "" if there is none."""
+        with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
+            markers = client.volumes(filters={"label": STANDS_FOR})["Volumes"] or ()
+        adopted = {volume["Name"]: str(volume["Labels"][STANDS_FOR]) for volume in markers}
+        name = adopted.pop(marker, "")
+        return "" if name in adopted.values() else name
 
     def _delete(self, kind: ItemKind, name: str) -> str:
         """Return the engine's refusal; empty if the object is gone."""

@@ -113,7 +113,7 @@ class Inventory:
         what = f"the {item.kind.value} {item.title} on {self._name}"
         if _identity(item) != _identity(seen):
             raise Conflict(f"{what} has changed since it was listed")
-        if item.slot or item.is_cluster_image:
+        if item.is_cluster_image:
             raise Conflict(f"{what} is removed by the node itself, once nothing needs it")
         ended = {one.id for one in ended_containers(self._records())}
         if others := [one.name for one in item.holders if one.task_id not in ended]:
@@ -152,7 +152,7 @@ def ended_containers(records: Records) -> list[Item]:
 
 def _identity(item: Item) -> tuple[object, ...]:
     """Return the facts on which the manager has allowed the removal."""
-    return item.names, item.is_own
+    return item.names, item.is_own, item.slot
 
 
 def _needs(assignment: Assignment, item: Item) -> bool:

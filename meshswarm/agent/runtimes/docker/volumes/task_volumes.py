@@ -2,7 +2,8 @@
 
 A service (`volumes: [/data]`) or its image can declare a volume without a name. It gets a name
 here, and labels that identify its slot. The slot's next container gets the same volume, as with
-Compose. The volume is removed once the slot has left this node, unless the slot has a standby.
+Compose. The volume is removed once the slot has left this node, unless the managers list the slot
+as retained, as they do after a takeover and after the removal of its service.
 If a deploy names the volume, its data is copied into the named one.
 
 *Invariant:* a volume that is neither ours nor adopted from Compose is never removed, nor is the
@@ -57,7 +58,7 @@ NEVER = "0001-"
 """The beginning of the engine's zero time."""
 
 
-_STANDS_FOR = f"{container_spec.PREFIX}stands_for"
+STANDS_FOR = f"{container_spec.PREFIX}stands_for"
 """The label by which an empty marker volume names a volume adopted from Compose. The marker
 carries the slot's labels, because the labels of an existing volume cannot change."""
 
@@ -166,10 +167,10 @@ class Volumes:
         idle = {volume["Name"] for volume in await self._listed(self._ours, is_idle=True)}
         used = {_use_of(volume) for volume in found if volume["Name"] not in idle}
         occupied = {(held.service_id, held.slot) for held in self._board.all()}
-        markers = Counter(volume["Labels"].get(_STANDS_FOR) for volume in found)
+        markers = Counter(volume["Labels"].get(STANDS_FOR) for volume in found)
         for volume in found:
             place, _ = use = _use_of(volume)
-            adopted = volume["Labels"].get(_STANDS_FOR)
+            adopted = volume["Labels"].get(STANDS_FOR)
             if adopted and place in occupied:
                 continue  # a marker is idle even while a container has the adopted volume
             is_needed = (place in places or place in self._board.retained) and use not in used
@@ -261,7 +262,7 @@ class Volumes:
         taken = {_use_of(one)[1] for one in await self._listed(labels, is_idle=False)}
         for at, name in _volumes_in(olds[0]).items():
             if container_spec.NAMELESS.fullmatch(name) and at not in taken:
-                own = {**labels, container_spec.VOLUME_LABEL: at, _STANDS_FOR: name}
+                own = {**labels, container_spec.VOLUME_LABEL: at, STANDS_FOR: name}
                 await self._changes.run(self._engine.add_volume, f"{task.name}.{name[:12]}", own)
 
     async def _check(self, mount: Mount, assignment: Assignment) -> list[str]:
@@ -361,7 +362,7 @@ class Volumes:
             elif container is not None and not container["State"]["StartedAt"].startswith(NEVER):
                 ended.append(container)
         listed = sorted(await self._listed(labels, is_idle=False), key=lambda v: v["CreatedAt"])
-        found = {_use_of(x)[1]: str(x["Labels"].get(_STANDS_FOR, x["Name"])) for x in listed}
+        found = {_use_of(x)[1]: str(x["Labels"].get(STANDS_FOR, x["Name"])) for x in listed}
         ours = set(found.values())
         for container in sorted(ended, key=_ended_at):
             volumes = _volumes_in(container).items()
