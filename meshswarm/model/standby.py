@@ -218,7 +218,7 @@ class KeptSnapshot:
     """The user's words about it."""
     stack: str = ""
     stack_revision: int = 0
-    """The revision of `stack` that ran until a release took this snapshot; 0 if a user took it.
+    """The revision of `stack` that ran until a release took this snapshot; otherwise 0.
     It is 1, without a `stack`, if the services did not run as a revision says."""
     names: tuple[str, ...] = ()
     """The volumes that it contains."""
@@ -227,6 +227,12 @@ class KeptSnapshot:
     backup: str = ""
     position: int = 0
     """In a streamed volume group, the snapshot is `backup` with the WAL up to this position."""
+    is_daily: bool = False
+
+    @property
+    def is_of_user(self) -> bool:
+        """Return whether a user has taken the snapshot by hand."""
+        return not (self.stack_revision or self.is_daily)
 
 
 @frozen(kw_only=True)

@@ -25,6 +25,7 @@ from meshswarm.control.services.idle_slots import HISTORY
 from meshswarm.entry.labels import MAX_LABEL, MAX_LABELS
 from meshswarm.entry.rules import MAX_RULE
 from meshswarm.features.autoscale.leader.fan_out import MAX_QUESTIONS, ROUND_S
+from meshswarm.features.backup.decide.daily import KEPT_DAILY
 from meshswarm.features.backup.decide.snapshots import MANY_SUPERSEDED
 from meshswarm.features.entry.agent import holds
 from meshswarm.features.entry.agent.second_pass import HOLD_S
@@ -132,6 +133,7 @@ LIMITS = {
             _number(volume_sets.KEPT_RELEASES),
             "The oldest is dropped",
         ),
+        Limit("Daily snapshots of a volume group", _number(KEPT_DAILY), "The oldest is dropped"),
         Limit("Volumes and paths in a backup", _number(MAX_PARTS), "The backup is incomplete"),
         Limit("Open copies of one stack's data", _number(MAX_OPENED), "Refused"),
         Limit("Single paths of a volume in one restore", _number(MAX_PATHS), "Refused"),

@@ -130,7 +130,7 @@ def _is_released(view: View, spec: ServiceSpec) -> bool:
 
 def has_own_snapshots(row: VolumeSet) -> bool:
     """Return whether the volume group has snapshots that a user has taken by hand."""
-    return any(not one.stack_revision for one in row.kept)
+    return any(snapshot.is_of_user for snapshot in row.kept)
 
 
 def sets_with(view: View, wanted: Wanted) -> list[VolumeSet]:

@@ -4,11 +4,13 @@ from meshswarm.model.access import Access
 from meshswarm.model.network import Wire
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.stack import Stack
+from meshswarm.model.standby import KeptSnapshot
 from meshswarm.model.task import TaskStatus
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.store.commands import PutService, RemoveService, RemoveStack
 from meshswarm.store.news.news import News
 from meshswarm.store.topics.jobs import RemoveJob
+from meshswarm.store.topics.standby import KeepSnapshot
 from meshswarm.store.topics.volume_transfers import BeginTransfer
 from meshswarm.store.topics.volumes import HoldVolumes
 
@@ -33,3 +35,6 @@ NEWS |= News(
 # Nodes retain the unnamed volumes of removed services, and what `volume restore` replaces.
 NEWS |= News(attributes=dict.fromkeys((HeldVolumes, HoldVolumes), frozenset({"unnamed_removed"})))
 NEWS |= News(attributes={BeginTransfer: frozenset({"keeps_aside"})})
+
+# Daily snapshots.
+NEWS |= News(attributes=dict.fromkeys((KeptSnapshot, KeepSnapshot), frozenset({"is_daily"})))

@@ -50,6 +50,7 @@ class KeepSnapshot:
     label: str = ""
     stack: str = ""
     stack_revision: int = 0
+    is_daily: bool = False
 
 
 @frozen(kw_only=True)

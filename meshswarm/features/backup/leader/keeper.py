@@ -1,4 +1,4 @@
-"""Begin backups and drills when they are due, and work on open ones while this manager leads."""
+"""Begin backups, drills and daily snapshots when they are due, and work on open ones."""
 
 import asyncio
 import logging
@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from meshswarm.errors import MeshswarmError
+from meshswarm.features.backup.decide.daily import daily_snapshots
 from meshswarm.features.backup.decide.orders import next_backup_ms, next_drill_ms
 from meshswarm.features.backup.decide.rehearsals import unused_snapshots
 from meshswarm.features.backup.decide.restores import plan_drills
@@ -20,12 +21,16 @@ from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.lookups.backups import backup_under_way, plan_of, restores_under_way
 from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.topics.backups import BeginBackup, BeginRestores, CloseRestore
+from meshswarm.store.topics.standby import DropSnapshot, KeepSnapshot
 from meshswarm.store.view import Table, View
 
 log = logging.getLogger("meshswarm.backups")
 
 LOOK_S = 1.0
 """How often a manager checks whether it leads, and whether something is due."""
+
+IDLE_LOOK_S = 60.0
+"""The same if only daily snapshots can become due."""
 
 MAX_RESTORES, MAX_DRILLS = 4, 1
 """How many are carried out at a time. Drills take space and processor time from running tasks."""
@@ -54,7 +59,8 @@ class BackupKeeper:
                     for key in due.keys() - working.keys():
                         working[key] = group.create_task(_attempt(key, due[key]), name="backup")
                     may_be_due = plan_of(view) or view.restores or unused_snapshots(view, math.inf)
-                    await wait_at_most(LOOK_S if may_be_due else None, watch.wait())
+                    idle_s = IDLE_LOOK_S if view.volume_sets else None
+                    await wait_at_most(LOOK_S if may_be_due else idle_s, watch.wait())
 
     def _due(self, view: View) -> dict[str, Work]:
         session, now_ms = self._session, self._session.manager.proposals.log_time_ms()
@@ -71,8 +77,8 @@ class BackupKeeper:
         for row in view.restores.values():
             if row.opening and row.phase.is_open and row.opening.until_ms < now_ms:
                 due[f"closing {row.id}"] = partial(session.propose, CloseRestore(id=row.id))
-        for drop in unused_snapshots(view, now_ms):
-            due[f"dropping the snapshot {drop.name}"] = partial(session.propose, drop)
+        for command in (*unused_snapshots(view, now_ms), *daily_snapshots(view, now_ms)):
+            due[_title_of(command)] = partial(session.propose, command)
         if (plan := plan_of(view)) is None:
             return due
         for one in archived_sets(view):
@@ -90,6 +96,12 @@ class BackupKeeper:
             await self._session.propose(BeginRestores(restores=tuple(drills)))
         else:  # there is no backup yet
             await asyncio.sleep(60 * LOOK_S)
+
+
+def _title_of(command: KeepSnapshot | DropSnapshot) -> str:
+    if isinstance(command, DropSnapshot):
+        return f"dropping the snapshot {command.name}"
+    return f"the daily snapshot of {command.id}"
 
 
 async def _attempt(title: str, work: Work) -> None:

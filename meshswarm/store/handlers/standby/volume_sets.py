@@ -50,7 +50,7 @@ MAX_VOLUMES = 64
 """How many volumes one group may have."""
 
 MAX_KEPT = 32
-"""How many snapshots of a volume group users may keep, besides those of releases."""
+"""How many snapshots of a volume group users may keep, besides the automatic ones."""
 
 KEPT_RELEASES = 5
 """How many snapshots from before releases are kept of a volume group."""
@@ -218,7 +218,8 @@ def keep_snapshot(transaction: Transaction, command: KeepSnapshot) -> Effects:
         raise Conflict(f"{row.title} is being moved or set up", hint="meshswarm volume ls")
     if max(len(command.label), len(command.stack)) > MAX_LABEL:
         raise Invalid(f"the label of a snapshot has at most {MAX_LABEL} characters")
-    if not command.stack_revision and sum(not one.stack_revision for one in row.kept) >= MAX_KEPT:
+    alike = sum(not old.stack_revision and old.is_daily == command.is_daily for old in row.kept)
+    if not command.stack_revision and alike >= MAX_KEPT:
         raise Conflict(
             f"{row.title} has {MAX_KEPT} snapshots, the limit", hint="meshswarm volume snapshot ls"
         )
@@ -230,6 +231,7 @@ def keep_snapshot(transaction: Transaction, command: KeepSnapshot) -> Effects:
         names=row.names,
         at_ms=view.clock_ms,
         backup=_base_of(view, row) if row.policy.streams else "",
+        is_daily=command.is_daily,
     )
     kept = [*(one for one in row.kept if one.name != new.name), new]
     old = [one for one in kept if one.stack_revision][:-KEPT_RELEASES]
