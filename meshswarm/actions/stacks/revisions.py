@@ -100,7 +100,8 @@ async def put_command(
     builds_on = number_of(before, spec.name) if choices.builds_on is None else choices.builds_on
     if not choices.git_attempt:  # the cluster itself records the state that a commit finds
         goes_back = goes_back and _has_parts(before, spec.name)
-        builds_on = await _record_present(client, spec, builds_on) if goes_back else builds_on
+        if goes_back:
+            builds_on = await _record_present(client, spec, builds_on, tell)
     if goes_back and (why := await _harm_of_return(client, before, spec, choices)):
         tell(warning(f"the stack is not rolled back if this deploy fails: {why}"))
         goes_back = False
@@ -133,7 +134,7 @@ def changed_by_hand(view: View, revision: StackRevision) -> list[str]:
     ]
 
 
-async def _record_present(client: Client, spec: StackSpec, builds_on: int) -> int:
+async def _record_present(client: Client, spec: StackSpec, builds_on: int, tell: Tell) -> int:
     """Give the changes by hand a revision, so that the undoing of this deploy keeps them.
 
     Return the revision on which the deploy builds.
@@ -153,7 +154,8 @@ async def _record_present(client: Client, spec: StackSpec, builds_on: int) -> in
     said = evolve(latest.note, message="with the changes by hand", rollback_on_failure=False)
     try:
         await client.propose(PutStack(spec=present, note=said, builds_on=builds_on))
-    except Denied:  # `_harm_of_return` reports it
+    except Denied as error:
+        tell(warning(f"a rollback would undo the changes by hand too: {error.message}"))
         return builds_on
     made = evolve(latest, number=builds_on + 1)
     view = await _until(client, lambda view: _has_ended(view, made), SETTLE_S)
@@ -171,11 +173,10 @@ async def _harm_of_return(client: Client, before: View, spec: StackSpec, choices
     if old := await _job_secrets(client, before, spec):
         return f"that would bring back the replaced {listed(old)}"
     try:
-        undone = PutStack(spec=spec, note=RevisionNote(rollback_on_failure=True))
-        await check_rights(client, PutStack(spec=present_stack(before, spec.name)), undone)
+        await check_rights(client, PutStack(spec=spec, note=RevisionNote(rollback_on_failure=True)))
     except Denied as error:
         await check_rights(client, PutStack(spec=spec))
-        return f"this key may not bring the present version back: {error.message}"
+        return f"this key may not bring the last good revision back: {error.message}"
     return ""
 
 

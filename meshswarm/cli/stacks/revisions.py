@@ -8,7 +8,7 @@ import typer
 
 from meshswarm.actions.stacks.addresses import addresses_of
 from meshswarm.actions.stacks.revision_changes import differences
-from meshswarm.actions.stacks.revisions import HISTORY, secrets_in_words
+from meshswarm.actions.stacks.revisions import HISTORY, number_of, secrets_in_words
 from meshswarm.actions.stacks.rollback import plan_rollback, roll_back
 from meshswarm.actions.waiting.wait import TABLES
 from meshswarm.cli.contexts.connection import ask
@@ -30,7 +30,7 @@ from meshswarm.model.stack_revision import StackRevision
 from meshswarm.reports.git import outcome_remark
 from meshswarm.reports.plain import plain, without_defaults
 from meshswarm.reports.wording import instant
-from meshswarm.store.lookups.stack_revisions import find_revision, revisions_of
+from meshswarm.store.lookups.stack_revisions import find_revision, has_history, revisions_of
 from meshswarm.store.view import Table, View
 
 
@@ -101,19 +101,20 @@ def history(
 
 
 def _listing(view: View, stack: str) -> Listing:
-    if stack not in view.stacks:
+    if not has_history(view, stack):
         hint = f"meshswarm why {stack}" if stack in view.git_stacks else "meshswarm stack ls"
         raise NotFound(f"there is no stack {stack!r}", hint=hint)
     rows = [revision_row(one) for one in revisions_of(view, stack)]
     empty = f"stack {stack} has no revisions; its next `meshswarm up` makes one"
-    if view.stacks[stack].revision and not rows:
+    present = number_of(view, stack)
+    if present and not rows:
         raise Denied(
             f"this key is limited to other stacks, and cannot read the revisions of {stack}"
         )
     columns = (
         Column(
             "REVISION",
-            lambda row: f"{row['revision']} (present)" if row == rows[-1] else row["revision"],
+            lambda row: f"{present} (present)" if row["revision"] == present else row["revision"],
             is_kept=True,
         ),
         Column(
@@ -149,7 +150,7 @@ def diff(
     options = options_of(ctx, output)
     view = ask(options, lambda client: client.read(*HISTORY))
     first = find_revision(view, stack, old)
-    second = find_revision(view, stack, new or view.stacks[stack].revision)
+    second = find_revision(view, stack, new or revisions_of(view, stack)[-1].number)
     found = differences(first, second)
     if options.wants_document:
         show_document(options, plain(found))
