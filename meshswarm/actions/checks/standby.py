@@ -35,7 +35,7 @@ from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
 from meshswarm.store.handlers.volumes import bound_by
 from meshswarm.store.lookups.disks import can_mean
-from meshswarm.store.lookups.standby import sets_by_volume, sorted_sets
+from meshswarm.store.lookups.standby import sets_by_volume, sets_of, sorted_sets
 from meshswarm.store.lookups.standby_prospects import copies_in_words
 from meshswarm.store.lookups.streams import can_keep, streamed, why_no_sets
 from meshswarm.store.lookups.volume_transfers import name_of
@@ -43,6 +43,8 @@ from meshswarm.store.lookups.volumes import name_for, places_of, unnamed_home
 from meshswarm.store.view import View
 
 HELP = "meshswarm help standby"
+
+_ENDING = "`standby: false` allows this, but deletes the copies and snapshots"
 
 
 class _Layout:
@@ -282,7 +284,9 @@ def check_standby(
     names, after = {spec.name for spec in specs}, _after(view, specs, gone)
     if not view.volume_sets and not any(spec.standby for spec in after):
         return
-    for _, fault in new_faults(view, specs, gone):
+    for who, fault in new_faults(view, specs, gone):
+        if any(sets_of(view, name) for name in who) and "standby: false" not in (fault.hint or ""):
+            fault = Conflict(fault.message, details=[*fault.details, _ENDING], hint=fault.hint)
         raise fault
     old, new = _Layout(view, specs_in(view)), _Layout(view, after)
     faults = new.faults()

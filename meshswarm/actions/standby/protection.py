@@ -26,7 +26,6 @@ from meshswarm.control.scheduling.filters import suits
 from meshswarm.control.scheduling.fit import WITHOUT_COMPANY, fits
 from meshswarm.control.scheduling.loads import UNOCCUPIED
 from meshswarm.control.scheduling.units import Unit
-from meshswarm.control.standby.candidates import can_run
 from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.control.ties.finding import most_replicas
 from meshswarm.control.ties.groups import specs_in
@@ -131,7 +130,8 @@ def protected(view: View, loaded: Loaded, tell: Tell, *, may_stream: bool = True
     with_data = [one for one in written.values() if _writes_volumes(one)]
     open_ = [one for one in with_data if not one.standby and one.name not in loaded.exempt]
     is_alone = sum(one.name not in loaded.exempt for one in with_data) == 1
-    firm = {one.name for one in open_ if _is_firm(view, one, origin)}
+    # A standby stays until the file ends it, even if the checks then refuse the deploy.
+    firm = {spec.name for spec in open_ if _recorded(view, spec) is not None}
     chosen = {
         one.name: evolve(one, standby=_kind_for(view, one, may_stream and is_alone))
         for one in open_
@@ -198,20 +198,6 @@ def _recorded(view: View, spec: ServiceSpec) -> StandbyPolicy | None:
         return present.standby if protection_of([present]) else None
     rows = filter(None, map(sets_by_volume(view).get, volumes_in(spec, 1)))
     return next((row.policy for row in rows), None)
-
-
-def _is_firm(view: View, spec: ServiceSpec, origin: Protection) -> bool:
-    """Return whether the service keeps its standby, even if the checks then refuse the deploy.
-
-    The default gives way to a change of the file, unless that deletes a snapshot which a user has
-    taken. And if no node can run the service, an engine may just be down.
-    """
-    if (recorded := _recorded(view, spec)) is None:
-        return False
-    is_able = can_run([evolve(spec, standby=recorded)])
-    rows = (one for one in view.volume_sets.values() if spec.name in one.services)
-    has_own = any(not one.stack_revision for row in rows for one in row.kept)
-    return origin is Protection.AUTO or has_own or not any(map(is_able, view.nodes.values()))
 
 
 def _kind_for(view: View, spec: ServiceSpec, is_only_data: bool) -> StandbyPolicy:

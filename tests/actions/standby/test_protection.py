@@ -14,7 +14,6 @@ from meshswarm.model.pipe import PipeKind, PipeRequest
 from meshswarm.model.standby import PoolFacts
 from meshswarm.store.commands import PutService, PutStack, RemoveStack
 from meshswarm.store.topics.cluster_defaults import SetDefaults
-from meshswarm.store.topics.standby import KeepSnapshot
 from tests.control.standby.test_findings import describe
 from tests.control.standby.test_joins import World
 from tests.support.set_world import A, B, C
@@ -198,22 +197,25 @@ def test_a_stack_keeps_the_default_that_it_began_with():
     assert {"app": None, "web": "true"} == shop.up("", app="image: app", web=WEB).kinds()
 
 
-def test_the_default_refuses_no_deploy():
-    shop = new_cluster().up("", db=DB, web=WEB).up("", db=DB, web=f"{WEB}, network_mode: host")
+@pytest.mark.parametrize("change", ["network_mode: host", "deploy: {replicas: 2}"])
+def test_only_the_file_ends_a_standby_of_the_default(change):
+    shop = new_cluster().up("", db=DB, web=WEB)
+    with pytest.raises(Conflict) as refused:
+        shop.up("", db=DB, web=f"{WEB}, {change}")
+    assert "standby: false" in str((refused.value.details, refused.value.hint))
+    assert {("shop_files", "shop_rows")} == shop.sets()
+    shop.up("", db=DB, web=keyed(f"{WEB}, {change}", "false"))
+    assert {("shop_rows",)} == shop.sets()
+
+
+def test_the_default_refuses_no_first_deploy():
+    shop = new_cluster().up("", db=DB, web=f"{WEB}, network_mode: host")
     assert ({("shop_rows",)}, 2) == (shop.sets(), len(shop.running()))
     bare = new_cluster()
     for node in (A, B, C):
         describe(bare, node, volume_pool=PoolFacts(obstacle="no btrfs"))
     bare.up("", web=WEB, cache=CACHE)
     assert (set(), 2, True) == (bare.sets(), len(bare.running()), bare.has_told("no btrfs"))
-
-
-def test_the_default_deletes_no_snapshot_that_a_user_has_taken():
-    shop = new_cluster().up("", web=WEB)
-    shop.do(KeepSnapshot(id=shop.row.id, label="mine"))
-    with pytest.raises(Conflict, match="several replicas") as refused:
-        shop.up("", web=f"{WEB}, deploy: {{replicas: 2}}")
-    assert "standby: false" in refused.value.hint
 
 
 def without_engines(shop):
