@@ -297,7 +297,8 @@ class Code(Enum):
     Remove the obstacle that the problem names."""
     TAKEOVER_WAITS = "takeover_waits", ERROR, "standby", "", AlertKind.TAKEOVER_WAITS
     """The primary is down, and no standby can take over by itself: the copy is older than
-    `max_loss`, the service was removed, or no node that is up has the capacity and a copy in sync.
+    `max_loss` or than the last takeover, move or restore, the service was removed, or no node that
+    is up has the capacity and a copy in sync.
 
     Bring the primary back, free capacity on a standby, or accept the loss with `volume takeover`.
     """
