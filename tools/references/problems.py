@@ -40,8 +40,8 @@ def markdown() -> str:
         "",
     ]
     lines += [_row(["Code", "Check", "Meaning"]), _row(["---"] * 3)]
-    for name, meaning in _paragraphs(HostCode).items():
-        lines.append(_row([f"`{HostCode[name].value}`", f"`{name.lower()}`", *meaning]))
+    for name, paragraphs in _paragraphs(HostCode).items():
+        lines.append(_row([f"`{HostCode[name].value}`", f"`{name.lower()}`", *paragraphs]))
     return "\n".join([*lines, ""])
 
 

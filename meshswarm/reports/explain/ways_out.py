@@ -1,7 +1,6 @@
 """List the ways out of an outage by their harm: wait, standby, older data, empty start."""
 
 from collections.abc import Iterable, Iterator
-from datetime import UTC, datetime
 
 from meshswarm.control.standby.prospects import (
     last_retained,
@@ -13,7 +12,7 @@ from meshswarm.control.standby.takeovers import best_offer
 from meshswarm.control.volumes.homes import forget_command
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.text_codes import GONE, KEPT_ON
-from meshswarm.formats.wording import listed
+from meshswarm.formats.wording import listed, utc_time
 from meshswarm.model.backup import Backup
 from meshswarm.model.file import FileForm
 from meshswarm.model.job import RunPhase
@@ -131,7 +130,7 @@ def _from_repository(view: View, outage: Outage) -> Iterator[Remedy]:
     for owner, data in owned.items():
         backup = backups.backup_of(view, owner)
         if backup is not None and (harm := _harm_of(view, backup, owner, data)):
-            step = f"restore the backup of {backups.time_of(view, backup.started_at_ms)}"
+            step = f"restore the backup of {utc_time(backup.started_at_ms)}"
             step += "" if owner == outage.service else f" for {owner}"
             if not is_lost(view, outage.node_id):
                 owner = _replica(view, owner, data[0])
@@ -170,11 +169,10 @@ def _from_nodes(view: View, outage: Outage) -> Iterator[Remedy]:
             name, _, place = run.message.partition(KEPT_ON)
             keeper = view.node_named(place)
             if run.phase is RunPhase.COMPLETE and keeper and not is_lost(view, keeper.id):
-                at = datetime.fromtimestamp(run.started_at_ms // 1_000, UTC)
                 onto = place if is_lost(view, outage.node_id) else name_of(view, outage.node_id)
                 yield Remedy(
                     "volume_backup",
-                    f"restore {spec.volume} from the backup of {at:%Y-%m-%d %H:%M} UTC",
+                    f"restore {spec.volume} from the backup of {utc_time(run.started_at_ms)}",
                     "later writes are lost",
                     f"meshswarm volume restore {spec.volume} {name} --node {onto}",
                 )

@@ -2,7 +2,6 @@
 
 import shlex
 from collections.abc import Iterable, Iterator
-from datetime import datetime
 from itertools import islice
 from typing import Literal
 
@@ -120,13 +119,6 @@ def backup_under_way(view: View) -> Backup | None:
 def restores_under_way(view: View) -> list[Restore]:
     """Return the restores and drills that are not over, by id."""
     return [row for _, row in sorted(view.restores.items()) if not row.is_over]
-
-
-def time_of(view: View, at_ms: int, *, with_seconds: bool = False) -> str:
-    """Return a time by the clock of the schedule, such as `2030-01-31 04:00 UTC`."""
-    zone = cron.zone_named(plan.timezone if (plan := plan_of(view)) else "UTC")
-    at = datetime.fromtimestamp(at_ms // 1_000, zone)
-    return f"{at:%F %T %Z}" if with_seconds else f"{at:%F %R %Z}"
 
 
 def spec_named(view: View, name: str) -> ServiceSpec | None:

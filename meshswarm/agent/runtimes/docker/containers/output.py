@@ -2,7 +2,7 @@
 
 import functools
 from collections import deque
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import aclosing
 from pathlib import Path
 
@@ -10,8 +10,8 @@ from attrs import evolve, frozen
 
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.docker.containers.damaged_log import damaged_files, frames_in
-from meshswarm.agent.runtimes.docker.engine.calls import Engine
-from meshswarm.agent.runtimes.docker.engine.streams import BROKEN, Latest, end, next_of
+from meshswarm.agent.runtimes.docker.engine.calls import Engine, Frames
+from meshswarm.agent.runtimes.docker.engine.streams import BROKEN, Frame, Latest, end, next_of
 from meshswarm.agent.runtimes.interface import DamagedLog, LogLine, RuntimeFailure
 from meshswarm.formats.plain_text import plain_line
 from meshswarm.model.task import Reason
@@ -121,16 +121,12 @@ class Output:
         self, since_ms: int, count: int, *, follow: bool = False, tail: int | None = None
     ) -> AsyncGenerator[list[tuple[int, bytes]], None]:
         """Yield the engine's frames, at most `count` at a time. Raises if the log breaks off."""
-        read_logs = (
-            functools.partial(frames_in, self.damaged)
-            if self.damaged
-            else functools.partial(self.engine.logs, self.container, follow=follow)
-        )
-        stream = await self.calls.run(
-            functools.partial(
-                read_logs, has_terminal=self.has_terminal, tail=tail, since_ms=since_ms
-            )
-        )
+        read_logs: Callable[..., Frames | Generator[Frame, None, None]]
+        read_logs = functools.partial(self.engine.logs, self.container, follow=follow)
+        if self.damaged:
+            read_logs = functools.partial(frames_in, self.damaged)
+        asked = {"has_terminal": self.has_terminal, "tail": tail, "since_ms": since_ms}
+        stream = await self.calls.run(functools.partial(read_logs, **asked))
         try:
             while frames := await self.calls.run(next_of, stream, count):
                 yield frames
