@@ -212,11 +212,13 @@ def test_status_answers_on_stdout_on_a_terminal_and_in_a_pipe(cluster, monkeypat
     assert 0 == cluster.deploy(db=PLAIN)
     assert 0 == cluster.run("--color always status")
     assert [
-        "all is well",
+        "something is wrong: 1 problem",
+        "  - t_data has no backup",
         "3 of 3 nodes ready, 1 service",
         "t does not survive the loss of n1",
         "  because: the data of db has no standby; put `x-meshswarm: {standby: auto}` at",
         "  the top, in place of any `standby: false`",
+        "for more: meshswarm why NAME, or meshswarm doctor",
     ] == cluster.out.splitlines()
 
     cluster.down = {"n1"}

@@ -99,8 +99,8 @@ def copy_listing(view: View, copies: Sequence[Copy]) -> Listing:
         copy = by_name[str(row["name"])]
         words = {"whole": "", "running": f"{copy.reason}, still running"}
         state = words.get(str(row["state"]), row["state"])
-        end = copy.expires_ms and f"kept until {utc_time(copy.expires_ms)}"
-        end = end or (copy.kind == REPLACED and "kept until `backup rm`")
+        end = "kept until `backup rm`" if copy.kind == REPLACED else ""
+        end = f"kept until {utc_time(copy.expires_ms)}" if copy.expires_ms else end
         return "; ".join(map(str, filter(None, (state or copy.reason, row["message"], end))))
 
     columns = (
