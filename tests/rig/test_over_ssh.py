@@ -164,7 +164,7 @@ def test_a_host_installs_a_new_build_from_a_folder_with_the_python_that_it_has(s
     shutil.copy(ROOT / "pyproject.toml", c.path("/srv/new"))
     c.run("echo another build > /srv/new/meshswarm/note")
 
-    python = "/opt/meshswarm/bin/python"
+    python = "/opt/meshswarm/current/bin/python"
     plan = c.run(f"cd /srv/new; {python} -m meshswarm install --yes --wheels ../wheels")
 
     assert ("install meshswarm" in plan, "install Python" in plan) == (True, False)
