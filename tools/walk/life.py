@@ -407,17 +407,12 @@ class Life:
         is_edited = (present ^ self.project.needs.keys()) - {"admin", ""}
         topics = {
             "Whole project": is_edited and step.kind not in ("up", "run", "build", "config"),
-            "Inactive profiles": step.kind == "up"
-            and step.has("--remove-orphans")
-            and "admin" in present,
             "Dependencies of `run`": step.kind == "run" and theirs.renewed & ran,
             "Containers": step.kind == "cp" and not ours.of("web"),
             "Scale": step.kind == "scale",
         }
         differs = any(disagreements(step, self.project, ours, theirs))
-        return any(applies and intended(topic) for topic, applies in topics.items()) and (
-            differs or bool(topics["Inactive profiles"])
-        )
+        return differs and any(applies and intended(topic) for topic, applies in topics.items())
 
     def _catch_up(self, ours: Outcome) -> None:
         if ours.done.returncode:

@@ -123,9 +123,7 @@ async def _built(
         await take_logins(client, specs_of(loaded.spec), tell)
     built = await with_declared(client, built, choices.resolve, choices.only, tell, pull_s=fetch_s)
     built = await settled(client, built, tell)
-    if choices.only or choices.keeps_orphans:
-        return await in_part(client, built, choices, tell)
-    return built, choices
+    return await in_part(client, built, choices, tell)
 
 
 async def rehearse_only(client: Client, loaded: Loaded, choices: Choices, *, tell: Tell) -> None:
@@ -344,7 +342,7 @@ def _removals(removed: list[str], left_out: Collection[str]) -> Iterator[str]:
     if gone := [name for name in removed if name not in left_out]:
         yield f"removing what is no longer in the file: {', '.join(gone)}"
     if unchosen := [name for name in removed if name in left_out]:
-        yield f"removing services whose profile is not chosen with --profile: {', '.join(unchosen)}"
+        yield f"removing services whose profile is not chosen: {', '.join(unchosen)}"
 
 
 def _ending(view: View, stack: Submitted) -> Iterator[str]:

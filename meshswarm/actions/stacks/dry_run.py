@@ -90,8 +90,7 @@ async def dry_run(
         images = await foretell_builds(client, loaded, choices.rebuild, tell, choices.only)
         loaded = await with_declared(client, loaded, choices.resolve, choices.only, tell)
         loaded = protected(view, loaded, tell)
-        if choices.only or choices.keeps_orphans:
-            loaded, choices = await in_part(client, loaded, choices, tell)
+        loaded, choices = await in_part(client, loaded, choices, tell)
         stack, bindings = await prepare(client, view, loaded, choices, tell)
         part = part_of(stack, choices.only)
         part = await with_contents(client, view, loaded, part, tell, sends=False)

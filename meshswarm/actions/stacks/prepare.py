@@ -184,10 +184,22 @@ async def check_data(
 async def in_part(
     client: Client, loaded: Loaded, choices: Choices, tell: Tell
 ) -> tuple[Loaded, Choices]:
-    """Return the project and the choices of a deploy that leaves some services as they are."""
+    """Return the project and the choices of a deploy, without the services that it leaves alone.
+
+    A service whose profile is not chosen is no orphan, as in Compose. Only a git source removes
+    it, since its repository also chooses the profiles.
+    """
+    spared = frozenset() if choices.replace or choices.git_attempt else loaded.left_out
+    if not (choices.only or choices.keeps_orphans or spared):
+        return loaded, choices
     view = await client.read(Table.STACKS, Table.SERVICES, Table.JOBS, Table.RUNS)
-    orphans = removed_by(view, loaded.spec, replace=choices.replace, left_out=loaded.left_out)
-    if orphans and not choices.only:
-        tell(note(f"without --remove-orphans, these stay as they are: {', '.join(orphans)}"))
-        choices = evolve(choices, only={one.name for one in specs_of(loaded.spec)})
+    absent = removed_by(view, loaded.spec, replace=choices.replace, left_out=loaded.left_out)
+    orphans = [name for name in absent if name not in spared]
+    removed = [] if choices.keeps_orphans else orphans
+    if absent != removed and not choices.only:
+        if orphans != removed:
+            tell(note(f"without --remove-orphans, these stay as they are: {', '.join(orphans)}"))
+        if unchosen := [name for name in absent if name in spared]:
+            tell(note(f"without their --profile, these stay as they are: {', '.join(unchosen)}"))
+        choices = evolve(choices, only={*(spec.name for spec in specs_of(loaded.spec)), *removed})
     return narrowed(view, loaded, choices.only) if choices.only else loaded, choices

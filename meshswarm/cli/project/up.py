@@ -71,7 +71,7 @@ RemoveOrphans = Annotated[
     bool,
     typer.Option(
         "--remove-orphans",
-        help="Remove the services that are not in the file, or whose profile is not chosen.",
+        help="Remove the services that are not in the file.",
     ),
 ]
 Recreate = Annotated[

@@ -112,6 +112,10 @@ def test_up_with_names_leaves_the_other_services_alone(shop, words, new):
 
 def test_up_removes_services_only_on_request(shop):
     assert (shop("up -d debug"), shop("up -d"), "debug" in shop.specs()) == (0, 0, True)
+    assert (shop("up -d --remove-orphans"), "debug" in shop.specs()) == (0, True)
+    lines = (line for line in FILE.splitlines(keepends=True) if "debug:" not in line)
+    Path("compose.yaml").write_text("".join(lines))
+    assert (shop("up -d"), "debug" in shop.specs()) == (0, True)
     assert (shop("up -d --remove-orphans"), "debug" in shop.specs()) == (0, False)
 
 

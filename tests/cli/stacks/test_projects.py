@@ -235,13 +235,19 @@ def test_what_replace_removes_is_said_first(client, folder, capsys):
     assert capsys.readouterr().err.startswith("removing what is no longer in the file: shop_web")
 
 
-def test_a_service_that_is_removed_for_its_profile_is_said_so(client, folder, capsys):
-    (folder / "compose.yaml").write_text("services: {a: {image: x}, b: {image: x, profiles: [p]}}")
+@pytest.mark.parametrize("command", [["deploy", "-d"], ["up", "--no-wait", "--remove-orphans"]])
+def test_a_service_whose_profile_is_not_chosen_is_no_orphan(client, folder, capsys, command):
+    services = "a: {image: x}, b: {image: x, profiles: [p]}"
+    (folder / "compose.yaml").write_text(f"services: {{{services}, c: {{image: x}}}}")
     assert main(["deploy", "-d", "--profile", "p"], client.connect) == 0
-    assert main(["deploy", "-d"], client.connect) == 0
-    said = capsys.readouterr().err
-    assert "removing services whose profile is not chosen with --profile: shop_b" in said
-    assert "no longer in the file" not in said
+    (folder / "compose.yaml").write_text(f"services: {{{services}}}")
+    capsys.readouterr()
+    assert main(["plan"], client.connect) == 0
+    planned = capsys.readouterr().out
+    assert (True, 1) == ("shop_c" in planned, planned.count("remove"))
+    assert main(command, client.connect) == 0
+    assert _services(client) == ["shop_a", "shop_b"]
+    assert "without their --profile, these stay as they are: shop_b" in capsys.readouterr().err
 
 
 def test_a_huge_file_is_refused_without_reading_all_of_it(client, folder, capsys):
