@@ -1,9 +1,12 @@
 """Each volume group gets a snapshot a day, and keeps those of a week."""
 
+from types import SimpleNamespace
+
 from attrs import evolve
 
 from meshswarm.control.standby.wanted import has_own_snapshots
 from meshswarm.features.backup.decide.daily import DAY_MS, TAKE_MS, daily_snapshots
+from meshswarm.features.backup.leader.keeper import BackupKeeper
 from meshswarm.model.standby import PoolFacts
 from meshswarm.store.commands import RemoveService
 from meshswarm.store.handlers.standby.volume_sets import MAX_KEPT
@@ -72,3 +75,13 @@ def test_none_is_taken_while_a_manager_runs_an_earlier_release():
     world = SetWorld.with_db()
     view = described(world, B, meshswarm_version="0.6.0")
     assert [] == list(daily_snapshots(view, world.now_ms + DAY_MS))
+
+
+def test_the_leader_takes_it_although_backups_are_off():
+    world = SetWorld.with_db()
+    proposals = SimpleNamespace(log_time_ms=lambda: world.now_ms + DAY_MS)
+    manager = SimpleNamespace(driver=None, proposals=proposals)
+    keeper = BackupKeeper(SimpleNamespace(manager=manager, propose=world.do))
+    (work,) = keeper._due(world.view).values()
+    work()
+    assert [(True, True)] == [(kept.is_daily, kept.is_taken) for kept in world.row.kept]
