@@ -1,6 +1,7 @@
 """A cluster of an earlier release is upgraded node by node, while it works."""
 
 import signal
+import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -54,7 +55,9 @@ def writing(dev: Dev) -> Iterator[list[str]]:
 
 
 def use_release(hosts: Hosts) -> None:
-    hosts.wrapper = [str(earlier_python()), "-m", "meshswarm"]
+    # Release 0.6 needs the libraries of this tree, and not those of earlier releases.
+    is_recent = Path(hosts.settings["PYTHONPATH"], "meshswarm/store/news/release_0_6.py").exists()
+    hosts.wrapper = [sys.executable if is_recent else str(earlier_python()), "-m", "meshswarm"]
     for file in (hosts.directory / f"{name}.toml" for name in NAMES):
         file.write_text(file.read_text().replace("standby_by_default = true\n", ""))  # new in 0.7
 
