@@ -2,7 +2,7 @@
 
 import functools
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Generator
+from collections.abc import AsyncGenerator, Generator
 from contextlib import aclosing
 from pathlib import Path
 
@@ -121,12 +121,21 @@ class Output:
         self, since_ms: int, count: int, *, follow: bool = False, tail: int | None = None
     ) -> AsyncGenerator[list[tuple[int, bytes]], None]:
         """Yield the engine's frames, at most `count` at a time. Raises if the log breaks off."""
-        read_logs: Callable[..., Frames | Generator[Frame, None, None]]
-        read_logs = functools.partial(self.engine.logs, self.container, follow=follow)
+        stream: Frames | Generator[Frame, None, None]
         if self.damaged:
-            read_logs = functools.partial(frames_in, self.damaged)
-        asked = {"has_terminal": self.has_terminal, "tail": tail, "since_ms": since_ms}
-        stream = await self.calls.run(functools.partial(read_logs, **asked))
+            stream = frames_in(
+                self.damaged, has_terminal=self.has_terminal, tail=tail, since_ms=since_ms
+            )
+        else:
+            read_logs = functools.partial(
+                self.engine.logs,
+                self.container,
+                has_terminal=self.has_terminal,
+                follow=follow,
+                tail=tail,
+                since_ms=since_ms,
+            )
+            stream = await self.calls.run(read_logs)
         try:
             while frames := await self.calls.run(next_of, stream, count):
                 yield frames
