@@ -21,8 +21,9 @@ from meshswarm.model.volume_transfer import ASIDE, staged_name
 from meshswarm.store.lookups.backups import is_trial, restores_under_way
 from meshswarm.store.lookups.disks import TABLES, can_mean, held_on
 from meshswarm.store.lookups.owners import VOLUME, Owners
+from meshswarm.store.lookups.stack_revisions import revisions_of
 from meshswarm.store.lookups.volumes import places_of
-from meshswarm.store.view import View
+from meshswarm.store.view import Table, View
 
 PAUSES_S = (0.2, 0.5, 1, 2, 4, 8, 16)
 """A node removes the containers of a stack only after it has reported their end."""
@@ -73,6 +74,7 @@ async def remove_with_volumes(
     wait_s: float,
     *,
     only: Sequence[str] | None = None,
+    keeps_revisions: bool = True,
     tell: Tell,
 ) -> None:
     """Remove the stack or the services in `only`, then the volumes. Report one list of effects."""
@@ -84,11 +86,14 @@ async def remove_with_volumes(
         else:
             tell(event)
 
+    forgets = not keeps_revisions and revisions_of(await client.read(Table.STACK_REVISIONS), stack)
     try:
         if only:
             await verbs.remove(client, only, wait_s=wait_s, tell=gather)
-        elif only is None and stack in view.stacks:
-            await verbs.remove_stacks(client, [stack], wait_s=wait_s, tell=gather)
+        elif only is None and (stack in view.stacks or forgets):
+            await verbs.remove_stacks(
+                client, [stack], keeps_revisions=keeps_revisions, wait_s=wait_s, tell=gather
+            )
         await _await_engines(client, view, stack, {name for name, _ in done}, tell)
         for node, item in doomed:
             await _delete(client, node, item, tell)

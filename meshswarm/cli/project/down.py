@@ -32,7 +32,7 @@ def down(
     ctx: typer.Context,
     project: Project = None,
     volumes: Annotated[
-        bool, typer.Option("--volumes", "-v", help="Also delete its volumes, after asking.")
+        bool, typer.Option("--volumes", "-v", help="Also delete its volumes and revisions.")
     ] = False,
     remove_orphans: Annotated[
         bool,
@@ -46,9 +46,9 @@ def down(
 ) -> None:
     """Remove this folder's project, or some of its services.
 
-    Services that depend on the named ones go too. Volumes stay unless you add `-v`. The
-    command asks before it deletes data, and if you have not deployed the stack from this folder. It
-    refuses a stack that you deployed from another folder.
+    Services that depend on the named ones go too. Volumes and revisions stay unless you add `-v`.
+    The command asks before it deletes data, and if you have not deployed the stack from this
+    folder. It refuses a stack that you deployed from another folder.
 
     Example: `meshswarm down`, `meshswarm down -v -p shop`
     """
@@ -80,7 +80,13 @@ def down(
     act(
         options,
         partial(
-            remove_with_volumes, view=view, stack=stack, doomed=doomed, wait_s=timeout, only=only
+            remove_with_volumes,
+            view=view,
+            stack=stack,
+            doomed=doomed,
+            wait_s=timeout,
+            only=only,
+            keeps_revisions=not volumes,
         ),
     )
     was_there = names if services else stack in view.stacks

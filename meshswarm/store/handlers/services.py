@@ -84,7 +84,7 @@ def remove_stack(transaction: Transaction, command: RemoveStack) -> Effects:
         if command.keeps_revisions or not revisions_of(transaction.view, command.name):
             raise NotFound(f"there is no stack {command.name!r}", hint="meshswarm stack ls")
         transaction.drop_stack_revisions(command.name)
-        return ((command.name, "revisions removed"),)
+        return ()
     services = transaction.view.services_of(command.name)
     of_stack = jobs.jobs_of(transaction.view, command.name)
     for service in services:
