@@ -115,9 +115,11 @@ def test_a_client_with_another_processor_gets_its_image_from_a_node(hosts, tmp_p
 
 
 def test_a_built_database_is_judged_by_its_image_also_after_down(hosts, tmp_path, monkeypatch):
-    def files(major, password):
+    def files(major, password, glibc=2.36):
         return {
-            "Dockerfile": f"FROM {IMAGE}\nENV PG_MAJOR={major} PGDATA=/var/lib/postgresql/data",
+            "Dockerfile": f"FROM {IMAGE}\nENV PG_MAJOR={major} PGDATA=/var/lib/postgresql/data\n"
+            "COPY getconf /usr/local/bin/\nRUN chmod 755 /usr/local/bin/getconf",
+            "getconf": f"#!/bin/sh\necho glibc {glibc}",
             "pw": password,
             "compose.yml": """
 services:
@@ -138,6 +140,8 @@ secrets: {pw: {file: pw}}""",
     assert "would ignore its new password" in deploy(hosts, folder, "--build", code=6)
     write(folder, files(16, "first"))
     deploy(hosts, folder, "--build")
+    write(folder, files(16, "first", glibc=2.41))
+    assert "from glibc 2.36 to glibc 2.41" in deploy(hosts, folder, "--build", code=6)
 
 
 def test_a_build_for_staging_does_not_reach_production(hosts, tmp_path, monkeypatch):
