@@ -200,12 +200,24 @@ def _unnamed_removed(view: View, held: HeldVolumes) -> tuple[tuple[NodeId, Servi
 def _unnamed_left(view: View, held: HeldVolumes, task: Task) -> dict[NodeId, ServiceId]:
     """Return the nodes that retain unnamed volumes of the slot, now that this task has run."""
     found = {on: of for on, of in held.unnamed_left.items() if of == task.service_id}
-    has_moved = held.node_id != task.node_id and retains_unnamed(view, held)
+    has_moved = held.node_id != task.node_id and (
+        retains_unnamed(view, held) or _has_left_by_update(view, held, task)
+    )
     is_known = has_moved and managers_know(view, WITH_PROTECTION)
     if is_known and held.node_id and held.unnamed_of == task.service_id:
         found[held.node_id] = task.service_id
     used = task.node_id if task.status.has_unnamed_volumes else None
     return {on: of for on, of in found.items() if on != used and on in view.nodes}
+
+
+def _has_left_by_update(view: View, held: HeldVolumes, task: Task) -> bool:
+    """Return whether the slot has left its node with a new revision, and may not start empty."""
+    service = view.services.get(task.service_id)
+    if held.node_id is None or service is None or service.spec.on_lost_node is LostNode.EMPTY:
+        return False
+    rows = (row for row in view.tasks_on(held.node_id) if row.service_id == task.service_id)
+    revisions = {row.revision for row in rows if row.slot == task.slot}
+    return bool(task.slot and revisions) and task.revision not in revisions
 
 
 def _renewal(view: View, task: Task) -> SetDesired | None:

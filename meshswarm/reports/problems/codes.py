@@ -320,8 +320,9 @@ class Code(Enum):
 
     `backup ls` lists the old data that the former primary retains, and `backup open` opens it."""
     UNNAMED_LEFT = "unnamed_left", WARNING, "standby", _STANDBY
-    """A database, or a service with a standby, has started on another node with empty unnamed
-    volumes. Its former node retains their data. With `standby: postgres` this is a note.
+    """A database, a service with a standby, or a service that an update has moved has started on
+    another node with empty unnamed volumes. Its former node retains their data. With
+    `standby: postgres` this is a note.
 
     To use the data again, bring the service back: with `volume move --force` before the next deploy
     if it has a named volume, and otherwise with a constraint. To delete the data, run

@@ -1,4 +1,4 @@
-"""A tied task gives up its unnamed volumes only when a user moves or changes it."""
+"""A task gives up its unnamed volumes only when a user moves it. An update retains them."""
 
 from attrs import evolve
 
@@ -52,3 +52,12 @@ def test_a_task_that_ran_apart_keeps_its_unnamed_volumes_after_a_crash():
     hosts.propose(RestartService(service_id=service_id))
     hosts.settle()
     assert hosts.where("cache") == hosts.where("db")
+    assert {task.node_id: service_id} == hosts.view.held_volumes["shop_cache.1"].unnamed_left
+
+
+def test_a_node_retains_the_unnamed_volumes_of_a_task_that_an_update_takes_away():
+    hosts, pinned = WithCache(), "deploy: {placement: {constraints: [node.hostname == %s]}}"
+    for name in "ab":
+        hosts.deploy("", cache=pinned % name)
+    assert {"b"} == hosts.where("cache")
+    assert [hosts.row("a").id] == [*hosts.view.held_volumes["shop_cache.1"].unnamed_left]
