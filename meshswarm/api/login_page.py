@@ -31,7 +31,7 @@ HOW = """<p>To log in, run this on a machine that uses the cluster:</p>
 <pre>meshswarm dashboard</pre>"""
 
 REVOKED = """<p>Your client was revoked, or its key belongs to another cluster. An admin can give
-you access again with <code>meshswarm client add NAME</code>.</p>"""
+you access again with <code>meshswarm client add NAME --role ROLE</code>.</p>"""
 
 UNREACHED = """<p>Your services may run all the same. Reload this page to try again.</p>"""
 

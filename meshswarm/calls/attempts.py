@@ -215,6 +215,6 @@ def denied(managers: Sequence[str]) -> Denied:
     return Denied(
         "no manager knows the key of this client",
         details=[f"{manager}: our key is not in its list" for manager in managers],
-        hint="it was revoked, or belongs to another cluster: `meshswarm client add NAME`, by an "
-        "admin of the cluster, gives access",
+        hint="it was revoked, or belongs to another cluster: an admin of the cluster gives access "
+        "with `meshswarm client add NAME --role ROLE`",
     )

@@ -261,11 +261,13 @@ def current() -> Found:
             hint=f"meshswarm context use {named[0]}",
         )
     hint = (
-        "name one with `--context PATH`, get one with `meshswarm client add NAME` on a manager,\n"
+        "name one with `--context PATH`, get one with `meshswarm client add` on a manager,\n"
         "       or start a cluster on this host with `meshswarm dev`"
     )
     if isfile(node_file()):
-        hint = "run the command as root on a manager, or `meshswarm client add NAME` there"
+        hint = (
+            "run the command as root on a manager, or `meshswarm client add NAME --role ROLE` there"
+        )
     raise NotFound(
         "no cluster to connect to: there is no client context",
         details=[f"there is no {user_context()}", f"there is no {SYSTEM_CONTEXT}"],

@@ -174,7 +174,7 @@ def managers_of(settings: Settings) -> tuple[ManagerRow, ...]:
     if start.role is not NodeRole.MANAGER:
         raise Denied(
             f"{settings.node.name} is a worker, and only the key of a manager can run commands",
-            hint="run the command on a manager, or `meshswarm client add NAME` there",
+            hint="run the command on a manager, or `meshswarm client add NAME --role ROLE` there",
         )
     return tuple(
         ManagerRow(name=peer.name, address=peer.address, public_key=peer.public_key)

@@ -65,7 +65,8 @@ def against_entry(
     if facts.node is not None and facts.node.cluster_id != cluster_id:
         yield (
             f"it belongs to another cluster, {facts.node.cluster_name}.\n"
-            "      To use that cluster from here, run `meshswarm client add NAME` on a manager.\n"
+            "      To use that cluster from here, run `meshswarm client add NAME --role admin` on "
+            "a manager.\n"
             "      To take the host out, run `meshswarm node leave` and `meshswarm uninstall`."
         )
         return
