@@ -17,6 +17,7 @@ from meshswarm.model.node import Node, NodeDescription, NodeRole, NodeState
 from meshswarm.model.service import RuntimeKind
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import View
+from tests.store.guards.test_granted_powers import before_upgrade
 from tests.support.firewalls import MANUAL, manual_lines
 from tests.support.planned_hosts import EMPTY, GOAL, installed, member_facts
 from tests.support.wired import PLAIN
@@ -149,6 +150,14 @@ def test_an_upgrade_cuts_no_node_off(address, has_wireguard, allows_plain, is_re
             upgrade.plan_upgrade(cluster.hosts, GOAL, now)
     else:
         assert ["root@w", "root@a"] == list(upgrade.plan_upgrade(cluster.hosts, GOAL, now).steps)
+
+
+def test_the_plan_of_an_upgrade_names_the_keys_that_lose_rights():
+    cluster, old = Cluster(), before_upgrade()
+    now = cluster.ask(health.health_of)
+    members, nodes = now.view.members.update(old.members), now.view.nodes.update(old.nodes)
+    now = evolve(now, view=evolve(old, members=members, nodes=nodes))
+    assert "--allow=privileged" in " ".join(upgrade.plan_upgrade(cluster.hosts, GOAL, now).warnings)
 
 
 def test_five_managers_can_spare_one_that_is_down():
