@@ -114,6 +114,8 @@ class SourceSpec:
     """Whether changes by hand are undone."""
     build_on: str = ""
     """The node that builds images; empty for one that the leader chooses."""
+    has_own_key: bool = False
+    """Whether SOPS files are opened with a key of this source, and not with the cluster's."""
 
 
 @frozen(kw_only=True)

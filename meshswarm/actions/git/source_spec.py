@@ -12,6 +12,7 @@ from meshswarm.formats.wording import listed
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.git import Folder, GitSource, SourceSpec, SyncOutcome
 from meshswarm.model.powers import checked_grants
+from meshswarm.store.versions import WITH_SAFE_DEFAULTS, managers_know
 from meshswarm.store.view import View
 
 
@@ -41,7 +42,7 @@ def changed_spec(view: View, change: SourceChange) -> SourceSpec:
         change = evolve(change, branch=branch)
     name = _name(view, change, repository) if change.name is None else change.name
     old = view.git_sources.get(name)
-    spec = old.spec if old else SourceSpec(name=name, url=change.url, folders=())
+    spec = old.spec if old else _new_spec(view, name, change.url)
     folders = _folders(view, old, change.paths, repository)
     node = change.build_on and view.find_node(change.build_on, to_act=True).name
     return evolve(
@@ -54,6 +55,16 @@ def changed_spec(view: View, change: SourceChange) -> SourceSpec:
         mends=spec.mends if change.mends is None else change.mends,
         build_on=spec.build_on if node is None else node,
     )
+
+
+def _new_spec(view: View, name: str, url: str) -> SourceSpec:
+    """Return a source without stacks. It gets the cluster's SOPS key unless another one has that.
+
+    With a shared key, whoever can push to one source could decrypt the files of the other.
+    """
+    is_taken = any(not source.spec.has_own_key for source in view.git_sources.values())
+    has_own_key = is_taken and managers_know(view, WITH_SAFE_DEFAULTS)
+    return SourceSpec(name=name, url=url, folders=(), has_own_key=has_own_key)
 
 
 def without_stacks(spec: SourceSpec, stacks: Collection[str]) -> SourceSpec:

@@ -168,8 +168,8 @@ def keys(
 ) -> None:
     """Print the cluster's public key for SOPS, or all keys of a source.
 
-    Without a source, the output is only the age recipient, which `sops encrypt --age` takes. Only
-    admins may read keys.
+    Without a source, the output is only the age recipient, which `sops encrypt --age` takes. It
+    is that of the first source; each further source has its own. Only admins may read keys.
 
     Example: `meshswarm git keys apps`
     """

@@ -1,6 +1,7 @@
 """List the additions of release 0.7, topic by topic."""
 
 from meshswarm.model.access import Access
+from meshswarm.model.git import SourceSpec
 from meshswarm.model.network import Wire
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.stack import Stack
@@ -38,3 +39,6 @@ NEWS |= News(attributes={BeginTransfer: frozenset({"keeps_aside"})})
 
 # Daily snapshots.
 NEWS |= News(attributes=dict.fromkeys((KeptSnapshot, KeepSnapshot), frozenset({"is_daily"})))
+
+# A git source's own key for SOPS.
+NEWS |= News(attributes={SourceSpec: frozenset({"has_own_key"})})

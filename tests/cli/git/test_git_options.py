@@ -282,3 +282,8 @@ def test_a_limited_key_lists_only_its_stacks_of_a_source(git):
     git.view = own_view(git.view, Access(role=AccessRole.DEPLOY, stacks=("blog",)))
     assert ["blog"] == [line.split()[0] for line in git("ls").splitlines()[1:]]
     assert ["blog"] == [row["name"] for row in json.loads(git("inspect -o json"))["stacks"]]
+
+
+def test_only_one_source_gets_the_sops_key_of_the_cluster(git):
+    specs = [git.add(f"--name {name} --path {name}") for name in ("prod", "stage", "prod")]
+    assert [False, True, False] == [spec.has_own_key for spec in specs]

@@ -12,7 +12,7 @@ from meshswarm.errors import Unavailable
 from meshswarm.features.git.decide import polls
 from meshswarm.features.git.leader import children
 from meshswarm.features.git.leader.children import Children
-from meshswarm.features.git.leader.keys import AGE
+from meshswarm.features.git.leader.keys import AGE, age_seed
 from meshswarm.features.git.leader.poller import Poller
 from meshswarm.formats.age_keys import recipient_of
 from meshswarm.model.access import Access
@@ -339,6 +339,20 @@ async def test_a_stack_that_waits_long_keeps_its_place_in_the_queue(monkeypatch)
         await until(lambda: children.QUIET_WAIT_S)
         second_waits.set()
     assert (served, explained) == (["first", "second"], ["first", "first"])
+
+
+async def test_a_source_with_its_own_key_opens_no_file_of_another_source(tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", str(sops.PROGRAM.parent), prepend=os.pathsep)
+    async with following(tmp_path) as git:
+        encryption = git.manager.manager_node.encryption
+        copied = encrypted(b"x", recipient_of(await encryption.derived(AGE)))
+        file = idle_stack(1, "secrets: [key]") + "secrets: {key: {file: key}}"
+        git.server.commit({SHOP: file, "shop/key": copied})
+        await git.add("shop", has_own_key=True)
+        own = recipient_of(await age_seed(encryption, git.source.spec))
+        assert (git.row().outcome, own in git.row().reason) == (SyncOutcome.REFUSED, True)
+        await git.push({"shop/key": encrypted(b"x", own)})
+        assert image(git) == "app:1"
 
 
 async def test_a_leader_without_sops_holds_up_only_the_stack_that_needs_it(

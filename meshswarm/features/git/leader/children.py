@@ -10,7 +10,7 @@ from typing import Any
 from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.cluster.outbound.children import Acting, ChildDied, Take, Work, run_work
 from meshswarm.errors import Invalid, Unavailable
-from meshswarm.features.git.leader.keys import AGE, FINGERPRINTS
+from meshswarm.features.git.leader.keys import FINGERPRINTS, age_seed
 from meshswarm.formats import codec
 from meshswarm.mesh import keys
 from meshswarm.mesh.endpoint import Endpoint
@@ -72,7 +72,7 @@ class Children:
         key = await self._manager.encryption.derived(FINGERPRINTS)
         folders = [codec.unstructure(folder) for folder in source.spec.folders]
         async with self._reads:
-            await self._run(READ, root, {"folders": folders, "key": key.hex()}, take, None)
+            await self._run(READ, source, root, {"folders": folders, "key": key.hex()}, take, None)
         return found
 
     async def deploy(
@@ -91,14 +91,20 @@ class Children:
         )
         manager = (self._manager.identity.name, self._endpoint.public_key)
         order = {"folders": [codec.unstructure(folder)], "attempt": attempt}
-        await self._run(DEPLOY, root, order, take, Acting(self._endpoint, manager, client))
+        await self._run(DEPLOY, source, root, order, take, Acting(self._endpoint, manager, client))
 
     async def _run(
-        self, work: Work, root: Path, order: Mapping[str, object], take: Take, acting: Acting | None
+        self,
+        work: Work,
+        source: GitSource,
+        root: Path,
+        order: Mapping[str, object],
+        take: Take,
+        acting: Acting | None,
     ) -> None:
         from meshswarm.formats.age_keys import identity_of  # it loads a large library
 
-        identity = identity_of(await self._manager.encryption.derived(AGE))
+        identity = identity_of(await age_seed(self._manager.encryption, source.spec))
         order = {**order, "root": str(root), "identity": identity}
         try:
             await run_work(PROGRAM, work, order, take, acting)

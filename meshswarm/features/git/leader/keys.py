@@ -36,6 +36,14 @@ async def webhook_secret(encryption: SecretEncryption, source: GitSource) -> str
     return hashlib.blake2b(source.id.encode(), key=key, digest_size=24).hexdigest()
 
 
+async def age_seed(encryption: SecretEncryption, spec: SourceSpec | None) -> bytes:
+    """Return the secret of the key that opens this source's SOPS files, or of the cluster's key."""
+    key = await encryption.derived(AGE)
+    if spec is None or not spec.has_own_key:
+        return key
+    return hashlib.blake2b(spec.name.encode(), key=key, digest_size=32).digest()
+
+
 def serve_git_keys(manager: ManagerNode, endpoint: Endpoint, port: HookPort) -> None:
     """Register the methods on a manager's endpoint."""
     encryption = manager.encryption
@@ -51,11 +59,11 @@ def serve_git_keys(manager: ManagerNode, endpoint: Endpoint, port: HookPort) -> 
     async def keys(request: Request) -> Reply:
         from meshswarm.formats.age_keys import recipient_of  # it loads a large library
 
-        secret = ""
+        secret, spec = "", None
         if name := codec.structure(request.body, str):
             source = find_source(await manager.proposals.read(), name)
-            secret = await webhook_secret(encryption, source)
-        recipient = recipient_of(await encryption.derived(AGE))
+            secret, spec = await webhook_secret(encryption, source), source.spec
+        recipient = recipient_of(await age_seed(encryption, spec))
         return Reply(None, (codec.encode(Keys(age_recipient=recipient, webhook_secret=secret)),))
 
     async def own_port(_: Request) -> Reply:
