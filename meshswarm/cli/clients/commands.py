@@ -30,6 +30,34 @@ from meshswarm.store.view import Table, View
 app = typer.Typer(no_args_is_help=True, help="Manage who may use the cluster.")
 
 
+Role = Annotated[
+    AccessRole | None,
+    typer.Option(
+        "--role",
+        help="`admin` may do everything, and `deploy` may change services and what belongs to "
+        "them. `view` may read services, configs and logs, but no secrets, values of variables "
+        "or mounted files of projects. Required unless you give --stack.",
+    ),
+]
+Stacks = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--stack",
+        metavar="STACK",
+        help="Let the client read and change only this stack, with the role `deploy`. Repeat "
+        "the option for several.",
+        autocompletion=complete_stack,
+    ),
+]
+Powers = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--allow",
+        metavar="POWER",
+        help="With --stack, grant the client this power over hosts, with which it can reach "
+        f"other stacks too: {', '.join(GRANTS)}. Repeat the option for several.",
+    ),
+]
 HideOthers = Annotated[
     bool,
     typer.Option("--hide-others", help="Has no effect: --stack hides them anyway.", hidden=True),
@@ -45,34 +73,9 @@ def add(
             metavar="NAME", help="The name of the client, which `meshswarm cluster log` shows."
         ),
     ],
-    role: Annotated[
-        AccessRole | None,
-        typer.Option(
-            "--role",
-            help="`admin` may do everything, and `deploy` may change services and what belongs to "
-            "them. `view` may read services, configs and logs, but no secrets, values of variables "
-            "or mounted files of projects. Required unless you give --stack.",
-        ),
-    ] = None,
-    stacks: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--stack",
-            metavar="STACK",
-            help="Let the client read and change only this stack, with the role `deploy`. Repeat "
-            "the option for several.",
-            autocompletion=complete_stack,
-        ),
-    ] = None,
-    powers: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--allow",
-            metavar="POWER",
-            help="With --stack, grant the client this power over hosts, with which it can reach "
-            f"other stacks too: {', '.join(GRANTS)}. Repeat the option for several.",
-        ),
-    ] = None,
+    role: Role = None,
+    stacks: Stacks = None,
+    powers: Powers = None,
     key: Annotated[
         str | None,
         typer.Option(
@@ -151,7 +154,7 @@ def key_(
     """Make a key for yourself, and print its public half.
 
     Give that half to an admin of the cluster, and keep the secret half for yourself. The admin runs
-    `meshswarm client add NAME --role ROLE --key PUBLIC_KEY`, which prints the `client.toml` that
+    `meshswarm client add NAME --role view --key PUBLIC_KEY`, which prints the `client.toml` that
     belongs beside the key file.
 
     Example: `meshswarm client key ~/.config/meshswarm/client.key`
