@@ -22,15 +22,15 @@ TWO = "two copies of .* can answer"
 Mistake = Callable[[pytest.MonkeyPatch], None]
 
 BITES: dict[Mistake, tuple[int, str]] = {
-    standbys.switches_without_waiting: (54, TWO),
+    standbys.switches_without_waiting: (90, TWO),
     standbys.offers_while_bound: (35, TWO),
     standbys.goes_on_promising: (35, TWO),
     standbys.has_no_fence: (12, TWO),
-    standbys.moves_before_the_last_snapshot: (21, "a planned move of .* loses writes"),
-    standbys.prefers_the_older_copy: (22, "an older copy of .* wins"),
-    standbys.understates_the_loss: (6, "loses .* but .* are stated"),
+    standbys.moves_before_the_last_snapshot: (12, "a planned move of .* loses writes"),
+    standbys.prefers_the_older_copy: (11, "an older copy of .* wins"),
+    standbys.understates_the_loss: (9, "loses .* but .* are stated"),
     standbys.believes_the_disk: (37, "but the return says"),
-    standbys.renews_while_seized: (3, TWO),
+    standbys.renews_while_seized: (44, TWO),
     standbys.drops_the_deputy: (38, "although the faults are harmless"),
     standbys.begins_empty: (3, "with other data: 0 writes"),
     standbys.keeps_nothing_aside: (3, "has not kept the writes"),
