@@ -285,7 +285,7 @@ def check_standby(
     if not view.volume_sets and not any(spec.standby for spec in after):
         return
     for who, fault in new_faults(view, specs, gone):
-        if any(sets_of(view, name) for name in who) and "standby: false" not in (fault.hint or ""):
+        if any(sets_of(view, name) for name in who):
             fault = Conflict(fault.message, details=[*fault.details, _ENDING], hint=fault.hint)
         raise fault
     old, new = _Layout(view, specs_in(view)), _Layout(view, after)
