@@ -45,6 +45,7 @@ OF_OUR_FORMATS = (
     "compose/attributes/table.py",
     "features/alerts/decide/git.py",
     "features/backup/decide/addresses.py",
+    "formats/text_codes.py",
     "reports/explain/ways_out.py",
     "reports/git.py",
 )

@@ -1,13 +1,14 @@
 """Clients with fewer rights, as their settings give them, at the command line."""
 
 import os
+import shlex
 import subprocess
 from pathlib import Path
 
 import pytest
 
 from meshswarm.mesh import keys
-from tests.support.dev import process_service
+from tests.support.dev import eventually, process_service
 from tests.support.hosts import NAMES, Hosts, hosts_of_one_machine
 from tests.support.patience import PATIENCE_S
 from tools.bench.lab import command
@@ -60,11 +61,15 @@ def test_each_client_may_do_what_its_role_says(tmp_path: Path) -> None:
             assert 4 == code, change
             assert "needs the role deploy, and viewer has the role view" in said
 
-        assert 0 == as_("shopper", "deploy", "-p", "shop", str(compose))[0]
+        deploy = ("deploy", "-p", "shop", str(compose))
+        code, said = as_("shopper", *deploy)
+        assert (4, True) == (code, "shop_web has power over its host (process)" in said)
+        hosts.dev.run(*shlex.split(said.partition("grants it with: meshswarm ")[2]))
+        eventually(lambda: as_("shopper", *deploy)[0] == 0)
+        assert 0 == as_("shopper", "exec", "shop_web", "--", "true")[0]
         for change in (("service", "scale", "bank_web=2"), ("exec", "bank_web", "--", "true")):
             code, said = as_("shopper", *change)
-            assert 4 == code, change
-            assert "belongs to stack bank, and shopper may only change shop" in said
+            assert (5, True) == (code, "no service" in said), change
         code, said = as_("shopper", "node", "drain", "a")
         assert 4 == code
         assert "needs the role admin" in said
