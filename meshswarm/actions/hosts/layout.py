@@ -31,6 +31,7 @@ SETTINGS = "/etc/meshswarm"
 CONFIG = f"{SETTINGS}/node.toml"
 DATA = "/var/lib/meshswarm"
 UNIT = "/etc/systemd/system/meshswarm.service"
+NEEDRESTART = "/etc/needrestart/conf.d/meshswarm.conf"
 PORT = 4747
 
 

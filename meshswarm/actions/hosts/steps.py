@@ -15,6 +15,7 @@ from meshswarm.actions.hosts.layout import (
     GO_BACK,
     HOME,
     LINK,
+    NEEDRESTART,
     PROGRAM,
     RELEASES,
     RESTIC_LINK,
@@ -145,6 +146,11 @@ for file in /etc/pki/tls/certs/ca-bundle.crt /etc/ssl/ca-bundle.pem \\
 ln -sf $file "$folder/ssl/cert.pem"
 """
 
+_NO_AUTOMATIC_RESTART = r"""# Unattended upgrades would restart the nodes of several hosts at once.
+# `meshswarm cluster reboot` gives them the new libraries, one host at a time.
+$nrconf{override_rc}{qr(^meshswarm\.service$)} = 0;
+"""
+
 _ENABLE_DOCKER = Step("let Docker start at each boot", "systemctl enable docker")
 
 
@@ -248,6 +254,9 @@ def switch(facts: Facts, goal: Goal) -> list[Step]:
     release, steps = goal.release, []
     if facts.current != release or facts.link != PROGRAM:
         script = _keep(_way_back(facts, release)) + _point_to(release)
+        if facts.installer == "apt":  # needrestart may come later, as Docker's package advises it
+            script += f"mkdir -p {NEEDRESTART.rpartition('/')[0]}\n"
+            script += f"write {NEEDRESTART} {quote(_NO_AUTOMATIC_RESTART)}\n"
         steps.append(Step(f"make it the current release, and link {LINK}", _FUNCTIONS + script))
     if facts.unit and facts.unit != goal.unit_on(facts):
         steps.append(Step(f"renew {UNIT}", _FUNCTIONS + _write_unit(facts, goal)))

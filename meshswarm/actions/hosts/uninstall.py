@@ -5,7 +5,16 @@ from pathlib import Path, PurePosixPath
 from shlex import join
 
 from meshswarm.actions.hosts.facts import Facts
-from meshswarm.actions.hosts.layout import BUNDLES, DATA, HOME, LINK, RESTIC_LINK, SETTINGS, UNIT
+from meshswarm.actions.hosts.layout import (
+    BUNDLES,
+    DATA,
+    HOME,
+    LINK,
+    NEEDRESTART,
+    RESTIC_LINK,
+    SETTINGS,
+    UNIT,
+)
 from meshswarm.actions.hosts.steps import Step
 from meshswarm.formats.wording import listed
 from meshswarm.store.view import View
@@ -39,7 +48,9 @@ cd /; rmdir {BACKUPS} 2>/dev/null || true; rmdir {DATA}/agent {DATA} 2>/dev/null
 """
 """Backups of volumes stay, and so does all that a node does not create."""
 
-_DELETE_PROGRAM = f"""cd {HOME}
+_DELETE_PROGRAM = f"""rm -f {NEEDRESTART}
+(cd {NEEDRESTART.partition("/needrestart/")[0]} && rmdir -p needrestart/conf.d) 2>/dev/null || true
+cd {HOME}
 [ ! -e pyvenv.cfg ] || rm -rf include lib lib64 pyvenv.cfg
 case $(readlink {RESTIC_LINK}) in {BUNDLES}/*) rm {RESTIC_LINK} ;; esac
 rm -rf bin previous previous.service go-back creating bundles releases current

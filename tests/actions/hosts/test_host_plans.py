@@ -12,7 +12,7 @@ from meshswarm.actions.hosts import checks, steps
 from meshswarm.actions.hosts.bundles import pinned
 from meshswarm.actions.hosts.facts import HostNode, facts_in
 from meshswarm.actions.hosts.host import words_of
-from meshswarm.actions.hosts.layout import BUNDLES, DATA, HOME, LINK, RELEASES, UNIT
+from meshswarm.actions.hosts.layout import BUNDLES, DATA, HOME, LINK, RELEASES
 from meshswarm.actions.hosts.uninstall import (
     against_uninstall,
     against_unknown_state,
@@ -160,6 +160,33 @@ def test_a_release_that_never_ran_does_not_replace_the_way_back():
     assert f"point {HOME}/previous {OLD}\n" in script
 
 
+def run_below(root, step):
+    """Run the step on a host whose files are below this folder."""
+    script = step.script
+    for path in (HOME, LINK.rpartition("/")[0], "/etc"):
+        script = script.replace(path, f"{root}{path}")
+    subprocess.run(["sh", "-euc", script], check=True)
+
+
+@pytest.mark.parametrize("facts", [EMPTY, member_facts("a")], ids=["install", "upgrade"])
+def test_needrestart_spares_only_the_node_until_the_uninstall(tmp_path, facts):
+    (tmp_path / GOAL.release[1:]).mkdir(parents=True)
+    run_below(tmp_path, steps.switch(facts, GOAL)[0])
+
+    (file,) = tmp_path.glob("etc/needrestart/conf.d/*.conf")
+    judge = r"""%nrconf = (override_rc => {qr(^docker) => 0}); do shift; die $@ if $@;
+        $rules = $nrconf{override_rc};
+        for $unit (@ARGV) {
+            print "$unit\n" if grep { $unit =~ $_ && !$rules->{$_} } keys %$rules;
+        }"""
+    units = ["docker.service", "meshswarm.service", "meshswarm-mine.service", "ssh.service"]
+    spared = subprocess.check_output(["perl", "-e", judge, file, *units], text=True)
+    assert units[:2] == spared.split()
+
+    run_below(tmp_path, removal(installed(facts), DATA, "clear")[-1])
+    assert [] == list((tmp_path / "etc").iterdir())
+
+
 def test_of_three_years_of_monthly_releases_only_the_last_two_stay(tmp_path):
     earlier = [f"{RELEASES}/{number}" for number in range(36)]
     facts = evolve(member_facts("a"), current=earlier[-1], running=earlier[-1])
@@ -169,11 +196,8 @@ def test_of_three_years_of_monthly_releases_only_the_last_two_stay(tmp_path):
         Path(python).mkdir(parents=True, exist_ok=True)
         (tmp_path / release[1:] / "pyvenv.cfg").write_text(f"home = {python}/bin\n")
     (tmp_path / BUNDLES[1:] / "restic-1").mkdir()
-    script = steps.switch(facts, GOAL)[0].script
-    for path in (HOME, LINK.rpartition("/")[0], UNIT):
-        script = script.replace(path, f"{tmp_path}{path}")
 
-    subprocess.run(["sh", "-euc", script], check=True)
+    run_below(tmp_path, steps.switch(facts, GOAL)[0])
 
     left = {f"{RELEASES}/{one.name}" for one in (tmp_path / RELEASES[1:]).iterdir()}
     assert {earlier[-1], new} == left
