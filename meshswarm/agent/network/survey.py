@@ -5,6 +5,7 @@ Trials run in a network namespace of their own, so they change nothing on the ho
 
 import logging
 import os
+import platform
 import socket
 from collections.abc import Sequence
 from contextlib import closing, suppress
@@ -161,13 +162,21 @@ def _save(file: Path, text: str) -> None:
 
 def _missing_in_kernel() -> str:
     if not _can_add("vxlan", "id", "1", "dstport", str(devices.VXLAN_PORT)):
-        return "its kernel has no VXLAN: `modprobe vxlan`"
+        return f"its kernel has no VXLAN: {_how_to_get_vxlan()}"
     try:
         with closing(Nftables()) as nftables:
             nftables.run(rules.container_rules(rules.Balancing(targets={LOOPBACK: (LOOPBACK,)})))
     except OSError as error:
         return f"nftables does not work ({error}): `apt install nftables`"
     return ""
+
+
+def _how_to_get_vxlan() -> str:
+    """Return the commands that load the module. Some kernels of Ubuntu have it in a package."""
+    with suppress(OSError):  # the system does not name itself
+        if platform.freedesktop_os_release()["ID"] == "ubuntu":
+            return f"`apt install linux-modules-extra-{platform.release()}`, then `modprobe vxlan`"
+    return "`modprobe vxlan`"
 
 
 def _has_wireguard() -> bool:

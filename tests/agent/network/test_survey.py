@@ -1,6 +1,7 @@
 """What a node says about a host that cannot join networks across hosts."""
 
 import os
+import platform
 from contextlib import closing
 
 import pytest
@@ -53,11 +54,17 @@ def test_one_node_of_a_host_has_the_overlay(tmp_path):
 
 
 @pytest.mark.chaos
-def test_a_kernel_without_vxlan_is_named(tmp_path, monkeypatch):
+@pytest.mark.parametrize(
+    ("system", "first"),
+    [("debian", ""), ("ubuntu", f"`apt install linux-modules-extra-{os.uname().release}`, then ")],
+)
+def test_a_kernel_without_vxlan_is_named(tmp_path, monkeypatch, system, first):
+    monkeypatch.setattr(platform, "freedesktop_os_release", lambda: {"ID": system})
     (tmp_path / "ip").write_text("#!/bin/sh\necho 'Error: Unknown device type.' >&2; exit 2\n")
     (tmp_path / "ip").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
-    assert "`modprobe vxlan`" in programs.inside(None, lambda: wire(tmp_path)).obstacle
+    obstacle = programs.inside(None, lambda: wire(tmp_path)).obstacle
+    assert f"its kernel has no VXLAN: {first}`modprobe vxlan`" == obstacle
 
 
 @pytest.mark.chaos
