@@ -85,7 +85,7 @@ def cut_power(hosts: Fleet, host: str) -> None:
     """Crash the host. The rig's kernel lives on, so it must forget the address here."""
     hosts.rig.unplug(host)
     hosts.crash(host)
-    hosts.rig.run(host, "ip", "address", "flush", "dev", "eth0", "to", ADDRESS)
+    hosts.rig.run(host, "ip", "address", "flush", "to", ADDRESS)
 
 
 def await_pages(visitors: Visitors, more: int) -> None:

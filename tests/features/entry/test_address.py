@@ -93,7 +93,8 @@ def test_adverts_use_the_cluster_s_network_and_the_address_its_own() -> None:
     words = " ".join(configuration(DUTY, "c", DEVICES).split())
     assert "interface eth0 " in words
     assert "unicast_src_ip 192.0.2.1 check_unicast_src unicast_peer { 192.0.2.2 }" in words
-    assert f"virtual_ipaddress {{ {ADDRESS}/32 dev eth1 }}" in words
+    assert f"virtual_ipaddress {{ {ADDRESS}/32 dev eth1 no_track }}" in words
+    assert "track_interface { eth1 }" in words
     assert "unicast" not in configuration(evolve(DUTY, peers=()), "c", DEVICES)
 
 
@@ -106,7 +107,8 @@ def test_no_folder_of_the_check_s_shell_is_a_link() -> None:
 def test_adverts_name_a_stand_in_for_an_ipv6_address() -> None:
     words = " ".join(configuration(evolve(DUTY, address="2001:db8::100"), "c", DEVICES).split())
     assert "virtual_ipaddress { 127.0.112.1/32 dev lo }" in words
-    assert "virtual_ipaddress_excluded { 2001:db8::100/128 dev eth1 }" in words
+    others = "2001:db8::100/128 dev eth1 no_track 2001:db8::100/128 dev lo"
+    assert f"virtual_ipaddress_excluded {{ {others} }}" in words
 
 
 def test_the_router_id_is_valid_and_follows_from_the_cluster() -> None:

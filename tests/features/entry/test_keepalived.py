@@ -5,15 +5,18 @@ import fcntl
 import os
 import re
 import shutil
+import signal
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from attrs import evolve
 
+from meshswarm.agent.host_facts import addresses_towards
 from meshswarm.agent.network import programs
 from meshswarm.features.entry.agent import keepalived as program
 from meshswarm.features.entry.agent.keepalived import Keepalived, shell
-from meshswarm.features.entry.decide.keepalived import Duty, configuration
+from meshswarm.features.entry.decide.keepalived import Duty, alone, configuration
 from tests.support.dev import eventually
 
 pytestmark = [
@@ -44,7 +47,7 @@ def safe_folder() -> Iterator[Path]:
 def on_a_host(keepalived: Keepalived, work: Callable[[], None]) -> None:
     def wired_work() -> None:
         devices = ["link add eth0 type veth peer other", "link set eth0 up", "link set other up"]
-        programs.batch("ip", [*devices, f"address add {DUTY.source}/24 dev eth0"])
+        programs.batch("ip", [*devices, "link set lo up", f"address add {DUTY.source}/24 dev eth0"])
         try:
             work()
         finally:
@@ -105,5 +108,74 @@ def test_a_check_that_is_turned_off_is_reported_until_its_cause_is_gone(
         eventually(lambda: not problem_of(keepalived, str(unsafe)))
         keepalived.vouch(serves=True)
         eventually(lambda: priority_of(keepalived) == 200)
+
+    on_a_host(keepalived, work)
+
+
+class Holder:
+    """A lone keepalived, which takes the address."""
+
+    def __init__(self, keepalived: Keepalived, address: str) -> None:
+        devices = {f"{DUTY.source}/24": "eth0", "2001:db8::1/64": "eth0"}
+        self.text = configuration(evolve(DUTY, address=address), "c", devices, shell())
+        self._keepalived, self._address = keepalived, alone(address)
+
+    def shown(self, device: str) -> str:
+        return programs.run("ip", "-oneline", "address", "show", device, "to", self._address)
+
+    def keep_until(self, *devices: str, text: str = "") -> None:
+        """Do the agent's work until exactly these devices have the address."""
+
+        def has_arrived() -> bool:
+            self._keepalived.keep(self._address, "eth0", text or self.text)
+            return devices == tuple(filter(self.shown, ("eth0", "lo")))
+
+        eventually(has_arrived)
+
+    def delete_from(self, device: str) -> None:
+        programs.run("ip", "address", "del", self._address, "dev", device)
+
+    def send(self, process: str, number: int) -> None:
+        os.kill(int((self._keepalived.folder / f"{process}.pid").read_text()), number)
+
+
+@pytest.mark.parametrize("address", [DUTY.address, "2001:db8::100"])
+def test_the_holder_serves_on_when_networkd_deletes_the_address(
+    keepalived: Keepalived, address: str
+) -> None:
+    holder = Holder(keepalived, address)
+    before_upgrade = re.sub(rf" no_track|.*{alone(address)} dev lo.*\n", "", holder.text)
+    before_upgrade = before_upgrade.replace("  virtual_ipaddress_excluded {\n  }\n", "")
+
+    def work() -> None:
+        holder.keep_until("eth0", text=before_upgrade)
+        holder.keep_until("eth0", "lo")
+        before = holder.shown("eth0")
+        holder.delete_from("eth0")
+        assert (address,) == addresses_towards([f"{address}:1"])
+        holder.keep_until("eth0", "lo")
+        assert before == holder.shown("eth0")
+        states = re.findall(r"Entering (\w+) STATE", (keepalived.folder / "log").read_text())
+        assert ["BACKUP", "MASTER"] == states
+
+        holder.send("main", signal.SIGKILL)
+        eventually(lambda: not holder.shown("eth0") and not holder.shown("lo"))
+
+    on_a_host(keepalived, work)
+
+
+def test_a_repair_is_undone_if_keepalived_was_just_releasing_the_address(
+    keepalived: Keepalived,
+) -> None:
+    holder = Holder(keepalived, DUTY.address)
+
+    def work() -> None:
+        holder.keep_until("eth0", "lo")
+        holder.send("vrrp", signal.SIGSTOP)
+        holder.delete_from("eth0")
+        holder.keep_until("eth0", "lo")
+        holder.delete_from("lo")
+        holder.keep_until()
+        holder.send("vrrp", signal.SIGCONT)
 
     on_a_host(keepalived, work)

@@ -29,11 +29,15 @@ TAKE_OVER_S = 2.5
 RETRY_S = 5.0
 """The least time between two starts, and between two looks at the log."""
 
+REPAIR_S = 1.0
+"""The time between two looks at whether the holder's device still has the address."""
+
 _APPEND = os.O_WRONLY | os.O_CREAT | os.O_APPEND
 
 _CHECK = 'read end <"$FOLDER/serves" && read now rest </proc/uptime && test "${now%.*}" -lt "$end"'
 
-_GUARD = 'trap : TERM; "$@"; "$IP" address del "$ADDRESS" dev "$DEVICE" 2>/dev/null'
+_GUARD = """trap : TERM; "$@"
+for device in lo "$DEVICE"; do "$IP" address del "$ADDRESS" dev "$device" 2>/dev/null; done"""
 """Runs keepalived, and then removes the address, which a killed keepalived would leave behind."""
 
 _TURNED_OFF = re.compile(r"Disabling track script.*")
@@ -55,7 +59,8 @@ class Keepalived:
         self._place = self.folder / "place"
         """Has the address and the device for which keepalived was started last."""
         self._retry_at_s, self._failure = 0.0, ""
-        self._read_at_s = 0.0
+        self._read_at_s = self._repair_at_s = 0.0
+        self._has_repaired = False
         self._end_s: int | None = None
 
     def keep(self, address: str, device: str, text: str) -> None:
@@ -74,6 +79,7 @@ class Keepalived:
                     os.truncate(self._directory.log, 0)
                 replace_file(self._file, text.encode())
                 procfs.send(process, signal.SIGHUP)
+            self._repair(address, device)
         elif noted is not None and noted[1] == place and is_early:
             self.stop()
             self._failure = f"keepalived has ended soon after its start: see {self._directory.log}"
@@ -82,6 +88,21 @@ class Keepalived:
             self._start(address, device, text)
         if self._failure:
             raise OSError(self._failure)
+
+    def _repair(self, address: str, device: str) -> None:
+        """Put the address back on the device if this host holds it, and a look is due."""
+        if time.monotonic() < self._repair_at_s:
+            return
+        self._repair_at_s = time.monotonic() + REPAIR_S
+        listing = programs.listed("ip", "address", "show", "to", address)
+        found = {link["ifname"] for link in listing if "ifname" in link}
+        if found == {"lo"}:
+            log.info("restores the floating address=%s device=%s", address, device)
+            as_keepalived = ("nodad", "preferred_lft", "0") if ":" in address else ()
+            programs.run("ip", "address", "replace", address, "dev", device, *as_keepalived)
+            self._has_repaired = True
+        elif found == {device} and self._has_repaired:  # keepalived was just releasing it
+            _delete(address, device)
 
     def _read_log(self) -> bool:
         """Take the failure from the log if a look is due. Return whether this look found one."""
@@ -137,7 +158,8 @@ class Keepalived:
             with suppress(ChildProcessError):  # an earlier agent has started it
                 os.waitpid(guard.pid, os.WNOHANG)
         address, _, device = self._place.read_text().partition("@")
-        programs.run("ip", "address", "del", address, "dev", device, fine=(0, 1, 2))  # or is gone
+        _delete(address, "lo")
+        _delete(address, device)
         for file in (*self.folder.glob("*.pid"), self._place):
             file.unlink()
 
@@ -171,6 +193,10 @@ class Keepalived:
         while os.getsid(pid) != pid and time.monotonic() < end_s:  # `stop` looks for the session
             time.sleep(0.005)
         return pid
+
+
+def _delete(address: str, device: str) -> None:
+    programs.run("ip", "address", "del", address, "dev", device, fine=(0, 1, 2))  # or it is gone
 
 
 def _scope() -> tuple[str, ...]:

@@ -3,6 +3,10 @@
 All nodes that can serve have one priority, and all others a lower one. In VRRP (RFC 5798) only a
 higher priority preempts. So a host that returns leaves the address where it is. A holder that
 cannot serve keeps the address until another node has taken it, or for good if no node is fitter.
+
+systemd-networkd deletes foreign addresses from its devices whenever it restarts or netplan is
+applied. So the holder also has the address on `lo`, which keeps it serving. keepalived ignores the
+deletion, and the agent puts the address back on the device.
 """
 
 import re
@@ -124,9 +128,12 @@ def configuration(
         f"  unicast_src_ip {IPv4Address(duty.source)}\n  check_unicast_src\n"
         f"  unicast_peer {{\n{peers}  }}\n"
     )
-    block = "virtual_ipaddress"
+    on_device = f"{alone(duty.address)} dev {shared} no_track"
     if ":" in duty.address:
-        block = f"{block} {{\n    {_STAND_IN} dev lo\n  }}\n  {block}_excluded"
+        advertised, others = f"{_STAND_IN} dev lo", f"{on_device}\n    {alone(duty.address)} dev lo"
+    else:  # with a wider scope, devices without an address would take this one as their source
+        advertised, others = on_device, f"{alone(duty.address)} dev lo scope host"
+    tracked = f"  track_interface {{\n    {shared}\n  }}\n" if shared != own else ""
     return f"""global_defs {{
   vrrp_version 3
   vrrp_priority -10
@@ -150,10 +157,13 @@ vrrp_instance meshswarm {{
   virtual_router_id {1 + zlib.crc32(f"{cluster_id} {duty.address}".encode()) % 255}
   priority 100
   advert_int {ADVERT_S}
-{unicast if peers else ""}  {block} {{
-    {alone(duty.address)} dev {shared}
+{unicast if peers else ""}  virtual_ipaddress {{
+    {advertised}
   }}
-  track_script {{
+  virtual_ipaddress_excluded {{
+    {others}
+  }}
+{tracked}  track_script {{
     serves
   }}
 }}
