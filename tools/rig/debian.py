@@ -94,6 +94,12 @@ def bootstrap(root: Path, suite: str) -> None:
     (root / "etc/dpkg/dpkg.cfg.d").mkdir(parents=True)
     (root / "etc/dpkg/dpkg.cfg.d/no-sync").write_text("force-unsafe-io\n")
     call("debootstrap", "--variant=minbase", suite, root, _mirror())
+    use_mirror(root, suite)
+
+
+def use_mirror(root: Path, suite: str) -> None:
+    """Let the apt of this tree install from the mirror, with this machine's download settings."""
+    (root / "etc/apt/sources.list").write_text(f"deb {_mirror()} {suite} main\n")
     for file in APT_SETTINGS.iterdir():
         if file.is_file() and b"Acquire" in file.read_bytes():
             shutil.copy(file, root / file.relative_to("/"))

@@ -74,6 +74,7 @@ ON_SERVERS = {
     "chores": ("chores",),
     "sick": ("sick_hosts", "sick_postgres"),
     "witness": ("witness",),
+    "ubuntu": ("like_ubuntu",),
 }
 """The files of `tests/rig/` in each part of the release gate that runs on servers."""
 

@@ -26,9 +26,8 @@ def main(arguments: Sequence[str]) -> int:
     if given.cluster is not None:
         raising = kept.cluster(given.cluster)
     else:
-        disk_of = disks.with_docker if given.docker else disks.fresh
         releases = dict(given.server or kept.RELEASES)
-        raising = site.raised(**{name: disk_of(release) for name, release in releases.items()})
+        raising = site.raised(**{name: given.disk(release) for name, release in releases.items()})
     with raising as made:
         return shell.attend(made, given.run)
 
@@ -51,7 +50,12 @@ def build() -> None:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="tools/run.py servers", description=__doc__)
     kind = parser.add_mutually_exclusive_group()
-    kind.add_argument("--docker", action="store_true", help="servers that have Docker already")
+    for option, disk, words in (
+        ("--docker", disks.with_docker, "servers that have Docker already"),
+        ("--ubuntu", disks.like_ubuntu, "servers with Docker that imitate Ubuntu"),
+    ):
+        kind.add_argument(option, action="store_const", dest="disk", const=disk, help=words)
+    parser.set_defaults(disk=disks.fresh)
     kind.add_argument(
         "--cluster",
         nargs="?",

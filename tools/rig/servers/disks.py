@@ -48,6 +48,16 @@ NEEDED = (*(program.apt for program in PROGRAMS), "python3")
 OFFERED = ("docker.io", "wireguard-go", "ufw")
 """Packages that apt offers with their recommendations, in addition to `NEEDED`."""
 
+AS_ON_UBUNTU = ("netplan.io", "udev", "systemd-resolved", "ufw", "needrestart")
+"""The packages of Debian that make a server behave like Ubuntu's. netplan drives networkd."""
+
+UBUNTU_FILES = {"etc/needrestart/conf.d/automatic.conf": "$nrconf{restart} = 'a';\n"}
+"""Since 24.04, Ubuntu restarts the services that use a replaced library, and does not ask."""
+
+UPDATED = ("libc6", "libstdc++6", "libnftables1", "systemd")
+UPDATES_INSIDE = "/srv/updates"
+"""Has the packages of `UPDATED`. Installing them again replaces their files, as an update does."""
+
 PACKAGES_INSIDE = "/srv/packages"
 DISK_SIZE = "40G"
 """Only the used blocks take room on this machine."""
@@ -126,6 +136,30 @@ def with_docker(release: int) -> Disk:
     return Disk(file=folder / "docker.disk", packages=plain.packages)
 
 
+def like_ubuntu(release: int) -> Disk:
+    """Return the disk with Docker, made to imitate Ubuntu. Its ufw is not enabled, as there."""
+    below = with_docker(release)
+
+    def build(folder: Path) -> None:
+        root = folder / "root"
+        _unpack(below.file, root)
+        debian.use_mirror(root, SUITES[release])
+        debian.install(root, UPDATED)
+        (root / UPDATES_INSIDE.lstrip("/")).mkdir()
+        debian.inside(root, "env", "--chdir", UPDATES_INSIDE, "apt-get", "download", *UPDATED)
+        debian.install(root, AS_ON_UBUNTU)  # last, since resolved takes the tree's DNS away
+        debian.inside(root, "systemctl", "enable", "systemd-networkd", "systemd-resolved")
+        for name, text in UBUNTU_FILES.items():
+            (root / name).write_text(text)
+        _forget_mirror(root)
+        _pack(root, folder / "ubuntu.disk")
+        call("rm", "-rf", "--one-file-system", root)
+
+    inputs = (debian.stamp_of(below.file.parent), *AS_ON_UBUNTU, *UPDATED, *UBUNTU_FILES.values())
+    folder = cached(f"ubuntu{release}", inputs, build)
+    return Disk(file=folder / "ubuntu.disk", packages=below.packages)
+
+
 def copy(source: Path, target: Path) -> None:
     """Copy a disk without its unused blocks."""
     call("cp", "--sparse=always", source, target)
@@ -170,7 +204,12 @@ def _configure(root: Path, public_key: str) -> None:
         (home / ".ssh").mkdir(exist_ok=True)
         (home / ".ssh/authorized_keys").write_text(public_key)
     debian.inside(root, "systemctl", "mask", *MASKED)
-    for name in os.listdir(debian.APT_SETTINGS):  # they lead to this machine's mirror
+    _forget_mirror(root)
+
+
+def _forget_mirror(root: Path) -> None:
+    """Remove the settings of apt that lead to this machine's mirror."""
+    for name in os.listdir(debian.APT_SETTINGS):
         borrowed = root / debian.APT_SETTINGS.relative_to("/") / name
         if borrowed.is_file() and b"Acquire" in borrowed.read_bytes():
             borrowed.unlink()

@@ -39,10 +39,17 @@ for group in $GROUPS_TO_JOIN; do echo $$ > "$group/cgroup.procs"; done
 mount -o loop "$DISK" "$ROOT"
 if [ ! -e "$ROOT/etc/docker/daemon.json" ]; then
     echo "$NAME" > "$ROOT/etc/hostname"
-    echo "nameserver $GATEWAY" > "$ROOT/etc/resolv.conf"
+    if [ -d "$ROOT/etc/netplan" ]; then
+        (umask 077; echo "$NETPLAN" > "$ROOT/etc/netplan/50-provider.yaml")
+        ln -s /bin/true "$ROOT/usr/local/bin/udevadm"  # netplan calls it, but no udev runs here
+        ln -sf ../run/systemd/resolve/stub-resolv.conf "$ROOT/etc/resolv.conf"
+    else
+        echo "nameserver $GATEWAY" > "$ROOT/etc/resolv.conf"
+    fi
     mkdir -p "$ROOT/etc/docker"; echo "$DAEMON_JSON" > "$ROOT/etc/docker/daemon.json"
     sync -f "$ROOT"
 fi
+[ ! -d "$ROOT/etc/netplan" ] || ip -4 address flush dev eth0  # networkd sets the card up
 exec "$@"
 """
 """Runs in a mount namespace of its own, so the disk is unmounted when the server ends."""
@@ -99,6 +106,12 @@ class Server:
         self._rig.run(self.name, "ip", "route", "add", "default", "via", gateway)
         mirror = f"{gateway}:{MIRROR_PORT}"
         daemon = {"registry-mirrors": [f"http://{mirror}"], "insecure-registries": [mirror]}
+        card = {
+            "addresses": [f"{self.address}/24"],
+            "accept-ra": False,
+            "routes": [{"to": "default", "via": gateway}],
+            "nameservers": {"addresses": [gateway]},
+        }
         variables = {
             "PATH": PATH,
             "NAME": self.name,
@@ -106,6 +119,7 @@ class Server:
             "ROOT": str(root),
             "GATEWAY": gateway,
             "DAEMON_JSON": json.dumps(daemon),
+            "NETPLAN": json.dumps({"network": {"version": 2, "ethernets": {"eth0": card}}}),
             "GROUPS_TO_JOIN": " ".join(map(str, self._make_groups())),
             "SYSTEMD_NSPAWN_API_VFS_WRITABLE": "network",
             "SYSTEMD_SECCOMP": "0",
