@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.cli.stacks.test_revisions import Shop
+from tests.support.released_shop import Shop
 
 
 @pytest.fixture
