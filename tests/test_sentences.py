@@ -182,6 +182,7 @@ def test_text_codes_keep_the_values_that_releases_have_stored():
         "ADD_FAILED": "`add` failed: ",
         "REMOVE_FAILED": "`remove` failed: ",
         "LIST_FAILED": "`list` failed: ",
+        "FAILED_JOB": "job {name} ",
         "TO_REVISION": " to revision ",
         "REFUSED": "refused: ",
         "NO_QUORUM": "start the missing managers; only if most managers are lost for good, "

@@ -18,7 +18,7 @@ from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.services.slots import Slot, is_on_unready_node, slots_of
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.errors import Conflict, MeshswarmError
-from meshswarm.formats.text_codes import without_output
+from meshswarm.formats.text_codes import FAILED_JOB, without_output
 from meshswarm.ids import Version
 from meshswarm.model.job import RunPhase
 from meshswarm.model.rollout import Rollout, RolloutReason
@@ -170,7 +170,7 @@ def _of_service(
     if not _has_task(service, revision, spec.task):
         return _Verdict(RevisionOutcome.SUPERSEDED, f"{spec.name} was changed by itself")
     if run is not None and run.phase is RunPhase.FAILED:
-        why = f"job {spec.name} failed: {run.message}"
+        why = f"{FAILED_JOB.format(name=spec.name)}failed: {run.message}"
         return _failed(state, revision, service, run.ended_at_ms or 0, why)
     if run is not None:
         return _DONE if run.phase is RunPhase.COMPLETE else _of_open_run(state, revision, service)
@@ -189,7 +189,8 @@ def _of_open_run(state: PassState, revision: StackRevision, service: Service) ->
             failures(slot) >= LOOP_FAILURES and latest.status.state is not TaskState.COMPLETE
         )
         if is_looping and _has_passed(state, revision, service, GRACE_MS):
-            why = f"job {service.spec.name} keeps failing: {failed.status.message}"
+            job = FAILED_JOB.format(name=service.spec.name)
+            why = f"{job}keeps failing: {failed.status.message}"
             return _Verdict(RevisionOutcome.FAILED, why)
     return _UNDECIDED
 

@@ -51,6 +51,9 @@ WEBHOOK_ANSWERED = "the webhook answered {status}"
 NO_CONNECTION = "no connection to {name}: "
 ADD_FAILED, REMOVE_FAILED, LIST_FAILED = "`add` failed: ", "`remove` failed: ", "`list` failed: "
 
+# The part of a failed revision's reason that names its migration.
+FAILED_JOB = "job {name} "
+
 # Parts of the effects of commands.
 TO_REVISION = " to revision "
 REFUSED = "refused: "

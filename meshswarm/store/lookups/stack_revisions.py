@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from attrs import evolve
 
 from meshswarm.errors import Conflict, NotFound
+from meshswarm.formats.text_codes import FAILED_JOB
 from meshswarm.ids import Version
 from meshswarm.model.config import Config
 from meshswarm.model.dependency import Condition
@@ -192,7 +193,7 @@ def migrations_run(view: View, failed: StackRevision) -> list[str]:
 
     def has_started(spec: ServiceSpec) -> bool:
         service = view.service_named(spec.name)
-        if service is None or f"job {spec.name} " in failed.reason:
+        if service is None or FAILED_JOB.format(name=spec.name) in failed.reason:
             return True  # the rollback has removed its tasks
         return any(
             task.created_at_ms >= failed.created_at_ms and view.spec_of(task).task == spec.task
