@@ -47,7 +47,7 @@ def _lost_powers(view: View, who: str, client: str, access: Access) -> Iterator[
         if view.git_sources[row.source].client == client
     ]
     own = (spec for spec in owners.specs if owners.of_spec(spec) in stacks)
-    used = {spec.name: powers for spec in own if (powers := powers_in(view, spec, {}))}
+    used = {spec.name: needed for spec in own if (needed := powers_in(view, spec, {}))}
     if not used:
         command = grant_command(view, client, access, ["POWER"])
         yield f"{who} loses the powers over hosts, and uses none; to grant one: `{command}`"

@@ -47,7 +47,8 @@ class Claims:
             requests, found = returns_to(self.view, self.vacancies, node_id), []
             load = load_of(self.view, node_id) if requests else Load()
             for request in requests:
-                if claim := _claim(request, request.unit, self.view.nodes[node_id], load):
+                node = self.view.nodes[node_id]
+                if claim := _claim(request, request.unit, node, Occupied(load)):
                     found.append(claim)
                     load = load.and_of(claim.load)
             self.known[node_id] = found

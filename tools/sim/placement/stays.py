@@ -104,7 +104,7 @@ class Stays:
         task, cluster = right.task, self._cluster
         if right.apps != self._deployed(task) or not self._is_open(right.node_id, task):
             return None
-        is_off = not cluster.off_since.keys().isdisjoint((right.node_id, right.data_on))
+        is_off = right.node_id in cluster.off_since or right.data_on in cluster.off_since
         if is_off and not (self._volume_of(task) and right.node_id == right.data_on):
             return None
         if (data_on := self._data_on(task)) != right.data_on:
