@@ -39,7 +39,7 @@ def test_a_terminal_does_not_show_the_longest_line() -> None:
     ours, theirs = pty.openpty()
     script = (
         "from meshswarm.cli.terminal.pasted_argument import payload_of\n"
-        "from meshswarm.pasted_line import CONTEXT\n"
+        "from meshswarm.formats.pasted_line import CONTEXT\n"
         "print(len(payload_of('-', CONTEXT)))"
     )
     with subprocess.Popen(
