@@ -120,8 +120,8 @@ REGISTRY: Mapping[type, Row] = {
         users.scale_service, "scale service {service_id} to {replicas}", needs=DEPLOY
     ),
     commands.RemoveService: Row(users.remove_service, "remove service {service_id}", needs=DEPLOY),
-    commands.UpdateNode: Row(users.update_node, say.update_node),
-    commands.MoveTasks: Row(users.move_tasks, say.move_tasks),
+    commands.UpdateNode: Row(nodes.update_node, say.update_node),
+    commands.MoveTasks: Row(nodes.move_tasks, say.move_tasks),
     commands.PutConfig: Row(
         configs.put_config,
         lambda c, _: f"put config {c.name}: {count(len(c.data), 'byte')}",

@@ -79,6 +79,7 @@ from meshswarm.store.handlers import services as users
 from meshswarm.store.handlers import volume_transfers as transfers
 from meshswarm.store.handlers.backups import MAX_BACKUPS, MAX_OPENED, MAX_PARTS, MAX_PATHS
 from meshswarm.store.handlers.git import sources, tracking
+from meshswarm.store.handlers.nodes import MAX_DRAIN_S
 from meshswarm.store.handlers.standby import volume_sets
 from meshswarm.store.lookups.backups import UNTIDIED_DAYS
 
@@ -182,7 +183,7 @@ LIMITS = {
             "The task fails",
         ),
         Limit("Configs and secrets of a service", _number(files.MAX_FILES), REFUSED),
-        Limit("Deadline of a drain", f"{users.MAX_DRAIN_S // 86_400} days", REFUSED),
+        Limit("Deadline of a drain", f"{MAX_DRAIN_S // 86_400} days", REFUSED),
     ),
     "Pushed images": (
         Limit("Images", _number(images.MAX_IMAGES), REFUSED),

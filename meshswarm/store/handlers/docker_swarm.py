@@ -6,8 +6,7 @@ from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.model.docker_swarm import SWARM, DockerSwarm
 from meshswarm.model.node import Availability
 from meshswarm.store.commands import UpdateNode
-from meshswarm.store.handlers import files, members
-from meshswarm.store.handlers import services as users
+from meshswarm.store.handlers import files, members, nodes
 from meshswarm.store.lookups.docker_swarm import count_nodes, swarm_of, wanted_role
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.docker_swarm import LeaveDockerSwarm, PostNode, PutDockerSwarm
@@ -53,7 +52,7 @@ def leave_swarm(transaction: Transaction, command: LeaveDockerSwarm) -> Effects:
         transaction.drop_row(Table.DECLARED_NETWORKS, name)
     for node_id in view.nodes:
         fresh = UpdateNode(node_id=node_id, availability=Availability.ACTIVE, labels={})
-        users.update_node(transaction, fresh)
+        nodes.update_node(transaction, fresh)
     transaction.drop_row(Table.CLUSTER_LOCKS, swarm_of(view).lock_id)
     _write(transaction, DockerSwarm(has_left=True, version=swarm_of(view).version))
     return ((SWARM, "left"),)

@@ -1,29 +1,72 @@
-"""Carry out commands about nodes: remove nodes that are gone for good, and record events."""
+"""Carry out commands about nodes: drain or label them, remove them, and record events."""
 
 from collections.abc import Iterator
 
 from attrs import evolve
 
 from meshswarm.errors import Conflict, Invalid, NotFound
+from meshswarm.ids import Version
 from meshswarm.model.last_words import MAX_BYTES, MAX_LINES, LastWords
 from meshswarm.model.node import MAX_EVENTS, SICK, WELL, Node, NodeEvent, NodeRole, NodeState
 from meshswarm.model.service import RestartCondition, Service
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.model.volume import MountKind
+from meshswarm.store.commands import MoveTasks, UpdateNode
 from meshswarm.store.handlers.volumes import forget_node_volumes
 from meshswarm.store.lookups.last_words import next_to_go
 from meshswarm.store.lookups.standby_prospects import sets_keeping
 from meshswarm.store.outcome import Effects
+from meshswarm.store.task_rows import altered
 from meshswarm.store.topics.last_words import KeepLastWords
 from meshswarm.store.topics.nodes import ForgetNode, RecordNodeEvent, SetAilments
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
+
+MAX_DRAIN_S = 30 * 86_400
+"""The longest deadline of a drain, in seconds."""
 
 MAX_MESSAGE = 300
 """The longest message of an event, in characters. Longer ones are cut."""
 
 MOST_NAMED = 5
 """How many tasks a refusal names."""
+
+
+def update_node(transaction: Transaction, command: UpdateNode) -> Effects:
+    """Set a node's availability and labels."""
+    node = transaction.view.nodes.get(command.node_id)
+    if node is None:
+        raise NotFound(f"there is no node {command.node_id!r}", hint="meshswarm node ls")
+    if not 0 <= command.drain_s <= MAX_DRAIN_S:
+        raise Invalid(f"a node is drained within 0 to {MAX_DRAIN_S} s, not {command.drain_s:g} s")
+    by_ms = transaction.view.clock_ms + round(1_000 * command.drain_s) if command.drain_s else 0
+    updated = evolve(
+        node,
+        availability=command.availability or node.availability,
+        drain_by_ms=node.drain_by_ms if command.availability is None else by_ms,
+        labels=node.labels if command.labels is None else command.labels,
+    )
+    if updated == node:
+        return ((node.name, "unchanged"),)
+    transaction.put_node(updated)
+    return ((node.name, "updated"),)
+
+
+def move_tasks(transaction: Transaction, command: MoveTasks) -> Effects:
+    """Mark the tasks that are to be replaced on other nodes."""
+    view, version = transaction.view, Version(transaction.view.index)
+    rows = (view.tasks.get(task_id) for task_id in dict.fromkeys(command.task_ids))
+    moved = [
+        altered(task, leaves=command.leaves, version=version)
+        for task in rows
+        if task is not None
+        and task.is_live
+        and task.node_id is not None
+        and task.leaves is not command.leaves
+    ]
+    transaction.put_tasks(moved)
+    what = f"{len(moved)} to move" if command.leaves else f"{len(moved)} to stay"
+    return (("tasks", what),)
 
 
 def forget_node(transaction: Transaction, command: ForgetNode) -> Effects:

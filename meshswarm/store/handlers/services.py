@@ -1,4 +1,4 @@
-"""Carry out users' commands about stacks, services, replicas and nodes."""
+"""Carry out users' commands about stacks, services and replicas."""
 
 from attrs import evolve
 
@@ -8,7 +8,6 @@ from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.stack import Stack, StackSpec
 from meshswarm.model.stack_revision import RevisionOutcome, StackRevision
 from meshswarm.store.commands import (
-    MoveTasks,
     PutService,
     PutStack,
     RemoveService,
@@ -16,26 +15,22 @@ from meshswarm.store.commands import (
     RetryService,
     ScaleService,
     SetGrace,
-    UpdateNode,
     UseNewest,
 )
 from meshswarm.store.dependency_cycles import refuse_circle
 from meshswarm.store.handlers import autoscale, cron_services, files, jobs, runs
+from meshswarm.store.handlers.nodes import MAX_DRAIN_S
 from meshswarm.store.handlers.rollouts import reload, restart_dependents, roll_out, service_with
 from meshswarm.store.lookups.docker_swarm import swarm_of
 from meshswarm.store.lookups.stack_revisions import latest_revision, revisions_of
 from meshswarm.store.outcome import Effects
 from meshswarm.store.revisions import note_dependencies, put_revision
-from meshswarm.store.task_rows import altered
 from meshswarm.store.topics.jobs import ForgetRun, RemoveJob
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
 
 MAX_SERVICES = 10_000
 """How many services the cluster may have. Further ones are refused."""
-
-MAX_DRAIN_S = 30 * 86_400
-"""The longest deadline of a drain, in seconds."""
 
 GRACE_MS = 600_000
 """How long a `SetGrace` is valid. A stop that begins later uses the spec's grace period."""
@@ -225,43 +220,6 @@ def _drop_if_empty(transaction: Transaction, stack: str | None, *, keeps: bool) 
 
 def _has_parts(view: View, stack: str) -> bool:
     return bool(view.services_of(stack) or jobs.jobs_of(view, stack))
-
-
-def update_node(transaction: Transaction, command: UpdateNode) -> Effects:
-    """Set a node's availability and labels."""
-    node = transaction.view.nodes.get(command.node_id)
-    if node is None:
-        raise NotFound(f"there is no node {command.node_id!r}", hint="meshswarm node ls")
-    if not 0 <= command.drain_s <= MAX_DRAIN_S:
-        raise Invalid(f"a node is drained within 0 to {MAX_DRAIN_S} s, not {command.drain_s:g} s")
-    by_ms = transaction.view.clock_ms + round(1_000 * command.drain_s) if command.drain_s else 0
-    updated = evolve(
-        node,
-        availability=command.availability or node.availability,
-        drain_by_ms=node.drain_by_ms if command.availability is None else by_ms,
-        labels=node.labels if command.labels is None else command.labels,
-    )
-    if updated == node:
-        return ((node.name, "unchanged"),)
-    transaction.put_node(updated)
-    return ((node.name, "updated"),)
-
-
-def move_tasks(transaction: Transaction, command: MoveTasks) -> Effects:
-    """Mark the tasks that are to be replaced on other nodes."""
-    view, version = transaction.view, Version(transaction.view.index)
-    rows = (view.tasks.get(task_id) for task_id in dict.fromkeys(command.task_ids))
-    moved = [
-        altered(task, leaves=command.leaves, version=version)
-        for task in rows
-        if task is not None
-        and task.is_live
-        and task.node_id is not None
-        and task.leaves is not command.leaves
-    ]
-    transaction.put_tasks(moved)
-    what = f"{len(moved)} to move" if command.leaves else f"{len(moved)} to stay"
-    return (("tasks", what),)
 
 
 def use_newest(transaction: Transaction, command: UseNewest) -> Effects:
