@@ -3,7 +3,6 @@
 `docs/internals/backups.md` explains how the parts work together.
 """
 
-import re
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from enum import Enum
@@ -30,9 +29,6 @@ DRILL = "meshswarm.backup.drill"
 
 TRIAL = "meshswarm.backup.trial"
 """The label of a temporary service that runs on restored data. Its value is the restore's id."""
-
-TRIAL_NETWORK = re.compile(r"trial-[a-z0-9]{7,8}")
-"""The name of the network in which the trials of one drill or rehearsal run together."""
 
 REHEARSE = "meshswarm.rehearse"
 """The label of a service with `update: auto` whose new images are rehearsed first."""

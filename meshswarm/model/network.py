@@ -1,5 +1,6 @@
 """Define networks, published ports, and how a node is connected with the others."""
 
+import re
 from collections.abc import Mapping
 from enum import Enum
 from ipaddress import IPv4Address
@@ -14,6 +15,9 @@ from meshswarm.model import addresses
 
 ENCRYPTED = "encrypted"
 """The driver option with which a network demands encryption between hosts, as in Swarm."""
+
+TRIAL_NETWORK = re.compile(r"trial-[a-z0-9]{7,8}")
+"""The name of the network in which the trials of one drill or rehearsal run together."""
 
 MTU = "com.docker.network.driver.mtu"
 """The driver option with the size of a network's packets."""

@@ -21,9 +21,8 @@ from meshswarm.model.addresses import (
     subnet_of,
     substitutes_of,
 )
-from meshswarm.model.backup import TRIAL_NETWORK
 from meshswarm.model.entry import CHALLENGE_PORT, ENTRY
-from meshswarm.model.network import Protocol
+from meshswarm.model.network import TRIAL_NETWORK, Protocol
 from meshswarm.network.devices import BRIDGE, MARK, VXLAN_PORT, WIRE, bridge_of, tunnel_of
 from meshswarm.network.endpoints import Standing, chosen
 from meshswarm.network.host_routes import Sources

@@ -5,10 +5,10 @@ from attrs import evolve
 from meshswarm.errors import Invalid, NotFound
 from meshswarm.formats.placeholders import partly_filled
 from meshswarm.ids import NodeId, ServiceId
-from meshswarm.model.backup import TRIAL_NETWORK
 from meshswarm.model.databases import database_of
 from meshswarm.model.given_names import given_name, has_given_name
 from meshswarm.model.host_data import fenced, is_path, is_shared, path_of
+from meshswarm.model.network import TRIAL_NETWORK
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import Service, ServiceSpec, TaskSpec
 from meshswarm.model.task import Task
