@@ -127,7 +127,9 @@ def status(ctx: typer.Context, data_dir: DataDir = None, output: Output = None) 
 
 @app.command("stop")
 def stop(ctx: typer.Context, data_dir: DataDir = None) -> None:
-    """Stop the nodes and all tasks, keep the data, and return to the earlier context.
+    """Stop the nodes and all tasks, and keep the data.
+
+    Commands then go to the earlier context again.
 
     `meshswarm dev --detach --data-dir DIR` resumes the cluster.
 
