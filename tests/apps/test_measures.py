@@ -208,7 +208,8 @@ def test_the_table_has_a_line_for_each_app_and_step():
 def test_a_report_has_the_errors_and_warnings_of_its_app():
     subjects = {"shop_db": "error", "shop_web": "note", "shopping_db": "error", "a": "warning"}
     problems = [
-        {"subject": x, "severity": y, "sentence": f"{x} fails"} for x, y in subjects.items()
+        {"code": "no_leader", "subject": x, "severity": y, "sentence": f"{x} fails"}
+        for x, y in subjects.items()
     ]
     report = claims.report([], {"problems": problems}, "shop", None)
     assert (("shop_db fails",), False) == (report.problems, report.may_have_more)

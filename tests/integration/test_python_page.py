@@ -17,7 +17,7 @@ from attrs import evolve
 import meshswarm
 from meshswarm.actions.events import Accepted
 from meshswarm.cli.manual import read_pages, text_of
-from meshswarm.errors import Conflict, Denied, Invalid, NotFound, WaitTimedOut
+from meshswarm.errors import Conflict, Invalid, NotFound, WaitTimedOut
 from tests.support.dev import dev_cluster, eventually, is_alive, until_serving
 
 pytestmark = pytest.mark.slow
@@ -181,5 +181,5 @@ def test_the_controller_runs_as_a_service_with_a_limited_key(dev, cluster, tmp_p
     cluster.scale("web", 4, wait_s=None)
     until_serving(dev, shop_worker=[4])
     eventually(lambda: "scaled shop_worker to 4" in [one.text for one in cluster.logs("follow")])
-    with meshswarm.connect(key) as limited, pytest.raises(Denied):
+    with meshswarm.connect(key) as limited, pytest.raises(NotFound):
         limited.scale("controller", 0)
