@@ -29,6 +29,7 @@ from meshswarm.compose.convert.shared_folders import with_services, with_shared_
 from meshswarm.compose.convert.standby import exempt_in
 from meshswarm.compose.convert.volume_backups import with_backups
 from meshswarm.compose.default_names import normalised
+from meshswarm.compose.default_stack import WithheldFiles, default_projects
 from meshswarm.compose.diagnostics import Report
 from meshswarm.compose.project import Project, SourceFile, variables_of
 from meshswarm.compose.source import older_forms, yaml_source
@@ -69,6 +70,8 @@ class Loaded:
     """The paths of the project that services may write. Volumes and files replace them."""
     folders: tuple[FolderUse, ...] = ()
     """The mounts of the project's folders."""
+    withheld: frozenset[str] = frozenset()
+    """The real paths of the default stack's variables and secrets, which those folders lack."""
     directory: str = ""
     """The absolute path of the project's folder."""
     rollback_on_failure: bool = True
@@ -126,7 +129,7 @@ def load_project(
     made: Loaded | None = None
     if root is not None:
         cursor = Cursor(node=root, line=root.line, path="", pattern="", session=session)
-        made = _made(cursor, session.name, read, look)
+        made = _made(cursor, project, read, look)
     report.raise_faults()
     assert made is not None, "a file without a stack has an error"
     return evolve(made, warnings=report.warnings, unset=report.unset)
@@ -208,8 +211,29 @@ def _rolls_back(root: Section) -> bool:
     return bool(own.get("rollback_on_failure", not pauses)) if own else not pauses
 
 
-def _made(cursor: Cursor, name: str, read: Read, look: Look | None) -> Loaded | None:
-    root = value_types.section(cursor)
+def _withheld(project: Project, root: Section, read: Read, look: Look) -> WithheldFiles | None:
+    """Return the files that this stack must not get, after reporting the places that name one.
+
+    Return None unless the project has env files, and is another stack than its folder's default.
+    """
+    if not project.env_files:
+        return None
+    # Errors of the default stack do not concern this one.
+    trees = [resolved(other, read, Report("")) for other in default_projects(project, read)]
+    if (owner := trees[0][1].name) == root.cursor.session.name:
+        return None
+    sections = (
+        value_types.section(Cursor(node=tree, line=tree.line, path="", pattern="", session=session))
+        for tree, session in trees
+        if tree is not None
+    )
+    withheld = WithheldFiles(project, root, filter(None, sections), look)
+    withheld.refuse_uses(root, owner)
+    return withheld
+
+
+def _made(cursor: Cursor, project: Project, read: Read, look: Look | None) -> Loaded | None:
+    name, root = cursor.session.name, value_types.section(cursor)
     _check_left_out(cursor.session)
     if root is None:
         return None
@@ -218,8 +242,10 @@ def _made(cursor: Cursor, name: str, read: Read, look: Look | None) -> Loaded | 
     taken: tuple[Taken, ...] = ()
     writable: tuple[Writable, ...] = ()
     folders: tuple[FolderUse, ...] = ()
+    withheld: WithheldFiles | None = None
     if look is not None:
-        packer = FilePacker(name, cursor.session.directory, read, look)
+        withheld = _withheld(project, root, read, look)
+        packer = FilePacker(name, project.directory, read, withheld.look if withheld else look)
         spec = with_files(spec, root, packer)
         taken, writable, folders = packer.taken, tuple(packer.writable), tuple(packer.folders)
         files += tuple(content for one in taken for content in one.contents)
@@ -242,6 +268,7 @@ def _made(cursor: Cursor, name: str, read: Read, look: Look | None) -> Loaded | 
         taken=taken,
         writable=writable,
         folders=folders,
+        withheld=frozenset(withheld.left_out if withheld else ()),
         directory=cursor.session.directory,
         rollback_on_failure=_rolls_back(root),
         rehearses=rehearses,

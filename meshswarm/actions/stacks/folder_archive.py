@@ -8,7 +8,7 @@ import hashlib
 import os
 import stat
 import tarfile
-from collections.abc import Generator, Iterator
+from collections.abc import Container, Generator, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -29,11 +29,14 @@ class FolderArchive:
     """The archive of a path. With `is_exact` it has owners, modes, times and hard links.
 
     Otherwise it depends only on names, contents and executable bits, as for small files.
+    It lacks the files in `withheld`, which are absolute paths without links.
     Methods raise `Conflict` if the path cannot be read whole, or changes meanwhile.
     """
 
-    def __init__(self, directory: str, name: ProjectPath, *, is_exact: bool) -> None:
-        self.name, self._is_exact = name, is_exact
+    def __init__(
+        self, directory: str, name: ProjectPath, *, is_exact: bool, withheld: Container[str] = ()
+    ) -> None:
+        self.name, self._is_exact, self._withheld = name, is_exact, withheld
         self.path = Path(directory, name.path).resolve()
         self._pieces = self._cut()
         self._hash, self._offset = hashlib.sha256(), 0
@@ -109,6 +112,8 @@ class FolderArchive:
             yield self.path, root
         while waiting:
             path, name = waiting.pop()
+            if str(path) in self._withheld:
+                continue
             found = path.lstat()
             if stat.S_ISSOCK(found.st_mode) and self._is_exact:
                 continue  # the program that listens there makes a new one

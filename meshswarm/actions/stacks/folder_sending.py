@@ -57,6 +57,13 @@ async def check_folders(
 ) -> None:
     """Say where the data of each folder lies. Raise `Conflict` if a folder cannot be taken."""
     warn(tell, warnings_of_parts(view, loaded))
+    if loaded.withheld:
+        project = await asyncio.to_thread(os.path.realpath, loaded.directory)
+        files = listed(
+            sorted(str(Path(file).relative_to(project, walk_up=True)) for file in loaded.withheld)
+        )
+        why = "which only the folder's default stack uses for variables and secrets"
+        tell(note(f"the folders of {stack.name} are sent without {files}, {why}"))
     holders, volumes = holders_of(view), folder_volumes(loaded, stack)
     due = _due(view, loaded, stack)
     if due and (late := late_manager(view)):
@@ -127,6 +134,7 @@ def _due(view: View, loaded: Loaded, stack: StackSpec) -> dict[Key, FolderArchiv
             loaded.directory,
             ProjectPath(stack=stack.name, path=one.project_path),
             is_exact=one.kind is MountKind.VOLUME,
+            withheld=loaded.withheld,
         )
         for one in mounts_in(stack)
         if one.kind is MountKind.PROJECT

@@ -6,6 +6,8 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from pathlib import Path
 
+from attrs import evolve
+
 from meshswarm.compose.convert.project_files import Entry, EntryKind, Taken
 from meshswarm.formats.wording import count, size
 
@@ -21,7 +23,7 @@ def look(path: str, limit: int) -> tuple[Entry, ...]:
     """
     top = Path(path)
     try:
-        itself = _entry("", top, top.stat())
+        itself = evolve(_entry("", top, top.stat()), real_path=str(top.resolve()))
     except (FileNotFoundError, NotADirectoryError):
         return ()
     below = _below(top, "") if itself.kind is EntryKind.FOLDER else iter(())

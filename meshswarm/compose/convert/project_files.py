@@ -72,6 +72,8 @@ class Entry:
     """The time of the last change, in seconds since 1970; 0 if it is not known."""
     leads_to: str = ""
     """The target of a link."""
+    real_path: str = field(default="", eq=False)
+    """For the listed path itself, its absolute path without links."""
 
 
 @frozen(kw_only=True)
