@@ -338,6 +338,11 @@ class VolumeSet:
     way_back: int = 0
     """The epoch that was lost with its primary, as long as the tasks have not worked since."""
     kept: tuple[KeptSnapshot, ...] = ()
+    stranded: tuple[KeptSnapshot, ...] = ()
+    """Kept snapshots that a new primary has lacked, or whose group has ended with a lost primary.
+    A node that has one turns it into retained data."""
+    notes_stranded: bool = False
+    """Whether such snapshots are noted. Up to release 0.6 they were forgotten."""
     stream: Stream = Stream()
     version: Version = field(default=Version(0))
 

@@ -93,6 +93,8 @@ class Aside:
     """The share of each volume in `size_bytes`."""
     expires: bool = False
     """Whether its node deletes it after `REPLACED_DAYS`, as releases 0.5 and 0.6 do."""
+    snapshot_label: str | None = None
+    """The label of the kept snapshot that the data was; None if it was live data."""
 
 
 @frozen(kw_only=True)

@@ -25,7 +25,8 @@ from meshswarm.model.node import Availability, NodeState
 from meshswarm.model.standby import MAX_HISTORY, Change, Switch, VolumeSet
 from meshswarm.model.task import DesiredState, Reason, Task
 from meshswarm.store.commands import SetDesired
-from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
+from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES, NAME
+from meshswarm.store.lookups.backups import data_in
 from meshswarm.store.lookups.replacements import clients_of
 from meshswarm.store.lookups.standby import is_switching, sets_by_volume, sorted_sets
 from meshswarm.store.lookups.streams import can_keep
@@ -135,10 +136,26 @@ def _create(state: PassState, wanted: Wanted) -> None:
         return
     changes = _joining(state, owner, wanted.names)
     if changes.keys() == wanted.names:
+        if not wanted.policy.streams:
+            unused = _restored_beside(view, owner, wanted)
+            changes |= _joining(state, owner, unused[: MAX_VOLUMES - len(changes)])
         set_id = digest_id("volume set", min(wanted.names), view.index, state.now_ms)
         services = tuple(spec.name for spec in wanted.members)
         shape = ShapeSet(id=set_id, node_id=owner, policy=wanted.policy, services=services)
         state.do(evolve(shape, changes=changes, former_switches=_former_switches(view, services)))
+
+
+def _restored_beside(view: View, owner: NodeId, wanted: Wanted) -> list[str]:
+    """Return the unused volumes that a restore has brought along from a lost node.
+
+    They came because they were in the group that has ended there, so they get a standby again.
+    """
+    restores = (row for row in view.restores.values() if row.replaces and row.node_id == owner)
+    names = {name for row in restores if wanted.names & {*row.names} for name in row.names}
+    names -= {*wanted.names, *sets_by_volume(view)}
+    present = (data for data in data_in(view) if data.node_id == owner) if names else ()
+    unused = (data.name for data in present if data.name in names and not data.services)
+    return [name for name in unused if NAME.fullmatch(name)]
 
 
 def _former_switches(view: View, services: Iterable[str]) -> tuple[Switch, ...]:

@@ -64,7 +64,7 @@ from meshswarm.store.lookups.volume_transfers import (
     tasks_using,
 )
 from meshswarm.store.topics.standby import BeginTakeover, CancelTakeover, NoteStopped, SwitchOwner
-from meshswarm.store.versions import WITH_AILMENTS, is_earlier, managers_know
+from meshswarm.store.versions import WITH_AILMENTS, WITH_SAFE_DEFAULTS, is_earlier, managers_know
 from meshswarm.store.view import View
 
 SICK_MS, LOSSY_MS = 15_000, 60_000
@@ -223,8 +223,12 @@ def _switch_to_best(state: PassState, row: VolumeSet, takeover: Takeover) -> Non
     if is_hurried and state.now_ms < until_ms:
         state.wake(until_ms)
     elif is_hurried or wait is None:
-        switch = SwitchOwner(id=row.id, takeover=takeover.number, node_id=best[0])
-        state.do(evolve(switch, keeps_history=True, is_final=True))
+        state.do(evolve(_switch(state.view, row, takeover, best[0]), is_final=True))
+
+
+def _switch(view: View, row: VolumeSet, takeover: Takeover, target: NodeId) -> SwitchOwner:
+    switch = SwitchOwner(id=row.id, takeover=takeover.number, node_id=target, keeps_history=True)
+    return evolve(switch, notes_stranded=managers_know(view, WITH_SAFE_DEFAULTS))
 
 
 def best_offer(view: View, row: VolumeSet) -> tuple[NodeId, Offer] | None:
@@ -482,9 +486,7 @@ def _hand_over(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
     if tasks := tasks_beside(view, row.owner, row.volumes, with_anchors=target != row.owner):
         (stop_tasks if may_seize else stop_in_order)(state, tasks)
     elif not is_move or (standby is not None and standby.offer is not None):
-        state.do(
-            SwitchOwner(id=row.id, takeover=takeover.number, node_id=target, keeps_history=True)
-        )
+        state.do(_switch(state.view, row, takeover, target))
     elif takeover.number > state.before.volume_sets[row.id].takeovers:
         state.wake(state.now_ms)  # until it is committed, a user's takeover may get its number
     elif not takeover.is_stopped:

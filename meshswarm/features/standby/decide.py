@@ -51,6 +51,20 @@ def superfluous(row: VolumeSet, snapshots: Set[str], needed: Set[str]) -> list[s
     return sorted(snapshots - kept)
 
 
+def to_retain(row: VolumeSet, snapshots: Collection[str]) -> dict[str, str]:
+    """Return the labels of those snapshots that must become retained data before they are deleted.
+
+    A group that ends with a lost primary may not have noted its snapshots, so all kept ones count.
+    """
+    labels = {snapshot.name: snapshot.label for snapshot in row.stranded}
+    is_abandoned = row.is_ended and row.spare_epoch != row.epoch
+    return {
+        name: labels.get(name, "")
+        for name in sorted(snapshots)
+        if name in labels or (is_abandoned and name.startswith(KEPT_PREFIX))
+    }
+
+
 def is_ahead(row: VolumeSet, epoch: int | None, snapshots: Collection[str]) -> bool:
     """Return whether a node has data of a later time than the cluster's state.
 

@@ -5,13 +5,13 @@ from meshswarm.model.git import SourceSpec
 from meshswarm.model.network import Wire
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.stack import Stack
-from meshswarm.model.standby import KeptSnapshot
+from meshswarm.model.standby import KeptSnapshot, VolumeSet
 from meshswarm.model.task import TaskStatus
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.store.commands import PutService, RemoveService, RemoveStack
 from meshswarm.store.news.news import News
 from meshswarm.store.topics.jobs import RemoveJob
-from meshswarm.store.topics.standby import KeepSnapshot
+from meshswarm.store.topics.standby import KeepSnapshot, SwitchOwner
 from meshswarm.store.topics.volume_transfers import BeginTransfer
 from meshswarm.store.topics.volumes import HoldVolumes
 
@@ -42,3 +42,11 @@ NEWS |= News(attributes=dict.fromkeys((KeptSnapshot, KeepSnapshot), frozenset({"
 
 # A git source's own key for SOPS.
 NEWS |= News(attributes={SourceSpec: frozenset({"has_own_key"})})
+
+# Nodes retain the snapshots that a new primary lacks.
+NEWS |= News(
+    attributes={
+        SwitchOwner: frozenset({"notes_stranded"}),
+        VolumeSet: frozenset({"notes_stranded", "stranded"}),
+    }
+)

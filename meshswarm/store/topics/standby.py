@@ -151,6 +151,8 @@ class SwitchOwner:
     """Whether earlier takeovers stay on record. Release 0.4 kept only the last."""
     is_final: bool = False
     """Whether no later report may lower the loss."""
+    notes_stranded: bool = False
+    """Whether the group notes from now on which kept snapshots its primary lacks."""
 
 
 @frozen(kw_only=True)

@@ -14,7 +14,9 @@ import pytest
 from meshswarm.errors import MeshswarmError
 from meshswarm.features.standby.agent.btrfs import storage, system
 from meshswarm.features.standby.agent.btrfs.aside_folders import asides_in
+from meshswarm.features.standby.agent.btrfs.pool_copies import PoolCopies
 from meshswarm.features.standby.agent.btrfs.pool_health import UNREADABLE
+from meshswarm.model.backup import Origin, OriginKind
 from meshswarm.pacing.timeouts import time_limit
 from tests.features.standby import test_btrfs_pool
 from tests.support.btrfs_pools import MIB, SET, sh
@@ -52,6 +54,22 @@ async def test_retained_data_does_not_expire_even_if_release_0_6_has_marked_it(h
     (old / "expires").touch()
 
     assert [False, False] == [aside.expires for aside in asides_in(new.parent)]
+
+
+async def test_a_retained_snapshot_outlasts_its_group_and_can_be_opened(host):
+    pool = await host.owner()
+    (host.data(pool) / "table").write_text("then")
+    await pool.snapshot(SET, "kept-7-1000")
+    for _ in range(2):
+        await pool.retain(SET, "kept-7-1000", "keepme")
+    await pool.retire(SET, keeps=False)
+    await pool.delete(SET, ["kept-7-1000"])
+
+    (aside,) = asides_in(pool.root / "asides")
+    assert (SET, 1000, "keepme") == (aside.set_id, aside.at_ms, aside.snapshot_label)
+    origin = Origin(kind=OriginKind.ASIDE, node_id="a", key=aside.id, at_ms=aside.at_ms)
+    assert await PoolCopies(pool).open(origin, host.name, "staging", host.name)
+    assert b"then" == host.shell("cat /data/table", remove=True)
 
 
 def settled_use(pool):

@@ -53,6 +53,8 @@ class Storage:
     live: dict[str, Live] = Factory(dict)
     snapshots: dict[str, dict[str, Data]] = Factory(dict)
     asides: list[Live] = Factory(list)
+    retained: dict[tuple[str, str], Data] = Factory(dict)
+    """The former kept snapshots, by their sets and names."""
     is_slow: bool = False
     is_failing: bool = False
     is_broken: bool = False
@@ -189,6 +191,11 @@ class SimPool:
         assert name not in self._snapshots(set_id), f"the snapshot {name} is taken twice"
         live.sync()
         self._snapshots(set_id)[name] = dict(live.data)
+
+    async def retain(self, set_id: str, name: str, label: str) -> None:
+        """Create retained data from a kept snapshot."""
+        await self._work()
+        self._storage.retained[set_id, name] = self._snapshot(set_id, name)
 
     async def delete(self, set_id: str, snapshots: Collection[str]) -> None:
         """Delete these snapshots."""

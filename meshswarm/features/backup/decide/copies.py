@@ -30,6 +30,9 @@ from meshswarm.store.view import View
 
 BACKUP, SNAPSHOT, REPLACED, FILE = "backup", "snapshot", "replaced", "file"
 
+SKEW_MS = 10_000
+"""How far a node's clock may lag behind the time of the log."""
+
 _KINDS = {
     OriginKind.SNAPSHOT: SNAPSHOT,
     OriginKind.ASIDE: REPLACED,
@@ -137,16 +140,30 @@ def snapshot_name(row: VolumeSet, name: str) -> str:
 
 
 def _of_aside(view: View, node_id: NodeId, aside: Aside) -> Copy:
-    at_ms = aside.written_ms or aside.at_ms
+    at_ms = (aside.snapshot_label is None and aside.written_ms) or aside.at_ms
     origin = Origin(kind=OriginKind.ASIDE, node_id=node_id, key=aside.id, at_ms=at_ms)
-    history = view.volume_sets[aside.set_id].history if aside.set_id in view.volume_sets else ()
-    reasons = {
-        one.epoch: "before a restore" if one.kind is TakeoverKind.RESTORE else "before a takeover"
-        for one in history
-    }
     sizes = {name: aside.sizes.get(name, 0) for name in aside.volumes}
-    copy = copy_at(origin, sizes, reasons.get(aside.epoch, "given up by the cluster"))
+    copy = copy_at(origin, sizes, _why_retained(view, node_id, aside))
     return _expiring(copy, aside.at_ms) if aside.expires else copy
+
+
+def _why_retained(view: View, node_id: NodeId, aside: Aside) -> str:
+    if aside.snapshot_label is not None:
+        return f"a former snapshot: {aside.snapshot_label or 'no message'}"
+    if (row := view.volume_sets.get(aside.set_id)) is not None:
+        switches = [switch for switch in row.history if switch.epoch == aside.epoch]
+    else:  # the group that has followed it has the record, in which epochs may repeat
+        heirs = (row for row in sorted_sets(view) if not row.volumes.isdisjoint(aside.volumes))
+        switches = [
+            switch
+            for heir in heirs
+            for switch in heir.former_switches
+            if (switch.epoch, switch.source) == (aside.epoch, node_id)
+            and switch.at_ms <= aside.at_ms + SKEW_MS
+        ]
+    if not switches:
+        return "the last data of a former primary"
+    return "before a restore" if switches[-1].kind is TakeoverKind.RESTORE else "before a takeover"
 
 
 def _of_replaced(node_id: NodeId, some: Sequence[Replaced]) -> Copy:

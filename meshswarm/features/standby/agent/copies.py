@@ -7,7 +7,7 @@ from attrs import define, evolve
 
 from meshswarm.errors import Conflict, MeshswarmError, Unavailable
 from meshswarm.features.standby import decide
-from meshswarm.features.standby.agent.owner import AHEAD
+from meshswarm.features.standby.agent.owner import AHEAD, remove_snapshots
 from meshswarm.features.standby.agent.pool import Pool
 from meshswarm.features.standby.agent.promises import Promises
 from meshswarm.formats import codec
@@ -170,8 +170,11 @@ class Copies:
         return found.snapshots
 
     async def drop(self, row: VolumeSet) -> None:
-        """Remove this node's copy. Writes that no other node has are retained."""
-        await self._pool.delete(row.id, await self._retire(row))
+        """Remove this node's copy. Writes and snapshots that no other node has are retained."""
+        have = await self._retire(row)
+        if row.started_epoch < row.epoch and any(kept.name in have for kept in row.kept):
+            raise Unavailable("the new primary has yet to report which snapshots it has")
+        await remove_snapshots(self._pool, row, have)
 
     async def _fetch_all(self, row: VolumeSet, copy: _Copy, listing: Listing) -> None:
         have = (await self._pool.contents(row.id)).snapshots
@@ -188,7 +191,7 @@ class Copies:
             copy.fresh_ms = copy.polled_ms
         copy.fresh_ms = copy.polled_ms
         if unused := decide.superfluous(row, have, {listing.newest}):
-            await self._pool.delete(row.id, unused)
+            await remove_snapshots(self._pool, row, unused)
 
     async def _report(self, row: VolumeSet, copy: _Copy) -> ReportStandby | None:
         known, now_ms = row.standby(self._me), self._boot_ms()

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections import Counter, defaultdict
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
 
 from meshswarm.errors import Conflict, Denied, MeshswarmError, Unavailable
 from meshswarm.features.standby import decide
@@ -115,7 +115,7 @@ class Owner:
         if not self._pool.facts.low_space:
             needed = needed.union(*self._parents[row.id].values())
         if unused := decide.superfluous(row, have, needed):
-            await self._pool.delete(row.id, unused)
+            await remove_snapshots(self._pool, row, unused)
 
     # --- the calls of standbys --------------------------------------------------------------------
 
@@ -186,6 +186,13 @@ class Owner:
             yield Chunk(length)
         finally:
             self._sending -= used
+
+
+async def remove_snapshots(pool: Pool, row: VolumeSet, snapshots: Collection[str]) -> None:
+    """Delete these snapshots. Kept ones that nobody has given up become retained data."""
+    for name, label in decide.to_retain(row, snapshots).items():
+        await pool.retain(row.id, name, label)
+    await pool.delete(row.id, snapshots)
 
 
 async def set_up(pool: LivePool, row: VolumeSet) -> None:

@@ -83,6 +83,9 @@ class Pool(LivePool, Protocol):
     async def snapshot(self, set_id: str, name: str) -> None:
         """Take a snapshot of the live data, with all writes that were made before the call."""
 
+    async def retain(self, set_id: str, name: str, label: str) -> None:
+        """Create retained data from a kept snapshot, unless that was done before."""
+
     def sending(
         self, set_id: str, name: str, parent: str | None
     ) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:

@@ -299,6 +299,7 @@ def switch(transaction: Transaction, command: SwitchOwner) -> Effects:
         takeover=None,
         moves_to=None,
         kept=tuple(one for one in row.kept if one.is_taken),
+        notes_stranded=command.notes_stranded,
         last_switch=Switch(
             kind=takeover.kind,
             source=source,

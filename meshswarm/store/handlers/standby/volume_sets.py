@@ -55,6 +55,9 @@ MAX_KEPT = 32
 KEPT_RELEASES = 5
 """How many snapshots from before releases are kept of a volume group."""
 
+MAX_STRANDED = 100
+"""How many stranded snapshots of a volume group are on record."""
+
 MAX_LABEL, MAX_MESSAGE = 200, 600
 
 NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}")
@@ -64,6 +67,8 @@ NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}")
 def put_set(transaction: Transaction, row: VolumeSet) -> Effects:
     """Write the row. A group without volumes drops all copies, and goes once they are removed."""
     if row.is_ended:
+        if row.spare_epoch != row.epoch:  # its primary has not released or deleted the volumes
+            row = _with_stranded(row, row.kept)
         row = evolve(row, takeover=None, moves_to=None, kept=())
         row = with_standbys(transaction.view, row, ())
     if row.is_ended and not row.dropped:
@@ -71,6 +76,13 @@ def put_set(transaction: Transaction, row: VolumeSet) -> Effects:
     else:
         transaction.put_row(Table.VOLUME_SETS, row.id, row)
     return ()
+
+
+def _with_stranded(row: VolumeSet, snapshots: Iterable[KeptSnapshot]) -> VolumeSet:
+    """Return the row that asks the nodes to retain these snapshots."""
+    if not row.notes_stranded or row.policy.streams:
+        return row
+    return evolve(row, stranded=(*row.stranded, *snapshots)[-MAX_STRANDED:])
 
 
 def with_standbys(view: View, row: VolumeSet, node_ids: Iterable[NodeId]) -> VolumeSet:
@@ -180,8 +192,10 @@ def report_owner(transaction: Transaction, command: ReportOwner) -> Effects:
     kept = [
         evolve(one, position=one.position or command.positions.get(one.name, 0)) for one in kept
     ]
-    if row.started_epoch < row.epoch:  # a new primary may lack the latest ones
+    if row.started_epoch < row.epoch:  # a new primary may lack some
         kept = [one for one in kept if one.name in command.kept or not one.is_taken]
+        present = {snapshot.name for snapshot in kept}
+        row = _with_stranded(row, (old for old in row.kept if old.name not in present))
     takeover = row.takeover
     if takeover and takeover.number == command.takeover and is_snapshot_name(command.snapshot):
         is_due = takeover.kind is TakeoverKind.PLANNED and takeover.is_stopped

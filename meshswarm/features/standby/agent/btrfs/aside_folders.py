@@ -1,4 +1,7 @@
-"""Describe the folders `asides/SET.EPOCH.TIME` of a pool. Each is a former `live`. Calls block."""
+"""Describe the folders `asides/SET.EPOCH.TIME` of a pool. Each is a former `live`. Calls block.
+
+A former kept snapshot is `asides/SET.kept-INDEX.0.TIME`, and has its label in `LABEL_FILE`.
+"""
 
 import re
 from collections import Counter
@@ -7,12 +10,21 @@ from pathlib import Path
 
 from attrs import evolve
 
+from meshswarm.features.standby.agent.btrfs import system
 from meshswarm.model.standby_messages import Aside
 
 MOST_FILES = 100_000
 """Retained data with more files has no known size and no known last write."""
 
-_ID = re.compile(r"(.+)\.([0-9]+)\.([0-9]+)")
+LABEL_FILE = "snapshot-label"
+
+_ID = re.compile(r"(.+?)(\.kept-[0-9]+)?\.([0-9]+)\.([0-9]+)")
+
+
+def id_of_snapshot(set_id: str, name: str) -> str:
+    """Return the name of the folder that retains a kept snapshot."""
+    head, _, taken_ms = name.rpartition("-")
+    return f"{set_id}.{head}.0.{taken_ms}"
 
 
 def asides_in(folder: Path) -> list[Aside]:
@@ -33,13 +45,22 @@ def _described(path: Path) -> Aside | None:
     aside = Aside(
         id=parts[0],
         set_id=parts[1],
-        epoch=int(parts[2]),
+        epoch=int(parts[3]),
         volumes=tuple(sorted(one.name for one in (path / "volumes").glob("*"))),
-        at_ms=int(parts[3]),
+        at_ms=int(parts[4]),
+        snapshot_label=(path / LABEL_FILE).read_text() if parts[2] else None,
     )
     sizes, written_ms = _measured(path / "volumes")
     size_bytes = None if written_ms is None else sum(sizes.values())
     return evolve(aside, sizes=sizes, size_bytes=size_bytes, written_ms=written_ms)
+
+
+def publish(clone: Path, aside: Path, label: str) -> None:
+    """Turn the writable clone of a kept snapshot into retained data, durably and in one step."""
+    (clone / LABEL_FILE).write_text(label)
+    system.sync(clone)
+    clone.rename(aside)
+    system.sync(aside)
 
 
 def snapshot_sizes(sets: Path) -> dict[str, dict[str, int]]:

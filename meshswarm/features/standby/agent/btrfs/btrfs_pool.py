@@ -23,7 +23,7 @@ from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.agent.volumes.data import translated
 from meshswarm.errors import Conflict, MeshswarmError, Unavailable
 from meshswarm.features.standby.agent.btrfs import system
-from meshswarm.features.standby.agent.btrfs.aside_folders import aside_of
+from meshswarm.features.standby.agent.btrfs.aside_folders import aside_of, id_of_snapshot, publish
 from meshswarm.features.standby.agent.btrfs.engine import PoolEngine, check_unmounted
 from meshswarm.features.standby.agent.btrfs.live_volumes import (
     LiveVolume,
@@ -376,6 +376,15 @@ class BtrfsPool:
                 await self._do(system.sync, folder)
             if not await self._do(data.exists):
                 await system.run("btrfs", "subvolume", "snapshot", "-r", folder / "live", data)
+
+    async def retain(self, set_id: str, name: str, label: str) -> None:
+        """Create retained data from a kept snapshot, unless that was done before."""
+        aside = self.root / "asides" / id_of_snapshot(set_id, name)
+        clone = self.root / "trash" / secrets.token_hex(8)
+        async with self.used():
+            if not await self._do(aside.exists):
+                await system.run("btrfs", "subvolume", "snapshot", self._data(set_id, name), clone)
+                await self._do(publish, clone, aside, label)
 
     @asynccontextmanager
     async def frozen(self, set_id: str) -> AsyncIterator[Path]:
