@@ -1,5 +1,7 @@
 """Find the row that remembers the volumes of a task's slot, and read it."""
 
+import re
+
 from attrs import evolve
 
 from meshswarm.errors import Invalid, NotFound
@@ -98,7 +100,8 @@ def unnamed_of_removed(view: View, held: HeldVolumes) -> list[tuple[NodeId, Serv
     found = [*held.unnamed_removed, *held.unnamed_left.items()]
     if held.node_id and held.unnamed_of not in (None, OF_COMPOSE):
         found.append((held.node_id, ServiceId(held.unnamed_of)))
-    if not found or held.service in view.job_ids or TRIAL_NETWORK.search(held.service):
+    is_trial = re.search(f"-{TRIAL_NETWORK.pattern}$", held.service)
+    if not found or held.service in view.job_ids or is_trial:
         return []
     removed = (pair for pair in found if pair[0] in view.nodes and pair[1] not in view.services)
     return list(dict.fromkeys(removed))
