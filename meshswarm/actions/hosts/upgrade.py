@@ -11,7 +11,7 @@ from meshswarm.actions.hosts.facts import Facts
 from meshswarm.actions.hosts.health import Health, health_of, until_working
 from meshswarm.actions.hosts.host import Ask, Host, Job, Plan, prepare_all, refuse, words_of
 from meshswarm.actions.hosts.layout import GO_BACK
-from meshswarm.actions.hosts.narrowed_keys import lost_rights
+from meshswarm.actions.hosts.lost_rights import lost_rights
 from meshswarm.actions.hosts.steps import Goal, Step
 from meshswarm.errors import Conflict, MeshswarmError
 from meshswarm.formats.wording import listed

@@ -9,15 +9,18 @@ from attrs import evolve
 from meshswarm.actions.events import ignore
 from meshswarm.actions.hosts import health, joining, steps, upgrade
 from meshswarm.actions.hosts.host import Job, repeated
+from meshswarm.actions.hosts.lost_rights import lost_rights
 from meshswarm.actions.hosts.shell import Ssh
 from meshswarm.answers import Answer, ManagerStatus, PeerProgress
 from meshswarm.errors import Conflict, MeshswarmError, Unavailable, WaitTimedOut
 from meshswarm.model.member import Member, MemberRole
+from meshswarm.model.network import Port
 from meshswarm.model.node import Node, NodeDescription, NodeRole, NodeState
 from meshswarm.model.service import RuntimeKind
 from meshswarm.store.persistent_map import Map
-from meshswarm.store.view import View
+from meshswarm.store.view import View, build_view
 from tests.store.guards.test_granted_powers import before_upgrade
+from tests.support.builders import service
 from tests.support.firewalls import MANUAL, manual_lines
 from tests.support.planned_hosts import EMPTY, GOAL, installed, member_facts
 from tests.support.wired import PLAIN
@@ -150,6 +153,14 @@ def test_an_upgrade_cuts_no_node_off(address, has_wireguard, allows_plain, is_re
             upgrade.plan_upgrade(cluster.hosts, GOAL, now)
     else:
         assert ["root@w", "root@a"] == list(upgrade.plan_upgrade(cluster.hosts, GOAL, now).steps)
+
+
+@pytest.mark.parametrize(("host_ip", "is_named"), [("", True), ("0.0.0.0", False)])
+def test_an_upgrade_names_the_database_ports_that_it_closes(host_ip, is_named):
+    port = Port(target=5432, published=15432, host_ip=host_ip, is_ingress=True)
+    nodes = before_upgrade().nodes.values()
+    old = build_view(View(), nodes=nodes, services=[service("db", ports=(port,))])
+    assert is_named == any("deploy it as 0.0.0.0:15432:5432" in text for text in lost_rights(old))
 
 
 def test_the_plan_of_an_upgrade_names_the_keys_that_lose_rights():

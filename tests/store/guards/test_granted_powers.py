@@ -5,7 +5,7 @@ import shlex
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.hosts.narrowed_keys import lost_rights
+from meshswarm.actions.hosts.lost_rights import lost_rights
 from meshswarm.cli.main import main
 from meshswarm.errors import Denied
 from meshswarm.mesh import keys

@@ -1,4 +1,4 @@
-"""Say what the keys and git sources of release 0.6 lose by an upgrade."""
+"""Say what the keys, git sources and database clients of release 0.6 lose by an upgrade."""
 
 from collections.abc import Iterator
 
@@ -8,6 +8,7 @@ from meshswarm.model.config import PATH_LABEL
 from meshswarm.model.member import MemberRole
 from meshswarm.store.guards.powers import grant_command, needs_grants, powers_in
 from meshswarm.store.lookups.owners import Owners
+from meshswarm.store.lookups.ports import private_ports
 from meshswarm.store.versions import WITH_SAFE_DEFAULTS, managers_know
 from meshswarm.store.view import View
 
@@ -35,6 +36,12 @@ def lost_rights(view: View) -> Iterator[str]:
             )
     for name, source in sorted(view.git_sources.items()):
         yield from _lost_powers(view, f"git source {name}", source.client, source.spec.access)
+    for spec in sorted((row.spec for row in view.services.values()), key=lambda spec: spec.name):
+        for port in private_ports(spec.task):
+            yield (
+                f"port {port.published} of {spec.name} will admit only private networks; to keep "
+                f"it open, first deploy it as 0.0.0.0:{port.published}:{port.inside}"
+            )
 
 
 def _lost_powers(view: View, who: str, client: str, access: Access) -> Iterator[str]:
