@@ -88,24 +88,25 @@ class AsyncCluster:
         *,
         to: int | None = None,
         with_secrets: bool = False,
+        with_empty_volumes: bool = False,
         wait_s: float | None = WAIT_S,
     ) -> Result:
         """Return a stack or a service to a revision, by default to the last good one before.
 
-        :raises Conflict: if that brings back replaced secrets, unless `with_secrets` allows it.
+        :raises Conflict: if that brings back replaced secrets, unless `with_secrets` allows it;
+            or if a service's data is gone, unless `with_empty_volumes` does.
         """
         client, record = self.client, Recorder(self._tell)
         view = await client.read(*names.TABLES)
+        consent = {"with_secrets": with_secrets, "with_empty_volumes": with_empty_volumes}
         if name in view.stacks:
             plan = await plan_rollback(client, name, to, tell=record)
             _check_secrets(plan.secrets, is_allowed=with_secrets)
-            await roll_back(client, plan, with_secrets=with_secrets, wait_s=wait_s, tell=record)
+            await roll_back(client, plan, wait_s=wait_s, tell=record, **consent)
             return record.result
         name = _full_name(view, name)
         _check_secrets(await verbs.secrets_of_rollback(client, name, to), is_allowed=with_secrets)
-        return await verbs.rollback(
-            client, name, to, with_secrets=with_secrets, wait_s=wait_s, tell=record
-        )
+        return await verbs.rollback(client, name, to, wait_s=wait_s, tell=record, **consent)
 
     async def remove_stack(self, stack: str, *, wait_s: float | None = WAIT_S) -> Result:
         """Remove a stack with its services and jobs. Its named volumes stay."""

@@ -9,7 +9,7 @@ from functools import partial
 
 from attrs import evolve
 
-from meshswarm.actions.checks import before
+from meshswarm.actions.checks import before, empty_volumes
 from meshswarm.actions.checks.databases import upgraded_for_good
 from meshswarm.actions.checks.git import refuse_removal
 from meshswarm.actions.checks.network_specs import as_known, fitted, upgrade_notes
@@ -172,18 +172,22 @@ async def rollback(
     to: int | None = None,
     *,
     with_secrets: bool = False,
+    with_empty_volumes: bool = False,
     wait_s: float | None = WAIT_S,
     tell: Tell = ignore,
 ) -> Result:
     """Return the service to a revision, by default to the last that differs and has worked.
 
-    :raises Conflict: if that brings back replaced secrets, unless `with_secrets` allows it.
+    :raises Conflict: if that brings back replaced secrets, unless `with_secrets` allows it; or
+        if the service's data is gone, unless `with_empty_volumes` does.
     """
     record = Recorder(tell)
+    line = f"meshswarm service rollback {name}{f' --to {to}' if to else ''}"
+    emptiness = await emptiness_of_rollback(client, name, to)
+    empty_volumes.check_consent(emptiness, line, record, is_allowed=with_empty_volumes)
     if secrets := await secrets_of_rollback(client, name, to):
         if not with_secrets:
-            line = f"meshswarm service rollback {name}{f' --to {to}' if to else ''} --yes"
-            hint = f"nothing was changed; unless the old content has leaked: {line}"
+            hint = f"nothing was changed; unless the old content has leaked: {line} --yes"
             raise Conflict(secrets_in_words(secrets), hint=hint)
         record(warning(secrets_in_words(secrets)))
 
@@ -209,6 +213,14 @@ async def secrets_of_rollback(client: Client, name: str, to: int | None) -> tupl
     target = task_after(view, _going_back(name, to, view))
     uses = target.files if target is not None else ()
     return tuple(replaced_secrets(view, uses, service.spec.task.files))
+
+
+async def emptiness_of_rollback(client: Client, name: str, to: int | None) -> str:
+    """Return the sentence about the volumes that the service would find empty; "" without any."""
+    view = await client.read(*dict.fromkeys((*TABLES, *HISTORY, Table.JOBS, *empty_volumes.TABLES)))
+    spec = view.find_service(name, to_act=True).spec
+    target = task_after(view, _going_back(name, to, view))
+    return empty_volumes.empty_volumes(view, [evolve(spec, task=target)] if target else [])
 
 
 def _going_back(name: str, to: int | None, view: View) -> RollBackService:

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Collection, Sequence
 from contextlib import suppress
-from functools import partial
 
 from meshswarm.actions.events import Accepted, Event, Tell, info, warning
 from meshswarm.actions.services import verbs
@@ -19,7 +18,7 @@ from meshswarm.model.disk_use import Item, ItemKind
 from meshswarm.model.node import Node
 from meshswarm.model.volume_transfer import ASIDE, staged_name
 from meshswarm.store.lookups.backups import is_trial, restores_under_way
-from meshswarm.store.lookups.disks import TABLES, can_mean, held_on
+from meshswarm.store.lookups.disks import TABLES, Needs, can_mean, held_on
 from meshswarm.store.lookups.owners import VOLUME, Owners
 from meshswarm.store.lookups.stack_revisions import revisions_of
 from meshswarm.store.lookups.volumes import places_of
@@ -133,10 +132,14 @@ def volumes_only_of(view: View, names: Collection[str], volumes: Volumes) -> Vol
 
 
 async def _delete(client: Client, node: Node, item: Item, tell: Tell) -> None:
-    is_aside = bool(ASIDE.fullmatch(item.id))  # the user has agreed to its removal too
-    attempt = partial(remove, client, node=node, item=item, force=is_aside, tell=tell)
+    async def attempt() -> None:
+        view = await client.read(*TABLES)
+        # The user has agreed to the removal, so no way back keeps the volume.
+        force = bool(ASIDE.fullmatch(item.id)) or Needs(view).is_only_for_rollbacks(item.id)
+        await remove(client, view, node, item, force=force, tell=tell)
+
     for pause_s in PAUSES_S:
         with suppress(Conflict):  # the last attempt reports it
-            return await attempt(await client.read(*TABLES))
+            return await attempt()
         await asyncio.sleep(pause_s)
-    return await attempt(await client.read(*TABLES))
+    return await attempt()

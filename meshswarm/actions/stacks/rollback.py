@@ -2,7 +2,7 @@
 
 from attrs import evolve, frozen
 
-from meshswarm.actions.checks import before
+from meshswarm.actions.checks import before, empty_volumes
 from meshswarm.actions.checks.before import rights_first
 from meshswarm.actions.checks.databases import check_databases
 from meshswarm.actions.checks.git import check_by_hand
@@ -72,6 +72,8 @@ class PlannedRollback:
     """The volume groups that return to a snapshot."""
     loss: str = ""
     """The sentence that says which writes that gives up."""
+    emptiness: str = ""
+    """The sentence that says which services would start without their earlier data."""
 
 
 def _check_room(view: View, rows: list[VolumeSet], spec: StackSpec) -> None:
@@ -103,7 +105,7 @@ async def plan_rollback(
     :raises Conflict: if there is no earlier revision, or if it no longer fits the cluster.
     """
     tables = (*before.TABLES, *TABLES, *HISTORY, Table.SECRETS, Table.KEPT_FILES)
-    view = await client.read(*dict.fromkeys(tables))
+    view = await client.read(*dict.fromkeys((*tables, *empty_volumes.TABLES)))
     if stack not in view.stacks and (service := view.service_named(stack)) is not None:
         own = service.spec.stack
         whole = f", or for its whole stack: meshswarm rollback -p {own}" if own else ""
@@ -152,6 +154,7 @@ async def plan_rollback(
         secrets=secrets or tuple(f"in the login of {one}" for one in logins),
         sets=tuple(row for row, _ in data),
         loss="; ".join(loss_in_words(*one) for one in data),
+        emptiness=empty_volumes.empty_volumes(view, spec.services),
     )
 
 
@@ -160,14 +163,18 @@ async def roll_back(
     plan: PlannedRollback,
     *,
     with_secrets: bool = False,
+    with_empty_volumes: bool = False,
     wait_s: float | None = WAIT_S,
     tell: Tell = ignore,
 ) -> Result:
     """Carry out the rollback. With `wait_s` None, return once the cluster has accepted it.
 
-    :raises Conflict: if it brings back replaced secrets, unless `with_secrets` allows that.
+    :raises Conflict: if it brings back replaced secrets, unless `with_secrets` allows that; or if
+        a service's data is gone, unless `with_empty_volumes` does.
     """
     record, name, number = Recorder(tell), plan.command.name, plan.command.to
+    line = f"meshswarm rollback -p {name} --to {number}{' --with-data' if plan.sets else ''}"
+    empty_volumes.check_consent(plan.emptiness, line, record, is_allowed=with_empty_volumes)
     if plan.secrets and not with_secrets:
         raise Conflict(secrets_in_words(plan.secrets), hint=SECRETS_HINT)
     if plan.secrets:

@@ -45,7 +45,8 @@ def named(
         paths = []
     for path, name in dict(_outdated(view, spec, paths)).items():
         said = f"the unnamed volume of {spec.name} at {path} gets no standby, since {name} has"
-        way = f"`down` and `up` return to that data, and `meshswarm volume rm {name}` deletes it"
+        removal = f"`meshswarm volume rm {name} --force`"  # a kept revision may mount it
+        way = f"`down` and `up` return to that data, and {removal} deletes it"
         tell(warning(f"{said} older data; {way}"))
         paths.remove(path)
     return with_given_names(spec, paths)

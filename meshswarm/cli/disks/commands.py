@@ -103,7 +103,7 @@ async def inspected(
     client: Client, names: Sequence[str], nodes: Sequence[str] | None, sizes_within_s: float
 ) -> list[Row]:
     """Return a document for each of these volumes on each node that has it."""
-    view = await client.read(*TABLES, Table.STACKS)
+    view = await client.read(*TABLES)
     answers = await survey(client, chosen_nodes(view, nodes), _KINDS, sizes_within_s)
     answers.warn(say_notice)
     copies = Copies(view, answers.items)

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from attrs import frozen
 
 from meshswarm.cli.terminal.output import Column, Listing, Row
-from meshswarm.formats.wording import size
+from meshswarm.formats.wording import listed, size
 from meshswarm.model.disk_use import Item, ItemKind
 from meshswarm.model.node import Node
 from meshswarm.store.lookups.disks import Needs, held_on
@@ -59,6 +59,9 @@ def unused(
             continue
         if item.kind is not ItemKind.VOLUME or item.is_own or held_on(view, node.id, item.id):
             effect, message = _verdict(item, local_images=local_images, named_volumes=named_volumes)
+            is_offered = item.kind is ItemKind.VOLUME and effect == UNUSED
+            if is_offered and (stacks := needs.stacks_with(item.id)):
+                message += f", which a rollback of stack {listed(stacks, ' or ')} would use"
             yield Finding(
                 node=node, item=item, size_bytes=item.size_bytes, effect=effect, message=message
             )

@@ -1,5 +1,6 @@
 """The options of `up` and similar commands: for Compose files, images and revisions."""
 
+import sys
 from typing import Annotated
 
 import typer
@@ -102,7 +103,7 @@ Rehearse = Annotated[
 Yes = Annotated[
     bool,
     typer.Option(
-        "--yes", "-y", help="Bring back replaced secrets, or earlier data, without asking."
+        "--yes", "-y", help="Accept replaced secrets, earlier data or empty volumes without asking."
     ),
 ]
 WithData = Annotated[
@@ -145,7 +146,13 @@ def rebuild_of(build: bool | None, build_on: str | None) -> bool | None:
     return True
 
 
-def confirm(danger: str) -> None:
-    """Raise an error unless the user agrees to the rollback on the terminal."""
+def consents(danger: str, *, yes: bool) -> bool:
+    """Return whether the user accepts this danger of a rollback, with `--yes` or on the terminal.
+
+    Raise an error if the answer there is no.
+    """
+    if yes or not danger or not sys.stdin.isatty():
+        return yes
     if not agrees(f"{danger[:1].upper()}{danger[1:]}. Roll back?"):
         raise MeshswarmError("nothing was rolled back")
+    return True

@@ -1,6 +1,5 @@
 """`meshswarm stack history|diff|rollback`: list, compare and restore the revisions of a stack."""
 
-import sys
 from functools import partial
 from typing import Annotated
 
@@ -13,7 +12,7 @@ from meshswarm.actions.stacks.rollback import plan_rollback, roll_back
 from meshswarm.actions.waiting.wait import TABLES
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.stacks.ending import say_addresses
-from meshswarm.cli.stacks.project import Message, WithData, Yes, confirm
+from meshswarm.cli.stacks.project import Message, WithData, Yes, consents
 from meshswarm.cli.terminal import messages
 from meshswarm.cli.terminal.arguments import Stack
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
@@ -202,11 +201,14 @@ def rollback(
     plan = ask(options, partial(planning, tell=options.on_notice))
     if plan.loss:
         messages.confirm(plan.loss, "Roll back?", yes=yes)
-    if plan.secrets and not yes and sys.stdin.isatty():
-        confirm(secrets_in_words(plan.secrets))
-        yes = True
     wait_s = None if detach else timeout
-    action = partial(roll_back, plan=plan, with_secrets=yes, wait_s=wait_s)
+    action = partial(
+        roll_back,
+        plan=plan,
+        with_secrets=consents(secrets_in_words(plan.secrets) if plan.secrets else "", yes=yes),
+        with_empty_volumes=consents(plan.emptiness, yes=yes),
+        wait_s=wait_s,
+    )
     act(options, action, f"meshswarm ps {stack}")
     if not detach:
         view = ask(options, lambda client: client.read(*TABLES, Table.HTTP_ENTRIES))

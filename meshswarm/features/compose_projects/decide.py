@@ -209,7 +209,7 @@ def way_to_clear(volume: str, node: str) -> str:
     """Return the commands that save and delete a volume which keeps a project from moving in."""
     return (
         f"`meshswarm volume backup {volume} FILE --node {node}` saves it, and "
-        f"`meshswarm volume rm {volume} --node {node}` deletes it"
+        f"`meshswarm volume rm {volume} --node {node} --force` deletes it"
     )
 
 

@@ -28,6 +28,7 @@ TABLES = (
     Table.MEMBERS,
     Table.SERVICES,
     Table.REVISIONS,
+    Table.STACKS,
     Table.STACK_REVISIONS,
     Table.TASKS,
     Table.JOBS,
@@ -113,11 +114,25 @@ class Needs:
         self._view = view
 
     def of_volume(self, volume: str) -> list[str]:
-        """Return who names the volume, whether a task runs or not."""
+        """Return who names the volume, whether a task runs or not.
+
+        The revisions of a removed stack do not count, so its volumes can go as they do in Docker.
+        """
         if aside := ASIDE.fullmatch(volume):
             return [f"a return to {aside[1]} as it was before a restore"]
         found = (users for source, users in self._volumes.items() if can_mean(source, volume))
-        return _without_repeats(set[str]().union(*found))
+        stacks = (stack for stack in self.stacks_with(volume) if stack in self._view.stacks)
+        users = _without_repeats(set[str]().union(*found))
+        return users or [_rollback(f"stack {stack}") for stack in stacks]
+
+    def stacks_with(self, volume: str) -> list[str]:
+        """Return the stacks whose kept revisions mount the volume, removed stacks too."""
+        return sorted({stack for source, stack in self._kept_mounts if can_mean(source, volume)})
+
+    def is_only_for_rollbacks(self, volume: str) -> bool:
+        """Return whether the volume is needed, but by no present service or job."""
+        users = self.of_volume(volume)
+        return bool(users) and all(user.startswith(_rollback("")) for user in users)
 
     def of(self, node_id: NodeId, item: Item) -> list[str]:
         """Return who needs the item; an empty list if it can go."""
@@ -175,6 +190,16 @@ class Needs:
             if (backup := job.spec.service.backup) is not None:
                 found[backup.volume].add(job.spec.name)
         return found
+
+    @cached_property
+    def _kept_mounts(self) -> set[tuple[str, str]]:
+        """Return each named volume of a kept revision, with the name of its stack."""
+        return {
+            (source, revision.spec.name)
+            for revision in self._view.stack_revisions.values()
+            for task in revision.tasks
+            for source in sources_of(task)
+        }
 
     def _specs(self) -> Iterator[tuple[str, TaskSpec]]:
         for job in self._view.jobs.values():

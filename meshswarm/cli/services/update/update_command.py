@@ -1,7 +1,6 @@
 """`meshswarm service update|rollback|pause|resume|restart`: change a service step by step."""
 
 import inspect
-import sys
 from collections.abc import Callable
 from functools import partial
 from typing import Annotated, Any
@@ -14,7 +13,7 @@ from meshswarm.actions.stacks.revisions import secrets_in_words
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.project.choice import resolved
 from meshswarm.cli.services.update import flags, spec_edits
-from meshswarm.cli.stacks.project import Pull, ResolveImage, WithRegistryAuth, Yes, confirm
+from meshswarm.cli.stacks.project import Pull, ResolveImage, WithRegistryAuth, Yes, consents
 from meshswarm.cli.terminal.arguments import Service, Services
 from meshswarm.cli.terminal.options import (
     WAIT_S,
@@ -119,17 +118,23 @@ def rollback(
     """Return to an earlier revision, and wait until it runs.
 
     The revision becomes current again exactly as it was. If that brings back a replaced secret,
-    the command asks on a terminal, and needs `--yes` elsewhere.
+    or a volume whose data is gone, the command asks on a terminal, and needs `--yes` elsewhere.
 
     Example: `meshswarm service rollback shop_web --to 3`
     """
     options, wait_s = options_of(ctx, output), None if detach else timeout
     (service,) = resolved(options_of(ctx), service)
-    finding = partial(verbs.secrets_of_rollback, name=service, to=to)
-    if not yes and sys.stdin.isatty() and (secrets := ask(options, finding)):
-        confirm(secrets_in_words(secrets))
-        yes = True
-    act(options, partial(verbs.rollback, name=service, to=to, with_secrets=yes, wait_s=wait_s))
+    secrets = ask(options, partial(verbs.secrets_of_rollback, name=service, to=to))
+    emptiness = ask(options, partial(verbs.emptiness_of_rollback, name=service, to=to))
+    action = partial(
+        verbs.rollback,
+        name=service,
+        to=to,
+        with_secrets=consents(secrets_in_words(secrets) if secrets else "", yes=yes),
+        with_empty_volumes=consents(emptiness, yes=yes),
+        wait_s=wait_s,
+    )
+    act(options, action)
 
 
 def pause(ctx: typer.Context, service: Service, output: Output = None) -> None:
