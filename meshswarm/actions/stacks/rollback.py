@@ -122,6 +122,8 @@ async def plan_rollback(
         to = left.restores  # the code is back already; one release further would cost more writes
     target = revision_before(view, stack) if to is None else find_revision(view, stack, to)
     latest = number_of(view, stack)
+    if with_data:  # the history shows nothing else of that
+        message = "; ".join(filter(None, ("with its data", message)))
     command = RollBackStack(name=stack, to=target.number, builds_on=latest, message=message)
     command = evolve(command, with_names=managers_know(view, WITH_ONE_COUNTER))
     spec = restored_spec(view, target, with_data=with_data)

@@ -89,7 +89,7 @@ def _confirm(
     titles = listed(sorted({row.title for row in rows}))
     if all(may_keep_running(view, row.node_id, row.paths) for row in rows):
         restart = "a folder, an SQLite database or a file that is being written"
-        danger = f"{titles} will get these files from the copy, and restarts only for {restart}"
+        danger = f"{titles} will get these files from the copy, and restart only for {restart}"
     elif any(row.paths for row in rows):
         danger = f"{titles} will restart, with these files as the copy has them"
     elif into or not 0 < at_ms <= wall_clock.now_ms():

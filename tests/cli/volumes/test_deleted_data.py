@@ -78,6 +78,7 @@ def test_down_of_one_service_deletes_its_volume_on_request(cluster, monkeypatch)
     removed = []
 
     async def remove(client, view, node, item, *, force, tell):
+        cluster.settle()  # the next attempt finds that the task is gone
         Needs(view).check(node.id, item, force=force)
         removed.append(item)
 
@@ -87,3 +88,10 @@ def test_down_of_one_service_deletes_its_volume_on_request(cluster, monkeypatch)
     cluster.settle()
     after(cluster, "down -p t -v --yes db")
     assert [DATA] == removed
+
+
+def test_the_history_says_that_a_rollback_has_taken_the_data_back(guarded):
+    assert 0 == guarded.deploy(db=DB.replace("db:1", "db:2")), guarded.err
+    guarded.settle()
+    after(guarded, "stack rollback t --to 1 --with-data --yes -d", "stack history t")
+    assert "rollback to 1; with its data" in guarded.out
