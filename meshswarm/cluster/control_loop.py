@@ -202,7 +202,7 @@ class ControlLoop:
             log.warning("a decision cannot be carried out: %s", refused)
         commands = (*decision.commands, *self._chronicle(view, decision.commands, term))
         if commands:
-            batch = Batch(commands=commands, cause=decision.cause or "a new leader")
+            batch = Batch(commands=commands, cause=decision.cause)
             try:
                 await self._proposals.append_own(batch)
             except Unavailable as error:

@@ -389,7 +389,7 @@ REGISTRY: Mapping[type, Row] = {
     job_commands.SetRun: Row(runs.set_run, say.set_run),
     job_commands.PlanFire: Row(jobs.plan_fire, "job {job_id} runs at {next_fire_ms}"),
     job_commands.DecideFire: Row(
-        jobs.decide_fire, "{verdict} the run of {job_id} of {scheduled_ms}{message}"
+        jobs.decide_fire, "job {job_id} is due at {scheduled_ms}: {verdict} it{message}"
     ),
     job_commands.ForgetRun: Row(users.forget_run, "forget run {service_id}"),
     volume_commands.HoldVolumes: Row(

@@ -114,7 +114,7 @@ WITH_JOB = StackSpec(
                 verdict=FireVerdict.SKIP,
                 message="run 1 was still under way",
             ),
-            "skip the run of j of 1970-01-01T00:01:00Z (run 1 was still under way)",
+            "job j is due at 1970-01-01T00:01:00Z: skip it (run 1 was still under way)",
         ),
         (RemoveStack(name="demo"), "remove stack demo"),
         (PutConfig(name="motd", data=b"hello"), "put config motd: 5 bytes"),
