@@ -15,6 +15,7 @@ from meshswarm.model.databases import buffering_of, database_of
 from meshswarm.model.entry import DNS_TTL_S, ENTRY
 from meshswarm.model.file import FileKind
 from meshswarm.model.host_data import data_paths
+from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.standby import PROTECTION, Protection, VolumeSet
 from meshswarm.model.volume import LostNode
@@ -31,12 +32,21 @@ HELP = "see `meshswarm help standby`"
 ONE_SERVER = Caveat(
     Gap.ONE_SERVER, "it is the only server", "three servers survive the loss of one", is_fatal=True
 )
-NO_MAJORITY = Caveat(
-    Gap.NO_MAJORITY,
-    "the other managers are no majority, so nothing takes over",
-    "keep three managers running, of which one may be a witness, and bring a lost one back",
-    is_fatal=True,
-)
+
+
+def no_majority(view: View) -> Caveat:
+    """Return why nothing takes over after the loss of a manager that the majority needs."""
+    managers = [node for node in view.nodes.values() if node.role is NodeRole.MANAGER]
+    said = "it is the only manager" if len(managers) == 1 else "the other managers are no majority"
+    if any(node.state is NodeState.DOWN for node in managers):
+        way = (
+            "keep three managers running, of which one may be a witness, and bring a lost one back"
+        )
+    elif len(managers) < 3:
+        way = "use three managers, of which one may be a witness"
+    else:
+        way = "`meshswarm doctor` names the vote or link that is missing"
+    return Caveat(Gap.NO_MAJORITY, f"{said}, so nothing takes over", way, is_fatal=True)
 
 
 def why_down(end: View, spec: ServiceSpec, fate: ServiceForecast, lost: NodeId) -> Caveat:

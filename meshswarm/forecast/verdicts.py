@@ -214,9 +214,10 @@ def _judge(
     said = f"no task of {caveats.WHO} works even now"
     found = [Caveat(Gap.NOT_RUNNING, said, f"see `meshswarm why {x}`", (x,), True) for x in idle]
     working = [one for one in services if one.spec.name not in idle]
-    harms = [(cut.node_id, one) for cut in cuts for one in _harms(cut, working)]
+    no_majority = caveats.no_majority(rest)
+    harms = [(cut.node_id, one) for cut in cuts for one in _harms(cut, working, no_majority)]
     needed = margin.needed if idle else _needed_for_leases(rest, rows, margin)
-    harms += ((node_id, caveats.NO_MAJORITY) for node_id in needed)
+    harms += ((node_id, no_majority) for node_id in needed)
     found += (*(one for _, one in harms), *caveats.of_data(rest, services))
     found += caveats.of_address(now, rest, services)
     verdict = Verdict(
@@ -242,13 +243,13 @@ def _judge(
     )
 
 
-def _harms(cut: _Cut, services: Sequence[Service]) -> Iterator[Caveat]:
+def _harms(cut: _Cut, services: Sequence[Service], no_majority: Caveat) -> Iterator[Caveat]:
     for spec in (one.spec for one in services):
         fate = cut.fates[spec.name]
         if fate.serving < fate.serving_before and (fate.is_short or not fate.serving):
             found = caveats.why_down(cut.end, spec, fate, cut.node_id)
             is_own = cut.has_quorum or found.code in (Gap.NO_STANDBY, Gap.EXEMPT)
-            yield found if is_own else caveats.NO_MAJORITY
+            yield found if is_own else no_majority
 
 
 def _needed_for_leases(view: View, rows: Sequence[VolumeSet], margin: _Margin) -> list[NodeId]:
