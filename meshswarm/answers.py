@@ -114,6 +114,8 @@ class Answer:
     address: str
     status: ManagerStatus | None = None
     error: MeshswarmError | None = None
+    relayed_because: str = ""
+    """Why the client did not reach this manager, if another manager has passed the status on."""
     asked_ms: float = 0.0
     """The time of the client's clock when it asked."""
     answered_ms: float = 0.0

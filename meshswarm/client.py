@@ -24,7 +24,7 @@ from meshswarm.calls.attempts import PATIENCE, PATIENCE_S, Attempts, Patience
 from meshswarm.calls.known_tables import KnownTables
 from meshswarm.calls.manager_calls import ManagerCalls
 from meshswarm.calls.remote_pipe import RemotePipe
-from meshswarm.calls.status_request import ask_each, status_of
+from meshswarm.calls.status_request import statuses_of
 from meshswarm.errors import Denied, Invalid, SessionExpired, Unavailable
 from meshswarm.formats import codec
 from meshswarm.ids import ClientId, Index, NodeId, TaskId, Term, digest_id
@@ -273,7 +273,7 @@ class Client(ManagerCalls):
 
         All are asked at the same time, except the one named `without`.
         """
-        return await ask_each([link for link in self.links if link.peer.name != without], status_of)
+        return await statuses_of([link for link in self.links if link.peer.name != without])
 
     @_ended_with_client
     async def log(

@@ -14,8 +14,13 @@ from attrs import evolve
 from meshswarm.client import Client, connected
 from meshswarm.errors import Denied, KeyRefused, NotFound, SessionExpired, Unavailable
 from meshswarm.mesh import keys
+from meshswarm.mesh.links import Link
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.config import Config
+from meshswarm.model.job import JobSpec
+from meshswarm.model.service import Mode, ServiceSpec, TaskSpec
+from meshswarm.model.stack import StackSpec
+from meshswarm.model.stack_revision import RevisionNote, RevisionOutcome
 from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.commands import Command, PutConfig, PutStack, RemoveConfig, RemoveStack
 from meshswarm.store.persistent_map import Map
@@ -253,3 +258,39 @@ async def _is_done(client: Client, command: Command) -> bool:
     except Unavailable:
         return False
     return True
+
+
+async def test_a_manager_that_only_the_others_reach_answers_through_them(tmp_path, monkeypatch):
+    async with cluster(tmp_path) as (members, client):
+        leader, call = await members.leads(), Link.call
+        (cut,) = (link for link in client.links if link.peer.name == leader.name)
+
+        async def call_unless_cut(link, *arguments, **options):
+            if link is cut:
+                raise Unavailable("the link is cut")
+            return await call(link, *arguments, **options)
+
+        await until(lambda: all(member.follows for member in members.members))
+        monkeypatch.setattr(Link, "call", call_unless_cut)
+        answers = await client.statuses()
+        assert ["n1", "n2", "n3"] == [answer.status.name for answer in answers]
+        relayed = {x.name: x.relayed_because for x in answers if x.relayed_because}
+        assert {leader.name: "the link is cut"} == relayed
+
+
+async def test_the_log_blames_no_new_leader_for_other_decisions(tmp_path):
+    async with cluster(tmp_path) as (_, client):
+        run = ServiceSpec(
+            name="s_pay", stack="s", mode=Mode.REPLICATED_JOB, task=TaskSpec(image="x")
+        )
+        job = JobSpec(name="s_pay", stack="s", service=run)
+        await client.propose(
+            PutStack(spec=StackSpec(name="s", services=(), jobs=(job,)), note=RevisionNote())
+        )
+        async with time_limit(PATIENCE_S), aclosing(client.watch(Table.STACK_REVISIONS)) as views:
+            async for view in views:
+                if view.stack_revisions["s/1"].outcome is RevisionOutcome.SUCCEEDED:
+                    break
+        async with aclosing(client.log()) as lines:
+            words = [line.words async for line in lines]
+        assert "the revision of stack s ends: succeeded" in words

@@ -199,6 +199,29 @@ def test_the_verdict_counts_the_votes_and_links_that_are_problems(answers, fatal
     assert (fatal, not is_listed) == (verdict.fatal_nodes, verdict.survives)
 
 
+@pytest.mark.parametrize("unreached", ["b", "c"])
+def test_a_cut_link_has_the_same_problems_on_each_host(unreached):
+    world, direct = with_db(), answers_with(B, cut=(B, C))
+    relayed = [evolve(x, relayed_because="cut") if x.name == unreached else x for x in direct]
+    assert problems_in(world.view, world.now_ms, Measures(answers=direct)) == problems_in(
+        world.view, world.now_ms, Measures(answers=relayed)
+    )
+
+
+def test_a_manager_that_only_this_client_misses_is_blocked():
+    world, (first, *others) = with_db(), answers_with(A)
+    measures = Measures(answers=[evolve(first, relayed_because="cut"), *others])
+    assert Code.MANAGER_BLOCKED in {x.code for x in problems_in(world.view, world.now_ms, measures)}
+
+
+def test_the_only_manager_has_no_others_to_bring_back():
+    (verdict,) = judged(with_db(A, evolve(B, role=NodeRole.WORKER)))
+    assert (
+        "  because: it is the only manager, so nothing takes over; "
+        "use three managers, of which one may be a witness"
+    ) in verdict.lines()
+
+
 def test_an_app_that_is_down_needs_both_remaining_managers():
     shop = Shop().up(x=PINNED % "c")
     shop.kill(C)

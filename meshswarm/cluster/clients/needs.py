@@ -51,6 +51,7 @@ NEEDS: Mapping[str, Need] = {
     "seal": Need(DEPLOY, "storing secrets"),
     "stats": Need(VIEW),
     "status": Need(VIEW),
+    "status.relay": Need(VIEW),
     "managers": Need(VIEW),
     "vitals.now": Need(VIEW),
     "vitals.week": Need(ADMIN, "reading curves outside the dashboard"),

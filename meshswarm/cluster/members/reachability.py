@@ -1,4 +1,4 @@
-"""Tell whether this manager reaches a node at its address.
+"""Tell whether this manager reaches a node at its address, and relay other managers' statuses.
 
 Workers need not be reachable, since they only open connections. But a manager that the others do
 not reach would never vote.
@@ -7,7 +7,7 @@ not reach would never vote.
 from meshswarm.cluster.members.membership import Membership
 from meshswarm.errors import Invalid, NotFound
 from meshswarm.mesh.endpoint import Endpoint
-from meshswarm.mesh.peers import PeerRole
+from meshswarm.mesh.peers import Lane, PeerRole
 from meshswarm.mesh.requests import Reply, Request
 
 REACHES = "reaches"
@@ -16,14 +16,25 @@ REACHES = "reaches"
 REACH_S = 3.0
 """How long a connection may take."""
 
+RELAY, RELAY_S = "status.relay", 1.0
+"""The call for the status of a manager that the client does not reach, and its time limit."""
+
 
 class Reachability:
-    """Answers the question on a manager."""
+    """Answers these questions on a manager."""
 
     def __init__(self, membership: Membership, endpoint: Endpoint) -> None:
         self._membership = membership
         self._endpoint = endpoint
         endpoint.on_call(REACHES, self._answer, roles={PeerRole.CLIENT})
+        endpoint.on_call(RELAY, self._relay_status, roles={PeerRole.CLIENT})
+
+    async def _relay_status(self, request: Request) -> Reply:
+        for peer in self._membership.managers:
+            if peer.id == request.body:
+                link = self._endpoint.link(peer)
+                return Reply((await link.call(Lane.CONTROL, "status", {}, timeout_s=RELAY_S)).body)
+        raise NotFound("the request names no manager")
 
     async def _answer(self, request: Request) -> Reply:
         if not isinstance(request.body, str):

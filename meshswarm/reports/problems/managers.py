@@ -44,9 +44,12 @@ def of_quorum(
     """
     leader = leader_of(answers)
     active = {peer.name for peer in leader.peers if peer.active} if leader is not None else set()
+    cut = {name for pair in broken_links(answers) for name in pair}
     for answer in answers:
         if answer.error is not None:
             yield _of_silent(answer, answer.error.message, start, answer.name in active - silent)
+        elif answer.relayed_because and answer.name not in cut:  # else `of_links` names the link
+            yield _of_silent(answer, answer.relayed_because, start, is_reached=True)
     if leader is None:
         said, hint = without_leader(answers)
         yield Problem(Code.NO_LEADER, "cluster", "no leader answers", said, remedies=run(hint))
