@@ -382,9 +382,21 @@ class VolumeSet:
         return (*self.earlier_switches, self.last_switch) if self.last_switch else ()
 
     @property
+    def main_volume(self) -> str:
+        """Return the volume that stands for the group in messages and commands."""
+        return min(self.volumes, key=self._rank)
+
+    def _rank(self, volume: str) -> tuple[bool, bool, str]:
+        """Put the names last that a deploy may have given: `SERVICE_PATH_SLOT`."""
+        has_slot = volume.rpartition("_")[2].isdigit()
+        is_of_service = any(volume.startswith(f"{service}_") for service in self.services)
+        return has_slot, has_slot and is_of_service, volume
+
+    @property
     def title(self) -> str:
         """Return the group's volumes as a part of a sentence, which takes a singular verb."""
-        first, *others = sorted(self.volumes) or [f"the former volume set {self.id}"]
+        volumes = sorted(self.volumes, key=self._rank)
+        first, *others = volumes or [f"the former volume set {self.id}"]
         return f"{first} (with {', '.join(others)})" if others else first
 
     def standby(self, node_id: NodeId | None) -> Standby | None:

@@ -362,7 +362,7 @@ def _sets(before: View, view: View, *, with_former: bool = False) -> Iterator[Ev
             former = evolve(former, earlier_switches=tuple(earlier), last_switch=last)
             found += set_changes(before, view, former)
         for at_ms, word, text in found:
-            event = Event(at_ms=at_ms, kind="volume", name=min(row.volumes), event=word, id=row.id)
+            event = Event(at_ms=at_ms, kind="volume", name=row.main_volume, event=word, id=row.id)
             yield evolve(event, node=node_name(view, row.owner), message=text, members=row.services)
 
 

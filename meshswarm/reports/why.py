@@ -176,11 +176,14 @@ def concerning(view: View, service: Service, problems: Sequence[Problem]) -> lis
 def problem_lines(problems: Sequence[Problem]) -> Iterator[str]:
     """Yield a line for each problem. Several remedies get a number each, and lines of their own."""
     listed_before = set()
+    stuck = {problem.node for problem in problems if problem.code is Code.SERVICE_STUCK}
     for one in problems:
         if len(one.remedies) < 2 and not any(x.kind == "empty" for x in one.remedies):
             yield str(one)
             continue
         yield one.text
+        if one.code is Code.TAKEOVER_WAITS and one.node in stuck:
+            continue  # the service's list is for the same outage, and also knows the backups
         if (commands := tuple(x.command for x in one.remedies)) in listed_before:
             continue
         listed_before.add(commands)

@@ -99,7 +99,7 @@ class _Layout:
         for row, first in self.joins():
             if has_own_snapshots(row):
                 text = f"{row.title} would join {first.title}, which deletes its snapshots"
-                hint = f"save or remove them first: meshswarm volume snapshot ls {min(row.volumes)}"
+                hint = f"save or remove them first: meshswarm volume snapshot ls {row.main_volume}"
                 yield row.services, Conflict(text, hint=hint)
         for unit in self.wishes.units:
             rows = sets_with(self.view, unit)
@@ -110,7 +110,7 @@ class _Layout:
                     text = (
                         f"{row.title} would move without the unnamed volumes of {listed(unnamed)}"
                     )
-                    move = f"meshswarm volume move {min(row.volumes)} --to {name_of(self.view, to)}"
+                    move = f"meshswarm volume move {row.main_volume} --to {name_of(self.view, to)}"
                     yield row.services, Conflict(text, hint=f"to give them up: {move} --force")
             if len(bound := [x.name for x in streamed(unit.members) if partners_of(x)]) > 1:
                 text = f"{listed(bound)} have `standby: postgres` and an affinity, so neither could"

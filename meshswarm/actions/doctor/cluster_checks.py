@@ -71,7 +71,7 @@ def check_copies(facts: ClusterFacts, problems: Sequence[Problem]) -> Iterator[F
     for row in (row for row in sorted_sets(view) if row.names):
         copies = "; ".join(copies_in_lines(view, row, facts.copies))
         what = f"{row.title} is on {name_of(view, row.owner)}; standby: {copies}"
-        if min(row.volumes) not in troubled:
+        if row.main_volume not in troubled:
             yield ok("standby", what)
 
 

@@ -175,13 +175,13 @@ def _check_move(view: View, row: VolumeSet, target: Node, *, force: bool) -> Non
         way = prospect_of(view, row)
         raise Conflict(f"{cannot}: {name_of(view, row.owner)} is down, and {way}")
     if row.owner in view.nodes and gives_no_snapshot(view.nodes[row.owner], row):
-        hint = f"meshswarm volume takeover {row.names[0]}"
+        hint = f"meshswarm volume takeover {row.main_volume}"
         raise Conflict(f"{cannot} without loss: its pool can take no last snapshot", hint=hint)
     if target.id == row.owner:
-        hint = f"meshswarm volume move {row.names[0]} --cancel"
+        hint = f"meshswarm volume move {row.main_volume} --cancel"
         raise Conflict(f"{row.title} is being moved away from {target.name}", hint=hint)
     if (first := leaders_in(view).get(row.id)) is not None and first.owner != target.id:
-        hint = f"to move both: meshswarm volume move {min(first.volumes)} --to {target.name}"
+        hint = f"to move both: meshswarm volume move {first.main_volume} --to {target.name}"
         raise Conflict(f"{cannot}: it must stay with {first.title}", hint=hint)
     _check_target(view, row, target, cannot, force=force)
 

@@ -160,6 +160,8 @@ def _help_lines(problem: Problem, indent: str) -> Iterator[str]:
         if first.kind == "repair" and not is_look:
             yield f"{indent}try{f' on {first.node}' if first.node else ''}: `{first.command}`"
         elif (way := problem.advised) and way.kind in ("standby", "failback"):
-            yield from (f"{indent}you can {way.step}: `{way.command}`", f"{indent}{way.harm}")
+            yield from [f"{indent}{problem.harmless.text}"] if problem.harmless else []
+            lead = "or" if problem.harmless else "you can"
+            yield from (f"{indent}{lead} {way.step}: `{way.command}`", f"{indent}{way.harm}")
         elif first.kind != "repair":  # only `why` lists all remedies that cost data
             yield f"{indent}for the ways out: `meshswarm why {problem.app or problem.subject}`"

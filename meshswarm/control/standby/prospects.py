@@ -23,8 +23,11 @@ def prospect_of(view: View, row: VolumeSet) -> Prospect:
     """Return how the volume group gets another primary, if its own is down or being emptied."""
     if lost := last_retained(view, row):
         text = f"{prospect_of_data(view, row).text}, but {lost.source_name} has retained its data"
-        command = f"meshswarm volume takeover {min(row.volumes)} --back"
-        return Prospect(f"{text}, which lacks {writes_since(lost)}", command, "to use that")
+        command = f"meshswarm volume takeover {row.main_volume} --back"
+        lead = "to use that"
+        if row.owner in view.nodes:
+            lead = f"start {name_of(view, row.owner)} and nothing is lost, or use that data"
+        return Prospect(f"{text}, which lacks {writes_since(lost)}", command, lead)
     return without_room(view, row) or prospect_if_room(view, row)
 
 

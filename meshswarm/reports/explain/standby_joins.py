@@ -25,4 +25,4 @@ def divisions(view: View, unit: Wanted, wishes: Wishes) -> Iterator[tuple[str, s
             why = f"they become one volume group once {where} has both, a standby and disk space"
         else:
             why = "their next release or restart makes them one volume group"
-        yield min(row.volumes), f"{text} share a node; {why}", is_apart
+        yield row.main_volume, f"{text} share a node; {why}", is_apart

@@ -96,7 +96,7 @@ def recent_losses(row: VolumeSet, now_ms: int) -> list[Switch]:
 def short_title(row: VolumeSet, most: int = MAX_TITLE) -> str:
     """Return the volume group's title, or count its further volumes if their names are long."""
     is_short = len(row.title) <= min(most, MAX_TITLE) or len(row.volumes) < 2
-    return row.title if is_short else f"{min(row.volumes)} (with {len(row.volumes) - 1} more)"
+    return row.title if is_short else f"{row.main_volume} (with {len(row.volumes) - 1} more)"
 
 
 def app_title(view: View, row: VolumeSet, most: int = MAX_TITLE) -> str:
@@ -125,7 +125,7 @@ def way_back(view: View, row: VolumeSet) -> Prospect | None:
         f"{name_of(view, lost.source)} is back with its own data, to which {row.title} can return, "
         f"{_giving_up(lost)}"
     )
-    return Prospect(text, f"meshswarm volume takeover {min(row.volumes)} --back")
+    return Prospect(text, f"meshswarm volume takeover {row.main_volume} --back")
 
 
 def return_in_words(view: View, row: VolumeSet, lost: Switch) -> str:

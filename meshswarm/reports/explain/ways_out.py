@@ -43,7 +43,7 @@ def ways_out(view: View, outage: Outage) -> list[Remedy]:
             step = "free capacity on its standby, or let the service ask for less"
             return [*ways, Remedy("wait", step, _once_there_is_room(view, row), crowded.command)]
         if best := best_offer(view, row):  # a backup or an empty start is refused beside a copy
-            volume, harm = min(row.volumes), f"it loses {lack_of(view, row, best[1])}"
+            volume, harm = row.main_volume, f"it loses {lack_of(view, row, best[1])}"
             if doubt := doubt_of_fence(view, row):
                 harm += f"; {doubt} before you go on"
             step = f"take the standby on {name_of(view, best[0])}"
@@ -70,7 +70,7 @@ def failback(view: View, row: VolumeSet, lost: Switch) -> Remedy:
     """Return the remedy that starts from the data which the source of this takeover retains."""
     step = f"use the data that {lost.source_name} has retained"
     harm = f"it lacks {writes_since(lost)}"
-    return Remedy("failback", step, harm, prospect_of(view, row).command, min(row.volumes))
+    return Remedy("failback", step, harm, prospect_of(view, row).command, row.main_volume)
 
 
 def _once_there_is_room(view: View, row: VolumeSet) -> str:

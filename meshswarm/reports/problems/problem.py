@@ -109,6 +109,13 @@ class Problem:
         return next((one for one in self.remedies if one.command and one.kind != "empty"), None)
 
     @property
+    def harmless(self) -> Remedy | None:
+        """Return the remedy without a command that comes before an advised one that does harm."""
+        if self.advised is None or self.advised.kind in ("wait", "repair"):
+            return None
+        return self.remedies[0] if self.remedies[0].kind == "wait" else None
+
+    @property
     def command(self) -> str:
         """Return the command of the advised remedy; "" if there is none."""
         return self.advised.command if self.advised else ""
@@ -132,7 +139,8 @@ class Problem:
         if self.advised is None:
             return self.text
         where = f" on {self.advised.node}" if self.advised.node else ""
-        return f"{self.text}; try{where}: `{self.command}`"
+        first = f"{self.harmless.text}, or " if self.harmless else ""
+        return f"{self.text}; {first}try{where}: `{self.command}`"
 
 
 def problem_row(problem: Problem) -> dict[str, object]:

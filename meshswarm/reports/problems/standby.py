@@ -64,7 +64,7 @@ HELP = Code.STANDBY_MISSING.command
 
 @frozen
 class SetFinding(Problem):
-    """A problem of a group. Its subject is the first of the group's volumes."""
+    """A problem of a group. Its subject is the group's main volume."""
 
     @property
     def volume(self) -> str:
@@ -133,7 +133,7 @@ def _of_unnamed(view: View, held: HeldVolumes) -> Iterator[SetFinding]:
 
 
 def _of_set(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
-    volume, owner = min(row.volumes), name_of(view, row.owner)
+    volume, owner = row.main_volume, name_of(view, row.owner)
     yield from _of_history(view, row, now_ms)
     if back := losses.way_back(view, row):
         said, harm = f"{volume} can return to its former primary", "later writes are lost"
@@ -170,12 +170,12 @@ def _of_places(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
     if why := tuple(failed_checks(view, row)):
         said = f"{short_title(row)} lacks a standby that can take over"
         code, is_due = Code.STANDBY_MISSING, not _gets_new_copy(view, row)
-        yield SetFinding(code, min(row.volumes), said, why[0], more=why[1:], is_due=is_due)
+        yield SetFinding(code, row.main_volume, said, why[0], more=why[1:], is_due=is_due)
 
 
 def _weak(row: VolumeSet, why: str) -> SetFinding:
     said = f"{short_title(row)} is not protected"
-    return SetFinding(Code.STANDBY_WEAK, min(row.volumes), said, why)
+    return SetFinding(Code.STANDBY_WEAK, row.main_volume, said, why)
 
 
 def _of_only_node(row: VolumeSet) -> Iterator[SetFinding]:
@@ -183,7 +183,7 @@ def _of_only_node(row: VolumeSet) -> Iterator[SetFinding]:
     yield from _remarks(row)
     yield SetFinding(
         Code.STANDBY_MISSING,
-        min(row.volumes),
+        row.main_volume,
         f"{short_title(row)} has no copy yet",
         "the cluster has only one node",
         more=("it gets a copy when a second node joins",),
@@ -193,13 +193,13 @@ def _of_only_node(row: VolumeSet) -> Iterator[SetFinding]:
 
 
 def _remarks(row: VolumeSet) -> Iterator[SetFinding]:
-    said = f"PostgreSQL in {min(row.volumes)} needs your attention"
-    return (SetFinding(Code.DATABASE_REMARK, min(row.volumes), said, x) for x in row.stream.remarks)
+    said = f"PostgreSQL in {row.main_volume} needs your attention"
+    return (SetFinding(Code.DATABASE_REMARK, row.main_volume, said, x) for x in row.stream.remarks)
 
 
 def _of_history(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
     """Yield what the takeovers and the failback of the last day have lost."""
-    volume, name, last = min(row.volumes), short_title(row), row.last_switch
+    volume, name, last = row.main_volume, short_title(row), row.last_switch
     recent = [one for one in row.history if now_ms < one.at_ms + losses.LOSS_TOLD_MS]
     for back in [one for one in recent if one.cause == WAY_BACK][-1:]:
         said = f"{name} has given up writes in a failback"
@@ -230,7 +230,7 @@ def _of_loss(
     is_new = now_ms < last.at_ms + losses.LOSS_ALERT_MS
     return SetFinding(
         Code.WRITES_LOST,
-        min(row.volumes),
+        row.main_volume,
         headline,
         reason,
         more=tuple(more),
@@ -250,7 +250,7 @@ def _is_away_since(view: View, switch: Switch) -> bool:
 
 def _of_sick_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:
     """Yield why the volume group has not left an unhealthy primary."""
-    owner, volume = view.nodes[row.owner], min(row.volumes)
+    owner, volume = view.nodes[row.owner], row.main_volume
     if not owner.is_sick_for_sets or owner.suffers(AilmentKind.STOPPING):
         return
     why, remedies = "no node that could run it has a copy that is in sync", run(HELP)
@@ -266,7 +266,7 @@ def _of_sick_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:
 
 
 def _take_over(row: VolumeSet, takers: str, harm: str) -> Remedy:
-    volume = min(row.volumes)
+    volume = row.main_volume
     step, command = f"take the standby on {takers}", f"meshswarm volume takeover {volume}"
     return Remedy("standby", step, harm, command, volume)
 
@@ -282,7 +282,7 @@ def _of_full_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:
         step = f"free capacity on {where}"
         yield SetFinding(
             Code.VOLUME_STRANDED,
-            min(row.volumes),
+            row.main_volume,
             f"the tasks with {short_title(row)} cannot start",
             lack,
             more=(step,),
@@ -330,7 +330,7 @@ def _weak_votes(view: View, row: VolumeSet) -> Iterator[str]:
 
 def under_way(view: View, row: VolumeSet, takeover: Takeover) -> SetFinding:
     """Return what the takeover waits for."""
-    volume, name, owner = min(row.volumes), short_title(row), name_of(view, row.owner)
+    volume, name, owner = row.main_volume, short_title(row), name_of(view, row.owner)
     found = partial(SetFinding, subject=volume, since_ms=takeover.began_ms, node=owner)
     takers = takers_in_words(view, row)
     if takeover.target is not None:
@@ -397,7 +397,7 @@ def _of_copies(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
         has = f"only {present} of {row.policy.copies} standbys" if present else "no standby"
         needs = "an active node that can run its services and has space in its volume pool"
         said, more = f"{short_title(row)} has {has}", (f"a copy needs {needs}",)
-        yield SetFinding(Code.STANDBY_MISSING, min(row.volumes), said, more=more)
+        yield SetFinding(Code.STANDBY_MISSING, row.main_volume, said, more=more)
 
 
 def _lost(view: View) -> str:
@@ -408,7 +408,7 @@ def _lost(view: View) -> str:
 
 def _of_copy(view: View, row: VolumeSet, one: Standby, now_ms: int) -> Iterator[SetFinding]:
     node, state = view.nodes[one.node_id], copy_state(view, row, one)
-    found = partial(SetFinding, subject=min(row.volumes), node=node.name)
+    found = partial(SetFinding, subject=row.main_volume, node=node.name)
     copy, away = f"the copy of {short_title(row)} on {node.name}", Code.STANDBY_AWAY
     if is_lost(view, node.id) or node.sickness:
         state = "unhealthy" if node.sickness else "down"
@@ -453,7 +453,7 @@ def _gets_new_copy(view: View, row: VolumeSet) -> bool:
 
 def _of_stream(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
     """Yield the problems of the copies of a streamed volume group."""
-    volume, stream = min(row.volumes), row.stream
+    volume, stream = row.main_volume, row.stream
     sync, found = row.standby(stream.sync), list(_of_copies(view, row, now_ms))
     if sync is not None and sync.state is not CopyState.COPYING:
         yield from found

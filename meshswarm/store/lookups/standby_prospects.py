@@ -70,7 +70,7 @@ def prospect_of_data(view: View, row: VolumeSet) -> Prospect:
     if not (active := [one for one in active if not why_cannot_start(view, row, one)]):
         return Prospect(f"its standby on {obstacle}", "meshswarm help standby", "see")
     if row.failure:
-        again = f"meshswarm volume move {min(row.volumes)} --to {name_of(view, active[0])}"
+        again = f"meshswarm volume move {row.main_volume} --to {name_of(view, active[0])}"
         return Prospect(f"the last move failed ({row.failure})", again, "to try again")
     is_close = any(one.state is CopyState.WHOLE and one.node_id in active for one in row.standbys)
     goal = "synchronous, which needs a running server" if row.policy.streams else "in sync"
@@ -79,7 +79,7 @@ def prospect_of_data(view: View, row: VolumeSet) -> Prospect:
 
 
 def _without_owner(view: View, row: VolumeSet) -> Prospect:
-    whole, volume = whole_copies(view, row), min(row.volumes)
+    whole, volume = whole_copies(view, row), row.main_volume
     offers = [one.offer.lacks_ms for one in row.standbys if one.offer is not None]
     if not whole:
         return Prospect("no standby has a complete copy", _forget(view, row), "to give the data up")

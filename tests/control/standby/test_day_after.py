@@ -1,5 +1,7 @@
 """After a takeover, the reported loss stays true, and the old data neither harms nor hides."""
 
+import re
+
 import pytest
 from attrs import evolve
 
@@ -20,7 +22,8 @@ from meshswarm.store.topics.standby import ReportLastWrite, ReportServer
 from tests.control.standby.test_findings import describe
 from tests.control.standby.test_sick_owners import COPIED_MS, after_a_power_cut, crash, summary
 from tests.control.standby.test_streams import STREAMS, naming
-from tests.support.set_world import A, B, C, SetWorld
+from tests.features.backup.test_decisions import World
+from tests.support.set_world import A, B, C, SetWorld, stateful
 
 BACK = "meshswarm volume takeover data --back"
 
@@ -130,6 +133,48 @@ def test_the_first_hosts_data_is_offered_before_an_empty_start():
     assert BACK == prospect_of(world.view, world.row).command
     buttons = way_buttons(world.view, outage, ways)
     assert ["volume-failback", "volume-forget"] == [one.verb for one in buttons]
+
+
+def test_starting_the_lost_node_comes_before_a_failback():
+    world = just_taken_over()
+    come_back(world)
+    lose_successor(world)
+    shown = {
+        "wait for b, or start it (nothing is lost)": status.summary(world.view, (), world.now_ms),
+        "bring b back (nothing is lost)": problem(world, Code.TAKEOVER_WAITS),
+        "start b and nothing is lost": prospect_of(world.view, world.row),
+    }
+    for harmless, said in shown.items():
+        assert harmless in str(said).partition(BACK)[0]
+
+
+def test_why_has_one_list_of_ways_out_even_if_a_backup_is_among_them():
+    world = World(stateful("db", "data"))
+    world.back_up()
+    world.slow |= {A.id, C.id}
+    world.kill(A)
+    world.wait(20_000)
+    world.offer(B)
+    come_back(world)
+    lose_successor(world)
+    lines = summary(world)
+    assert ["1", "2", "3", "4"] == [line[2] for line in lines if re.match(r"  \d\. ", line)]
+    assert "     meshswarm backup restore db" in lines
+
+
+@pytest.mark.parametrize("named", ["shop_data", "shop_data_1"])
+def test_messages_name_a_group_after_a_volume_that_the_user_has_named(named):
+    world = SetWorld()
+    world.deploy(stateful("shop_app", "shop_app_scratch_1", named))
+    world.slow |= {A.id, C.id}
+    world.kill(A)
+    world.wait(20_000)
+    world.offer(B)
+    come_back(world)
+    lose_successor(world)
+    found = problem(world, Code.TAKEOVER_WAITS)
+    assert (named, f"meshswarm volume takeover {named} --back") == (found.subject, found.command)
+    assert f"{named} (with shop_app_scratch_1)" == world.row.title
 
 
 def test_the_first_hosts_data_is_offered_until_it_expires():
