@@ -339,7 +339,7 @@ class VolumeSet:
     """The epoch that was lost with its primary, as long as the tasks have not worked since."""
     kept: tuple[KeptSnapshot, ...] = ()
     stranded: tuple[KeptSnapshot, ...] = ()
-    """Kept snapshots that a new primary has lacked, or whose group has ended with a lost primary.
+    """Kept snapshots that a new primary has lacked, or that outlast the end of their group.
     A node that has one turns it into retained data."""
     notes_stranded: bool = False
     """Whether such snapshots are noted. Up to release 0.6 they were forgotten."""

@@ -36,7 +36,7 @@ from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
 from meshswarm.store.handlers.volumes import bound_by
 from meshswarm.store.lookups.disks import can_mean
 from meshswarm.store.lookups.standby import sets_by_volume, sets_of, sorted_sets
-from meshswarm.store.lookups.standby_prospects import copies_in_words
+from meshswarm.store.lookups.standby_prospects import copies_in_words, released_copies_in_words
 from meshswarm.store.lookups.streams import can_keep, streamed, why_no_sets
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import name_for, places_of, unnamed_home
@@ -298,12 +298,12 @@ def check_standby(
     for wanted in (one for one in new.wishes.sets if one not in old.wishes.sets):
         _warn_of_few_nodes(view, wanted, tell)
         for row in (one for one in new.rows_of(wanted) if not _is_alike(one, wanted)):
-            lost = copies_in_words(view, row)
+            lost = released_copies_in_words(view, row)
             said = f"{row.title} gets another kind of standby: its tasks will be restarted once"
             tell(warning(f"{said}, and keep the data{lost and f'; this deletes {lost}'}"))
     for row in sorted_sets(view):
         if leaving := sorted(new.wishes.plain.intersection(row.names) - old.wishes.plain):
-            lost = copies_in_words(view, row) if len(leaving) == len(row.names) else ""
+            lost = released_copies_in_words(view, row) if len(leaving) == len(row.names) else ""
             users = listed(row.services) or "its service"
             said = f"the standby of {listed(leaving)} ends: {users} will be restarted once"
             tell(warning(f"{said}, and keep the data{lost and f'; this deletes {lost}'}"))

@@ -83,7 +83,7 @@ def _check_room(view: View, rows: list[VolumeSet], spec: StackSpec) -> None:
             raise Conflict(
                 f"the earlier version could not start with {row.title}, since {lack}",
                 hint="nothing was changed; free capacity there, or first move the data: "
-                f"meshswarm volume move {min(row.volumes)} --to NODE",
+                f"meshswarm volume move {row.main_volume} --to NODE",
             )
 
 

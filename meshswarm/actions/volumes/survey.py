@@ -130,7 +130,8 @@ async def forget(
         command = ForgetVolumes(node_id=node_id, names=tuple(volumes), force=force)
         done += (await client.propose(command)).effects
         if (row := set_among(view, volumes, (node_id,))) is not None:
-            lost = copies_in_words(view, row)
+            # Nodes retain their snapshots, but those of a stream are only points in its WAL.
+            lost = copies_in_words(view, row if row.policy.streams else evolve(row, kept=()))
             tell(info(f"its node retains {row.title}{lost and f'; this deletes {lost}'}"))
     warn(tell, _refills(view, volumes))
     tell(Accepted(done))

@@ -80,7 +80,7 @@ def forget(
     """Let tasks start elsewhere without the data in these volumes.
 
     Use this command for volumes whose node is lost. Named volumes stay on their host; if they had a
-    standby, `backup ls` lists them as replaced data. Their standby copies and snapshots are
+    standby, `backup ls` lists them and their snapshots as replaced data. Their standby copies are
     deleted, and so are unnamed volumes that you name.
 
     Example: `meshswarm volume forget shop_data --node n1`

@@ -38,6 +38,7 @@ from meshswarm.store.lookups.volume_transfers import (
 )
 from meshswarm.store.lookups.volumes import places_of, slot_of
 from meshswarm.store.topics.standby import ShapeSet
+from meshswarm.store.versions import WITH_SAFE_DEFAULTS, managers_know
 from meshswarm.store.view import View
 
 
@@ -202,11 +203,9 @@ def _reshape(state: PassState, row: VolumeSet, wishes: Wishes) -> None:
         members &= set(row.services)
     services = tuple(sorted(members))
     if changes or (policy, services) != (row.policy, row.services):
-        state.do(
-            ShapeSet(
-                id=row.id, node_id=row.owner, policy=policy, services=services, changes=changes
-            )
-        )
+        shape = ShapeSet(id=row.id, node_id=row.owner, policy=policy, services=services)
+        notes = bool(leaving) and managers_know(state.view, WITH_SAFE_DEFAULTS)
+        state.do(evolve(shape, changes=changes, notes_stranded=notes))
 
 
 def _can_join(view: View, row: VolumeSet, first: VolumeSet, wanted: Wanted) -> bool:

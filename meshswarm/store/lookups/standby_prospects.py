@@ -22,6 +22,7 @@ from meshswarm.store.lookups.standby import (
 )
 from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.versions import WITH_SAFE_DEFAULTS, managers_know
 from meshswarm.store.view import View
 
 IF_ROOM = "provided that it has capacity for the tasks"
@@ -185,6 +186,13 @@ def copies_in_words(view: View, row: VolumeSet) -> str:
     copies = _names(view, [one.node_id for one in row.standbys], " and ")
     parts = copies and f"the copy on {copies}", row.kept and count(len(row.kept), "snapshot")
     return " and ".join(str(part) for part in parts if part)
+
+
+def released_copies_in_words(view: View, row: VolumeSet) -> str:
+    """Return what is deleted when a group's volumes become plain ones, like `copies_in_words`."""
+    if not row.policy.streams and managers_know(view, WITH_SAFE_DEFAULTS):
+        row = evolve(row, kept=tuple(kept for kept in row.kept if not kept.is_of_user))
+    return copies_in_words(view, row)
 
 
 def whole_copies(view: View, row: VolumeSet) -> list[NodeId]:

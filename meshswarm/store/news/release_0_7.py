@@ -11,7 +11,7 @@ from meshswarm.model.volume import HeldVolumes
 from meshswarm.store.commands import PutService, RemoveService, RemoveStack
 from meshswarm.store.news.news import News
 from meshswarm.store.topics.jobs import RemoveJob
-from meshswarm.store.topics.standby import KeepSnapshot, SwitchOwner
+from meshswarm.store.topics.standby import KeepSnapshot, ShapeSet, SwitchOwner
 from meshswarm.store.topics.volume_transfers import BeginTransfer
 from meshswarm.store.topics.volumes import HoldVolumes
 
@@ -43,9 +43,10 @@ NEWS |= News(attributes=dict.fromkeys((KeptSnapshot, KeepSnapshot), frozenset({"
 # A git source's own key for SOPS.
 NEWS |= News(attributes={SourceSpec: frozenset({"has_own_key"})})
 
-# Nodes retain the snapshots that a new primary lacks.
+# Nodes retain the snapshots that a new primary lacks, or whose volume group ends.
 NEWS |= News(
     attributes={
+        ShapeSet: frozenset({"notes_stranded"}),
         SwitchOwner: frozenset({"notes_stranded"}),
         VolumeSet: frozenset({"notes_stranded", "stranded"}),
     }

@@ -84,6 +84,8 @@ class ShapeSet:
     services: tuple[str, ...]
     changes: Mapping[str, Change] = Factory(dict)
     former_switches: tuple[Switch, ...] = ()
+    notes_stranded: bool = False
+    """Whether the snapshots of users are retained if the group ends by releasing its volumes."""
 
 
 @frozen(kw_only=True)

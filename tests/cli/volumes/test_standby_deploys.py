@@ -201,7 +201,8 @@ def test_a_plan_announces_the_restarts_and_a_deploy_waits_for_them(cluster):
     assert 0 == cluster.run("volume snapshot create t_data")
     assert 0 == cluster.deploy("plan", db=PLAIN)
     assert "t_db will be restarted once" in cluster.err
-    assert "this deletes the copy on n2 and 1 snapshot" in cluster.err
+    assert "this deletes the copy on n2" in cluster.err
+    assert "1 snapshot" not in cluster.err, "the nodes retain it"
     assert 0 == cluster.deploy(db=PLAIN)
     assert 3 == len(cluster.started)
 

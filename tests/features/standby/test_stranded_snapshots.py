@@ -56,6 +56,19 @@ async def test_only_the_snapshots_that_the_new_primary_lacks_are_retained():
     assert wanted == await drop(world.row, names)
 
 
+async def test_the_snapshots_of_users_outlast_the_end_of_a_standby():
+    world = SetWorld.with_db()
+    world.do(KeepSnapshot(id=world.row.id, label="keepme"))
+    world.do(KeepSnapshot(id=world.row.id, is_daily=True))
+    key, names = world.row.id, [kept.name for kept in world.row.kept]
+    world.slow.add(B.id)
+    world.deploy(stateful("db", "data", standby=None))
+
+    assert world.row.is_ended
+    wanted = [call.retain(key, names[0], "keepme"), call.delete(key, frozenset(names))]
+    assert wanted == await drop(world.row, names)
+
+
 @pytest.fixture
 def restored():
     """A world whose group was taken over, lost its new primary too, and was then restored."""

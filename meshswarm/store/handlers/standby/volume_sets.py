@@ -135,6 +135,7 @@ def shape(transaction: Transaction, command: ShapeSet) -> Effects:
         row = VolumeSet(id=command.id, names=(), owner=command.node_id, revision=0)
         row = evolve(row, former_switches=command.former_switches)
     row = evolve(row, policy=command.policy, services=command.services)
+    row = evolve(row, notes_stranded=row.notes_stranded or command.notes_stranded)
     if row.policy.streams:
         service = next((spec.name for spec in streamed(members_of(view, row))), "")
         row = evolve(row, stream=evolve(row.stream, service=service))
@@ -196,6 +197,8 @@ def report_owner(transaction: Transaction, command: ReportOwner) -> Effects:
         kept = [one for one in kept if one.name in command.kept or not one.is_taken]
         present = {snapshot.name for snapshot in kept}
         row = _with_stranded(row, (old for old in row.kept if old.name not in present))
+    if not row.names and Change.RELEASE in row.changes.values():  # the data outlasts its group
+        row = _with_stranded(row, (snapshot for snapshot in kept if snapshot.is_of_user))
     takeover = row.takeover
     if takeover and takeover.number == command.takeover and is_snapshot_name(command.snapshot):
         is_due = takeover.kind is TakeoverKind.PLANNED and takeover.is_stopped
