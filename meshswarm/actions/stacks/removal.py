@@ -134,7 +134,7 @@ def volumes_only_of(view: View, names: Collection[str], volumes: Volumes) -> Vol
 async def _delete(client: Client, node: Node, item: Item, tell: Tell) -> None:
     async def attempt() -> None:
         view = await client.read(*TABLES)
-        # The user has agreed to the removal, so no way back keeps the volume.
+        # The user has agreed to the removal, so no kept revision holds the volume back.
         force = bool(ASIDE.fullmatch(item.id)) or Needs(view).is_only_for_rollbacks(item.id)
         await remove(client, view, node, item, force=force, tell=tell)
 
