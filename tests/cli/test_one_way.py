@@ -214,6 +214,7 @@ def test_status_answers_on_stdout_on_a_terminal_and_in_a_pipe(cluster, monkeypat
     assert [
         "something is wrong: 1 problem",
         "  - t_data has no backup",
+        "    try: `meshswarm backup enable REPOSITORY`",
         "3 of 3 nodes ready, 1 service",
         "t does not survive the loss of n1",
         "  because: the data of db has no standby; put `x-meshswarm: {standby: auto}` at",

@@ -5,6 +5,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 
 import typer
+from attrs import evolve
 
 from meshswarm.actions.stacks.verdicts import verdicts_of
 from meshswarm.actions.vitals import requests_now
@@ -17,7 +18,7 @@ from meshswarm.cli.terminal.tables import wrapped_message
 from meshswarm.client import Client
 from meshswarm.errors import Unavailable
 from meshswarm.formats.plain_text import plain_line
-from meshswarm.formats.wording import age, count
+from meshswarm.formats.wording import age, count, listed
 from meshswarm.ids import ServiceId
 from meshswarm.model.node import NodeState
 from meshswarm.model.vitals import Requests
@@ -37,6 +38,8 @@ MOST_TOLD = 10
 
 ELECTION_S, LOOK_S = 3.0, 0.1
 """How long to wait for an election, and the pause between two looks at it."""
+
+UNPROTECTED = " is not protected"
 
 UNREAD = "something is wrong: the state of the cluster could not be read"
 
@@ -116,7 +119,7 @@ def summary(
     """Return each cause with the apps that it has hit, the cluster's size, and the verdicts."""
     problems = problems_in(view, at_ms, Measures(answers=answers, requests=requests or {}))
     folds = folded(problems)
-    found = [one for one in folds if one.cause.is_trouble]
+    found = _merged([one for one in folds if one.cause.is_trouble])
     lines = [f"something is wrong: {count(len(found), 'problem')}" if found else "all is well"]
     lines += (line for one in found[:MOST_TOLD] for line in _fold_lines(one, at_ms))
     lines += [f"  - and {len(found) - MOST_TOLD} more"] if len(found) > MOST_TOLD else []
@@ -136,6 +139,20 @@ def summary(
     return lines
 
 
+def _merged(folds: Sequence[Fold]) -> list[Fold]:
+    """Return the folds, with only one for all volume groups that one reason leaves unprotected."""
+    alike: dict[str | int, list[Fold]] = {}
+    for number, fold in enumerate(folds):
+        is_alike = fold.cause.headline.endswith(UNPROTECTED) and not fold.effects
+        alike.setdefault(fold.cause.reason if is_alike else number, []).append(fold)
+    merged = []
+    for first, *others in alike.values():
+        titles = [fold.cause.headline.removesuffix(UNPROTECTED) for fold in (first, *others)]
+        said = f"{listed(titles, most=MOST_TOLD)} are not protected"
+        merged.append(Fold(evolve(first.cause, headline=said)) if others else first)
+    return merged
+
+
 def _fold_lines(fold: Fold, at_ms: int) -> Iterator[str]:
     cause, hits = fold.cause, fold.hits
     since = f" (for {age(cause.since_ms, at_ms)})" if cause.since_ms else ""
@@ -151,11 +168,14 @@ def _fold_lines(fold: Fold, at_ms: int) -> Iterator[str]:
 
 
 def _help_lines(problem: Problem, indent: str) -> Iterator[str]:
-    """Yield the reason that the sentence lacks, and the command that helps with an error."""
+    """Yield the reason that the sentence lacks, and the command that helps with an error.
+
+    Data without a backup gets its command too, since every new cluster has that problem.
+    """
     is_error = problem.severity is ERROR
     if problem.details and (not problem.is_brief or (is_error and not problem.cause)):
         yield f"{indent}{plain_line(problem.details[0])}"
-    for first in problem.remedies[:1] if is_error else ():
+    for first in problem.remedies[:1] if is_error or problem.code is Code.BACKUP_LACKING else ():
         is_look = first.command == f"meshswarm why {problem.subject}"  # the last line names it
         if first.kind == "repair" and not is_look:
             yield f"{indent}try{f' on {first.node}' if first.node else ''}: `{first.command}`"

@@ -14,6 +14,9 @@ from meshswarm.store.view import View
 
 ENABLE = "meshswarm backup enable REPOSITORY"
 
+MOST_NAMED = 6
+"""How many volumes without a backup a problem names; it counts the others."""
+
 _CODES = {
     "failed": Code.BACKUP_FAILED,
     "old": Code.BACKUP_OLD,
@@ -37,7 +40,7 @@ def of_backups(view: View, now_ms: int) -> Iterator[Problem]:
         code, remedies = _CODES[one.kind], run(one.command)
         yield Problem(code, one.subject, one.headline, one.reason, remedies=remedies)
     yield from _of_databases(view) if plan else ()
-    command, bare = "meshswarm backup run" if plan else ENABLE, unsaved
+    command, bare = "meshswarm backup run" if plan and plan.is_enabled else ENABLE, unsaved
     for job in sorted(view.jobs.values(), key=lambda one: one.spec.name):
         spec = job.spec.service.backup
         if spec is not None and (job.spec.schedule or spec.to):
@@ -47,9 +50,8 @@ def of_backups(view: View, now_ms: int) -> Iterator[Problem]:
                 saved = {d for d in own if d.name == spec.volume or spec.service in d.services}
                 bare = [one for one in bare if one not in saved]
     if names := sorted({one.name for one in bare}):
-        said = f"{listed(names, most=2)} {'has' if len(names) == 1 else 'have'} no backup"
-        rest = f"among them {listed(names[2:], most=20)}" if names[2:] else ""
-        yield _lack("backup", said, rest, command)
+        said = f"{listed(names, most=MOST_NAMED)} {'has' if len(names) == 1 else 'have'} no backup"
+        yield _lack("backup", f"{said} yet" if plan and plan.is_enabled else said, "", command)
 
 
 def _lack(

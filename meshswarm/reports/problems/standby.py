@@ -294,7 +294,7 @@ def weaknesses(view: View, row: VolumeSet) -> Iterator[str]:
     """Yield the ways in which the loss of one host would stop the volume group's tasks for long."""
     yield from _crowding(view, row)
     yield from _weak_policy(row)
-    yield from _weak_votes(view, row)
+    yield from _weak_votes(view, row, row.title)
 
 
 def _crowding(view: View, row: VolumeSet) -> Iterator[str]:
@@ -310,20 +310,20 @@ def _weak_policy(row: VolumeSet) -> Iterator[str]:
         )
 
 
-def _weak_votes(view: View, row: VolumeSet) -> Iterator[str]:
+def _weak_votes(view: View, row: VolumeSet, title: str = "the data") -> Iterator[str]:
     cure = "use three managers, of which one may be a witness"
     managers = [one for one in view.sorted_nodes() if one.role is NodeRole.MANAGER]
     is_on_manager = any(one.id == row.owner for one in managers)
     if len(managers) < 3 and is_on_manager and row.standbys:
         yield (
-            f"no standby could take {row.title} over if {name_of(view, row.owner)} went down, "
+            f"no standby could take {title} over if {name_of(view, row.owner)} went down, "
             f"since the majority needs its vote; {cure}"
         )
     # Without a majority, the primary of a streamed group cannot stop waiting for its standby.
     if len(managers) < 3 and (row.policy.streams or not is_on_manager):
         for node in (one for one in managers if row.standby(one.id)):
             yield (
-                f"the tasks with {row.title} would stop if {node.name} went down, since it has "
+                f"the tasks with {title} would stop if {node.name} went down, since it has "
                 f"both their copy and a vote that the majority needs; {cure}"
             )
 

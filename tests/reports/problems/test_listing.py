@@ -103,6 +103,14 @@ def test_a_copy_that_the_only_manager_could_not_promote_is_a_problem():
     assert problem.text.endswith("its vote; use three managers, of which one may be a witness")
 
 
+def test_status_names_all_volumes_that_one_reason_leaves_unprotected_at_once():
+    world = SetWorld(A, evolve(B, role=NodeRole.WORKER))
+    world.deploy(*(stateful(f"db{n}", f"data{n}") for n in range(4)))
+    lines = status(world)
+    assert 1 == sum("the majority needs its vote" in line for line in lines)
+    assert any(line.endswith(" are not protected") for line in lines), lines
+
+
 def test_all_is_not_well_until_the_first_copy_can_take_over():
     world = SetWorld(A, B, C)
     world.slow = {B.id, C.id}
@@ -280,7 +288,11 @@ def test_a_copy_on_a_lost_node_is_not_called_in_sync():
 
 def test_data_without_a_backup_is_a_problem_unless_its_file_excludes_it():
     world = SetWorld.with_db()
-    assert ["something is wrong: 1 problem", "  - data has no backup"] == status(world)
+    assert [
+        "something is wrong: 1 problem",
+        "  - data has no backup",
+        "    try: `meshswarm backup enable REPOSITORY`",
+    ] == status(world)
     assert "all is well" == summary(exempt(world).view, (), world.now_ms)[0]
 
 
@@ -288,4 +300,4 @@ def test_the_volumes_without_a_backup_are_named_once():
     world = SetWorld()
     world.deploy(*(stateful(f"db{n}", f"data{n}") for n in range(4)))
     (said,) = (x.text for x in problems_in(world.view, world.now_ms) if "no backup" in x.text)
-    assert "data0, data1 and 2 more have no backup: among them data2 and data3" == said
+    assert "data0, data1, data2 and data3 have no backup" == said
