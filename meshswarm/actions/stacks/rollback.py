@@ -87,6 +87,17 @@ def _check_room(view: View, rows: list[VolumeSet], spec: StackSpec) -> None:
             )
 
 
+def _refuse_service(view: View, stack: str) -> None:
+    """Raise `NotFound` if the name is that of a service, and of no stack."""
+    if stack not in view.stacks and (service := view.service_named(stack)) is not None:
+        own = service.spec.stack
+        whole = f", or for its whole stack: meshswarm rollback -p {own}" if own else ""
+        raise NotFound(
+            f"there is no stack {stack!r}, but a service of that name",
+            hint=f"meshswarm rollback {stack}{whole}",
+        )
+
+
 async def plan_rollback(
     client: Client,
     stack: str,
@@ -106,13 +117,7 @@ async def plan_rollback(
     """
     tables = (*before.TABLES, *TABLES, *HISTORY, Table.SECRETS, Table.KEPT_FILES)
     view = await client.read(*dict.fromkeys((*tables, *empty_volumes.TABLES)))
-    if stack not in view.stacks and (service := view.service_named(stack)) is not None:
-        own = service.spec.stack
-        whole = f", or for its whole stack: meshswarm rollback -p {own}" if own else ""
-        raise NotFound(
-            f"there is no stack {stack!r}, but a service of that name",
-            hint=f"meshswarm rollback {stack}{whole}",
-        )
+    _refuse_service(view, stack)
     left = latest_revision(view, stack)
     if left is None and number_of(view, stack):
         raise Denied(
