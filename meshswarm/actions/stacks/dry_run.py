@@ -13,6 +13,7 @@ from meshswarm.actions.stacks.changes import project_paths, renews_certificate, 
 from meshswarm.actions.stacks.contents import sealed_again, trial_commands
 from meshswarm.actions.stacks.deployed_files import check_project
 from meshswarm.actions.stacks.folder_sending import with_contents
+from meshswarm.actions.stacks.folder_volumes import present_specs
 from meshswarm.actions.stacks.moving_in import find_old
 from meshswarm.actions.stacks.prefetch import changed_specs, refuse_missing_images
 from meshswarm.actions.stacks.prepare import USUAL, Choices, check_data, in_part, prepare
@@ -24,10 +25,11 @@ from meshswarm.actions.standby.examination import has_moved_tag
 from meshswarm.actions.standby.protection import protected, with_declared
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
-from meshswarm.errors import Conflict, Invalid, MeshswarmError
+from meshswarm.errors import Conflict, Denied, Invalid, MeshswarmError
 from meshswarm.forecast.forecast import Forecast, Question, forecast_with_view
-from meshswarm.formats.wording import count
+from meshswarm.formats.wording import count, listed
 from meshswarm.ids import Index
+from meshswarm.model.access import AccessRole
 from meshswarm.model.databases import POSTGRES, database_of
 from meshswarm.model.image import familiar
 from meshswarm.model.resolve import Resolve
@@ -78,6 +80,7 @@ async def dry_run(
     Report the warnings of the deploy, and which images it would build.
     """
     view = after = await client.read()
+    _refuse_hidden_values(client, view, loaded)
     try:
         if choices.project is not None and not choices.replace:
             await check_project(client, loaded.spec, choices.project)
@@ -134,6 +137,24 @@ async def dry_run(
         before=view,
         after=after,
     )
+
+
+def _refuse_hidden_values(client: Client, view: View, loaded: Loaded) -> None:
+    """Raise `Denied` if the plan depends on values that the client's role cannot read."""
+    member, stack = view.members.get(client.member_id, client.stand_in), loaded.spec.name
+    if member is None or member.access.role is not AccessRole.VIEW:
+        return
+    present = present_specs(view, stack)
+    hidden = {
+        "variables": any(spec.task.environment for spec in present),
+        "secrets": loaded.spec.secrets,
+        "mounted files": loaded.taken,
+    }
+    if present and (kinds := [kind for kind, found in hidden.items() if found]):
+        raise Denied(
+            f"the role `view` cannot compare the {listed(kinds)} of stack {stack} with the file",
+            hint=f"plan with a key that may deploy it: `meshswarm client add NAME --stack {stack}`",
+        )
 
 
 def _change(before: View, after: View, name: str, is_rebuilt: bool) -> str:

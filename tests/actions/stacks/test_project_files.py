@@ -9,8 +9,12 @@ from meshswarm.actions.stacks.project_files import in_words, look
 from meshswarm.cli.main import main
 from meshswarm.compose.convert.project_files import Entry, EntryKind, Taken
 from meshswarm.compose.load import load_project
+from meshswarm.ids import node_id_of
+from meshswarm.mesh import keys
+from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.file import FileForm
 from meshswarm.store.commands import PutStack
+from meshswarm.store.topics.members import PutClientKey
 from tests.support.fake_cluster import FakeClient, cluster_of, then
 
 TEXT = """
@@ -50,6 +54,26 @@ def test_another_content_is_a_change_of_the_service_and_the_same_is_none(client,
         assert main(["deploy", "-d"], client.connect) == 0
         said.append(capsys.readouterr().out.split()[-1])
     assert said == ["created", "unchanged", "updated"]
+
+
+@pytest.mark.parametrize(
+    ("more", "hidden"),
+    [
+        ("volumes: ['./html:/srv:ro']}}", "mounted files"),
+        ("environment: [A=1]}}", "variables"),
+        ("secrets: [key]}}\nsecrets: {key: {file: nginx.conf}}", "secrets"),
+        ("user: web}}", ""),
+    ],
+)
+def test_a_viewer_gets_no_plan_that_needs_hidden_values(client, project, capsys, more, hidden):
+    (project / "compose.yaml").write_text("services: {web: {image: web, " + more)
+    assert main(["deploy", "-d"], client.connect) == 0
+    key, access = keys.generate().public, Access(role=AccessRole.VIEW)
+    client.view = then(client.view, PutClientKey(name="eve", public_key=key, access=access))
+    client.member_id = node_id_of(key)
+    is_refused = main(["plan"], client.connect) != 0
+    is_told = f"`view` cannot compare the {hidden} of stack shop" in capsys.readouterr().err
+    assert is_refused == is_told == bool(hidden)
 
 
 def test_a_missing_file_is_named_before_anything_is_done(client, project, capsys):
