@@ -8,7 +8,7 @@ from statistics import median
 from attrs import evolve
 
 from meshswarm.actions.doctor.engine_checks import check_cgroups, check_engine
-from meshswarm.actions.doctor.finding import Finding, error, findings_of, ok, warning
+from meshswarm.actions.doctor.finding import Finding, Level, error, findings_of, ok, warning
 from meshswarm.actions.doctor.host_facts import (
     DiskFacts,
     HostFacts,
@@ -216,15 +216,23 @@ def with_changed_address(findings: Sequence[Finding], facts: HostFacts) -> Itera
     """
     known = (peer for peer in facts.peers.values() if isinstance(peer, PeerFacts))
     own, node = next((peer for peer in known if peer.is_elsewhere), None), facts.node
+    problems = (finding.problem for finding in findings if finding.problem)
+    unreached = [x for x in problems if own and x.subject == own.name and x.code in _UNREACHED]
+    if own is None or node is None or not unreached:
+        yield from findings
+        return
+    said = f"its address has changed: the host no longer has {own.resolved[0]}"
+    said += f", but {facts.own_address}" if facts.own_address else ""
+    cure = f"put the new address into `listen` and [[peers]] of {node.settings_file}"
+    remedies = run(f"{cure}, and restart the node", own.name)
     for finding in findings:
         problem = finding.problem
-        if own and node and problem and problem.subject == own.name and problem.code in _UNREACHED:
-            said = f"its address has changed: the host no longer has {own.resolved[0]}"
-            said += f", but {facts.own_address}" if facts.own_address else ""
-            cure = f"put the new address into `listen` and [[peers]] of {node.settings_file}"
-            remedies = run(f"{cure}, and restart the node", own.name)
-            yield from findings_of([evolve(problem, more=(said,), remedies=remedies)])
-        else:
+        if problem and problem in unreached:
+            (cause,) = findings_of([evolve(problem, more=(said,), remedies=remedies)])
+            yield evolve(cause, is_first=True)
+        elif problem and problem.code is Code.NO_LEADER and len(facts.peers) == 1:
+            yield from findings_of([evolve(problem, cause=unreached[0].key, remedies=remedies)])
+        elif (finding.check, finding.level) != ("addresses", Level.OK):
             yield finding
 
 

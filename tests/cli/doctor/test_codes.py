@@ -8,11 +8,12 @@ from attrs import evolve
 
 from meshswarm.actions import doctor
 from meshswarm.actions.doctor.cluster_checks import check_cluster
-from meshswarm.actions.doctor.finding import HostCode, warning
+from meshswarm.actions.doctor.finding import HostCode, ok, warning
 from meshswarm.actions.doctor.host_checks import with_changed_address
 from meshswarm.actions.doctor.host_facts import HostFacts, NodeFacts, PeerFacts
 from meshswarm.answers import ManagerMetrics
 from meshswarm.cli.cluster.summary import summary
+from meshswarm.cli.doctor.command import in_words
 from meshswarm.cli.doctor.gather_host import _is_elsewhere
 from meshswarm.model.network import Wire
 from meshswarm.reports.problems.codes import Code
@@ -102,3 +103,9 @@ def test_a_changed_address_is_named_only_if_the_manager_is_not_reached():
     assert first.what.endswith("the host no longer has 192.0.2.3, but 192.0.2.203")
     assert first.hint.startswith("put the new address into `listen`")
     assert not _is_elsewhere("127.0.0.1")
+
+    answers = [one for one in answers_of(*THREE, silent={"n3": False}) if one.name == "n3"]
+    alone = [ok("addresses", "n3"), *check_cluster(evolve(CLUSTER, answers=answers, nodes=()))]
+    lines = list(in_words(list(with_changed_address(alone, host)), None, show_all=False))
+    assert "its address has changed" in lines[0]
+    assert [] == [line for line in lines if "cluster recover" in line or "addresses" in line]
