@@ -4,7 +4,7 @@ import secrets
 import ssl
 from collections.abc import Iterable, Sequence
 
-from attrs import evolve
+from attrs import evolve, frozen
 
 from meshswarm.client import Client
 from meshswarm.cluster.clients.http_access import END, PUT, SIGN
@@ -94,6 +94,16 @@ async def _ask(client: Client, method: str, body: object, *payloads: bytes) -> o
         ) from error
 
 
+@frozen
+class AddedClient:
+    """The result of `add_client`."""
+
+    managers: list[ManagerRow]
+    access: Access
+    before: Access | None
+    """The client's earlier rights; None if the client is new."""
+
+
 async def add_client(
     client: Client,
     name: str,
@@ -101,8 +111,8 @@ async def add_client(
     role: AccessRole,
     stacks: list[str],
     powers: Sequence[str] = (),
-) -> list[ManagerRow]:
-    """Add the client, and return the present managers."""
+) -> AddedClient:
+    """Add the client, or change the rights of a present one with this key."""
     for stack in stacks:
         if not STACK_NAME.fullmatch(stack):
             raise Invalid(
@@ -128,7 +138,7 @@ async def add_client(
         clients[name] = evolve(present, access=access)
         _refuse_without_admin(clients.values())
     await client.propose(PutClientKey(name=name, public_key=public_key, access=access))
-    return managers
+    return AddedClient(managers, access, present.access if present else None)
 
 
 async def revoke_clients(client: Client, names: list[str]) -> list[tuple[str, str]]:

@@ -103,6 +103,15 @@ def test_a_client_with_its_own_key_gets_a_file(
     assert AccessRole.DEPLOY is access_of(client, "anna").role
 
 
+def test_a_change_of_a_present_client_says_what_has_changed(client, capsys):
+    anna = ["client", "add", "anna", "--stack=shop", f"--key={keys.generate().public.decode()}"]
+    assert main(anna, client.connect) == 0
+    capsys.readouterr()
+    assert main([*anna, "--allow=bind"], client.connect) == 0
+    said = "changed anna, whose key and context stay valid: powers none -> bind\n"
+    assert ("", said) == capsys.readouterr()
+
+
 def test_a_name_has_one_key(client: FakeClient, capsys: Capture) -> None:
     assert main(["client", "add", "anna", "--role=admin"], client.connect) == 0
     assert main(["client", "add", "anna", "--role=admin"], client.connect) == 6

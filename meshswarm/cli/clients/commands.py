@@ -20,7 +20,7 @@ from meshswarm.contexts.line import PortableContext, line_of
 from meshswarm.contexts.text import context_text
 from meshswarm.formats.wording import age
 from meshswarm.mesh import keys
-from meshswarm.model.access import AccessRole
+from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.member import Member
 from meshswarm.model.powers import GRANTS
 from meshswarm.pacing.wall_clock import now_ms
@@ -94,7 +94,8 @@ def add(
     On the client's machine, run that command, or paste it into `meshswarm context add -`, which
     hides it from other users. The line in it is a secret, which is kept nowhere else.
 
-    With --key, there is no secret to print: the output is the client's `client.toml`.
+    With --key, there is no secret to print: the output is the client's `client.toml`. If the
+    rights of a present client change, the command only says how.
 
     Example: `meshswarm client add anna --role deploy --stack shop`
     """
@@ -113,11 +114,17 @@ def add(
     public_key = pair.public if pair is not None else (key or "").encode()
     role = role or AccessRole.DEPLOY
     put = partial(add_client, role=role, stacks=stacks or [], powers=powers or [])
-    managers = ask(options, lambda client: put(client, name, public_key))
+    added = ask(options, lambda client: put(client, name, public_key))
+    managers = added.managers
     if pair is None:
-        say(f"{name} may use the cluster with this client.toml, in the folder of client.key:")
         text = context_text(cluster, name, "client.key", managers)
-        show_result(options, {"context": text, "command": None}, text.removesuffix("\n"))
+        document = {"context": text, "command": None}
+        if added.before and (changes := _changes(added.before, added.access)):
+            say(f"changed {name}, whose key and context stay valid: {changes}")
+            show_result(options, document)
+        else:
+            say(f"{name} may use the cluster with this client.toml, in the folder of client.key:")
+            show_result(options, document, text.removesuffix("\n"))
         return
 
     whole = PortableContext(cluster=cluster, client=name, keys=pair, managers=tuple(managers))
@@ -125,6 +132,21 @@ def add(
     say("It is a secret, and is not shown again:")
     command = f"meshswarm context add {line_of(whole)}"
     show_result(options, {"context": line_of(whole), "command": command}, command)
+
+
+def _changes(before: Access, after: Access) -> str:
+    """Return the rights that differ, such as `powers none -> bind`; empty if none do."""
+    old, new = _rights(before), _rights(after)
+    return "; ".join(f"{key} {old[key]} -> {new[key]}" for key in old if old[key] != new[key])
+
+
+def _rights(access: Access) -> dict[str, str]:
+    has_all = access.role is not AccessRole.VIEW and not access.stacks
+    return {
+        "role": access.role.value,
+        "stacks": ", ".join(sorted(access.stacks)) or "all",
+        "powers": "all" if has_all else ", ".join(sorted(access.powers)) or "none",
+    }
 
 
 def _check(name: str, key: str | None) -> None:
