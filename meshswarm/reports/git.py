@@ -9,6 +9,7 @@ from meshswarm.formats.text_codes import HARMS_DATABASE, ON_NO_NODE
 from meshswarm.formats.wording import age, listed
 from meshswarm.model.git import Commit, Drift, GitSource, GitStack, SyncOutcome, summary_of
 from meshswarm.model.task import TaskState
+from meshswarm.store.guards.powers import TO_GRANT
 from meshswarm.store.lookups.git import is_followed, is_mended
 from meshswarm.store.view import View
 
@@ -208,7 +209,13 @@ def stack_remarks(
         found.append(Remark(running))
     if stack.outcome is not SyncOutcome.SUCCEEDED:
         hint = correction(source, stack) if stack.outcome.is_bad else ""
-        found.append(evolve(outcome_remark(stack, names_commit=names_commit), hint=hint))
+        remark = evolve(outcome_remark(stack, names_commit=names_commit), hint=hint)
+        reason, _, grant = stack.reason.rstrip().rpartition(f"\nhint: {TO_GRANT}")
+        if reason and "\n" not in grant:
+            steps = "an admin grants the power, and then tries this commit again"
+            hint = f"{steps}:\n       {plain_line(grant)}\n       {again}"
+            remark = evolve(remark, reason=reason, hint=hint)
+        found.append(remark)
     is_intended = bool(stack.held_by) or not is_followed(view, source)
     changes = {part: one for part, one in stack.drift.items() if one.by != stack.held_by}
     for part, drift in sorted(changes.items())[:NAMED_DRIFT]:

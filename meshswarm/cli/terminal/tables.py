@@ -201,11 +201,17 @@ def _below(
 
 
 def _note_lines(note: str, width: int) -> Iterator[str]:
-    """Wrap each line of a note. The rest of an indented or quoted line begins like that line."""
+    """Wrap each line of a note. The rest of an indented or quoted line begins like that line.
+
+    A line that is a command stays whole, so that it can be copied.
+    """
     for line in note.split("\n"):
         text = re.sub(r"^ +(\| )?", "", line)
         begin = line.removesuffix(text)
-        yield from (begin + part for part in wrapped(text, width - len(begin)))
+        if begin.isspace() and text.startswith("meshswarm "):
+            yield line
+        else:
+            yield from (begin + part for part in wrapped(text, width - len(begin)))
 
 
 def hanging(begin: str, words: str, width: int) -> str:

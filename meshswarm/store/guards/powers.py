@@ -17,6 +17,9 @@ from meshswarm.model.task import Task
 from meshswarm.store.lookups.backups import spec_named
 from meshswarm.store.view import View
 
+TO_GRANT = "an admin grants it with: "
+"""Begins the hint of a refused power, before the command."""
+
 
 def needs_grants(client: str, access: Access) -> bool:
     """Return whether the client has only the powers that `access` names."""
@@ -44,7 +47,7 @@ def check_powers(view: View, name: str, powers: Iterable[str], client: str, acce
         raise Denied(
             f"{name} has power over its host ({listed(missing)}), and no admin has granted "
             f"{client} that",
-            hint=f"an admin grants it with: {grant_command(view, client, access, missing)}",
+            hint=TO_GRANT + grant_command(view, client, access, missing),
         )
 
 
