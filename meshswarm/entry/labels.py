@@ -29,6 +29,12 @@ MAX_PRIORITY = 1_000_000_000
 BY_DEFAULT, BESIDE_HTTP = "meshswarm-default", "meshswarm-beside-http"
 """The resolvers of a route whose file has no `tls`. With the second, its router serves HTTP too."""
 
+GETS_HTTPS = (
+    "its route gets HTTPS, and HTTP redirects there from the first deploy after the certificate "
+    "has arrived; to stay with plain HTTP, write `tls: none`"
+)
+"""The note about a route with `BESIDE_HTTP`. It is no problem."""
+
 _PATH = re.compile(r"http\.(routers|middlewares|services)(\.[\w-]+(\[\d+\])?){2,8}", re.ASCII)
 _OURS = re.compile(r"(enable|docker|swarm|constraint|constraint-label|tags)(\..*)?")
 """The labels by which Traefik finds containers. The cluster does that itself."""
@@ -162,10 +168,7 @@ def _self_signed(routers: Sequence[Router], written: Tree) -> Iterator[str]:
 def _notes(labelled: Labelled, *, has_routers: bool) -> Iterator[str]:
     for key, value in labelled.labels:
         if value == BESIDE_HTTP:
-            yield (
-                "its route gets HTTPS, and HTTP redirects there from the first deploy after the "
-                "certificate has arrived; to stay with plain HTTP, write `tls: none`"
-            )
+            yield GETS_HTTPS
         elif key.startswith(("tcp.", "udp.")):
             yield f"the entry serves only HTTP, not traefik.{key[:3]}: publish a port with `ports`"
         elif key.endswith("frontend.rule") and not has_routers:

@@ -80,11 +80,14 @@ def test_a_running_site_redirects_once_it_has_its_certificate_and_keeps_its_task
     for _ in range(2):
         assert "to stay with plain HTTP, write `tls: none`" in user.deploy(SHOP)
         assert ({"web": ["http", "https"]}, ["shop.example.org"]) == (schemes(user), ordered(user))
+    assert user.listed()["problems"] == []
     key = SealedKey(sealed=b"", key_id="k")
     issued = Issued(chain="", key=key, authority="", not_before_ms=0, not_after_ms=2**42)
     row = Certificate(name="shop.example.org", issued=issued)
     user.client.view = evolve(user.client.view, certificates=Map({row.name: row}))
+    assert user.listed()["certificates"][0]["message"] == "deploy again to redirect HTTP"
     assert "warning" not in user.deploy(SHOP)
+    assert user.listed()["certificates"][0]["message"] == ""
     after = user.client.view.find_service("shop_web")
     assert (SECURE, before.revision, before.spec.task) == (
         schemes(user),

@@ -77,7 +77,7 @@ SECTIONS = (
             "expires_at": "When it expires; `null` if there is none yet",
             "order_at": "When the next order is planned, if one is",
             "failures": "Orders that have failed in a row",
-            "message": "Why the last order failed, or why none is possible",
+            "message": "Why the last order failed, why none is possible, or what to do next",
         },
     ),
 )

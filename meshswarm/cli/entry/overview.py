@@ -7,7 +7,7 @@ import typer
 from attrs import asdict
 
 from meshswarm.actions.entry import closed_port
-from meshswarm.actions.entry_state import certificate_row, route_problems
+from meshswarm.actions.entry_state import certificate_row, route_problems, with_due_redirect
 from meshswarm.cli.terminal.listing import Filter
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.entry.labels import Router
@@ -78,6 +78,10 @@ def document(view: View, statuses: Statuses, at_ms: int) -> dict[str, Any]:
     nodes = [node_row(node, statuses, settings) for node in view.servers() if is_enabled]
     is_floating = settings.address or settings.address_command
     wanted = orders.wanted_names(parts if is_enabled else (), settings)
+    certificates = (
+        certificate_row(view, name, settings, at_ms, is_wanted=name in wanted)
+        for name in sorted({*wanted, *view.certificates})
+    )
     return {
         "enabled": is_enabled,
         "addresses": sorted({str(row["address"]) for row in nodes if row["state"] == "serving"}),
@@ -85,10 +89,7 @@ def document(view: View, statuses: Statuses, at_ms: int) -> dict[str, Any]:
         "nodes": nodes,
         "routes": [route_row(view, part, router) for part in parts for router in part.routers],
         "dns": [domain_row(one, entry.dns.error) for one in entry.dns.domains] if entry else [],
-        "certificates": [
-            certificate_row(view, name, settings, at_ms, is_wanted=name in wanted)
-            for name in sorted({*wanted, *view.certificates})
-        ],
+        "certificates": [with_due_redirect(row, parts) for row in certificates],
         "problems": list(route_problems(view, parts, statuses)),
         "settings": _plain(settings) if entry else None,
     }
