@@ -77,6 +77,21 @@ def test_a_release_that_only_had_to_open_its_port_is_named(user, more, is_busy, 
     assert ["shop_web"] * is_untested == named
 
 
+@pytest.mark.parametrize(
+    ("change", "names"),
+    [
+        ("image: y", ["shop_web"]),
+        ("image: x, labels: [team=a]", []),
+        ("image: x, deploy: {labels: [team=a]}", []),
+    ],
+)
+def test_a_change_of_labels_is_no_release(user, change, names):
+    user.deploy("web: {image: x}")
+    before = user.client.view
+    user.deploy(f"web: {{{change}}}")
+    assert names == list(checks.released(before, user.client.view, ["shop_web"]))
+
+
 def test_the_short_form_gives_a_route_a_redirect_and_certificates(user: User) -> None:
     user.enable()
     user.deploy(ROUTE % "{host: [a.test, B.test], path: /api/, port: 3000, tls: auto}")

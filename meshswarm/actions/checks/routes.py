@@ -253,6 +253,17 @@ async def confirm_routes(client: Client, view: View, stack: StackSpec, tell: Tel
         raise Invalid(message, details=problems, hint="correct the file, and deploy it again")
 
 
+def released(before: View, after: View, names: Iterable[str]) -> Iterator[str]:
+    """Yield those of the services whose tasks a deploy replaces, for more than their labels."""
+    for name in names:
+        old, new = before.service_named(name), after.service_named(name)
+        if old is None or new is None or old.revision == new.revision:
+            continue
+        was, task = old.spec.task, new.spec.task
+        if was == task or was != evolve(task, labels=was.labels):
+            yield name
+
+
 def untested(view: View, names: Iterable[str]) -> Iterator[str]:
     """Yield a note for each of these services whose release has only had to open its port."""
     if ENTRY not in view.service_ids:

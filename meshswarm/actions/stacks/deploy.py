@@ -9,7 +9,7 @@ from meshswarm.actions.builds.choice import chosen_builds
 from meshswarm.actions.checks.after import warn_of_names, warn_of_ports, warn_of_running
 from meshswarm.actions.checks.crowding import warn_of_crowding
 from meshswarm.actions.checks.effect import effect_of
-from meshswarm.actions.checks.routes import confirm_routes, untested
+from meshswarm.actions.checks.routes import confirm_routes, released, untested
 from meshswarm.actions.checks.standby import tell_of_protection
 from meshswarm.actions.events import (
     Accepted,
@@ -82,6 +82,8 @@ class Submitted:
     """The new revision, if the cluster rolls the stack back when it fails."""
     revision: int = 0
     """The stack's revision once the cluster had accepted the deploy; 0 if it has none."""
+    released: Collection[str] = ()
+    """The present services that get a new release."""
     is_whole: bool = True
     """False if `spec` has only the chosen services of the stack."""
 
@@ -224,6 +226,7 @@ async def submit(
         effects=effects,
         without_replicas=loaded.without_replicas,
         folders=new_volumes(before, loaded, spec),
+        released=tuple(released(before, after, (service.name for service in part.services))),
         guarded=guarded,
         revision=revisions.number_of(after, spec.name),
     )
@@ -324,8 +327,7 @@ async def _await_stack(client: Client, stack: Submitted, wait_s: float, tell: Te
         warn_of_names(view, spec.name, known, tell=tell)  # this may be the cause
         raise
     view = await client.read(*TABLES, Table.HTTP_ENTRIES, Table.OBSERVATIONS)
-    updated = (name for name, effect in stack.effects if effect == "updated")
-    for line in (*_ending(view, stack), *untested(view, updated)):
+    for line in (*_ending(view, stack), *untested(view, stack.released)):
         tell(info(line))
     warn_of_names(view, spec.name, known, tell=tell)
     warn_of_running(view, goal.whole, tell)
