@@ -130,3 +130,8 @@ def _dialed(scheme: str, path: str, host: str | None, port: int | None) -> socke
         connection.close()
         raise
     return connection
+
+
+def left_in_words(number: int) -> str:
+    """Return the result of `end_all` in words."""
+    return "1 process or container" if number == 1 else f"{number} processes and containers"

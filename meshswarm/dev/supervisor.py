@@ -18,7 +18,7 @@ from attrs import frozen
 
 from meshswarm.dev import layout as layouts
 from meshswarm.dev.dashboard import forwarding
-from meshswarm.dev.hosts import end_all
+from meshswarm.dev.hosts import end_all, left_in_words
 from meshswarm.dev.layout import Layout, NodeFiles
 from meshswarm.formats.linux_calls import pidfd_open
 from meshswarm.formats.wording import count
@@ -110,7 +110,7 @@ class Supervisor:
             await self._wait_for_none()
         left = end_all(self.layout.nodes())
         nodes = count(len(running), "node")
-        self.tell(f"ended {nodes} and {left} processes and containers of their tasks")
+        self.tell(f"ended {nodes} and {left_in_words(left)}" if left else f"ended {nodes}")
 
     async def _wait_for_none(self) -> None:
         while self._children:

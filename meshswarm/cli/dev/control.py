@@ -7,7 +7,7 @@ from collections.abc import Callable
 from meshswarm.agent.runtimes.procfs import Mark, send
 from meshswarm.cli.terminal.messages import say
 from meshswarm.dev import layout as layouts
-from meshswarm.dev.hosts import Remains, end_all
+from meshswarm.dev.hosts import Remains, end_all, left_in_words
 from meshswarm.dev.layout import Layout, NodeFiles
 from meshswarm.errors import Conflict, Unavailable, WaitTimedOut
 from meshswarm.node import process_files as processes
@@ -24,7 +24,8 @@ def stop(layout: Layout) -> None:
     mark = processes.noted(layout.supervisor)
     if mark is None or not _ends(mark):
         left = end_all(layout.nodes())
-        say(f"ended {left} processes and containers that were left over")
+        if left:
+            say(f"ended {left_in_words(left)} that the cluster had left")
     layouts.forget(layout)
     say(f"stopped; `meshswarm dev --detach --data-dir {layout.root}` resumes it")
 

@@ -206,7 +206,7 @@ async def test_a_cancelled_supervisor_kills_slow_nodes_and_ends_their_tasks(
     with pytest.raises(asyncio.CancelledError):
         await asyncio.sleep(0)
     await nodes.stop()
-    assert ["ended 1 node and 0 processes and containers of their tasks"] == told
+    assert ["ended 1 node"] == told
 
 
 def test_a_node_whose_parent_is_gone_already_does_not_start() -> None:
