@@ -185,6 +185,7 @@ def test_text_codes_keep_the_values_that_releases_have_stored():
         "FAILED_JOB": "job {name} ",
         "TO_REVISION": " to revision ",
         "REFUSED": "refused: ",
+        "TO_GRANT": "an admin grants it with: ",
         "NO_QUORUM": "start the missing managers; only if most managers are lost for good, "
         "with their disks: `meshswarm cluster recover`, on the host of one that is left",
     }

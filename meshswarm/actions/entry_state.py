@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping
 
 from meshswarm.actions.checks.routes import left_outside, reported
-from meshswarm.entry.labels import GETS_HTTPS, site_of
+from meshswarm.entry.labels import awaits_redirect, site_of
 from meshswarm.entry.routing import Routed
 from meshswarm.entry.rules import wildcard_over
 from meshswarm.features.entry.decide import orders
@@ -41,7 +41,7 @@ def with_due_redirect(row: dict[str, object], parts: list[Routed]) -> dict[str, 
     """Return the row of a certificate, with the next step if a route has waited for it."""
     if row["state"] != "valid" or row["message"]:
         return row
-    waiting = (part for part in parts if GETS_HTTPS in site_of(part.source.labelled).notes)
+    waiting = (part for part in parts if awaits_redirect(part.source.labelled))
     hosts = {host for part in waiting for router in part.routers for host in router.certificates}
     is_due = any(row["name"] in (host, wildcard_over(host)) for host in hosts)
     return {**row, "message": "deploy again to redirect HTTP"} if is_due else row
@@ -57,8 +57,7 @@ def route_problems(
         if not (task.networks or task.ports) and any(not b.url for b in part.balancers.values()):
             said.append("the entry cannot reach its tasks: they have no network and no `ports`")
         for why in (*said, *site_of(part.source.labelled).notes):
-            if why != GETS_HTTPS:
-                yield {"service": part.source.name, "message": why}
+            yield {"service": part.source.name, "message": why}
     for service in left_outside(view) if ENTRY in view.service_ids else ():
         why = "it has Traefik labels, but not the entry's network: meshswarm entry enable"
         yield {"service": service.spec.name, "message": why}

@@ -29,12 +29,6 @@ MAX_PRIORITY = 1_000_000_000
 BY_DEFAULT, BESIDE_HTTP = "meshswarm-default", "meshswarm-beside-http"
 """The resolvers of a route whose file has no `tls`. With the second, its router serves HTTP too."""
 
-GETS_HTTPS = (
-    "its route gets HTTPS, and HTTP redirects there from the first deploy after the certificate "
-    "has arrived; to stay with plain HTTP, write `tls: none`"
-)
-"""The note about a route with `BESIDE_HTTP`. It is no problem."""
-
 _PATH = re.compile(r"http\.(routers|middlewares|services)(\.[\w-]+(\[\d+\])?){2,8}", re.ASCII)
 _OURS = re.compile(r"(enable|docker|swarm|constraint|constraint-label|tags)(\..*)?")
 """The labels by which Traefik finds containers. The cluster does that itself."""
@@ -165,11 +159,14 @@ def _self_signed(routers: Sequence[Router], written: Tree) -> Iterator[str]:
             )
 
 
+def awaits_redirect(labelled: Labelled) -> bool:
+    """Return whether a route has HTTPS beside plain HTTP, until a later deploy redirects."""
+    return any(value == BESIDE_HTTP for _, value in labelled.labels)
+
+
 def _notes(labelled: Labelled, *, has_routers: bool) -> Iterator[str]:
-    for key, value in labelled.labels:
-        if value == BESIDE_HTTP:
-            yield GETS_HTTPS
-        elif key.startswith(("tcp.", "udp.")):
+    for key, _ in labelled.labels:
+        if key.startswith(("tcp.", "udp.")):
             yield f"the entry serves only HTTP, not traefik.{key[:3]}: publish a port with `ports`"
         elif key.endswith("frontend.rule") and not has_routers:
             raise Invalid(

@@ -75,3 +75,7 @@ def without_output(text: str) -> str:
         return text
     start = text[: quote.start()] + (quote[1] or "")
     return start + ")" * (start.count("(") - start.count(")"))
+
+
+TO_GRANT = "an admin grants it with: "
+"""Begins the hint of a refused power, which is stored in the reason of a git commit."""

@@ -5,11 +5,10 @@ from collections.abc import Iterator
 from attrs import evolve, frozen
 
 from meshswarm.formats.plain_text import plain_line, plain_text
-from meshswarm.formats.text_codes import HARMS_DATABASE, ON_NO_NODE
+from meshswarm.formats.text_codes import HARMS_DATABASE, ON_NO_NODE, TO_GRANT
 from meshswarm.formats.wording import age, listed
 from meshswarm.model.git import Commit, Drift, GitSource, GitStack, SyncOutcome, summary_of
 from meshswarm.model.task import TaskState
-from meshswarm.store.guards.powers import TO_GRANT
 from meshswarm.store.lookups.git import is_followed, is_mended
 from meshswarm.store.view import View
 
@@ -212,8 +211,8 @@ def stack_remarks(
         remark = evolve(outcome_remark(stack, names_commit=names_commit), hint=hint)
         reason, _, grant = stack.reason.rstrip().rpartition(f"\nhint: {TO_GRANT}")
         if reason and "\n" not in grant:
-            steps = "an admin grants the power, and then tries this commit again"
-            hint = f"{steps}:\n       {plain_line(grant)}\n       {again}"
+            steps = "the cluster tries this commit again once an admin has run"
+            hint = f"{steps}:\n       {plain_line(grant)}"
             remark = evolve(remark, reason=reason, hint=hint)
         found.append(remark)
     is_intended = bool(stack.held_by) or not is_followed(view, source)

@@ -8,7 +8,7 @@ from attrs import evolve
 from meshswarm.actions.checks.default_tls import with_default_tls
 from meshswarm.actions.events import Tell, warn, warning
 from meshswarm.client import Client
-from meshswarm.entry.labels import Router, site_of
+from meshswarm.entry.labels import Router, awaits_redirect, site_of
 from meshswarm.entry.routing import (
     Routed,
     Source,
@@ -223,6 +223,11 @@ def _findings(settings: EntrySettings, parts: Iterable[Routed]) -> tuple[list[st
     warnings: list[str] = []
     for part in parts:
         refused, notes = list(part.problems), list(site_of(part.source.labelled).notes)
+        if awaits_redirect(part.source.labelled):
+            notes.append(
+                "its route gets HTTPS, and HTTP redirects there from the first deploy after the "
+                "certificate has arrived; to stay with plain HTTP, write `tls: none`"
+            )
         for name, router in sorted(wanting_routers([part], settings).items()):
             if not router.secrets and (
                 why := obstacle_to(name, settings, uses_dns=router.uses_dns)

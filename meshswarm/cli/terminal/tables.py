@@ -203,12 +203,12 @@ def _below(
 def _note_lines(note: str, width: int) -> Iterator[str]:
     """Wrap each line of a note. The rest of an indented or quoted line begins like that line.
 
-    A line that is a command stays whole, so that it can be copied.
+    A line that is indented below a hint is a command. It stays whole, so that it can be copied.
     """
     for line in note.split("\n"):
         text = re.sub(r"^ +(\| )?", "", line)
         begin = line.removesuffix(text)
-        if begin.isspace() and text.startswith("meshswarm "):
+        if begin.isspace() and len(begin) >= len(" hint: "):
             yield line
         else:
             yield from (begin + part for part in wrapped(text, width - len(begin)))

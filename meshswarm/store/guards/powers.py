@@ -8,6 +8,7 @@ import shlex
 from collections.abc import Collection, Iterable, Mapping
 
 from meshswarm.errors import Denied
+from meshswarm.formats.text_codes import TO_GRANT
 from meshswarm.formats.wording import listed
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.git import CLIENT_PREFIX
@@ -16,9 +17,6 @@ from meshswarm.model.service import ServiceSpec
 from meshswarm.model.task import Task
 from meshswarm.store.lookups.backups import spec_named
 from meshswarm.store.view import View
-
-TO_GRANT = "an admin grants it with: "
-"""Begins the hint of a refused power, before the command."""
 
 
 def needs_grants(client: str, access: Access) -> bool:

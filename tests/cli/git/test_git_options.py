@@ -257,7 +257,7 @@ def test_ls_quotes_the_ends_of_a_reason_in_lines(git, monkeypatch, width):
         assert text in " ".join(shown.split())
 
 
-def test_ls_gives_one_hint_with_whole_commands_for_a_refused_power(git, monkeypatch):
+def test_ls_gives_one_hint_with_a_whole_command_for_a_refused_power(git, monkeypatch):
     monkeypatch.setattr("meshswarm.cli.terminal.output.terminal_width", lambda _: 60)
     git.add("--path a")
     git.view = polled(git.view, a="refused")
@@ -265,8 +265,7 @@ def test_ls_gives_one_hint_with_whole_commands_for_a_refused_power(git, monkeypa
     git.change("a", reason=f"a_web has power over its host\nhint: an admin grants it with: {grant}")
     shown = git("ls")
     assert shown.count("hint:") == 1
-    commands = [line.strip() for line in shown.splitlines()[-2:]]
-    assert commands == [grant, "meshswarm git sync myapps --force --stack a"]
+    assert shown.splitlines()[-1].strip() == grant
 
 
 def test_sync_tells_steps_and_only_new_warnings_and_one_whole_reason(git):
