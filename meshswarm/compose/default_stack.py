@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from attrs import evolve
 
 from meshswarm.compose.attributes.located_value import Cursor, Section
+from meshswarm.compose.convert.build_specs import Build
 from meshswarm.compose.convert.mounts import is_of_project
 from meshswarm.compose.convert.profiles import ALL
 from meshswarm.compose.convert.project_files import Entry, EntryKind, Look
@@ -49,19 +50,32 @@ class WithheldFiles:
         theirs |= self._real([posixpath.join(project.directory, ".env")])
         self.paths = frozenset(theirs - self._real(project.env_files))
         self.left_out: set[str] = set()
-        """The paths that `look` has left out of a folder."""
+        """The paths that were left out of a mounted folder or a build's context."""
 
     def look(self, path: str, limit: int) -> tuple[Entry, ...]:
         """List a path like `Look`, without the withheld files."""
         if not (top := self._look(path, 1)) or top[0].kind is not EntryKind.FOLDER:
             return top
-        folder = top[0].real_path.rstrip("/") + "/"
-        inside = {file for file in self.paths if file.startswith(folder)}
-        self.left_out |= inside
+        inside = self._leave_out(top[0])
         if limit == 1:
             return top
         entries = self._look(path, limit + len(inside))
-        return tuple(entry for entry in entries if folder + entry.path not in inside)[:limit]
+        return tuple(entry for entry in entries if entry.path not in inside)[:limit]
+
+    def from_context(self, build: Build) -> Build:
+        """Return the build with the withheld files of its context."""
+        try:
+            top = self._look(build.folder, 1) if build.folder else ()
+        except OSError:  # the build reports that
+            return build
+        return evolve(build, withheld=self._leave_out(top[0])) if top else build
+
+    def _leave_out(self, folder: Entry) -> frozenset[str]:
+        """Record the withheld files in a folder, and return their paths relative to it."""
+        start = folder.real_path.rstrip("/") + "/"
+        inside = {file for file in self.paths if file.startswith(start)}
+        self.left_out |= inside
+        return frozenset(file.removeprefix(start) for file in inside)
 
     def refuse_uses(self, root: Section, owner: str) -> None:
         """Report each place that names a withheld file. `owner` is the default stack."""

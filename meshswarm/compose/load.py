@@ -71,7 +71,7 @@ class Loaded:
     folders: tuple[FolderUse, ...] = ()
     """The mounts of the project's folders."""
     withheld: frozenset[str] = frozenset()
-    """The real paths of the default stack's variables and secrets, which those folders lack."""
+    """The real paths of the default stack's private files, which folders and builds lack."""
     directory: str = ""
     """The absolute path of the project's folder."""
     rollback_on_failure: bool = True
@@ -258,13 +258,17 @@ def _made(cursor: Cursor, project: Project, read: Read, look: Look | None) -> Lo
         if section.get("scale") is None
         and ((deploy := section.get("deploy")) is None or deploy.get("replicas") is None)
     )
+    whole = with_shared_folders(with_cron_jobs(with_backups(spec, root), root), folders)
+    builds = builds_of(root, spec)
+    if withheld is not None:
+        builds = tuple(map(withheld.from_context, builds))
     return Loaded(
-        spec=with_shared_folders(with_cron_jobs(with_backups(spec, root), root), folders),
+        spec=whole,
         files=files,
         warnings=(),
         without_replicas=silent,
         left_out=frozenset(f"{name}_{entry.key}" for entry in cursor.session.left_out),
-        builds=builds_of(root, spec),
+        builds=builds,
         taken=taken,
         writable=writable,
         folders=folders,

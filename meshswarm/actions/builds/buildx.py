@@ -7,6 +7,7 @@ import tempfile
 from collections.abc import Callable
 from contextlib import suppress
 
+from meshswarm.actions.builds.context import exposed_paths
 from meshswarm.compose.convert.build_specs import Build
 from meshswarm.errors import Invalid, MeshswarmError
 from meshswarm.features.builds.agent.output import Step
@@ -24,6 +25,12 @@ def check(build: Build, *, is_on_node: bool) -> None:
     if is_on_node:
         hint = f"deploy without --build-on, {other}"
         raise Invalid(f"{needs}, which nodes do not use", where=build.where, hint=hint)
+    if build.withheld and (exposed := ", ".join(exposed_paths(build))):
+        raise Invalid(
+            f"{needs}, which would get the variables or secrets of the folder's default stack",
+            where=build.where,
+            hint=f"list {exposed} in {build.folder}/.dockerignore",
+        )
     if not _is_installed():
         hint = f"install the package docker-buildx or docker-buildx-plugin, {other}"
         raise Invalid(f"{needs}, which is not installed", where=build.where, hint=hint)

@@ -6,11 +6,13 @@ import os
 import posixpath
 import re
 import tarfile
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from fnmatch import fnmatchcase
 from itertools import accumulate
 from pathlib import Path
 from typing import IO
+
+from attrs import evolve
 
 from meshswarm.actions.stacks.project import read
 from meshswarm.agent.disk_space import SCRATCH_HINT, scratch_folder
@@ -28,9 +30,15 @@ _WILDCARDS = {"**/": "(?:.*/)?", "**": ".*", "*": "[^/]*", "?": "[^/]"}
 # The SDK's matcher is not used: unlike Docker, it ignores case and misses exceptions with
 # wildcards.
 class Ignored:
-    """The patterns of a file with this `text`. `where` names the file in errors."""
+    """The patterns of a file with this `text`. `where` names the file in errors.
 
-    def __init__(self, text: str, where: str = ".dockerignore") -> None:
+    The paths in `withheld` are left out whatever the patterns say.
+    """
+
+    def __init__(
+        self, text: str, where: str = ".dockerignore", withheld: Container[str] = ()
+    ) -> None:
+        self._withheld = withheld
         self._rules: list[tuple[re.Pattern[str], bool]] = []
         self._exceptions: list[str] = []
         """The beginning of each exception, up to its first wildcard."""
@@ -49,6 +57,8 @@ class Ignored:
 
     def __contains__(self, path: str) -> bool:
         """Return whether the last pattern that matches the path or a parent leaves it out."""
+        if path in self._withheld:
+            return True
         paths = list(accumulate(path.split("/"), posixpath.join))
         rules = reversed(self._rules)
         return next((ignores for rule, ignores in rules if any(map(rule.fullmatch, paths))), False)
@@ -134,6 +144,12 @@ def used_paths(build: Build, text: str) -> list[str]:
     return sorted(paths)
 
 
+def exposed_paths(build: Build) -> list[str]:
+    """Return the withheld paths that a builder would see if it read the context by itself."""
+    ignored = _ignored(evolve(build, withheld=frozenset()))
+    return sorted(path for path in build.withheld if path not in ignored)
+
+
 def _matches(folder: Path, pattern: str) -> Iterator[Path]:
     """Yield the matches of a pattern, and the links on its way. A link may leave the context."""
     first, _, rest = pattern.partition("/")
@@ -164,8 +180,8 @@ def _ignored(build: Build) -> Ignored:
     own = [Path(f"{_path_of(build)}.dockerignore")] if build.inline is None else []
     for path in (*own, Path(build.folder, ".dockerignore")):
         if (text := _text(path)) is not None:
-            return Ignored(text, str(path))
-    return Ignored("")
+            return Ignored(text, str(path), build.withheld)
+    return Ignored("", withheld=build.withheld)
 
 
 def _paths(root: Path, prefix: str, ignored: Ignored) -> Iterator[str]:

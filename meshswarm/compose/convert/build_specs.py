@@ -44,6 +44,8 @@ class Build:
     contexts: Mapping[str, str] = Factory(dict)
     buildx_options: Mapping[str, tuple[str, ...]] = Factory(dict)
     """The options of `docker buildx build` for each further attribute that needs buildx."""
+    withheld: frozenset[str] = frozenset()
+    """The paths in the context that the image must not get: the secrets of another stack."""
 
     @property
     def image(self) -> str:

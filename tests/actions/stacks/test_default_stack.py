@@ -5,6 +5,8 @@ import tarfile
 
 import pytest
 
+from meshswarm.actions.builds import buildx
+from meshswarm.actions.builds.context import ADDED_DOCKERFILE, exposed_paths, pack
 from meshswarm.actions.stacks.folder_sending import _due
 from meshswarm.actions.stacks.project import find_project, load
 from meshswarm.cli.main import main
@@ -79,6 +81,29 @@ def test_secrets_of_productions_own_compose_file_are_left_out(shop):
     (shop / "live.yaml").write_text("secrets: {pay: {file: ./pay.key}}")
     (shop / "pay.key").write_text("key")
     assert sent("stage.env") == {"live.yaml", *OF_STAGING}
+
+
+def build_of(shop, more=""):
+    how = f"build: {{context: ., dockerfile_inline: 'FROM scratch'{more}}}"
+    (shop / "compose.yaml").write_text(TEXT.replace('volumes: [".:/app:ro"]', how))
+    (build,) = load(find_project(env_files=["stage.env"])).builds
+    return build
+
+
+def test_the_context_of_a_build_lacks_productions_files(shop):
+    context = io.BytesIO()
+    pack(build_of(shop), "FROM scratch", context)
+    with tarfile.open(fileobj=io.BytesIO(context.getvalue())) as packed:
+        assert set(packed.getnames()) == {".", ADDED_DOCKERFILE, *OF_STAGING}
+
+
+def test_buildx_is_refused_until_it_ignores_productions_files(shop):
+    build = build_of(shop, ", secrets: [db_password]")
+    with pytest.raises(Invalid) as raised:
+        buildx.check(build, is_on_node=False)
+    assert raised.value.hint.startswith("list .env, db_password.txt in ")
+    (shop / ".dockerignore").write_text(".env\n*.txt\n")
+    assert exposed_paths(build) == []
 
 
 def test_the_deploy_names_what_it_leaves_out(shop, capsys):
