@@ -258,8 +258,8 @@ def remove_volumes(
 ) -> None:
     """Delete volumes with their data.
 
-    If several nodes have a volume of that name, choose with `--node`. Its standby copies and
-    snapshots are deleted too.
+    If several nodes have a volume of that name, choose with `--node`. Its standby copies are
+    deleted too. Snapshots go with the last volume of their group.
 
     Example: `meshswarm volume rm shop_data`
     """
