@@ -5,6 +5,7 @@ commands in staging can read all files that were sent to it.
 """
 
 import posixpath
+import re
 from collections.abc import Iterable, Iterator
 
 from attrs import evolve
@@ -16,6 +17,7 @@ from meshswarm.compose.convert.profiles import ALL
 from meshswarm.compose.convert.project_files import Entry, EntryKind, Look
 from meshswarm.compose.project import Asked, Project, find
 from meshswarm.compose.source.assembly import Read
+from meshswarm.compose.source.yaml_source import Scalar
 from meshswarm.errors import Invalid, NotFound
 from meshswarm.model.volume import MountKind
 
@@ -46,7 +48,7 @@ class WithheldFiles:
     ) -> None:
         self._look, self._directory = look, project.directory
         theirs = self._real(path for other in defaults for path, _ in _private_files(other))
-        theirs -= self._real(path for path, _ in _private_files(root))
+        theirs -= self._real(path for path, place in _private_files(root) if not _forgotten(place))
         theirs |= self._real([posixpath.join(project.directory, ".env")])
         self.paths = frozenset(theirs - self._real(project.env_files))
         self.left_out: set[str] = set()
@@ -83,6 +85,8 @@ class WithheldFiles:
             if self._real([path]) & self.paths:
                 shown = posixpath.relpath(path, self._directory)
                 way = f"write `${{NAME:-./{shown}}}`, and set NAME in this stack's env file"
+                if variable := _forgotten(place):
+                    way = f"set {variable} in this stack's env file"
                 if shown == ".env":
                     way += "; to share it, put `--env-file .env` before the other env files"
                 place.fault(
@@ -100,6 +104,13 @@ class WithheldFiles:
                 continue
             found |= {entry.real_path for entry in entries if entry.kind is EntryKind.FILE}
         return found
+
+
+def _forgotten(place: Cursor) -> str:
+    """Return the unset variable whose default has chosen the path at this place; "" if none has."""
+    written = place.node.written if isinstance(place.node, Scalar) else ""
+    names = re.findall(r"\$\{(\w+):?-", written)
+    return next((name for name in names if not place.variable(name)), "")
 
 
 def _services(root: Section) -> tuple[Section, ...]:

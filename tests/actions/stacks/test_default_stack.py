@@ -134,3 +134,13 @@ def test_naming_a_file_of_production_is_refused(shop, old, new, file):
 def test_env_is_shared_if_the_command_names_it(shop):
     (shop / "compose.yaml").write_text(TEXT.replace("${ENV_FILE:-.env}", ".env"))
     assert sent(".env", "stage.env") == {".env", *OF_STAGING}
+
+
+def test_a_forgotten_variable_does_not_give_staging_productions_secret(shop):
+    forgetful = STAGE.replace("PASSWORD_FILE", "OTHER")
+    (shop / "stage.env").write_text(forgetful)
+    with pytest.raises(Invalid) as raised:
+        sent("stage.env")
+    assert "must not get: set PASSWORD_FILE in this stack's env file" in str(raised.value)
+    (shop / "stage.env").write_text(f"{forgetful}PASSWORD_FILE=db_password.txt\n")
+    assert sent("stage.env") == {"db_password.txt", *OF_STAGING}
