@@ -60,7 +60,7 @@ STATES = (
         with_jobs,
         LED,
         {
-            "job-new": ("/ui/jobs/s_report", "s_report has not run yet. Its next run is on"),
+            "job-new": ("/ui/jobs/s_report", "s_report has not run yet. Its next run is at"),
             "job": ("/ui/jobs/s_backup", "Run 2 of job s_backup failed."),
         },
     ),
