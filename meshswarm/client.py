@@ -9,6 +9,7 @@ the pair (client id, sequence), so a command that is sent again is applied only 
 section 6.3).
 """
 
+import asyncio
 import logging
 import os
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
@@ -41,7 +42,6 @@ from meshswarm.model.member import Member
 from meshswarm.model.pipe import PipeRequest
 from meshswarm.model.roster import KnownManager, Roster
 from meshswarm.pacing import wall_clock
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.outcome import Outcome, outcome_of
 from meshswarm.store.view import Key, Table, View
 from meshswarm.store.view_encoding import decode_view
@@ -336,7 +336,7 @@ class Client(ManagerCalls):
                 try:
                     opened = link.stream(Lane.BULK, "pipe", body)
                     chunks = await stack.enter_async_context(opened)
-                    async with time_limit(self._patience.limit_s):
+                    async with asyncio.timeout(self._patience.limit_s):
                         await anext(chunks)
                 except Unavailable as error:
                     await stack.aclose()

@@ -1,5 +1,6 @@
 """Add, test and remove receivers of alerts."""
 
+import asyncio
 import os
 from contextlib import aclosing
 
@@ -8,7 +9,6 @@ from meshswarm.errors import MeshswarmError, NotFound, WaitTimedOut
 from meshswarm.ids import digest_id
 from meshswarm.model.alert import DELIVERY_S, SEALED_RECEIVER, Receiver, ReceiverKind
 from meshswarm.model.alert_target import Payload, webhook_of, with_payload, words_of
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.topics.alerts import CheckReceiver, PutReceiver, RemoveReceiver
 from meshswarm.store.view import Table
@@ -53,7 +53,7 @@ async def check_receiver(client: Client, name: str) -> None:
     test_id = digest_id("test", os.urandom(16))
     await client.propose(CheckReceiver(name=name, id=test_id))
     try:
-        async with time_limit(TEST_S):
+        async with asyncio.timeout(TEST_S):
             row = await _tested(client, name)
     except TimeoutError:
         raise WaitTimedOut(

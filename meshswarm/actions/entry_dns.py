@@ -1,5 +1,6 @@
 """Give the entry a DNS provider, after showing what the leader would change there."""
 
+import asyncio
 from contextlib import aclosing, suppress
 from typing import Any
 
@@ -11,7 +12,6 @@ from meshswarm.formats import codec
 from meshswarm.formats.wording import listed
 from meshswarm.mesh.peers import Lane
 from meshswarm.model.entry import DNS_PREVIEW, DNS_PROVIDERS, ENTRY, DnsReport, DnsSettings
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.lookups.backups import RESUME, is_held
 from meshswarm.store.topics.entry import ConfigureDns
 from meshswarm.store.versions import WITH_DNS, managers_know
@@ -42,7 +42,7 @@ async def follow(client: Client, dns: DnsSettings) -> DnsReport:
     hint = "the settings are stored, and the leader goes on trying; see `meshswarm entry ls`"
     await client.propose(ConfigureDns(dns=dns))
     with suppress(TimeoutError):
-        async with time_limit(WAIT_S), aclosing(client.watch(Table.HTTP_ENTRIES)) as views:
+        async with asyncio.timeout(WAIT_S), aclosing(client.watch(Table.HTTP_ENTRIES)) as views:
             async for view in views:
                 if (row := view.http_entries[ENTRY]).settings.dns == dns and row.dns.is_current:
                     return _checked(row.dns, hint)

@@ -24,7 +24,6 @@ from meshswarm.model.host_data import LOOK_METHOD, SPECIAL_FILES, Content, PathL
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.stack import StackSpec
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.apply import apply_command
 from meshswarm.store.lookups.disks import held_on
 from meshswarm.store.lookups.standby import members_of, sets_by_volume
@@ -208,7 +207,7 @@ async def _looks(client: Client, view: View, paths: list[str], tell: Tell) -> Lo
             silent.append(node.name)
             return
         try:
-            async with turns, time_limit(ANSWER_S):
+            async with turns, asyncio.timeout(ANSWER_S):
                 link = await client.reach(node.id)
                 reply = await link.call(LOOK_METHOD, paths, timeout_s=ANSWER_S)
             answers: list[PathLook] = codec.structure(reply.body, list[PathLook], lenient=True)

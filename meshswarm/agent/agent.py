@@ -45,7 +45,6 @@ from meshswarm.model.node import NodeDescription
 from meshswarm.model.roster import Roster
 from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.network import trial
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.assignments import AssignmentChange
 
 log = logging.getLogger(__name__)
@@ -257,7 +256,7 @@ class Agent:
     async def announce_restart(self, restart_ms: int, timeout_s: float) -> None:
         """Ask the cluster, before stopping, to leave this node's tasks alone for `restart_ms`."""
         try:
-            async with time_limit(timeout_s):
+            async with asyncio.timeout(timeout_s):
                 await self.session.announce_restart(restart_ms)
         except (TimeoutError, MeshswarmError) as error:
             log.warning("stopping without an announcement: %s", str(error) or "no answer")
@@ -277,7 +276,7 @@ class Agent:
     async def stop_tasks(self, timeout_s: float) -> None:
         """Stop and remove all tasks, since this node no longer belongs to the cluster."""
         try:
-            async with time_limit(timeout_s):
+            async with asyncio.timeout(timeout_s):
                 await self.supervisor.end_all()
                 # The regular sweep would come too late. Only the real Docker runtime has networks.
                 if sweep := getattr(self.runtimes.get(RuntimeKind.DOCKER), "sweep_networks", None):

@@ -1,5 +1,6 @@
 """Read the last line that an ended task wrote, so that its status can say why it failed."""
 
+import asyncio
 import logging
 import re
 
@@ -7,7 +8,6 @@ from meshswarm.agent.runtimes.interface import LogLine, Runtime, RuntimeFailure,
 from meshswarm.agent.task_record import TaskRecord
 from meshswarm.ids import TaskId
 from meshswarm.model.task import Reason, TaskState, TaskStatus
-from meshswarm.pacing.timeouts import time_limit
 
 log = logging.getLogger(__name__)
 
@@ -41,7 +41,7 @@ async def last_line(runtime: Runtime, task_id: TaskId) -> str:
     """Return the task's last line of output, or "" if there is none or the log cannot be read."""
     newest: dict[Stream, LogLine] = {}
     try:
-        async with time_limit(DEADLINE_S):
+        async with asyncio.timeout(DEADLINE_S):
             async for group in runtime.logs(task_id, follow=False, tail=TAIL, since_ms=0):
                 newest |= {line.stream: line for line in group if line.text.strip()}
     except RuntimeFailure as failure:

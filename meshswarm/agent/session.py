@@ -32,7 +32,6 @@ from meshswarm.mesh.requests import Chunk, whole_of
 from meshswarm.model.file import FileUse
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.roster import KnownManager, Roster
-from meshswarm.pacing.timeouts import time_limit, time_limit_at
 from meshswarm.store.assignments import AssignmentChange, SessionHello
 from meshswarm.store.commands import Command, RegisterNode, encode_command
 from meshswarm.store.outcome import outcome_of
@@ -343,7 +342,7 @@ class Session:
             await self.before_registering()
         async with link.stream(Lane.DATA, "session.open", codec.unstructure(hello)) as chunks:
             try:
-                async with time_limit(OPEN_TIMEOUT_S):
+                async with asyncio.timeout(OPEN_TIMEOUT_S):
                     first = await anext(chunks)
             except (TimeoutError, StopAsyncIteration) as error:
                 raise Unavailable(f"{manager.name} did not open a session") from error
@@ -373,7 +372,7 @@ class Session:
         loop = asyncio.get_running_loop()
         while True:
             try:
-                async with time_limit_at(self._heartbeats.dead_s):
+                async with asyncio.timeout_at(self._heartbeats.dead_s):
                     chunk = await anext(chunks)
             except TimeoutError as error:
                 self._heartbeats = self._heartbeats.awake_until(loop.time())
@@ -429,7 +428,7 @@ class Session:
         """Register again whenever the description of the host has changed."""
         while True:
             with suppress(TimeoutError):
-                async with time_limit(DESCRIBE_INTERVAL_S):
+                async with asyncio.timeout(DESCRIBE_INTERVAL_S):
                     await self._is_outdated.wait()
                     self._is_outdated.clear()
                     self._description = None

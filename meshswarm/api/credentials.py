@@ -10,7 +10,6 @@ from meshswarm.api.backend import Backend
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.credential import CredentialKind, credential_id, digest_of
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.handlers.credentials import holder_of
 from meshswarm.store.view import Table
 
@@ -110,7 +109,7 @@ class Credentials:
             done, self._next_catch_up = self._next_catch_up, asyncio.Event()
             try:
                 with suppress(MeshswarmError, TimeoutError):  # `catch_up` then returns False
-                    async with time_limit(CATCH_UP_TIMEOUT_S):
+                    async with asyncio.timeout(CATCH_UP_TIMEOUT_S):
                         await self._backend.read()
                     self._catch_ups += 1
             finally:

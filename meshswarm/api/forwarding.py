@@ -17,7 +17,6 @@ from meshswarm.errors import Conflict, Denied, MeshswarmError, NotFound, Unavail
 from meshswarm.mesh.links import Link
 from meshswarm.mesh.peers import Lane
 from meshswarm.mesh.requests import Chunk
-from meshswarm.pacing.timeouts import time_limit
 
 BUSY_PAUSE_S = 0.02
 """The pause before input is offered again to a server that has no space for it."""
@@ -90,7 +89,7 @@ class Forwarder:
         tries = Attempts(sorted(self._links, key=lambda one: not one.is_up), PATIENCE)
         while (link := await tries.next()) is not None:
             try:
-                async with AsyncExitStack() as attempt, time_limit(TRY_S):
+                async with AsyncExitStack() as attempt, asyncio.timeout(TRY_S):
                     chunks = await attempt.enter_async_context(link.stream(Lane.BULK, OPEN, name))
                     await anext(chunks)
                     stack.push_async_exit(attempt.pop_all())

@@ -15,7 +15,6 @@ from meshswarm.api.login import HOME, cookie_name
 from meshswarm.errors import Denied, Unavailable
 from meshswarm.model.credential import CredentialKind
 from meshswarm.pacing.loop_turns import Turns
-from meshswarm.pacing.timeouts import time_limit
 
 REQUESTS_PER_TURN = 16
 """How many requests over TCP and tunnels may begin in one turn of the event loop."""
@@ -72,7 +71,7 @@ class Gate:
 
     async def _while_valid(self, login: Login, scope: Scope, receive: Receive, send: Send) -> None:
         """Run the handler, and cut it off with its connection when the login ends."""
-        limit = time_limit(None)
+        limit = asyncio.timeout(None)
         try:
             async with limit:
 

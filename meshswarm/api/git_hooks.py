@@ -24,7 +24,6 @@ from meshswarm.errors import Denied, MeshswarmError
 from meshswarm.features.git.leader.keys import webhook_secret
 from meshswarm.model.git import GitSource
 from meshswarm.model.git_messages import HOOKS
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.lookups.git import find_source, is_followed
 from meshswarm.store.topics.git import SyncSource
 
@@ -80,7 +79,7 @@ class GitHooks:
         name = request.path_params["source"]
         is_current = await request.state.credentials.catch_up()
         try:
-            async with time_limit(BODY_S):
+            async with asyncio.timeout(BODY_S):
                 payload = await _verified(request, (await self._secret(name)).encode())
         except (TimeoutError, ClientDisconnect):
             return _answer(408, f"the body of a webhook must arrive within {BODY_S:g} s")

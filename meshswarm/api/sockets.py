@@ -14,8 +14,6 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
-from meshswarm.pacing.timeouts import time_limit
-
 log = logging.getLogger("meshswarm.api")
 
 BACKLOG = 1_024
@@ -103,7 +101,7 @@ async def refuse(
     """
     loop = asyncio.get_running_loop()
     with suppress(OSError):
-        async with time_limit(LINGER_S):
+        async with asyncio.timeout(LINGER_S):
             head = await loop.sock_recv(caller, 1 << 16)
             page = for_browser if _ASKS_FOR_PAGE.search(head) else b""
             await loop.sock_sendall(caller, page or closing_answer(status, message))

@@ -15,7 +15,6 @@ from meshswarm.api.sockets import refuse
 from meshswarm.api.tls import Tls
 from meshswarm.errors import MeshswarmError
 from meshswarm.model.addresses import is_loopback
-from meshswarm.pacing.timeouts import time_limit
 
 log = logging.getLogger("meshswarm.api")
 
@@ -63,7 +62,7 @@ class TcpPort:
         """Hand the connection to the HTTP server, or close it."""
         is_served = False
         try:
-            async with time_limit(HANDSHAKE_S):
+            async with asyncio.timeout(HANDSHAKE_S):
                 is_served = await self._handed_over(caller, host)
         except OSError as error:  # a timeout, a failed handshake, or a caller that went away
             log.debug("no HTTP connection with %s: %r", host, error)

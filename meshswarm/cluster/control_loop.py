@@ -22,7 +22,6 @@ from meshswarm.control.scheduling.rebalance import Rounds
 from meshswarm.errors import Unavailable
 from meshswarm.formats.wording import span
 from meshswarm.ids import NodeId, ServiceId, Term
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.commands import Batch, Simple
 from meshswarm.store.topics.nodes import RecordNodeEvent
 from meshswarm.store.view import Key, Table, View
@@ -172,7 +171,7 @@ class ControlLoop:
         last = self._driver.core.status().last_index
         while self._leads.is_set() and self._driver.feed.view.index < last:
             try:
-                async with time_limit(RETRY_S):
+                async with asyncio.timeout(RETRY_S):
                     await self._driver.applied(last)
             except TimeoutError:
                 continue
@@ -273,7 +272,7 @@ class ControlLoop:
 
     async def _sleep(self, watch: Watch, pause_s: float) -> None:
         try:
-            async with time_limit(pause_s):
+            async with asyncio.timeout(pause_s):
                 await watch.wait()
         except TimeoutError:
             return

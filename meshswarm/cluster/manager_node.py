@@ -49,7 +49,6 @@ from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.keys import KeyPair, raw
 from meshswarm.mesh.peers import Lane, Peer
 from meshswarm.mesh.requests import Reply, Request
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.raft.core import RaftCore
 from meshswarm.raft.messages import Message
@@ -380,7 +379,7 @@ class ManagerNode:
         if status.leader != status.id or len(status.conf.voters) == 1:
             return
         try:
-            async with time_limit(timeout_s):
+            async with asyncio.timeout(timeout_s):
                 leader, term = await self.proposals.hand_over_here(None)
             log.info("handed leadership over leader=%s term=%d", leader, term)
         except (TimeoutError, Unavailable) as error:

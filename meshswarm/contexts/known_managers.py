@@ -22,7 +22,6 @@ from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.links import Link
 from meshswarm.mesh.peers import Lane, Peer
 from meshswarm.model.roster import KnownManager, Roster
-from meshswarm.pacing.timeouts import time_limit
 
 FRESH_S = 60.0
 """How long the managers of a cluster are not asked for again."""
@@ -132,7 +131,7 @@ async def _ask(clients: _Clients, managers: Sequence[Peer]) -> Known | None:
     async with asyncio.TaskGroup() as group:
         asked = [group.create_task(ask(link), name=link.peer.name) for link in client.links]
         try:
-            async with time_limit(ASK_S):
+            async with asyncio.timeout(ASK_S):
                 for _ in asked:
                     if (known := await answers.get()) is not None:
                         return known

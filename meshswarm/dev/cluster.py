@@ -22,7 +22,6 @@ from meshswarm.model.task import Reason, Task, TaskState
 from meshswarm.model.volume import LostNode
 from meshswarm.node import process_files as processes
 from meshswarm.node.process_files import Pulse
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.view import Table, View
 
 START_S = 30.0
@@ -139,7 +138,7 @@ async def wait_until_up(client: Client, layout: Layout, tell: Callable[[str], No
     :raises WaitTimedOut: if that takes too long.
     """
     try:
-        async with time_limit(START_S):
+        async with asyncio.timeout(START_S):
             leader = await _leader(client, layout)
             tell(f"{leader.name} leads in term {leader.term}")
             await _all_ready(client, layout, tell)
@@ -207,7 +206,7 @@ async def cost_of_losing_leader(client: Client, aim: Callable[[str], Callable[[]
             hint=f"meshswarm dev start {old.name}",
         )
     try:
-        async with time_limit(COST_S):
+        async with asyncio.timeout(COST_S):
             new = await _next_leader(client, old)
             leader_s = clock() - began
             left_over, replaced_at = await _follow(client, lost) if lost.left else ((), None)
@@ -242,7 +241,7 @@ async def _follow(client: Client, recovery: Recovery) -> tuple[tuple[Task, ...],
     clock = asyncio.get_running_loop().time
     elected_at, replaced_at = clock(), None
     with suppress(TimeoutError):  # the remaining tasks have had their time
-        async with time_limit(None) as limit, aclosing(client.watch()) as views:
+        async with asyncio.timeout(None) as limit, aclosing(client.watch()) as views:
             async for view in views:
                 before, recovery = recovery, recovery.after(view)
                 if len(recovery.left) < len(before.left):

@@ -23,7 +23,6 @@ from meshswarm.dev.layout import Layout, NodeFiles
 from meshswarm.formats.linux_calls import pidfd_open
 from meshswarm.formats.wording import count
 from meshswarm.node import process_files as processes
-from meshswarm.pacing.timeouts import time_limit
 
 STOP_S = 1.5
 """The time that nodes have to stop before they are killed.
@@ -102,7 +101,7 @@ class Supervisor:
             child.process.send_signal(signal.SIGTERM)
             child.process.send_signal(signal.SIGCONT)  # a paused node could not stop
         try:
-            async with time_limit(STOP_S):
+            async with asyncio.timeout(STOP_S):
                 await self._wait_for_none()
         except TimeoutError:
             for child in self._children.values():

@@ -20,7 +20,6 @@ from meshswarm.mesh.outgoing_calls import OutgoingCalls
 from meshswarm.mesh.peers import Lane
 from meshswarm.mesh.send_queue import Send, SendQueue
 from meshswarm.mesh.shared_state import SharedState, Standing
-from meshswarm.pacing.timeouts import time_limit
 
 logger = logging.getLogger(__name__)
 
@@ -131,7 +130,7 @@ class Channel:
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiting.add(future)
         try:
-            async with time_limit(timeout_s):
+            async with asyncio.timeout(timeout_s):
                 await future
         except TimeoutError:
             raise self._unreachable() from None

@@ -103,7 +103,7 @@ class OutgoingCalls:
     def _look_at_deadlines(self, at: float) -> None:
         """Check the deadlines at that time.
 
-        One timer serves all calls: a timer for each (`time_limit`) would be a third of a
+        One timer serves all calls: a timer for each (`timeout`) would be a third of a
         call's cost.
         """
         if self._timer is not None:

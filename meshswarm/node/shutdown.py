@@ -15,7 +15,6 @@ from meshswarm.mesh.requests import Reply, Request
 from meshswarm.model.ailment import Ailment, AilmentKind
 from meshswarm.node import systemd
 from meshswarm.node.role import RoleWatch
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.settings import Settings
 
 log = logging.getLogger("meshswarm.node")
@@ -74,9 +73,9 @@ async def hand_sets_over_if_stop(settings: Settings, agent: Agent, roles: RoleWa
     agent.symptoms.sources.append(lambda: Ailment(AilmentKind.STOPPING, "its node was stopped"))
     systemd.notify(f"EXTEND_TIMEOUT_USEC={round(1e6 * (limit_s + SPARE_S))}")
     try:
-        async with time_limit(ANSWER_S):
+        async with asyncio.timeout(ANSWER_S):
             await agent.symptoms.report()
-        async with time_limit(limit_s):
+        async with asyncio.timeout(limit_s):
             await _await_tasks(agent)
     except (TimeoutError, MeshswarmError) as error:
         log.warning("the node stops, and its volume groups stay: %s", str(error) or "no answer")
@@ -89,14 +88,14 @@ async def _empty_host(agent: Agent, limit_s: float) -> bool:
     earlier release.
     """
     try:
-        async with time_limit(min(limit_s, ANSWER_S)):
+        async with asyncio.timeout(min(limit_s, ANSWER_S)):
             await agent.session.announce_shutdown()
     except (TimeoutError, MeshswarmError) as error:
         log.warning("the host shuts down, and its tasks stay: %s", str(error) or "no answer")
         return False
     log.info("the host shuts down: waiting up to %g s for its tasks to move", limit_s)
     try:
-        async with time_limit(limit_s):
+        async with asyncio.timeout(limit_s):
             await _await_tasks(agent)
             if agent.traffic is not None:
                 await agent.traffic.drain_host()
@@ -111,7 +110,7 @@ async def _await_tasks(agent: Agent) -> None:
     """Wait until no task is awaited. Raises `TimeoutError` if the cluster stops answering."""
     clock = asyncio.get_running_loop().time
     logged: list[str] = []
-    async with time_limit(ANSWER_S) as silence:
+    async with asyncio.timeout(ANSWER_S) as silence:
         while True:
             try:
                 reply = await agent.session.link.call(Lane.DATA, AWAITED, timeout_s=ANSWER_S)

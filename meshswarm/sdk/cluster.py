@@ -27,7 +27,6 @@ from meshswarm.actions.waiting.wait import WAIT_S, latest_of, views
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, Invalid, MeshswarmError, WaitTimedOut
 from meshswarm.model.pipe import PipeKind, PipeRequest
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.sdk.execution import ExecResult, communicate
 from meshswarm.sdk.streams import CLOSED, Put, Streams
 from meshswarm.store.view import Table, View
@@ -170,7 +169,7 @@ class AsyncCluster:
         task = running_task(view, _full_name(view, target))
         what = f"{argv[0]} in {label(view, task)}"
         try:
-            async with time_limit(timeout_s), AsyncExitStack() as stack:
+            async with asyncio.timeout(timeout_s), AsyncExitStack() as stack:
                 async with watching_node(self.client, task, label(view, task), self._tell):
                     pipe = await stack.enter_async_context(self.client.pipe(task.id, request))
                 done = await communicate(pipe, stdin.encode() if isinstance(stdin, str) else stdin)

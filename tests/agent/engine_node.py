@@ -16,7 +16,6 @@ from meshswarm.agent.supervisor import Supervisor
 from meshswarm.ids import ClusterId, TaskId
 from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.model.task import DesiredState, Reason, TaskState, TaskStatus
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.assignments import Assignment
 from tests.agent.assignments import NODE, assignment, full
 from tests.support.fake_engine import FakeEngine
@@ -71,7 +70,7 @@ class Node:
                 task.cancel()
 
     async def until(self, is_so: Callable[[], object]) -> None:
-        async with time_limit(PATIENCE_S):
+        async with asyncio.timeout(PATIENCE_S):
             while not is_so():  # noqa: ASYNC110 -- the engine's side of it tells nobody
                 await asyncio.sleep(0.005)
 

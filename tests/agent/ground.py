@@ -18,7 +18,6 @@ from meshswarm.agent.task_record import Held, HeldState
 from meshswarm.ids import TaskId
 from meshswarm.model.file import FileKind, FileUse
 from meshswarm.model.service import TaskSpec
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.assignments import Assignment
 from tests.agent.assignments import NODE, spec
 from tests.support.patience import PATIENCE_S
@@ -106,7 +105,7 @@ async def until(
     """What is held of the task once `is_so`."""
     changed = asyncio.Event()
     runtime.board.listen(lambda _: changed.set())
-    async with time_limit(PATIENCE_S):
+    async with asyncio.timeout(PATIENCE_S):
         while not is_so(held := runtime.board.look(task_id)):
             changed.clear()
             await changed.wait()
@@ -123,7 +122,7 @@ async def ended(runtime: Runtime, task_id: TaskId = T1) -> Held:
 async def read_of(pipe: Pipe, least: int | None = None) -> dict[str, bytes]:
     """What comes out of both streams, until the end or until there are `least` bytes."""
     came = {"stdout": b"", "stderr": b""}
-    async with time_limit(PATIENCE_S):
+    async with asyncio.timeout(PATIENCE_S):
         while least is None or sum(map(len, came.values())) < least:
             piece = await pipe.read()
             if piece is None:

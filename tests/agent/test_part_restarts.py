@@ -17,7 +17,6 @@ from meshswarm.errors import Conflict
 from meshswarm.ids import TaskId
 from meshswarm.model.probe import CommandCheck, Probe, Probes
 from meshswarm.model.task import Health, Reason, TaskState
-from meshswarm.pacing.timeouts import time_limit
 from tests.agent.assignments import assignment, full, spec
 from tests.agent.test_supervisor import T1, Rig
 from tests.support.patience import PATIENCE_S
@@ -72,7 +71,7 @@ async def test_a_part_that_is_cancelled_ends_even_if_it_fails_at_that() -> None:
             group.create_task(fail())
             await asyncio.Event().wait()
 
-    async with time_limit(PATIENCE_S), asyncio.TaskGroup() as group:
+    async with asyncio.timeout(PATIENCE_S), asyncio.TaskGroup() as group:
         part = group.create_task(keep_up("the part", fail_when_cancelled))
         await asyncio.sleep(0)
         await asyncio.sleep(0)
@@ -96,7 +95,7 @@ async def test_a_task_may_end_in_the_moment_in_which_its_check_does() -> None:
     async with asyncio.TaskGroup() as group:
         running = group.create_task(prober.run())
         prober.look(TaskRecord(task_id=T1, assignment=probed, held=await fake.start(T1)))
-        async with time_limit(PATIENCE_S):
+        async with asyncio.timeout(PATIENCE_S):
             while not checks:  # noqa: ASYNC110 -- nothing is left to wait for but the loop
                 await asyncio.sleep(0)
         checks[0].set_result(0)

@@ -11,7 +11,6 @@ from meshswarm.agent.reporter import Reporter, retry_delay_s
 from meshswarm.errors import Invalid, MeshswarmError, OutcomeUnknown
 from meshswarm.ids import TaskId
 from meshswarm.model.task import TaskState, TaskStatus
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.commands import ReportTasks
 from tests.agent.assignments import NODE
 from tests.support.patience import PATIENCE_S
@@ -32,7 +31,7 @@ class Cluster:
         async with asyncio.TaskGroup() as group:
             task = group.create_task(self.reporter.run(), name="reporter")
             yield self.reporter
-            async with time_limit(PATIENCE_S):
+            async with asyncio.timeout(PATIENCE_S):
                 while self.reporter.pending:  # noqa: ASYNC110 -- nothing tells when it is empty
                     await asyncio.sleep(0.005)
             task.cancel()
@@ -65,7 +64,7 @@ async def test_what_comes_while_one_is_under_way_goes_together() -> None:
     cluster.gate.clear()
     async with cluster.running() as telling:
         telling.say(TaskId("t1"), status(TaskState.RUNNING))
-        async with time_limit(PATIENCE_S):
+        async with asyncio.timeout(PATIENCE_S):
             while not cluster.reports:  # noqa: ASYNC110 -- the proposal is under way then
                 await asyncio.sleep(0)
         telling.say(TaskId("t1"), status(TaskState.FAILED))

@@ -28,7 +28,6 @@ from meshswarm.model.node import NodeRole
 from meshswarm.model.roster import Roster
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import TaskState, TaskStatus
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.assignments import AssignmentChange, SessionHello
 from meshswarm.store.commands import RegisterNode, ReportTasks, decode_command
 from meshswarm.store.outcome import Outcome
@@ -41,7 +40,7 @@ SETTINGS = AgentSettings(runtimes=(), beat_ms=100)
 
 
 async def until(is_so: Callable[[], object]) -> None:
-    async with time_limit(PATIENCE_S):
+    async with asyncio.timeout(PATIENCE_S):
         while not is_so():  # noqa: ASYNC110 -- what is awaited comes over a socket
             await asyncio.sleep(0.005)
 

@@ -23,7 +23,6 @@ from meshswarm.ids import ClusterId, Index, NodeId, TaskId
 from meshswarm.model.file import FileUse
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import DesiredState, Reason, TaskState, TaskStatus
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.assignments import Assignment
 from tests.agent.assignments import NODE, assignment, full, gone, spec, upsert
 from tests.support.patience import PATIENCE_S
@@ -63,7 +62,7 @@ class Rig:
 
     async def until(self, is_so: Callable[[], object]) -> None:
         """Wait for something that a status or a call of the runtime tells."""
-        async with time_limit(PATIENCE_S):
+        async with asyncio.timeout(PATIENCE_S):
             while not is_so():  # noqa: ASYNC110 -- nothing is left to wait for but the loop
                 await asyncio.sleep(0)
 

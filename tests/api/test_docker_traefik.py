@@ -13,7 +13,6 @@ from meshswarm.model.network import Wire
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import TaskState, TaskStatus
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.commands import RegisterNode, ReportTasks, SetNodeState, TaskReport
 from tests.api.test_docker_swarm import one_node
 from tests.support.http_api import free_address
@@ -74,7 +73,7 @@ async def test_traefik_routes_a_service_to_the_addresses_of_its_tasks(tmp_path):
 
 
 async def configuration_of(address):
-    async with httpx2.AsyncClient(trust_env=False) as proxy, time_limit(PATIENCE_S):
+    async with httpx2.AsyncClient(trust_env=False) as proxy, asyncio.timeout(PATIENCE_S):
         while True:
             with suppress(httpx2.ConnectError):  # it is still starting
                 answer = await proxy.get(f"http://{address}/api/rawdata")

@@ -15,7 +15,6 @@ import pytest
 from meshswarm.api import connections, tcp_port, tls
 from meshswarm.api import connections as parsing
 from meshswarm.cluster.clients.http_authority import Authority, new_key, private_pem, public_pem
-from meshswarm.pacing.timeouts import time_limit
 from tests.support.http_api import free_address, on_socket, serving
 from tests.support.managers import OPS_PEER, Managers, idle_service, managers
 from tests.support.patience import PATIENCE_S
@@ -143,7 +142,7 @@ async def answer_to(address: str, sent: bytes) -> bytes:
     reader, writer = await asyncio.open_connection(host, port)
     with closing(writer):
         writer.write(sent)
-        async with time_limit(PATIENCE_S):
+        async with asyncio.timeout(PATIENCE_S):
             return await reader.read()
 
 
@@ -202,6 +201,6 @@ async def test_a_full_port_says_so_and_leaves_the_socket_free(tmp_path, monkeypa
             assert (await answer_to(address, HEALTH)).startswith(b"HTTP/1.1 %d " % code)
             assert 200 == (await local.get("/healthz")).status_code
         last = HEALTH.replace(b"\r\n\r\n", b"\r\nconnection: close\r\n\r\n")
-        async with time_limit(PATIENCE_S):
+        async with asyncio.timeout(PATIENCE_S):
             while not (await answer_to(address, last)).startswith(b"HTTP/1.1 200 "):
                 continue

@@ -21,7 +21,6 @@ from meshswarm.model.job import JobSpec
 from meshswarm.model.service import Mode, ServiceSpec, TaskSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import RevisionNote, RevisionOutcome
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.commands import Command, PutConfig, PutStack, RemoveConfig, RemoveStack
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import Table, View
@@ -170,7 +169,7 @@ async def test_without_a_quorum_every_manager_is_named(tmp_path: Path) -> None:
         for member in members.members:
             if member is not leader:
                 await member.stop()
-        async with time_limit(PATIENCE_S):
+        async with asyncio.timeout(PATIENCE_S):
             named: list[str] = []
             while named != ["n1", "n2", "n3"]:  # or the time was up before the last one was asked
                 with pytest.raises(Unavailable) as refused:
@@ -245,7 +244,7 @@ async def test_a_client_whose_first_command_was_given_up_goes_on(tmp_path: Path)
             await client.propose(PutConfig(name="lost", data=b""))
         for member in members.members[1:]:
             member.start()
-        async with time_limit(PATIENCE_S):
+        async with asyncio.timeout(PATIENCE_S):
             kept = PutConfig(name="kept", data=b"")
             while not await _is_done(client, kept):  # noqa: ASYNC110 -- nothing to be told by
                 await asyncio.sleep(0.05)
@@ -287,7 +286,10 @@ async def test_the_log_blames_no_new_leader_for_other_decisions(tmp_path):
         await client.propose(
             PutStack(spec=StackSpec(name="s", services=(), jobs=(job,)), note=RevisionNote())
         )
-        async with time_limit(PATIENCE_S), aclosing(client.watch(Table.STACK_REVISIONS)) as views:
+        async with (
+            asyncio.timeout(PATIENCE_S),
+            aclosing(client.watch(Table.STACK_REVISIONS)) as views,
+        ):
             async for view in views:
                 if view.stack_revisions["s/1"].outcome is RevisionOutcome.SUCCEEDED:
                     break

@@ -12,7 +12,6 @@ from meshswarm.control.services.slot_steps import belongs_on
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability
 from meshswarm.model.task import TaskState
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.reports.why import why
 from meshswarm.store.commands import Command, MoveTasks, PutService, UpdateNode
 from meshswarm.store.outcome import Outcome
@@ -59,7 +58,7 @@ def test_several_nodes_are_drained_at_once_or_their_tasks_move_from_one_to_the_o
         waiting.add(command.node_id)
         if len(waiting) == 2:
             all_wait.set()
-        async with time_limit(PATIENCE_S):
+        async with asyncio.timeout(PATIENCE_S):
             await all_wait.wait()
         return await propose(command)
 

@@ -13,7 +13,6 @@ from meshswarm.agent.runtimes.interface import Runtime, RuntimeFailure
 from meshswarm.ids import ClusterId
 from meshswarm.model.file import FileKind
 from meshswarm.model.service import RuntimeKind, TaskSpec
-from meshswarm.pacing.timeouts import time_limit
 from tests.agent.assignments import NODE, assignment
 from tests.agent.ground import T1, Ground
 from tests.support.docker_engine import IMAGE
@@ -63,7 +62,7 @@ class DockerGround(Ground):
 
     async def until(self, is_so: Callable[[], object]) -> None:
         """Wait for something that the engine tells nobody."""
-        async with time_limit(PATIENCE_S):
+        async with asyncio.timeout(PATIENCE_S):
             while not is_so():  # noqa: ASYNC110 -- the engine's side of it tells nobody
                 await asyncio.sleep(0.05)
 

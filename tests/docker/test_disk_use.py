@@ -9,7 +9,6 @@ from meshswarm.agent.settings import AgentSettings
 from meshswarm.features.disks.agent.engine_storage import EngineStorage
 from meshswarm.features.disks.agent.watch import DiskWatch
 from meshswarm.model.node import NodeDescription
-from meshswarm.pacing.timeouts import time_limit
 from tests.docker.ground import HOST, started
 from tests.support.patience import PATIENCE_S
 
@@ -23,7 +22,11 @@ async def test_a_low_node_describes_its_images_containers_and_logs(ground, tmp_p
     changed, facts = asyncio.Event(), NodeDescription(engine_version="1")
     watch = DiskWatch(DiskSpace(AgentSettings(), "n1", tmp_path, full), dict, changed.set)
     watch._storage = EngineStorage(HOST, {})
-    async with ground.running() as runtime, time_limit(PATIENCE_S), asyncio.TaskGroup() as group:
+    async with (
+        ground.running() as runtime,
+        asyncio.timeout(PATIENCE_S),
+        asyncio.TaskGroup() as group,
+    ):
         await started(runtime, ground.spec("sleep 600"))
         await runtime.execute("t1", ("sh", "-c", "head -c 5000000 /dev/zero >/tmp/a"), PATIENCE_S)
         assert {} == (await watch.described(facts)).disk_use

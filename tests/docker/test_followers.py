@@ -15,7 +15,6 @@ from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.dependency import Dependency
 from meshswarm.model.service import RuntimeKind, Service
 from meshswarm.model.task import Task, TaskStatus
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.assignments import SentAssignments
 from meshswarm.store.commands import Command, PutService, ReportTasks, TaskReport
 from tests.agent.assignments import NODE
@@ -69,7 +68,7 @@ class Cluster:
     async def said(self, name: str, argv: tuple[str, ...]) -> str:
         """Run a command in the client until its output begins with this; return the output."""
         said = ""
-        async with time_limit(PATIENCE_S):
+        async with asyncio.timeout(PATIENCE_S):
             while not said.startswith(name):
                 await asyncio.sleep(0.1)
                 client = self.live("client")

@@ -4,7 +4,6 @@ import asyncio
 
 import pytest
 
-from meshswarm.pacing.timeouts import time_limit
 from tests.agent.ground import T1, ended
 from tests.docker.ground import DockerGround, started
 from tests.support.patience import PATIENCE_S
@@ -44,13 +43,13 @@ async def test_long_lines_come_whole(
                 return found[-len(expected) :] == expected
             return found == expected
 
-        async with time_limit(PATIENCE_S):
+        async with asyncio.timeout(PATIENCE_S):
             while not await is_there():  # noqa: ASYNC110 -- the engine tells nobody when a line is in its log
                 await asyncio.sleep(0.05)
 
 
 async def test_a_long_tail_is_not_collected_in_memory(ground: DockerGround) -> None:
-    async with ground.running() as runtime, time_limit(PATIENCE_S):
+    async with ground.running() as runtime, asyncio.timeout(PATIENCE_S):
         await started(runtime, ground.spec("seq 3000"))
         await ended(runtime)
         texts: list[str] = []

@@ -12,7 +12,6 @@ from meshswarm.agent.memory_watch import MemoryWatch
 from meshswarm.agent.task_record import TaskRecord
 from meshswarm.features.builds.agent.engine_build import EngineBuild
 from meshswarm.model.entry import ENTRY
-from meshswarm.pacing.timeouts import time_limit
 from tests.agent.assignments import assignment
 from tests.agent.ground import SLEEP, T1
 from tests.docker.ground import SERVICE, started
@@ -64,7 +63,7 @@ async def test_the_steps_of_both_builders_are_killed_first(ground, tmp_path, mon
     with tempfile.TemporaryFile() as context:
         recipe = evolve(build.recipe, dockerfile=pack(build, dockerfile, context))
         work = EngineBuild(ground.client.api, recipe, context, {})
-        async with time_limit(PATIENCE_S), asyncio.TaskGroup() as group:
+        async with asyncio.timeout(PATIENCE_S), asyncio.TaskGroup() as group:
             watching = group.create_task(watch.run())
             async for lines in work.run():
                 watch.note_build(lines)

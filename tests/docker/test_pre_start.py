@@ -10,7 +10,6 @@ from meshswarm.agent.task_record import HeldState
 from meshswarm.errors import Invalid
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason
-from meshswarm.pacing.timeouts import time_limit
 from tests.agent.assignments import assignment
 from tests.agent.ground import SLEEP, T1, ended, until
 from tests.compose.loading import service
@@ -142,7 +141,7 @@ pre_start:
 
     async with (
         ground.running() as runtime,
-        time_limit(PATIENCE_S),
+        asyncio.timeout(PATIENCE_S),
         asyncio.TaskGroup() as group,
     ):
         await _begun(runtime, _runs(ground, "echo four; exit 3", steps))
@@ -153,7 +152,7 @@ pre_start:
 
 
 async def test_a_log_that_is_followed_before_the_start_has_the_first_line(ground) -> None:
-    async with ground.running() as runtime, time_limit(PATIENCE_S):
+    async with ground.running() as runtime, asyncio.timeout(PATIENCE_S):
         await runtime.prepare(assignment(runs=_runs(ground, "echo first", "pre_start: []")))
 
         async def follow():
@@ -172,7 +171,7 @@ async def test_a_stop_ends_them_within_the_grace_period(ground: DockerGround) ->
     async with ground.running() as runtime:
         await _begun(runtime, _runs(ground, SLEEP, steps))
         await ground.until(lambda: _running(ground))
-        async with time_limit(PATIENCE_S):
+        async with asyncio.timeout(PATIENCE_S):
             await runtime.remove(T1)
         assert [] == _left(ground)
 

@@ -15,7 +15,6 @@ from meshswarm.errors import MeshswarmError
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.frames import BadFrame
 from meshswarm.mesh.peers import Lane, Peer
-from meshswarm.pacing.timeouts import time_limit
 from tests.support.managers import managers
 
 BODIES = 2_000
@@ -128,6 +127,6 @@ async def _stream(
     with suppress(MeshswarmError, TimeoutError, StopAsyncIteration):
         async with (
             endpoint.link(peer).stream(Lane.DATA, name, body, payloads) as chunks,
-            time_limit(WAIT_S),
+            asyncio.timeout(WAIT_S),
         ):
             await anext(chunks)

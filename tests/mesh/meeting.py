@@ -15,7 +15,6 @@ from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.limits import DEFAULT_LIMITS, MeshLimits
 from meshswarm.mesh.links import Link
 from meshswarm.mesh.peers import Lane, Peer, PeerRole
-from meshswarm.pacing.timeouts import time_limit
 from tests.support.patience import PATIENCE_S
 
 
@@ -38,7 +37,7 @@ class Meeting:
 
 async def eventually(condition: Callable[[], object], deadline_s: float = PATIENCE_S) -> None:
     """Wait until `condition()` holds; fails after the deadline."""
-    async with time_limit(deadline_s):
+    async with asyncio.timeout(deadline_s):
         while not condition():  # noqa: ASYNC110 - what is awaited happens in other threads
             await asyncio.sleep(0.002)
 

@@ -16,7 +16,6 @@ from meshswarm.mesh.links import Link
 from meshswarm.mesh.name_resolution import AddressCache, Found, Host, look_up
 from meshswarm.mesh.peers import NODES, Lane
 from meshswarm.mesh.requests import Reply, Request
-from meshswarm.pacing.timeouts import time_limit
 from tests.mesh.meeting import eventually, peer_of
 from tests.support.patience import PATIENCE_S
 
@@ -44,7 +43,7 @@ def client(look_up: Callable[[str], Found], file: Path | None = None) -> Endpoin
 
 async def answers(link: Link) -> None:
     """Return once the peer answers; each call may find no connection yet."""
-    async with time_limit(PATIENCE_S):
+    async with asyncio.timeout(PATIENCE_S):
         while True:
             try:
                 assert Reply("pong") == await link.call(Lane.CONTROL, "ping", timeout_s=5)

@@ -6,7 +6,6 @@ from collections import Counter
 import pytest
 
 from meshswarm.pacing.loop_turns import Turns
-from meshswarm.pacing.timeouts import time_limit
 from tests.support.patience import PATIENCE_S
 
 
@@ -44,5 +43,5 @@ async def test_who_gave_up_takes_nobody_s_turn() -> None:
         for number in (1, 2, 4):
             tasks[number].cancel()
     assert [0, 3] == order
-    async with time_limit(PATIENCE_S):
+    async with asyncio.timeout(PATIENCE_S):
         await turns.next()

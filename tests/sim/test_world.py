@@ -17,7 +17,6 @@ from meshswarm.forecast.trace import Trace
 from meshswarm.forecast.violation import Violation
 from meshswarm.ids import Index, NodeId, Term
 from meshswarm.model.node import NodeRole
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.raft.types import (
     ConfState,
     Entry,
@@ -84,11 +83,11 @@ def test_a_process_is_an_event_loop_whose_time_jumps() -> None:
     async def coroutine() -> None:
         event = asyncio.Event()
         asyncio.get_running_loop().call_later(0.05, event.set)
-        async with time_limit(0.1):
+        async with asyncio.timeout(0.1):
             await event.wait()
         seen.append(clock.now_ms)
         with pytest.raises(TimeoutError):
-            async with time_limit(3_600):
+            async with asyncio.timeout(3_600):
                 await asyncio.Event().wait()
         seen.append(await asyncio.to_thread(lambda: clock.now_ms))
 

@@ -25,7 +25,6 @@ from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.service import RuntimeKind, ServiceSpec, TaskSpec
 from meshswarm.node.leader_features import serve_features
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.commands import Command, PutService, encode_command
 from meshswarm.store.log_entry import Request
@@ -249,7 +248,7 @@ class Managers:
 
 async def _answered(ask: Callable[[], Awaitable[T]]) -> T:
     """Ask until there is a leader that answers, as clients do; fail after `PATIENCE_S`."""
-    async with time_limit(PATIENCE_S):
+    async with asyncio.timeout(PATIENCE_S):
         while True:
             try:
                 return await ask()
@@ -259,7 +258,7 @@ async def _answered(ask: Callable[[], Awaitable[T]]) -> T:
 
 async def until(condition: Callable[[], bool]) -> None:
     """Return once the condition holds; fail after `PATIENCE_S`."""
-    async with time_limit(PATIENCE_S):
+    async with asyncio.timeout(PATIENCE_S):
         while not condition():  # noqa: ASYNC110 -- tests look from outside; nothing to be told by
             await asyncio.sleep(0.005)
 

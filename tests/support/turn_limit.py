@@ -3,11 +3,11 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 
 import pytest
 
 from meshswarm.actions.waiting import wait
-from meshswarm.pacing.timeouts import time_limit
 
 TURNS = 200
 """A `FakeClient` shows a new view every few turns."""
@@ -26,11 +26,14 @@ def expire_by_turns(monkeypatch: pytest.MonkeyPatch, timeout_s: float) -> None:
             elif is_open:
                 made.reschedule(loop.time())
 
-        async with time_limit(None) as made:
+        async with asyncio.timeout(None) as made:
             count(TURNS)
             try:
                 yield
             finally:
                 is_open = False
 
-    monkeypatch.setattr(wait, "time_limit", lambda s: (limit if s == timeout_s else time_limit)(s))
+    def timeout(seconds: float | None) -> object:
+        return (limit if seconds == timeout_s else asyncio.timeout)(seconds)
+
+    monkeypatch.setattr(wait, "asyncio", SimpleNamespace(**vars(asyncio) | {"timeout": timeout}))

@@ -34,7 +34,6 @@ import httpx2
 from meshswarm.client import Client
 from meshswarm.model.node import NodeState
 from meshswarm.model.task import TaskState
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.settings import HOST_SOCKET
 from meshswarm.store.commands import PutService, RestartService
 from meshswarm.store.view import View
@@ -237,7 +236,7 @@ async def measure(lab: Lab, wanted: argparse.Namespace) -> None:
     await list_tasks(lab, socket)
     await scrape(lab, socket)
     without, before_mb = await share_of_core(pid, wanted.seconds), memory_mb(pid, "VmRSS")
-    async with time_limit(PATIENCE_S), asyncio.TaskGroup() as group:
+    async with asyncio.timeout(PATIENCE_S), asyncio.TaskGroup() as group:
         async with pinging(lab, socket) as delays:
             began, streams = time.perf_counter(), {}
             for address in addresses(view, wanted.dashboards):

@@ -20,7 +20,6 @@ from string import Template
 
 from attrs import frozen
 
-from meshswarm.pacing.timeouts import time_limit
 from tests.support.ports import free_port
 from tools.bench.lab import Lab, cluster, emit, say
 
@@ -92,7 +91,7 @@ class Result:
 async def request(port: int, jump_s: float, sent_s: float) -> Result:
     """Send one request. Its duration counts from the time at which it was due."""
     try:
-        async with time_limit(GIVE_UP_S):
+        async with asyncio.timeout(GIVE_UP_S):
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
             try:
                 writer.write(b"work\n")

@@ -17,7 +17,6 @@ import time
 from contextlib import aclosing
 from urllib.request import ProxyHandler, Request, build_opener
 
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.view import Table
 from tests.support.following import idle_stack
 from tests.support.git_server import git_server
@@ -30,7 +29,7 @@ async def until_applied(lab: Lab, webhook: Request, commit_id: str) -> float:
     async with lab.client() as client, aclosing(client.watch(Table.GIT_STACKS)) as views:
         view, began = await anext(views), time.monotonic()
         (await asyncio.to_thread(build_opener(ProxyHandler({})).open, webhook)).close()
-        async with time_limit(PATIENCE_S):
+        async with asyncio.timeout(PATIENCE_S):
             while view.git_stacks["s0"].applied.id != commit_id:
                 view = await anext(views)
         return time.monotonic() - began

@@ -3,6 +3,7 @@
 Everything runs on this host, is bounded in count and time, and is gone afterwards.
 """
 
+import asyncio
 import json
 import os
 import re
@@ -20,7 +21,6 @@ from meshswarm.cli.contexts.connection import connect
 from meshswarm.client import Client, connected
 from meshswarm.mesh import keys
 from meshswarm.mesh.peers import Peer, PeerRole
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.settings import load_client_context
 from meshswarm.store.view import Table, View
 
@@ -149,7 +149,7 @@ async def seen(
 ) -> View:
     """The first view of which `holds` is true."""
     async with (
-        time_limit(patience_s),
+        asyncio.timeout(patience_s),
         aclosing(client.watch(Table.TASKS, Table.SERVICES, Table.NODES)) as views,
     ):
         async for view in views:

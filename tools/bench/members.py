@@ -18,7 +18,6 @@ from meshswarm.cli.contexts.connection import connect
 from meshswarm.client import Client
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeRole, NodeState
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.reports.managers import votes_of
 from meshswarm.store.commands import PutConfig
 from meshswarm.store.topics.members import SetMemberRole
@@ -61,7 +60,7 @@ async def promoted_ms(client: Client, node_id: NodeId) -> float:
     """Make the node a manager, and return how long it took until it votes."""
     began = time.perf_counter()
     await client.propose(SetMemberRole(node_id=node_id, role=NodeRole.MANAGER))
-    async with time_limit(PATIENCE_S):
+    async with asyncio.timeout(PATIENCE_S):
         while not votes_of(await client.statuses()).has(node_id):  # noqa: ASYNC110 - a remote state
             await asyncio.sleep(LOOK_S)
     return 1_000 * (time.perf_counter() - began)

@@ -23,7 +23,6 @@ from typing import Any
 from meshswarm.agent.network.nftables import Nftables
 from meshswarm.cli.contexts.connection import connect
 from meshswarm.network.rules import TABLE
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.commands import ScaleService
 from tests.support.dev import eventually
 from tests.support.docker_engine import IMAGE
@@ -93,7 +92,7 @@ async def changes(shop: Shop, runs: int) -> None:
         nftables = Nftables()
 
     async def has_targets(count: int) -> None:
-        async with time_limit(PATIENCE_S):
+        async with asyncio.timeout(PATIENCE_S):
             while True:
                 with suppress(OSError):  # the table was replaced while it was listed
                     if f"mod {count} " in nftables.run(f"list table {TABLE}"):

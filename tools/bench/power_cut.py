@@ -20,7 +20,6 @@ from meshswarm.cli.contexts.connection import connect
 from meshswarm.client import Client
 from meshswarm.errors import MeshswarmError
 from meshswarm.model.service import RuntimeKind, ServiceSpec, TaskSpec
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.commands import PutConfig, PutService
 from tests.support.hosts import NAMES, Hosts, hosts_of_one_machine
 from tools.bench.lab import PATIENCE_S, all_run, emit, say, seen, spread
@@ -62,7 +61,7 @@ class Writers:
 
 async def measure(hosts: Hosts, clients: int) -> tuple[float, float]:
     """Return the seconds from the start until a manager leads, and until a write succeeds."""
-    async with time_limit(2 * PATIENCE_S), asyncio.TaskGroup() as tasks:
+    async with asyncio.timeout(2 * PATIENCE_S), asyncio.TaskGroup() as tasks:
         writers = Writers(hosts.dev.context)
         running = [tasks.create_task(writers.write()) for _ in range(clients)]
         await asyncio.sleep(LOAD_S)

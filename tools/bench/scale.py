@@ -45,7 +45,6 @@ from meshswarm.model.service import (
     TaskSpec,
 )
 from meshswarm.model.task import TaskState
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.settings import load_client_context
 from meshswarm.store.commands import PutService
 from meshswarm.store.view import Table, View
@@ -172,7 +171,7 @@ class Watcher:
 
     async def seen(self, holds: Callable[[View], bool], every_s: float = 0.0) -> float:
         """When a view came of which `holds` is true, looking no more often than that."""
-        async with time_limit(PATIENCE_S):
+        async with asyncio.timeout(PATIENCE_S):
             while not holds(self.view):
                 self._news.clear()
                 await self._news.wait()

@@ -33,7 +33,6 @@ from meshswarm.client import Client
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import ServiceSpec, TaskSpec
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.commands import PutService, RemoveService, UpdateNode
 from meshswarm.store.view import View
 from tests.support.docker_engine import IMAGE
@@ -298,7 +297,7 @@ class Match:
 
     async def _time(self, case: str, side: int, work: Awaitable[None]) -> None:
         began = time.perf_counter()
-        async with time_limit(PATIENCE_S):
+        async with asyncio.timeout(PATIENCE_S):
             await work
         took_s = time.perf_counter() - began
         self.times.setdefault(case, ([], []))[side].append(took_s)

@@ -22,7 +22,6 @@ import time
 from collections import defaultdict
 
 from meshswarm.cli.contexts.connection import connect
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.view import Table
 from tests.support.dev import eventually
 from tests.support.images import put, tar_of
@@ -50,7 +49,7 @@ async def pushed(hosts: Fleet, source: Engine, name: str, *options: str) -> tupl
     """Return the seconds that `image push` takes: in all, and on the receiving side."""
     variables = {"DOCKER_HOST": source.url, "MESHSWARM_CONTEXT": str(hosts.context)}
     command = [sys.executable, "-m", "meshswarm", "image", "push", name, *options]
-    async with connect(hosts.context) as client, time_limit(1_800):
+    async with connect(hosts.context) as client, asyncio.timeout(1_800):
         known, began = set((await client.read(Table.IMAGES)).images), time.perf_counter()
         process = await asyncio.create_subprocess_exec(
             *command, env=os.environ | variables, stdout=subprocess.DEVNULL

@@ -1,5 +1,6 @@
 """Bring images and data back into a restored cluster. Each step can be repeated."""
 
+import asyncio
 import tempfile
 from collections.abc import Callable, Sequence
 from contextlib import aclosing
@@ -23,7 +24,6 @@ from meshswarm.formats.wording import listed
 from meshswarm.model.backup import PartKind, Restore, backup_id
 from meshswarm.model.backup_messages import Repository
 from meshswarm.model.node import NodeState
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.commands import RetryService
 from meshswarm.store.lookups.backups import find_plan, restores_under_way
 from meshswarm.store.lookups.restored import former_name, old_nodes
@@ -97,7 +97,7 @@ async def _connect(client: Client, repository: Repository, timeout_s: float) -> 
         return NodeState.READY in states and NodeState.UNKNOWN not in states
 
     try:
-        async with time_limit(timeout_s):
+        async with asyncio.timeout(timeout_s):
             plan = find_plan(await _until(client, are_ready))
     except TimeoutError:
         late = f"the new nodes are not ready after {timeout_s:g} s"

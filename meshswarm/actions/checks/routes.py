@@ -37,7 +37,6 @@ from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import Health
 from meshswarm.network.endpoints import Standing, endpoint_of, standing_of
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.lookups.vitals import observation_of
 from meshswarm.store.versions import WITH_VITALS, behind
 from meshswarm.store.view import Table, View
@@ -337,7 +336,7 @@ async def statuses_of(client: Client, view: View) -> dict[NodeId, EntryStatus]:
 
     async def ask(node_id: NodeId) -> EntryStatus:
         try:
-            async with places, time_limit(ANSWER_S):
+            async with places, asyncio.timeout(ANSWER_S):
                 return await client.entry_status(node_id)
         except TimeoutError:
             return EntryStatus(obstacle=f"the node has not answered within {ANSWER_S:g} s")

@@ -14,7 +14,6 @@ from meshswarm.errors import MeshswarmError
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.task import Task
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.problems import listing
 from meshswarm.reports.problems.measures import START, ClockReading
@@ -92,7 +91,7 @@ def _newest(answers: tuple[Answer, Answer]) -> Answer:
 async def _read(client: "Client") -> View | None:
     """Return the tables that the checks need, or None if no leader answers."""
     try:
-        async with time_limit(READ_S):
+        async with asyncio.timeout(READ_S):
             await client.read(Table.NODES)
         return await client.read(*TABLES)  # many tasks take longer
     except (MeshswarmError, TimeoutError):
@@ -120,7 +119,7 @@ async def _hosts(client: "Client", nodes: Iterable[Node]) -> dict[str, HostReadi
         )
 
     try:
-        async with time_limit(HOSTS_S), asyncio.TaskGroup() as group:
+        async with asyncio.timeout(HOSTS_S), asyncio.TaskGroup() as group:
             for node in nodes:
                 if node.state is NodeState.READY:
                     group.create_task(ask(node), name=f"ask {node.name}")

@@ -1,5 +1,6 @@
 """Wait until the leader has polled a source, and each of its stacks has an outcome."""
 
+import asyncio
 from collections.abc import Collection, Sequence
 from contextlib import aclosing
 
@@ -19,7 +20,6 @@ from meshswarm.formats.text_codes import KEY_REFUSED, PUSH_BRANCH
 from meshswarm.formats.wording import listed, seconds
 from meshswarm.model.git import GitSource, GitStack, SyncOutcome
 from meshswarm.model.stack_revision import RevisionOutcome
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.reports import git as words
 from meshswarm.store.lookups import git
 from meshswarm.store.lookups.stack_revisions import latest_revision
@@ -50,7 +50,7 @@ async def synced(
     wait = SyncWait(first, name, stacks, tell)
     views = client.watch(*git.TABLES, Table.STACK_REVISIONS)
     try:
-        async with time_limit(wait_s), aclosing(views):
+        async with asyncio.timeout(wait_s), aclosing(views):
             async for view in views:
                 if view.index >= first.index and wait.is_over(view):
                     return

@@ -18,7 +18,6 @@ from meshswarm.model.image import familiar
 from meshswarm.model.registry import COPIES, EngineCopy, is_tag
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.stack import StackSpec, specs_of
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.lookups.registries import engine_nodes
 from meshswarm.store.view import Table, View
 
@@ -117,7 +116,7 @@ def _is_known(view: View, spec: ServiceSpec, copy: EngineCopy) -> bool:
 
 async def _ask_node(client: Client, node_id: NodeId, names: list[str]) -> dict[str, EngineCopy]:
     try:
-        async with time_limit(ANSWER_S):
+        async with asyncio.timeout(ANSWER_S):
             link = await client.reach(node_id)
             reply = await link.call(COPIES, None, (codec.encode(names),), timeout_s=ANSWER_S)
     except (TimeoutError, MeshswarmError) as error:
@@ -133,7 +132,7 @@ async def _ask_own(names: list[str]) -> dict[str, EngineCopy]:
     if not names:
         return {}
     try:
-        async with time_limit(ANSWER_S):
+        async with asyncio.timeout(ANSWER_S):
             return await Calls("own images", 1).run(own_copies, names)
     except (TimeoutError, RuntimeFailure, MeshswarmError) as error:
         log.debug("this host's engine did not list its images: %r", error)

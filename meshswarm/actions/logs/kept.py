@@ -17,7 +17,6 @@ from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.kept_logs import KEPT_DAYS, LIST_KEPT, READ_KEPT, KeptLog, KeptRequest
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.task import Task
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.view import View
 
@@ -59,7 +58,7 @@ async def find_kept_logs(
 
     async def ask(node: Node) -> None:
         with suppress(MeshswarmError, TimeoutError):  # the node stays among the silent
-            async with turns, time_limit(ANSWER_S):
+            async with turns, asyncio.timeout(ANSWER_S):
                 with suppress(NotFound):  # release 0.4 keeps no logs
                     reply = await (await client.reach(node.id)).call(
                         LIST_KEPT, body, timeout_s=ANSWER_S

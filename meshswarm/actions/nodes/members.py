@@ -18,7 +18,6 @@ from meshswarm.mesh.links import Link
 from meshswarm.mesh.peers import Lane
 from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeRole, NodeState
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.reports.managers import votes_of
 from meshswarm.store.commands import Command
 from meshswarm.store.handlers.members import is_one_of_the_lost
@@ -155,7 +154,7 @@ async def _await_role(
     """Wait until the nodes have this role, or with None until they are gone."""
     is_done, late = partial(has_role, role=role) if role else is_gone, list(nodes)
     try:
-        async with time_limit(wait_s):
+        async with asyncio.timeout(wait_s):
             async for view in client.watch(Table.NODES, Table.MEMBERS):
                 if not (late := [name for name, key in nodes.items() if not is_done(view, key)]):
                     break

@@ -33,7 +33,6 @@ from meshswarm.model.registry import (
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.lookups.registries import engine_nodes
 from meshswarm.store.view import Table, View
 
@@ -135,7 +134,7 @@ class _Survey:
 
     async def _ask_engine(self, node_id: NodeId, tags: list[str]) -> None:
         try:
-            async with self._turns, time_limit(COPIES_S):
+            async with self._turns, asyncio.timeout(COPIES_S):
                 link = await self._client.reach(node_id)
                 reply = await link.call(COPIES, None, (codec.encode(tags),), timeout_s=COPIES_S)
             encoded = b"".join(reply.payloads)
@@ -166,7 +165,7 @@ class _Survey:
         async with self._turns:
             if host not in self._given_up:
                 try:
-                    async with time_limit(ASK_S):
+                    async with asyncio.timeout(ASK_S):
                         answer = await self._ask_in_turn(spec)
                     if not answer.is_limited:
                         return answer

@@ -52,7 +52,6 @@ from meshswarm.model.service import (
     ServiceSpec,
 )
 from meshswarm.model.task import Task, TaskState
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.commands import PutService, RemoveConfig, RemoveSecret, RemoveService
 from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.lookups.standby import sets_by_volume
@@ -284,7 +283,7 @@ async def _prepared(client: Client, service: Service, tell: Tell) -> tuple[View,
 async def _raise_rejection(client: Client, task: Task) -> None:
     """Raise the engine's reason, if it has refused to start the task. The report takes a moment."""
     with suppress(TimeoutError, Unavailable):
-        async with time_limit(2), aclosing(views(client, (Table.TASKS,))) as newer:
+        async with asyncio.timeout(2), aclosing(views(client, (Table.TASKS,))) as newer:
             async for view in newer:
                 if (task := view.tasks.get(task.id, task)).status.state is TaskState.REJECTED:
                     raise _not_started(task)

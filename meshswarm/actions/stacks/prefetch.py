@@ -34,7 +34,6 @@ from meshswarm.model.registry import (
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.model.task import TaskState
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.lookups.images import users_of
 from meshswarm.store.lookups.registries import engine_nodes
 from meshswarm.store.lookups.volumes import places_of
@@ -146,7 +145,7 @@ async def fetch_images(
     asking = _Asking(client, view, stack, tell)
     timeout_s = max(timeout_s, LEAST_S)
     try:
-        async with time_limit(timeout_s):
+        async with asyncio.timeout(timeout_s):
             await asking.search_all(searches)
     except TimeoutError:
         if late := sorted({one.needed.image for one in searches if not one.is_found}):
@@ -183,7 +182,7 @@ async def declared_volumes(
     view, images = await client.read(*TABLES), {one.name: one.task.image for one in specs}
     searches = [x for x in searches_for(view, specs) if x.needed.image == images[x.services[0]]]
     with suppress(TimeoutError):
-        async with time_limit(max(pull_s, LEAST_S)):
+        async with asyncio.timeout(max(pull_s, LEAST_S)):
             await _Asking(client, view, stack, ignore, pulls=False).search_all(searches)
             if lacking := [one for one in searches if pull_s and not one.is_found]:
                 await _admit(client, view, lacking)
@@ -327,7 +326,7 @@ class _Asking:
                 grace.reschedule(asyncio.get_running_loop().time() + grace_s)
 
         with suppress(TimeoutError):
-            async with time_limit(None) as grace, asyncio.TaskGroup() as group:
+            async with asyncio.timeout(None) as grace, asyncio.TaskGroup() as group:
                 for node in nodes:
                     group.create_task(ask(node), name=f"prefetch on {node.name}")
 
@@ -359,7 +358,7 @@ class _Asking:
         """Pass the node's progress on, and return its result. Raises `TimeoutError` on silence."""
         said, link, loop = "", self._client.links[0], asyncio.get_running_loop()
         async with (
-            time_limit(SILENCE_S) as silence,
+            asyncio.timeout(SILENCE_S) as silence,
             link.stream(Lane.BULK, PREFETCH, codec.unstructure(asked)) as chunks,
         ):
             async for chunk in chunks:

@@ -40,7 +40,6 @@ from meshswarm.model.stack_revision import (
     stack_revision_key,
 )
 from meshswarm.model.task import Reason, TaskState
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.commands import PutStack
 from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.handlers.jobs import jobs_of
@@ -387,7 +386,7 @@ async def _until(client: Client, holds: Callable[[View], bool], wait_s: float) -
     if holds(view):
         return view
     with suppress(TimeoutError):
-        async with time_limit(wait_s), aclosing(client.watch(*HISTORY)) as views:
+        async with asyncio.timeout(wait_s), aclosing(client.watch(*HISTORY)) as views:
             async for newer in views:
                 view = newer if newer.index >= view.index else view
                 if holds(view):

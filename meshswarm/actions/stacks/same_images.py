@@ -4,6 +4,7 @@ The index of a tag is published anew whenever the image of one platform changes.
 the digest of the index, so a node must get the image to compare it. If in doubt, an image is new.
 """
 
+import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 
@@ -17,7 +18,6 @@ from meshswarm.model.node import Node
 from meshswarm.model.registry import Prefetch, images_needed
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec, specs_of
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.lookups.registries import engine_nodes
 from meshswarm.store.versions import WITH_PREFETCH, is_earlier
 from meshswarm.store.view import View
@@ -74,7 +74,7 @@ async def kept_digests(
         view = await client.read(*TABLES)
         comparer = Comparer(client, view, tell, may_pull=pull_s is not None)
         with suppress(TimeoutError):
-            async with time_limit(max(pull_s or 0, LEAST_S)):
+            async with asyncio.timeout(max(pull_s or 0, LEAST_S)):
                 for spec, old, new in moved:
                     is_pushed = old in view.images or new in view.images
                     if not is_pushed and await comparer.is_same(spec, old):

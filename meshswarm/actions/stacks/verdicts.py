@@ -11,7 +11,6 @@ from attrs import evolve
 from meshswarm.actions.standby.copies import copy_statuses
 from meshswarm.answers import Answer
 from meshswarm.client import Client
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.verdict import Outcome, Verdict
 from meshswarm.store.commands import Command
@@ -46,7 +45,7 @@ async def verdicts_of(
 
     if not answers:
         with suppress(TimeoutError):  # a manager is silent, so the default settings are assumed
-            async with time_limit(ANSWER_S):
+            async with asyncio.timeout(ANSWER_S):
                 answers = await client.statuses()
     lags = {key: one.lag_ms for key, one in (await copy_statuses(client, view, ANSWER_S)).items()}
     question = evolve(question_of(view, answers), commands=commands, lags=lags)

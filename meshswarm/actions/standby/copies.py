@@ -20,7 +20,6 @@ from meshswarm.model.standby_messages import (
     CopyStatus,
     Statuses,
 )
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.lookups.streams import has_pool
 from meshswarm.store.view import View
 
@@ -83,7 +82,7 @@ async def ask_nodes(
 
     async def ask(node: Node) -> None:
         try:
-            async with time_limit(limit_s):
+            async with asyncio.timeout(limit_s):
                 reply = await (await client.reach(node.id)).call(method, None, timeout_s=limit_s)
             if reply.payloads:
                 answers[node.id] = codec.decode(whole_of(reply), kind, lenient=True)

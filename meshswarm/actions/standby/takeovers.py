@@ -1,5 +1,6 @@
 """Move a volume group, let its standby take over with a greater loss, and wait for its tasks."""
 
+import asyncio
 from collections.abc import Callable
 from contextlib import aclosing
 
@@ -23,7 +24,6 @@ from meshswarm.formats.wording import listed, seconds
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Node
 from meshswarm.model.standby import CopyState, Offer, Takeover, TakeoverKind, VolumeSet
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.reports.explain import standby_losses
 from meshswarm.reports.explain.standby import is_deputised
 from meshswarm.reports.explain.standby_losses import lack_of, return_in_words, writes_in_words
@@ -71,7 +71,7 @@ async def follow(
     """Report each step of the group, and return the view at its end. `wait_s` None has no limit."""
     said = ""
     try:
-        async with time_limit(wait_s), aclosing(views(client)) as latest:
+        async with asyncio.timeout(wait_s), aclosing(views(client)) as latest:
             while True:
                 view = await anext(latest)
                 if not (now := step(view, find_set(view, row.id))):

@@ -10,7 +10,6 @@ from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RuntimeKind
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.versions import WITH_COMPOSE_HABITS, is_earlier, managers_know
 from meshswarm.store.view import View
 
@@ -33,7 +32,7 @@ async def sights_of(
             silent.append(node.name)
             return
         try:
-            async with time_limit(ANSWER_S):
+            async with asyncio.timeout(ANSWER_S):
                 link = await client.reach(node.id)
                 reply = await link.call(LOOK, codec.unstructure(question), timeout_s=ANSWER_S)
             sights[node.id] = codec.decode(b"".join(reply.payloads), Sight, lenient=True)

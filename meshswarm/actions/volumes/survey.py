@@ -1,5 +1,6 @@
 """Ask the nodes what their engines store, and have them remove items."""
 
+import asyncio
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
@@ -25,7 +26,6 @@ from meshswarm.model.disk_use import (
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.volume import HeldVolumes
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.lookups.disks import held_on
 from meshswarm.store.lookups.owners import Owners
 from meshswarm.store.lookups.standby import set_among
@@ -71,7 +71,7 @@ async def survey(
             found.silent[node.name] = f"it is {node.state.value}"
             return
         try:
-            async with time_limit(limit_s):
+            async with asyncio.timeout(limit_s):
                 link = await client.reach(node.id)
                 async with link.stream(LIST_METHOD, body) as chunks:
                     parts = [

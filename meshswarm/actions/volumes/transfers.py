@@ -22,7 +22,6 @@ from meshswarm.model.databases import program_of
 from meshswarm.model.host_data import is_within
 from meshswarm.model.volume_backup import BackupSource, Upload
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase
-from meshswarm.pacing.timeouts import time_limit_at
 from meshswarm.store.lookups.disks import can_mean
 from meshswarm.store.lookups.standby import sets_by_volume
 from meshswarm.store.lookups.standby_prospects import check_restore
@@ -106,7 +105,7 @@ async def _follow_within(
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + timeout_s
     try:
-        async with time_limit_at(deadline_s):
+        async with asyncio.timeout_at(deadline_s):
             await follow(client, move_id, tell)
     except TimeoutError:
         raise WaitTimedOut(

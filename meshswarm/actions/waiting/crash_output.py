@@ -1,5 +1,6 @@
 """Explain why tasks keep failing, with the last lines of their output, read from their nodes."""
 
+import asyncio
 from collections.abc import Sequence
 from contextlib import aclosing
 
@@ -11,7 +12,6 @@ from meshswarm.errors import MeshswarmError, NotFound
 from meshswarm.formats.wording import count
 from meshswarm.ids import TaskId
 from meshswarm.model.task import TaskState
-from meshswarm.pacing.timeouts import time_limit
 
 LINES = 3
 """The number of last lines that are shown of a task."""
@@ -43,7 +43,7 @@ async def last_lines(
     """
     found: list[tuple[int, str]] = []
     try:
-        async with time_limit(ANSWER_S):
+        async with asyncio.timeout(ANSWER_S):
             logs = client.task_logs(task_id, follow=False, tail=TAIL + most - LINES, since_ms=None)
             async with aclosing(logs) as chunks:
                 async for chunk in chunks:

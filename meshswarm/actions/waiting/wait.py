@@ -34,7 +34,6 @@ from meshswarm.model.job import RunPhase
 from meshswarm.model.rollout import Rollout, RolloutPhase
 from meshswarm.model.service import Service
 from meshswarm.model.task import Task, TaskState
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.reports.explain.rollout import after_rejection
 from meshswarm.reports.problems.folding import folded
 from meshswarm.reports.problems.listing import problems_in
@@ -101,7 +100,7 @@ class Latest:
     async def next(self, pause_s: float | None = None) -> View:
         """Return the next view, or the last one again after a pause, by default of `AGAIN_S`."""
         try:
-            async with time_limit(None if self._view is None else pause_s or AGAIN_S):
+            async with asyncio.timeout(None if self._view is None else pause_s or AGAIN_S):
                 self._view = await self._coming.get()
         except TimeoutError:
             assert self._view is not None, "the first view is waited for"
@@ -135,7 +134,7 @@ async def wait(client: Client, goal: Goal, timeout_s: float, tell: Tell = ignore
     ended: MeshswarmError | None = None
     view = View()
     try:
-        async with time_limit(timeout_s):
+        async with asyncio.timeout(timeout_s):
             with change_accepted():
                 async with latest_of(views(client)) as latest:
                     while ended is None:

@@ -31,7 +31,6 @@ from meshswarm.ids import TaskId
 from meshswarm.model.host_data import is_sandboxed
 from meshswarm.model.network import NetworkMode
 from meshswarm.model.service import RuntimeKind, TaskSpec
-from meshswarm.pacing.timeouts import time_limit
 
 log = logging.getLogger(__name__)
 
@@ -139,7 +138,7 @@ class HostFence:
     async def _call(self, request: bytes, timeout_s: float) -> dict[str, Any]:
         loop, received = asyncio.get_running_loop(), b""
         with self._directory.connect() as connection:
-            async with time_limit(timeout_s):
+            async with asyncio.timeout(timeout_s):
                 await loop.sock_sendall(connection, request)
                 while not received.endswith(b"\n"):
                     if not (piece := await loop.sock_recv(connection, 65_536)):

@@ -21,7 +21,6 @@ from meshswarm.agent.network.netserver.directory import Directory
 from meshswarm.agent.network.netserver.messages import Taken
 from meshswarm.formats import codec
 from meshswarm.network.served import DNS_PORT, Served
-from meshswarm.pacing.timeouts import time_limit
 
 log = logging.getLogger(__name__)
 
@@ -173,7 +172,7 @@ def start_apart(
 
 
 async def _call(connection: socket.socket, request: bytes, timeout_s: float) -> Taken:
-    async with time_limit(timeout_s):
+    async with asyncio.timeout(timeout_s):
         await messages.send(connection, request)
         return messages.decode_taken(await messages.receive(connection))
 

@@ -46,7 +46,6 @@ from meshswarm.network.link_health import symptoms_of
 from meshswarm.network.outlook import Outlook
 from meshswarm.network.routes import NodeRoute, Routes, ServiceRoute
 from meshswarm.network.trial import HOLD_S, Tried
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.assignments import Assignment
 
@@ -316,7 +315,7 @@ class Traffic:
         if route.name == ENTRY:
             await wait_at_most(WAITING_S, self._while_waiting())
         try:
-            async with time_limit(self._drain_s):
+            async with asyncio.timeout(self._drain_s):
                 while True:
                     await asyncio.sleep(DRAIN_LOOK_S)  # first, for connections that are on the way
                     if not await self._is_in_use(task, route):
@@ -368,7 +367,7 @@ class Traffic:
     async def _until(self, holds: Callable[[], bool]) -> None:
         """Wait until a condition holds after a pass, at most for `PATIENCE_S`."""
         with suppress(TimeoutError):
-            async with time_limit(PATIENCE_S):
+            async with asyncio.timeout(PATIENCE_S):
                 while not holds():
                     await self._has_passed.wait()
 

@@ -7,7 +7,6 @@ import ssl
 from attrs import frozen
 
 from meshswarm.model.probe import HttpCheck
-from meshswarm.pacing.timeouts import time_limit
 
 MAX_LINE = 8 * 1024
 """How many bytes of a status line are read."""
@@ -24,7 +23,7 @@ class Found:
 async def get(check: HttpCheck, host: str, port: int, timeout_s: float) -> Found:
     """Send a GET request. The body is not read, and redirects are not followed."""
     try:
-        async with time_limit(timeout_s):
+        async with asyncio.timeout(timeout_s):
             line = await _status_line(check, host, port)
     except TimeoutError:
         return Found(False, f"no answer from {host}:{port} within {timeout_s:g} s")
@@ -41,7 +40,7 @@ async def get(check: HttpCheck, host: str, port: int, timeout_s: float) -> Found
 async def connect(host: str, port: int, timeout_s: float) -> Found:
     """Open a connection and close it."""
     try:
-        async with time_limit(timeout_s):
+        async with asyncio.timeout(timeout_s):
             _, writer = await asyncio.open_connection(host, port)
     except TimeoutError:
         return Found(False, f"{host}:{port} accepts no connection within {timeout_s:g} s")

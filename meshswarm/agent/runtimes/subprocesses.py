@@ -13,7 +13,6 @@ from meshswarm.agent.runtimes.process.fork_client import Spawner
 from meshswarm.agent.runtimes.process.launch_spec import Launch
 from meshswarm.agent.runtimes.process.task_dir import life_of
 from meshswarm.formats.linux_calls import pidfd_open
-from meshswarm.pacing.timeouts import time_limit
 
 TIMED_OUT = 124
 """The exit code of a command that was killed because it took too long, as with `timeout`."""
@@ -56,7 +55,7 @@ async def run_command(
         try:
             await calls.finish(lambda: _start(spawner, launch(), channels))
             channels.close_ends()
-            async with time_limit(timeout_s):
+            async with asyncio.timeout(timeout_s):
                 await _read(channels, output, life)
         except TimeoutError:
             return Executed(code=TIMED_OUT, output=f"took longer than {timeout_s:g} s")

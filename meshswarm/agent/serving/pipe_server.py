@@ -4,6 +4,7 @@ A pipe is a stream for the output, and calls that bring the input. When a manage
 loses its connection, its pipes end, and the commands that they ran are killed.
 """
 
+import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable
 
@@ -15,7 +16,6 @@ from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import PeerRole
 from meshswarm.mesh.requests import Chunk, Reply, Request
 from meshswarm.model.pipe import PIECE_BYTES, PipeRequest, WindowSize
-from meshswarm.pacing.timeouts import time_limit
 
 log = logging.getLogger(__name__)
 
@@ -95,7 +95,7 @@ class PipeServer:
         if size is not None:
             await pipe.resize(_window(size))
         try:
-            async with time_limit(ROOM_S):
+            async with asyncio.timeout(ROOM_S):
                 await pipe.room()
         except TimeoutError:
             return Reply(False)

@@ -17,7 +17,6 @@ from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import PeerRole
 from meshswarm.mesh.requests import Reply, Request
 from meshswarm.pacing import wall_clock
-from meshswarm.pacing.timeouts import time_limit
 
 METHOD = "task.stats"
 
@@ -66,7 +65,7 @@ async def measured(runtimes: Iterable[Runtime], data_dir: Path) -> NodeStats:
     at_ns, busy_ns = time.monotonic_ns(), host_busy_ns((PROC / "stat").read_text())
     clock_ms = wall_clock.now_ms()
     try:
-        async with time_limit(MEASURE_S), asyncio.TaskGroup() as group:
+        async with asyncio.timeout(MEASURE_S), asyncio.TaskGroup() as group:
             for runtime in runtimes:
                 for held in runtime.board.all():
                     if held.state is HeldState.RUNNING:

@@ -1,5 +1,6 @@
 """Run the command that writes or imports a dump, in the task that has the data."""
 
+import asyncio
 from collections.abc import Callable
 
 from meshswarm.agent.runtimes.interface import Runtime
@@ -8,7 +9,6 @@ from meshswarm.formats.plain_text import plain_line
 from meshswarm.ids import TaskId
 from meshswarm.model.backup_messages import TaskCommand
 from meshswarm.model.pipe import PipeKind, PipeRequest
-from meshswarm.pacing.timeouts import time_limit
 
 BEFORE = "the command before the backup"
 
@@ -24,7 +24,10 @@ async def run_in_task(
         raise Unavailable(f"{what} cannot run: its task has ended")
     request, errors = PipeRequest(kind=PipeKind.RUN, argv=command.argv), b""
     try:
-        async with time_limit(command.timeout_s), runtime.pipe(command.task_id, request) as pipe:
+        async with (
+            asyncio.timeout(command.timeout_s),
+            runtime.pipe(command.task_id, request) as pipe,
+        ):
             while (piece := await pipe.read()) is not None:
                 if piece.stream == "stderr":
                     errors = (errors + piece.data)[-QUOTED_BYTES:]

@@ -22,7 +22,6 @@ from meshswarm.api.dashboard.measuring import Measurer
 from meshswarm.api.dashboard.models.survey import Quorum, Scene, surveyed
 from meshswarm.api.dashboard.stream import BEAT_S, SHARE_OF_TURN, event
 from meshswarm.errors import Unavailable
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.guards.own_stacks import own_view
 
@@ -134,7 +133,7 @@ class Dashboard:
                     is_next, sent = sent > 0 and channel.number == sent + 1, channel.number
                     yield channel.drawing.change if is_next else channel.drawing.whole
                 with suppress(TimeoutError):
-                    async with time_limit(BEAT_S):
+                    async with asyncio.timeout(BEAT_S):
                         await changed.wait()
 
     @contextmanager
@@ -162,7 +161,7 @@ class Dashboard:
                 await self._draw_once()
             patience_s = LOOK_S if self._channels else FORGET_S if self._scene else None
             try:
-                async with time_limit(patience_s):
+                async with asyncio.timeout(patience_s):
                     await self._opened.wait()
             except TimeoutError:
                 if patience_s == FORGET_S:

@@ -22,7 +22,6 @@ from meshswarm.ids import NodeId, ServiceId
 from meshswarm.mesh.peers import Lane
 from meshswarm.model.node import NodeState
 from meshswarm.model.vitals import WEEK, Point
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.view import View
 
@@ -97,7 +96,7 @@ class Measurer:
 
         async def ask(node_id: NodeId) -> None:
             with suppress(MeshswarmError, TimeoutError):  # the pages show a dash for this host
-                async with time_limit(ANSWER_S):
+                async with asyncio.timeout(ANSWER_S):
                     answers[node_id] = await client.stats(node_id, tasks=node_id in detailed)
 
         async with asyncio.TaskGroup() as calls:

@@ -22,7 +22,6 @@ from meshswarm.api.exchange import backend_of
 from meshswarm.errors import MeshswarmError
 from meshswarm.model.access import AccessRole, Need
 from meshswarm.model.service import RuntimeKind
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.settings import AgentSection
 
 USING_THE_ENGINE = Need(AccessRole.ADMIN, "using the engine of a manager's host")
@@ -100,7 +99,7 @@ class Engine:
     ) -> AsyncIterator[Exchange]:
         """Send the head of a request. Raises `NoEngine` if the connection fails, also later."""
         try:
-            async with time_limit(ASK_S):
+            async with asyncio.timeout(ASK_S):
                 reader, writer = await self._connect()
             try:
                 exchange = Exchange(reader, writer, h11.Connection(h11.CLIENT))
@@ -118,7 +117,7 @@ class Engine:
     async def ask(self, target: str) -> Any:
         """Return the JSON at this path. Raises `NoEngine`, also if the status is not 200."""
         body = bytearray()
-        async with self.exchange("GET", target.encode()) as exchange, time_limit(ASK_S):
+        async with self.exchange("GET", target.encode()) as exchange, asyncio.timeout(ASK_S):
             await exchange.send(h11.EndOfMessage())
             status = (await exchange.head()).status_code
             async for piece in exchange.body():
@@ -145,7 +144,7 @@ class Engine:
         return self._version
 
     async def _pinged(self) -> str:
-        async with self.exchange("GET", b"/_ping") as exchange, time_limit(ASK_S):
+        async with self.exchange("GET", b"/_ping") as exchange, asyncio.timeout(ASK_S):
             await exchange.send(h11.EndOfMessage())
             return dict((await exchange.head()).headers).get(b"builder-version", b"").decode()
 

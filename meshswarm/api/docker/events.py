@@ -33,7 +33,6 @@ from meshswarm.api.exchange import backend_of, refusal
 from meshswarm.cluster.clients.needs import visible
 from meshswarm.errors import Invalid
 from meshswarm.model.access import Access
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.guards.own_stacks import own_view
 from meshswarm.store.view import Table, View
 
@@ -101,7 +100,7 @@ class _Swarm:
         """Write events until the time `until`. A slow client gets several changes as one."""
         left_s = None if self._until_ms is None else self._until_ms / 1e3 - time.time_ns() / 1e9
         with self._feed.watching(self._tables) as watch, suppress(TimeoutError):
-            async with time_limit(left_s):
+            async with asyncio.timeout(left_s):
                 while True:
                     await watch.wait()
                     before, (view, keys) = self._view, watch.take()
@@ -183,7 +182,7 @@ class _Events(Response):
 async def _subscribed(stack: AsyncExitStack, engine: Engine, target: bytes) -> Exchange:
     """Return the engine's stream once it has begun, so that the client misses no later event."""
     exchange = await stack.enter_async_context(engine.exchange("GET", target))
-    async with time_limit(ASK_S):
+    async with asyncio.timeout(ASK_S):
         await exchange.send(h11.EndOfMessage())
         status = (await exchange.head()).status_code
     if status != 200:

@@ -1,5 +1,6 @@
 """`meshswarm cluster`: show managers and log, change the leader, and back up the state."""
 
+import asyncio
 import os
 from contextlib import aclosing
 from typing import Annotated, cast
@@ -35,7 +36,6 @@ from meshswarm.formats.pasted_line import UNLOCK_KEY, encode
 from meshswarm.formats.wording import listed
 from meshswarm.ids import Index
 from meshswarm.mesh.peers import Lane
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.git import troubles
 from meshswarm.reports.managers import differences, fenced_sentences, without_leader
@@ -200,7 +200,7 @@ async def _statuses(client: Client) -> tuple[list[Answer], list[str]]:
     if leader is None or not leader.git_programs:
         return answers, []
     try:
-        async with time_limit(STATUS_S):
+        async with asyncio.timeout(STATUS_S):
             view = await client.read(*git.TABLES)
     except (MeshswarmError, TimeoutError):
         return answers, ["the leader did not report the git sources; try `meshswarm git ls`"]

@@ -21,7 +21,6 @@ from meshswarm.client import Client
 from meshswarm.errors import Denied, NotFound, Unavailable
 from meshswarm.model.addresses import is_loopback
 from meshswarm.model.credential import LINK_MS
-from meshswarm.pacing.timeouts import time_limit
 
 LOGOUT_S = 2.0
 """How long the command tries to end its session when it stops."""
@@ -102,7 +101,7 @@ async def _forward(client: Client, listener: socket.socket, only_print: bool) ->
         forwarding.cancel()
     try:
         with suppress(NotFound, Denied):  # the session has ended already
-            async with time_limit(LOGOUT_S):
+            async with asyncio.timeout(LOGOUT_S):
                 await end(client, client.member_id, [id_of(secret)])
     except (TimeoutError, Unavailable):
         say("the browser's session could not be ended; `meshswarm client logout NAME` does that")

@@ -29,7 +29,6 @@ from meshswarm.errors import MeshswarmError
 from meshswarm.formats.wording import count
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeState
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.view import Table, View
 
 NODES_TOGETHER = 32
@@ -157,7 +156,7 @@ async def _live(client: Client, interval_s: float, sort: str, only: Collection[s
             looked = usage(view, before, after, sort, only, await requests_now(client, view))
             live.update(drawn(looked, console.height, interval_s), refresh=True)
             with suppress(TimeoutError):
-                async with time_limit(interval_s if before else SNAPSHOT_S):
+                async with asyncio.timeout(interval_s if before else SNAPSHOT_S):
                     await ends.wait()
             before |= after  # a node that misses a measurement is compared with its previous one
 
@@ -205,7 +204,7 @@ async def measured(
     async def measure(node_id: NodeId) -> None:
         async with places:
             try:
-                async with time_limit(ANSWER_S):
+                async with asyncio.timeout(ANSWER_S):
                     found[node_id] = await client.stats(node_id)
             except (MeshswarmError, TimeoutError):  # the node's row then has no measurements
                 return

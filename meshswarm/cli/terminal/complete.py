@@ -125,15 +125,13 @@ def _asked(ctx: typer.Context, work: "Callable[[Client], Awaitable[T]]") -> "T |
     """Return the result of `work`, or None if the cluster does not answer at once."""
     import asyncio
 
-    from meshswarm.pacing.timeouts import time_limit
-
     options = ctx.find_object(Options)
     context: str | None = ctx.find_root().params.get("context")
     reach = connect if options is None else options.connect
 
     async def asked() -> "T":
         file = file_named(context) if context else None
-        async with time_limit(PATIENCE_S), reach(file) as client:
+        async with asyncio.timeout(PATIENCE_S), reach(file) as client:
             return await work(client)
 
     try:

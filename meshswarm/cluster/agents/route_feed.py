@@ -22,7 +22,6 @@ from meshswarm.mesh.requests import Chunk, Reply, Request, in_parts
 from meshswarm.model.node import NodeState
 from meshswarm.model.task import TaskState
 from meshswarm.network import routes
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.view import Key, Table, View
 
 log = logging.getLogger("meshswarm.routes")
@@ -158,7 +157,7 @@ class RouteFeed:
         """
         others = [peer for peer in self._others() if everywhere and self._is_live(peer.id)]
         with suppress(TimeoutError):
-            async with time_limit(routes.CONFIRM_S), asyncio.TaskGroup() as group:
+            async with asyncio.timeout(routes.CONFIRM_S), asyncio.TaskGroup() as group:
                 asked = [group.create_task(self._ask(one, index), name="confirm") for one in others]
                 await self._reach(index)
                 needed = self._changed_at

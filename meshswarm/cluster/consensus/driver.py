@@ -28,7 +28,6 @@ from meshswarm.cluster.snapshots.schedule import Snapshots
 from meshswarm.cluster.snapshots.sending import Call
 from meshswarm.errors import NO_QUORUM, Denied, OutcomeUnknown, Unavailable
 from meshswarm.ids import ClusterId, Index, NodeId, Term
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.raft.core import RaftCore
 from meshswarm.raft.messages import InstallSnapshot, Message
 from meshswarm.raft.ready import Ready
@@ -302,7 +301,7 @@ class Driver:
         self._reads[context] = read
         self.end_turn_soon()
         try:
-            async with time_limit(self._settings.proposal_timeout_s):
+            async with asyncio.timeout(self._settings.proposal_timeout_s):
                 return await read
         except TimeoutError:
             raise Unavailable(NOT_CONFIRMED, hint=NO_QUORUM) from None

@@ -32,7 +32,6 @@ from meshswarm.mesh.batching import Batching
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import Lane, Peer
 from meshswarm.mesh.requests import Reply
-from meshswarm.pacing.timeouts import time_limit, time_limit_at
 from meshswarm.store.commands import Command, encode_command
 from meshswarm.store.log_entry import LogEntry, Request
 from meshswarm.store.outcome import Outcome, outcome_of
@@ -150,7 +149,7 @@ class Proposals:
         self._driver.propose(entry.encoded(), settle)
         self._driver.end_turn_soon()
         try:
-            async with time_limit_at(deadline):
+            async with asyncio.timeout_at(deadline):
                 outcome = await done
         except TimeoutError:
             raise unconfirmed() from None
@@ -214,7 +213,7 @@ class Proposals:
                 return core.leader, core.term
             self._leader_known.clear()
             try:
-                async with time_limit_at(deadline):
+                async with asyncio.timeout_at(deadline):
                     await self._leader_known.wait()
             except TimeoutError:
                 if target is None:
@@ -233,7 +232,7 @@ class Proposals:
         if no leader with a quorum answers in time.
         """
         try:
-            async with time_limit(self._settings.proposal_timeout_s):
+            async with asyncio.timeout(self._settings.proposal_timeout_s):
                 return await self._confirmations.put(None)
         except TimeoutError:
             raise Unavailable("no leader confirmed the read in time", hint=NO_QUORUM) from None
@@ -249,7 +248,7 @@ class Proposals:
                 if leader is not None:
                     reply = await self._ask(leader, Lane.CONTROL, READ_INDEX, [], deadline=deadline)
                     return Index(codec.structure(reply.body, int))
-                async with time_limit_at(deadline):
+                async with asyncio.timeout_at(deadline):
                     return await self._driver.confirmed_index()
             except Unavailable as error:
                 await self._pause(deadline, error)
@@ -260,7 +259,7 @@ class Proposals:
         """Return a view with everything acknowledged before this call. Raises `Unavailable`."""
         index = await self.confirm()
         try:
-            async with time_limit(self._settings.proposal_timeout_s):
+            async with asyncio.timeout(self._settings.proposal_timeout_s):
                 await self._driver.applied(index)
         except TimeoutError:
             raise Unavailable(f"this manager has not applied entry {index} yet") from None
@@ -316,7 +315,7 @@ class Proposals:
         """Wait for another leader, at most until the time `until`. The limit is needed because
         nothing reports that a broken link works again."""
         try:
-            async with time_limit_at(until):
+            async with asyncio.timeout_at(until):
                 await self._leader_known.wait()
         except TimeoutError:
             return
@@ -349,7 +348,7 @@ class Proposals:
         its new role soon, or the leader does.
         """
         try:
-            async with time_limit_at(deadline) as limit:
+            async with asyncio.timeout_at(deadline) as limit:
                 self._asking[limit] = leader.id
                 try:
                     return await self._endpoint.link(leader).call(

@@ -22,7 +22,6 @@ from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.ids import NodeId
 from meshswarm.model.member import Member, MemberRole
 from meshswarm.model.node import NodeRole, NodeState
-from meshswarm.pacing.timeouts import time_limit_at
 from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.raft.types import ConfChange, ConfChangeKind, ConfState
 from meshswarm.store.commands import Simple
@@ -184,7 +183,7 @@ class MemberChanges:
             return
         feed.wake(Table.MEMBERS)  # if this manager leads, it adds them now
         with feed.watching(frozenset({Table.MEMBERS})) as watch, suppress(TimeoutError):
-            async with time_limit_at(self._import_due_s):
+            async with asyncio.timeout_at(self._import_due_s):
                 while self._membership.lacks_peers(watch.take()[0].members):
                     await watch.wait()
 

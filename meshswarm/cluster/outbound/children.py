@@ -22,7 +22,6 @@ from meshswarm.errors import MeshswarmError, Unavailable, from_wire
 from meshswarm.formats import codec
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import Peer
-from meshswarm.pacing.timeouts import time_limit
 
 log = logging.getLogger("meshswarm.children")
 
@@ -99,7 +98,7 @@ async def run_work(
                 ) from error
             theirs.close()
             link = acting.endpoint.link_over(ours, acting.client) if acting else nullcontext()
-            async with time_limit(work.seconds), link:
+            async with asyncio.timeout(work.seconds), link:
                 await _read(child, work, take, receipts)
 
 

@@ -1,5 +1,6 @@
 """Run a program on the leader, without a shell, with a message on its standard input."""
 
+import asyncio
 import os
 import subprocess
 from collections.abc import Mapping, Sequence
@@ -8,7 +9,6 @@ from typing import Any
 
 from meshswarm.cluster.outbound.runner import Tail, kill, running
 from meshswarm.errors import MeshswarmError
-from meshswarm.pacing.timeouts import time_limit
 
 PASSED_ON = ("PATH", "HOME", "LANG", "TZ", "http_proxy", "https_proxy", "no_proxy")
 """The variables that the command gets from the node."""
@@ -51,7 +51,7 @@ async def output_of(words: Sequence[str], body: bytes, limit_s: float, grace_s: 
     """Return the output of one of our own programs. Raises `MeshswarmError` if it fails."""
     output = bytearray()
     try:
-        async with time_limit(limit_s):
+        async with asyncio.timeout(limit_s):
             code, errors = await _run(words, body, output, 16 * KEPT_BYTES, None, grace_s)
     except TimeoutError:
         raise MeshswarmError(f"it took longer than {limit_s:g} s") from None

@@ -26,7 +26,6 @@ from meshswarm.model.task_load import (
     UsageAnswer,
     UsageRequest,
 )
-from meshswarm.pacing.timeouts import time_limit
 
 
 class LoadServer:
@@ -59,7 +58,7 @@ class LoadServer:
                         )
 
         with suppress(TimeoutError):  # report what was measured
-            async with time_limit(USAGE_S), asyncio.TaskGroup() as group:
+            async with asyncio.timeout(USAGE_S), asyncio.TaskGroup() as group:
                 for _ in range(MAX_TOGETHER):
                     group.create_task(measure(), name="measure load")
         return Reply(codec.unstructure(UsageAnswer(tasks=found)))

@@ -16,7 +16,6 @@ from meshswarm.formats.memory_files import in_memory
 from meshswarm.model.backup import Part
 from meshswarm.model.backup_messages import Opened
 from meshswarm.model.host_data import literal
-from meshswarm.pacing.timeouts import time_limit
 
 STATE_FILE, ARCHIVE_FILE = "cluster.backup", "volume.tar"
 """The only files in the snapshot of the state, and in that of a volume that the engine read."""
@@ -31,7 +30,7 @@ async def identify(restic: Restic) -> str:
     """Return the id of the repository. This shows that restic, the storage and the login work."""
     await restic.version()
     try:
-        async with time_limit(ANSWER_S):
+        async with asyncio.timeout(ANSWER_S):
             return str((await restic.read("cat", "config"))["id"])
     except TimeoutError:
         why = restic.last_words or f"there was no answer within {ANSWER_S:g} s"

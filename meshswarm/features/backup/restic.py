@@ -26,7 +26,6 @@ from meshswarm.formats.memory_files import in_memory
 from meshswarm.formats.plain_text import plain_line
 from meshswarm.model import oom_scores
 from meshswarm.model.backup_messages import Repository
-from meshswarm.pacing.timeouts import time_limit
 
 FOLDER = "restic"
 """The name of restic's place in a node's data directory."""
@@ -341,7 +340,7 @@ async def _stop(process: asyncio.subprocess.Process) -> None:
             with suppress(ProcessLookupError):
                 process.send_signal(number)
         with suppress(TimeoutError):
-            async with time_limit(STOP_S):
+            async with asyncio.timeout(STOP_S):
                 async for _ in pieces_of(process):
                     pass  # the pipe of an ended program stays open until all of it is read
                 await process.wait()

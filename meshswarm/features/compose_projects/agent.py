@@ -30,7 +30,6 @@ from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import serve_call, serve_stream
 from meshswarm.mesh.requests import Chunk, Reply, Request
 from meshswarm.model.node import NodeDescription
-from meshswarm.pacing.timeouts import time_limit
 
 log = logging.getLogger(__name__)
 
@@ -87,7 +86,7 @@ class Projects:
         if not facts.engine_version:
             return facts
         with suppress(TimeoutError, MeshswarmError):  # the last answer holds until the next look
-            async with time_limit(LOOK_S):
+            async with asyncio.timeout(LOOK_S):
                 self._writers = await self._looks.run(self._engine.writers)
         second = [one for one in self._writers if one.is_second]
         others = (x for x in self._writers if not x.is_second and x.project not in self._halted)

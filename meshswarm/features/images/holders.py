@@ -14,7 +14,6 @@ from meshswarm.mesh.requests import whole_of
 from meshswarm.model.image import Image
 from meshswarm.model.image_messages import INVENTORY, Inventory
 from meshswarm.model.node import NodeState
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.lookups.images import engine_nodes
 from meshswarm.store.view import View
 
@@ -44,7 +43,7 @@ async def find_holders(view: View, reach: Reach) -> Holders:
 
     async def ask(node_id: NodeId) -> None:
         try:
-            async with turns, time_limit(ANSWER_S):
+            async with turns, asyncio.timeout(ANSWER_S):
                 reply = await (await reach(node_id)).call(INVENTORY, None, timeout_s=ANSWER_S)
             found = codec.decode(whole_of(reply), Inventory, lenient=True)
         except (TimeoutError, MeshswarmError) as error:

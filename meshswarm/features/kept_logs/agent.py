@@ -35,7 +35,6 @@ from meshswarm.model.kept_logs import (
 )
 from meshswarm.model.task import DesiredState, Task, TaskState
 from meshswarm.model.volume import MountKind
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.pacing.wall_clock import now_ms
 
 COPY_S, SILENT_S = 120.0, 30.0
@@ -159,7 +158,7 @@ class LogKeeper:
         while True:
             await self._tidy()
             with suppress(TimeoutError):
-                async with time_limit(TIDY_S):
+                async with asyncio.timeout(TIDY_S):
                     known = await self._due.get()
                 await self._attend(known)
 
@@ -211,7 +210,7 @@ class LogKeeper:
         end, gap, now_s = _End(), "", asyncio.get_running_loop().time
         fullness = Fullness(self._limit_bytes)
         try:
-            async with self._turns, time_limit(COPY_S), time_limit(SILENT_S) as silence:
+            async with self._turns, asyncio.timeout(COPY_S), asyncio.timeout(SILENT_S) as silence:
                 async for group in runtime.logs(task.id, follow=False, tail=None, since_ms=0):
                     silence.reschedule(now_s() + SILENT_S)
                     end.add(group)
@@ -266,7 +265,7 @@ class LogKeeper:
         wanted = codec.structure(request.body, KeptRequest)
         await self._is_loaded.wait()
         with suppress(TimeoutError):
-            async with time_limit(AWAITED_S):
+            async with asyncio.timeout(AWAITED_S):
                 for known in [self._known[row.task.id] for row in self._uncopied(wanted)]:
                     await known.copied.wait()
         present = {key for key, one in self._known.items() if one.is_assigned and not one.is_going}

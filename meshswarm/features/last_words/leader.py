@@ -17,7 +17,6 @@ from meshswarm.ids import TaskId
 from meshswarm.mesh.peers import Lane
 from meshswarm.model.last_words import MAX_LINES, KeptLine
 from meshswarm.model.task import Task
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.topics.last_words import KeepLastWords
 from meshswarm.store.view import Key, Table, View
 
@@ -88,7 +87,7 @@ class LastWordsKeeper:
         link, method = self._manager.relay.way_to(task.node_id, "logs")
         body = {"task": task.id, "tail": MAX_LINES}
         kept: tuple[KeptLine, ...] = ()
-        async with time_limit(ANSWER_S), link.stream(Lane.BULK, method, body) as chunks:
+        async with asyncio.timeout(ANSWER_S), link.stream(Lane.BULK, method, body) as chunks:
             async for chunk in chunks:
                 some: TaskLines = codec.structure(chunk.body, TaskLines, lenient=True)
                 is_stderr = some.stream == "stderr"

@@ -41,7 +41,6 @@ from meshswarm.model.entry import ENTRY
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import Service
 from meshswarm.model.vitals import ANSWERS, NOW, WEEK
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.guards.own_stacks import own_view
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.lookups.vitals import observation_of
@@ -178,7 +177,7 @@ class Vitals:
 
     async def _ask(self, node_id: NodeId) -> dict[TaskId, Counters]:
         try:
-            async with time_limit(ANSWER_S):
+            async with asyncio.timeout(ANSWER_S):
                 reply = await (await self._reach(node_id)).call(ANSWERS, timeout_s=ANSWER_S)
         except (MeshswarmError, TimeoutError) as error:
             log.debug("no counts from the entry of node=%s: %r", node_id, error)

@@ -10,7 +10,6 @@ from meshswarm.agent.network.netserver.resolver import Resolver, Upstream
 from meshswarm.agent.network.netserver.server import Ports
 from meshswarm.model.network import Protocol
 from meshswarm.network.served import Forward, Served
-from meshswarm.pacing.timeouts import time_limit
 from tests.support.patience import PATIENCE_S
 
 HERE = "127.0.0.1"
@@ -32,7 +31,7 @@ async def serving(
 ) -> AsyncIterator[Ports]:
     """Serve in this process."""
     others = asyncio.all_tasks()
-    async with time_limit(PATIENCE_S), asyncio.TaskGroup() as group:
+    async with asyncio.timeout(PATIENCE_S), asyncio.TaskGroup() as group:
         resolver = Resolver(group, upstream) if upstream else None
         with contextlib.closing(Ports(group, dns_port, resolver)) as ports:
             ports.change(served)
@@ -65,12 +64,12 @@ async def dial(
 
 
 async def accept(target: socket.socket) -> socket.socket:
-    async with time_limit(PATIENCE_S):
+    async with asyncio.timeout(PATIENCE_S):
         return (await asyncio.get_running_loop().sock_accept(target))[0]
 
 
 async def read(end: socket.socket) -> bytes:
-    async with time_limit(PATIENCE_S):
+    async with asyncio.timeout(PATIENCE_S):
         return await asyncio.get_running_loop().sock_recv(end, 65_536)
 
 

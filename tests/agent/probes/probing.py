@@ -16,7 +16,6 @@ from meshswarm.ids import ClusterId, TaskId
 from meshswarm.model.file import FileUse
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import Health, TaskState, TaskStatus
-from meshswarm.pacing.timeouts import time_limit
 from tests.agent.assignments import NODE
 from tests.support.patience import PATIENCE_S
 
@@ -62,7 +61,7 @@ class Rig:
         return [one for i, one in enumerate(found) if i == 0 or one is not found[i - 1]]
 
     async def until(self, is_so: Callable[[], object]) -> None:
-        async with time_limit(PATIENCE_S):
+        async with asyncio.timeout(PATIENCE_S):
             while not is_so():  # noqa: ASYNC110 -- processes and sockets
                 await asyncio.sleep(0.01)
 

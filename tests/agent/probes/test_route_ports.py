@@ -17,7 +17,6 @@ from meshswarm.agent.task_record import Held, HeldState, Probed, TaskRecord
 from meshswarm.model.probe import Probe, Probes, TcpCheck
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import Health, Reason, TaskState, TaskStatus
-from meshswarm.pacing.timeouts import time_limit
 from tests.agent.assignments import assignment, spec
 from tests.support.patience import PATIENCE_S
 
@@ -106,7 +105,7 @@ async def test_the_prober_reports_when_the_port_opens():
             server.bind(("127.0.0.1", 0))
             record = reported(started(server.getsockname()[1]))
             prober.look(record)
-            async with time_limit(PATIENCE_S):
+            async with asyncio.timeout(PATIENCE_S):
                 assert "does not listen" in (await said.get()).readiness.message
                 server.listen()
                 while "only at 127.0.0.1" not in (await said.get()).readiness.message:

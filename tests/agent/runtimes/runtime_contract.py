@@ -19,7 +19,6 @@ from meshswarm.model.file import FileKind, FileUse, Reload
 from meshswarm.model.pipe import PIECE_BYTES, PipeKind, PipeRequest, WindowSize
 from meshswarm.model.service import HealthCheck
 from meshswarm.model.task import Health, Reason
-from meshswarm.pacing.timeouts import time_limit
 from tests.agent.assignments import assignment, spec
 from tests.agent.ground import (
     PATIENCE_S,
@@ -93,7 +92,7 @@ class RuntimeContract:
 
     async def stands_ready(self, ground: Ground, runtime: Runtime) -> None:
         """Wait until the task wrote its first line."""
-        async with time_limit(PATIENCE_S):
+        async with asyncio.timeout(PATIENCE_S):
             async for lines in runtime.logs(T1, follow=True, tail=None, since_ms=0):
                 if lines:
                     return
@@ -220,7 +219,7 @@ class RuntimeContract:
 
     async def says(self, runtime: Runtime, text: str) -> None:
         """Wait until the task wrote this line."""
-        async with time_limit(PATIENCE_S):
+        async with asyncio.timeout(PATIENCE_S):
             async for lines in runtime.logs(T1, follow=True, tail=None, since_ms=0):
                 if text in [line.text for line in lines]:
                     return
@@ -357,7 +356,7 @@ class RealRuntimeContract(RuntimeContract):
             assert "no DATABASE_URL" == await last_line(runtime, T1)
 
     async def read(self, runtime: Runtime, *, follow: bool, tail: int | None) -> list[LogLine]:
-        async with time_limit(PATIENCE_S):
+        async with asyncio.timeout(PATIENCE_S):
             return [
                 line
                 async for lines in runtime.logs(T1, follow=follow, tail=tail, since_ms=0)

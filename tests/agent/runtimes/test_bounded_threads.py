@@ -7,7 +7,6 @@ from collections.abc import Callable
 import pytest
 
 from meshswarm.agent.runtimes.bounded_threads import Calls
-from meshswarm.pacing.timeouts import time_limit
 from tests.support.patience import PATIENCE_S
 
 
@@ -29,7 +28,7 @@ class Gates:
 
 
 async def until(is_so: Callable[[], bool]) -> None:
-    async with time_limit(PATIENCE_S):
+    async with asyncio.timeout(PATIENCE_S):
         while not is_so():  # noqa: ASYNC110 -- a thread tells nobody
             await asyncio.sleep(0.001)
 

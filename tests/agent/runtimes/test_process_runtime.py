@@ -27,7 +27,6 @@ from meshswarm.model.resources import Resources
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason
 from meshswarm.model.volume import Mount, MountKind
-from meshswarm.pacing.timeouts import time_limit
 from tests.agent.assignments import NODE, assignment, spec
 from tests.agent.ground import SLEEP, T1, Ground, ended
 from tests.agent.runtimes.runtime_contract import RealRuntimeContract
@@ -73,7 +72,7 @@ def _proc(pid: int, name: str) -> str:
 
 
 async def _until(is_so: Callable[[], bool]) -> None:
-    async with time_limit(PATIENCE_S):
+    async with asyncio.timeout(PATIENCE_S):
         while not is_so():  # noqa: ASYNC110 -- the kernel sends no event for it
             await asyncio.sleep(0.02)
 
@@ -180,7 +179,7 @@ async def test_nothing_of_ours_leaks_into_the_command(ground: ProcessGround) -> 
         await started(runtime, "exec sleep 60")
         pid = int((await runtime.start(T1)).runtime_id)
         # The task is noted a moment before it becomes the command, which opens its libraries first.
-        async with time_limit(PATIENCE_S):
+        async with asyncio.timeout(PATIENCE_S):
             while "sleep" not in os.readlink(f"/proc/{pid}/exe"):  # noqa: ASYNC110 - another process
                 await asyncio.sleep(0.002)
             while ["0", "1", "2"] != sorted(os.listdir(f"/proc/{pid}/fd")):  # noqa: ASYNC110
@@ -366,7 +365,7 @@ async def test_long_lines_come_whole_from_whatever_end_they_are_read(
     async with ground.running() as runtime:
         await started(runtime, shell)
         found: list[str] = []
-        async with time_limit(PATIENCE_S):
+        async with asyncio.timeout(PATIENCE_S):
             async for group in runtime.logs(T1, follow=True, tail=None, since_ms=0):
                 found += [line.text for line in group]
                 if found[-1] == "next":

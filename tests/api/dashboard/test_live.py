@@ -1,5 +1,6 @@
 """The streams of the pages: what they share, what they send, and their limits."""
 
+import asyncio
 import gc
 import json
 import sys
@@ -15,7 +16,6 @@ from meshswarm.api.dashboard.models.survey import Scene, surveyed
 from meshswarm.model.access import Access
 from meshswarm.model.last_words import KeptLine, LastWords
 from meshswarm.model.task import TaskState, TaskStatus
-from meshswarm.pacing.timeouts import time_limit
 from tests.support.builders import NOW_MS
 from tests.support.clusters_shown import DAY_S, LED, calm, troubled, with_jobs
 from tests.support.http_api import on_socket
@@ -29,7 +29,7 @@ OVERVIEW = Subject(kind=Kind.OVERVIEW, access=Access())
 
 async def next_with(events, text):
     """Return the data of the next event that has this text."""
-    async with time_limit(PATIENCE_S):
+    async with asyncio.timeout(PATIENCE_S):
         while text not in (event := (await anext(events)).decode()):
             pass
     return json.loads(event.partition("data: ")[2])

@@ -19,7 +19,6 @@ from meshswarm.errors import Unavailable
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeState
 from meshswarm.model.task import TaskState
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.commands import SetNodeState
 from meshswarm.store.view import View
 from tests.support.fake_cluster import FakeClient, cluster_of, stack, then, with_stack, with_task
@@ -168,7 +167,7 @@ async def test_q_ends_it_and_the_terminal_is_as_it_was() -> None:
             await asyncio.sleep(0)
             assert not pressed.is_set()
             os.write(ours, b"q")
-            async with time_limit(PATIENCE_S):
+            async with asyncio.timeout(PATIENCE_S):
                 await pressed.wait()
         assert before == termios.tcgetattr(theirs)
     finally:

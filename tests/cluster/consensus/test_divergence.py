@@ -31,7 +31,6 @@ from meshswarm.cluster.consensus.state_hash import (
 from meshswarm.cluster.journal.check import inspect
 from meshswarm.errors import Conflict, Corrupt
 from meshswarm.ids import ClientId, Index, NodeId
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.apply import Applied
 from meshswarm.store.commands import PutService
 from meshswarm.store.outcome import ClientSession, Outcome
@@ -204,7 +203,7 @@ async def _put(manager: Manager, name: str) -> None:
 async def _put_until(manager: Manager, condition: Callable[[], bool]) -> None:
     """Let log time and log go on until the condition holds."""
     number = 0
-    async with time_limit(PATIENCE_S):
+    async with asyncio.timeout(PATIENCE_S):
         while not condition():
             number += 1
             await _put(manager, f"s{number}")

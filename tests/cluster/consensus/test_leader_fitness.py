@@ -1,5 +1,6 @@
 """Managers whose disks are sick: they give leadership away, promise nothing, and come back."""
 
+import asyncio
 import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -14,7 +15,6 @@ from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.errors import Corrupt, NoRoom, Unavailable
 from meshswarm.ids import NodeId
 from meshswarm.model.service import RuntimeKind, ServiceSpec, TaskSpec
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.commands import Command, PutService
 from meshswarm.store.outcome import Outcome
 from tests.support.managers import FAST, Manager, Managers, managers, until
@@ -177,7 +177,7 @@ async def test_a_leader_short_of_room_hands_over_to_one_that_has_some(tmp_path: 
 
 async def _refusal(manager: Manager) -> str:
     """Return why a write is refused for lack of room. A busy host may lack a leader meanwhile."""
-    async with time_limit(PATIENCE_S):
+    async with asyncio.timeout(PATIENCE_S):
         while True:
             with pytest.raises(Unavailable) as refused:
                 await _propose(manager, "refused")

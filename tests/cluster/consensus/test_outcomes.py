@@ -10,7 +10,6 @@ from meshswarm.cluster.consensus.proposals import Proposals
 from meshswarm.errors import OutcomeUnknown, Unavailable
 from meshswarm.formats import codec
 from meshswarm.ids import ClientId, NodeId
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.commands import Command, encode_command
 from meshswarm.store.log_entry import Request
 from meshswarm.store.outcome import Outcome
@@ -132,7 +131,7 @@ async def test_a_new_leader_and_a_deadline_at_the_same_moment_end_nobody(tmp_pat
 
 
 async def _ask_until_a_leader_comes_too_late(proposals: Proposals) -> None:
-    async with time_limit(0) as limit:
+    async with asyncio.timeout(0) as limit:
         proposals._asking[limit] = NodeId("a former leader")
         try:
             await asyncio.Event().wait()

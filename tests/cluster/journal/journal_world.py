@@ -31,7 +31,6 @@ from meshswarm.errors import MeshswarmError
 from meshswarm.formats.encryption.data_keys import NO_KEYS
 from meshswarm.formats.encryption.key_file import KeyFile, wrapping_key
 from meshswarm.ids import ClusterId, Index, NodeId, Term
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.raft.types import ConfState, Entry, EntryKind, HardState, Snapshot, SnapshotMeta
 from tests.support.patience import PATIENCE_S
 
@@ -172,7 +171,7 @@ async def written(journal: Journal, write: JournalWrite) -> None:
     """Submit, and return once it is durable."""
     done = asyncio.Event()
     journal.submit(write, done.set)
-    async with time_limit(PATIENCE_S):
+    async with asyncio.timeout(PATIENCE_S):
         await done.wait()
 
 
@@ -189,7 +188,7 @@ async def live(directory: Path, start: int, end: int, *, snapshots: bool) -> Non
 
     async with asyncio.TaskGroup() as parts:
         for number in range(start + 1, end + 1):
-            async with time_limit(PATIENCE_S):
+            async with asyncio.timeout(PATIENCE_S):
                 await room.acquire()
             write, state = write_number(number, state)
             for _ in range(IN_FLIGHT - 1 if number % 4 == 0 else 0):

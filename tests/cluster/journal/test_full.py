@@ -3,6 +3,7 @@
 And what is not taken for that: a sync that failed is never tried again.
 """
 
+import asyncio
 import errno
 import os
 from pathlib import Path
@@ -14,7 +15,6 @@ from meshswarm.cluster.journal.journal import Journal, JournalWrite
 from meshswarm.cluster.journal.mark import SyncFailed
 from meshswarm.cluster.snapshots.files import list_snapshots
 from meshswarm.errors import Corrupt, Unavailable
-from meshswarm.pacing.timeouts import time_limit
 from tests.cluster.journal.journal_world import (
     entries,
     hard_state,
@@ -72,7 +72,7 @@ async def test_a_journal_that_is_closed_while_full_keeps_what_it_acknowledged(
     disk.fill()
     _submit(journal, 3, acknowledged)
     await until(lambda: journal.disk.is_full)
-    async with time_limit(PATIENCE_S):
+    async with asyncio.timeout(PATIENCE_S):
         await journal.close()
     assert [] == acknowledged
     journal, recovered = open_journal(tmp_path)

@@ -16,7 +16,6 @@ from meshswarm.cluster.journal.records import FORMAT, PLAIN_FORMAT
 from meshswarm.cluster.journal.segments import Log
 from meshswarm.errors import Conflict, Corrupt, NotFound, Unavailable
 from meshswarm.ids import ClusterId, Index, NodeId, Term
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.raft.types import ConfState, HardState
 from tests.cluster.journal.journal_world import (
     CLUSTER,
@@ -92,7 +91,7 @@ async def test_the_last_of_several_overwrites_in_flight_stays(tmp_path: Path) ->
     journal, _ = open_journal(tmp_path)
     first, other = entries(1, 8, term=1), entries(4, 6, term=2)
     again = entries(4, 9, term=3)
-    async with time_limit(PATIENCE_S):
+    async with asyncio.timeout(PATIENCE_S):
         done = asyncio.Event()
         for token, batch in enumerate((first, other, again, other, again)):
             write = JournalWrite(token=token, entries=batch, hard_state=hard_state(3, 3))
@@ -116,7 +115,7 @@ async def test_what_waits_is_written_as_one_group_and_acknowledged_in_order(tmp_
     journal.submit(JournalWrite(token=101, hard_state=hard_state(1, 100)), done.set)
     assert order == []
     gate.set()
-    async with time_limit(PATIENCE_S):
+    async with asyncio.timeout(PATIENCE_S):
         await done.wait()
     stats = journal.stats()
     await journal.close()

@@ -10,7 +10,6 @@ from meshswarm.agent.memory_watch import MemoryWatch
 from meshswarm.errors import MeshswarmError
 from meshswarm.features.builds.agent.memory import BuildMemory, shares
 from meshswarm.formats import oom_killer
-from meshswarm.pacing.timeouts import time_limit
 from tests.support.patience import PATIENCE_S
 
 MIB = 1 << 20
@@ -54,7 +53,7 @@ def limit_of(group):
 
 
 async def until(holds):
-    async with time_limit(PATIENCE_S):
+    async with asyncio.timeout(PATIENCE_S):
         while not holds():  # noqa: ASYNC110
             await asyncio.sleep(0.01)
 

@@ -22,7 +22,6 @@ from meshswarm.ids import NodeId
 from meshswarm.model.entry import ENTRY, AddressFacts, AddressMove, EntrySettings
 from meshswarm.model.node import Availability, NodeDescription, NodeState
 from meshswarm.network.routes import routes_of
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.commands import SetNodeState, UpdateNode
 from meshswarm.store.topics.entry import ConfigureEntry, PutAddressMove
 from meshswarm.store.view import View
@@ -158,7 +157,7 @@ async def test_a_node_without_keepalived_names_the_package(
     has_news, me = asyncio.Event(), SimpleNamespace(node_id=N1, cluster_id="c")
     keeper = AddressKeeper(me, tmp_path, (), has_news.set, lambda: None)
     await keeper.follow(routes_of(cluster(address=ADDRESS)))
-    async with time_limit(PATIENCE_S), asyncio.TaskGroup() as group:
+    async with asyncio.timeout(PATIENCE_S), asyncio.TaskGroup() as group:
         work = group.create_task(keeper.run())
         await has_news.wait()
         work.cancel()

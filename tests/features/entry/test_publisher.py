@@ -40,7 +40,6 @@ from meshswarm.model.entry import EntrySettings
 from meshswarm.model.network import Wire
 from meshswarm.network.endpoints import Endpoint, Standing
 from meshswarm.network.routes import NodeRoute, Routes, ServiceRoute
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.persistent_map import Map
 from tests.support.dev import eventually
 from tests.support.http_entry import Answer, connected, free_ports, get
@@ -259,7 +258,7 @@ async def listening(proxy: Proxy) -> AsyncIterator[str]:
 
 
 async def until_waiting(proxy: Proxy, count: int) -> None:
-    async with time_limit(PATIENCE_S):
+    async with asyncio.timeout(PATIENCE_S):
         while proxy.holds.waiting.total() != count:  # noqa: ASYNC110 -- nothing announces it
             await asyncio.sleep(0.01)
 
@@ -302,7 +301,7 @@ async def test_a_held_post_ends_when_its_sender_gives_up(proxy: Proxy, size: int
         with closing(connected(proxy.address, "z", None)) as sender:
             sender.request("POST", "/", bytes(size))
             await until_waiting(proxy, 1)
-        async with time_limit(holds.ROUND_S / 2):
+        async with asyncio.timeout(holds.ROUND_S / 2):
             await until_waiting(proxy, 0)
 
 
@@ -324,7 +323,7 @@ async def test_a_held_request_outlives_a_task_that_fails_before_it_listens(
             held = group.create_task(asyncio.to_thread(proxy.get, "z"))
             await until_waiting(proxy, 1)
             await publish(host_ports={"80/tcp": free_ports(1)[0]})
-            async with time_limit(PATIENCE_S):
+            async with asyncio.timeout(PATIENCE_S):
                 assert not await heard.get()
             await publish(standing=Standing.LOST)
             await publish()

@@ -17,7 +17,6 @@ from meshswarm.features.standby.agent.btrfs.aside_folders import asides_in
 from meshswarm.features.standby.agent.btrfs.pool_copies import PoolCopies
 from meshswarm.features.standby.agent.btrfs.pool_health import UNREADABLE
 from meshswarm.model.backup import Origin, OriginKind
-from meshswarm.pacing.timeouts import time_limit
 from tests.features.standby import test_btrfs_pool
 from tests.support.btrfs_pools import MIB, SET, sh
 from tests.support.patience import PATIENCE_S
@@ -173,7 +172,7 @@ async def test_a_pool_that_cannot_grow_gives_sparse_chunks_to_its_metadata(host,
         compacting = group.create_task(pool.keep_compacting(), name="compaction")
         for _ in range(first_bytes // MIB):
             add_small_files(pool, host.data(pool))
-            async with time_limit(PATIENCE_S):
+            async with asyncio.timeout(PATIENCE_S):
                 while not await has_space():  # noqa: ASYNC110 -- the kernel sends no event
                     await asyncio.sleep(0.05)
         compacting.cancel()

@@ -10,7 +10,6 @@ from meshswarm.features.standby.agent.datagrams import OverlayDatagrams
 from meshswarm.ids import NodeId
 from meshswarm.mesh.keys import KeyPair, generate
 from meshswarm.model.standby import SetPeer, VolumeSet
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.assignments import SetAssignment
 from tests.support.patience import PATIENCE_S
 
@@ -42,7 +41,7 @@ def bound(keys: KeyPair) -> socket.socket:
 
 @asynccontextmanager
 async def running(*ends: End) -> AsyncIterator[None]:
-    async with time_limit(PATIENCE_S), asyncio.TaskGroup() as group:
+    async with asyncio.timeout(PATIENCE_S), asyncio.TaskGroup() as group:
         tasks = [group.create_task(one.datagrams.run()) for one in ends]
         await asyncio.sleep(0)
         yield

@@ -19,7 +19,6 @@ from meshswarm.formats.text_codes import IN_CONTAINER
 from meshswarm.network import dns
 from meshswarm.network.dns import AskEngine, Decision, Relay, Reply
 from meshswarm.network.served import ENGINES_RESOLVER, OpenNamespace, Served
-from meshswarm.pacing.timeouts import time_limit
 
 HOLD_S = 3.0
 """How long an answer with virtual addresses waits for the asker's rules."""
@@ -66,7 +65,7 @@ class Upstream:
         left = list(servers)
         response = None
         with contextlib.suppress(TimeoutError):
-            async with time_limit(TIMEOUT_S), asyncio.TaskGroup() as group:
+            async with asyncio.timeout(TIMEOUT_S), asyncio.TaskGroup() as group:
                 asking: set[asyncio.Task[bytes | None]] = set()
                 while response is None and (left or asking):
                     if left:
@@ -220,19 +219,19 @@ class Resolver:
     async def _converse(self, connection: socket.socket, source: str) -> None:
         with connection, contextlib.suppress(OSError):  # the client has left, or is idle
             while True:
-                async with time_limit(IDLE_S):
+                async with asyncio.timeout(IDLE_S):
                     query = await read_framed(connection)
                 response = await self._respond(source, query, is_tcp=True)
                 if response is None:
                     return
-                async with time_limit(IDLE_S):
+                async with asyncio.timeout(IDLE_S):
                     await asyncio.get_running_loop().sock_sendall(connection, framed(response))
                 await asyncio.sleep(0)  # none of the above waits if the client is fast
 
     async def _respond(self, source: str, query: bytes, *, is_tcp: bool) -> bytes | None:
         decision = self._decide(source, query, is_tcp=is_tcp)
         with contextlib.suppress(TimeoutError):
-            async with time_limit(HOLD_S):
+            async with asyncio.timeout(HOLD_S):
                 while isinstance(decision, Reply) and decision.is_early:
                     await self._changed.wait()
                     decision = self._decide(source, query, is_tcp=is_tcp)
@@ -252,7 +251,7 @@ class Resolver:
         self._at_engines.add(signature := dns.signature_of(ours))
         try:
             with outpost.link(socket.SOCK_STREAM if is_tcp else socket.SOCK_DGRAM) as link:
-                async with time_limit(TIMEOUT_S):
+                async with asyncio.timeout(TIMEOUT_S):
                     response = await _exchange(link, ENGINE, ours)
         except OSError as error:
             sockets.warn("cannot ask the engine's resolver in %s: %r", decision.container, error)

@@ -23,7 +23,6 @@ from meshswarm.agent.network.netserver.targets import Targets
 from meshswarm.formats import codec
 from meshswarm.model.network import Protocol
 from meshswarm.network.served import Dialing, Forward, Served
-from meshswarm.pacing.timeouts import time_limit
 
 if TYPE_CHECKING:
     from meshswarm.agent.network.netserver.resolver import Resolver
@@ -192,7 +191,7 @@ async def _answer(ports: Ports, connection: socket.socket) -> bool:
     with connection:
         connection.setblocking(False)
         try:
-            async with time_limit(REQUEST_S):
+            async with asyncio.timeout(REQUEST_S):
                 request = await messages.receive(connection)
                 if len(request) >= codec.LARGE_BYTES:
                     ports.change(await asyncio.to_thread(codec.decode, request, Served))

@@ -8,7 +8,6 @@ from collections import Counter
 from meshswarm.agent.network.netserver import sockets
 from meshswarm.agent.network.netserver.dialer import Dialer
 from meshswarm.agent.network.netserver.targets import Target, Targets
-from meshswarm.pacing.timeouts import time_limit
 
 MAX_CONNECTIONS = 8_192
 """How many connections a node forwards at once. Further ones are reset."""
@@ -83,7 +82,7 @@ async def _connect(targets: Targets, dialer: Dialer, source: str) -> socket.sock
         patience_s = ATTEMPT_S if targets.has_other_than(tried) else deadline_s - now_s
         try:
             with dialer.calling(source, target, socket.SOCK_STREAM) as (server, address):
-                async with time_limit(patience_s):
+                async with asyncio.timeout(patience_s):
                     await asyncio.get_running_loop().sock_connect(server, address)
                 if server.getsockname() == server.getpeername():
                     # Nobody listens, and the kernel chose the target as our source port.

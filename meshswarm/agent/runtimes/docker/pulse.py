@@ -21,7 +21,6 @@ from meshswarm.agent.runtimes.procfs import Mark
 from meshswarm.agent.task_record import Exit, Held, HeldState
 from meshswarm.model.ailment import Ailment, AilmentKind
 from meshswarm.model.task import Reason
-from meshswarm.pacing.timeouts import time_limit
 
 TICK_S = 1.0
 """Times are counted in ticks, so that a pause of this process is not blamed on the engine."""
@@ -85,7 +84,7 @@ class Pulse:
 
     async def _ask_version(self, calls: Calls, timeout_s: float) -> str:
         try:
-            async with time_limit(timeout_s):
+            async with asyncio.timeout(timeout_s):
                 return await calls.run(self._engine.version)
         except TimeoutError:
             self._is_doubted = True

@@ -14,7 +14,6 @@ from meshswarm.errors import MeshswarmError
 from meshswarm.features.alerts.leader.documents import heartbeat_json, majority_json
 from meshswarm.model.alert import Receiver
 from meshswarm.model.alert_target import Payload
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.handlers.alerts import MAX_TEXT
 from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.topics.alerts import RecordDelivery
@@ -106,7 +105,7 @@ class LifeSigns:
 
     async def _finds_leader(self, within_s: float | None) -> bool:
         with suppress(TimeoutError):
-            async with time_limit(within_s):
+            async with asyncio.timeout(within_s):
                 while self._driver.core.leader is None:  # noqa: ASYNC110 - the core has no event
                     await asyncio.sleep(LOOK_S)
         return self._driver.core.leader is not None

@@ -18,7 +18,6 @@ from meshswarm.features.alerts.leader.life_signs import LifeSigns
 from meshswarm.formats.text_codes import WEBHOOK_ANSWERED
 from meshswarm.model.alert import DELIVERY_S, SEALED_RECEIVER, Notification, Receiver, ReceiverKind
 from meshswarm.model.alert_target import Payload, webhook_of
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.handlers.alerts import MAX_TEXT
 from meshswarm.store.lookups.alerts import queue_of
@@ -176,7 +175,7 @@ class Notifier:
         bound_to = SEALED_RECEIVER + receiver.name
         try:
             target = self._encryption.unsealed(bound_to, receiver.sealed, receiver.key_id).decode()
-            async with time_limit(DELIVERY_S):
+            async with asyncio.timeout(DELIVERY_S):
                 if receiver.kind is ReceiverKind.COMMAND:
                     return await command.run(target.split("\0"), body_for(Payload.JSON))
                 from meshswarm.cluster.outbound.webhook import post  # most managers never need h11

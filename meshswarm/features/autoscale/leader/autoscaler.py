@@ -23,7 +23,6 @@ from meshswarm.mesh.peers import PeerRole
 from meshswarm.mesh.requests import Reply, Request, in_parts
 from meshswarm.model.autoscale import Measures
 from meshswarm.model.service import Service
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.handlers.autoscale import scaling_of
 from meshswarm.store.topics.autoscale import StepReplicas
@@ -103,7 +102,7 @@ class Autoscaler:
         while True:
             view = self._driver.feed.view
             try:
-                async with time_limit(FRESH_S):
+                async with asyncio.timeout(FRESH_S):
                     measured = await source.measure(view, self._services(view))
             except Exception:  # a manager is worth more than its measures
                 log.exception("cannot measure source=%s", type(source).__name__)

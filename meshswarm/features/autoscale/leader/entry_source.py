@@ -23,7 +23,6 @@ from meshswarm.model.entry import ENTRY
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import Service
 from meshswarm.network.endpoints import PREFERENCE, standing_of
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.view import View
 
@@ -138,7 +137,7 @@ class EntrySource(Source):
                 answers[node_id] = error.message
 
         with suppress(TimeoutError):
-            async with time_limit(ASK_S), asyncio.TaskGroup() as group:
+            async with asyncio.timeout(ASK_S), asyncio.TaskGroup() as group:
                 for node_id in answers:
                     group.create_task(ask(node_id), name="entry counts")
         return answers

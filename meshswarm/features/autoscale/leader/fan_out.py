@@ -8,7 +8,6 @@ from typing import Generic, TypeVar
 from meshswarm.errors import MeshswarmError
 from meshswarm.ids import NodeId
 from meshswarm.mesh.node_links import NodeLink
-from meshswarm.pacing.timeouts import time_limit
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -42,7 +41,7 @@ class FanOut(Generic[K]):
         async def work() -> None:
             for key in waiting:
                 try:
-                    async with time_limit(self._timeout_s):
+                    async with asyncio.timeout(self._timeout_s):
                         answers[key] = await question(key)
                 except TimeoutError:
                     failures[key] = f"no answer within {self._timeout_s:g} s"
@@ -50,7 +49,7 @@ class FanOut(Generic[K]):
                     failures[key] = error.message[:MAX_REASON]
 
         with suppress(TimeoutError):  # the keys that are left get their reason below
-            async with time_limit(ROUND_S), asyncio.TaskGroup() as group:
+            async with asyncio.timeout(ROUND_S), asyncio.TaskGroup() as group:
                 for _ in range(min(MAX_QUESTIONS, len(keys))):
                     group.create_task(work(), name="ask for measures")
         self._left_out = {key for key in keys if key not in answers and key not in failures}

@@ -26,7 +26,6 @@ from meshswarm.formats.wording import seconds
 from meshswarm.ids import NodeId
 from meshswarm.model.backup import Backup, Part, PartKind
 from meshswarm.model.backup_messages import SAVE, UNLOCK, SaveOrder
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.lookups.backups import Data, find_plan, restores_under_way
 from meshswarm.store.lookups.images import irreplaceable
 from meshswarm.store.lookups.volume_backups import is_lost
@@ -51,7 +50,7 @@ async def back_up(session: Session, backup: Backup) -> None:
     """Make the missing parts of the backup, remove old backups, and record the end."""
     run, end = _Run(session, backup), EndBackup(id=backup.id)
     try:
-        async with time_limit(LONGEST_S):
+        async with asyncio.timeout(LONGEST_S):
             await run.open()
             await run.save()
             end = evolve(end, untidy=await run.tidy())
@@ -212,7 +211,7 @@ class _Run:
         try:
             async with session.pruning:
                 with suppress(TimeoutError):  # then restic names the lock that is in its way
-                    async with time_limit(SHIP_S):
+                    async with asyncio.timeout(SHIP_S):
                         await session.until(lambda _: not session.shipments)
                 listed = await repository.snapshots(restic, superseded=MAX_SUPERSEDED)
                 if not all(row.is_opened for row in restores_under_way(session.view)):

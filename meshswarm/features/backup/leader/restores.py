@@ -40,7 +40,6 @@ from meshswarm.model.databases import POSTGRES, database_of
 from meshswarm.model.registry import images_needed
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.task import Health, Task, TaskState
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.commands import PutService, RemoveService
 from meshswarm.store.lookups.backups import spec_named
 from meshswarm.store.lookups.volume_backups import is_lost
@@ -86,7 +85,7 @@ async def carry_on(session: Session, row: Restore) -> None:
 
 async def _attempt(session: Session, row: Restore) -> None:
     try:
-        async with time_limit(LONGEST_S):
+        async with asyncio.timeout(LONGEST_S):
             await _prepare(session, row)
         if row.opening is not None:
             return
@@ -197,9 +196,9 @@ async def _started(session: Session, row: Restore, slot: str) -> None:
         return any(one.status.state >= TaskState.RUNNING for one in tasks_of(view, row, slot))
 
     try:
-        async with time_limit(PLACING_S):
+        async with asyncio.timeout(PLACING_S):
             await session.until(lambda view: any(x.node_id for x in tasks_of(view, row, slot)))
-        async with time_limit(START_S):
+        async with asyncio.timeout(START_S):
             await session.until(has_started)
     except TimeoutError:
         why = [one.status.message for one in tasks_of(session.view, row, slot)]
@@ -259,7 +258,7 @@ async def _healthy(
         return None if must_end and task and not task.status.state.is_terminal else task
 
     try:
-        async with time_limit(patience_s):
+        async with asyncio.timeout(patience_s):
             return await session.until(found)
     except TimeoutError:
         why = [one.status.message for one in tasks_of(session.view, row, slot)]

@@ -36,7 +36,6 @@ from meshswarm.model.build import (
     name_on_node,
 )
 from meshswarm.model.service import RuntimeKind
-from meshswarm.pacing.timeouts import time_limit
 
 log = logging.getLogger(__name__)
 
@@ -169,7 +168,7 @@ async def _received(upload: _Upload) -> None:
     while upload.received < upload.size:
         upload.has_grown.clear()
         try:
-            async with time_limit(IDLE_S):
+            async with asyncio.timeout(IDLE_S):
                 await upload.has_grown.wait()
         except TimeoutError:
             raise Unavailable(f"nothing of the context came for {IDLE_S:g} s") from None

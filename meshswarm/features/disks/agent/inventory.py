@@ -20,7 +20,6 @@ from meshswarm.ids import TaskId
 from meshswarm.mesh.requests import Chunk, Reply, Request
 from meshswarm.model.disk_use import Item, ItemKind, Items, ListRequest, RemoveRequest, images_of
 from meshswarm.model.service import RuntimeKind
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.assignments import Assignment
 from meshswarm.store.lookups.disks import can_mean, in_words, sources_of
 from meshswarm.store.lookups.volumes import name_for, slot_of
@@ -69,7 +68,7 @@ class Inventory:
         if within_s <= 0:
             return
         try:
-            async with time_limit(within_s):
+            async with asyncio.timeout(within_s):
                 await self._measuring.run(self._storage.measure)
         except TimeoutError:
             log.info("the engine has not measured its storage within=%gs", within_s)

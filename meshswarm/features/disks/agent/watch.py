@@ -18,7 +18,6 @@ from meshswarm.mesh.node_links import serve_call, serve_stream
 from meshswarm.model.ailment import Ailment, AilmentKind
 from meshswarm.model.disk_use import BUILD_CACHE_METHOD, LIST_METHOD, REMOVE_METHOD, images_of
 from meshswarm.model.node import NodeDescription
-from meshswarm.pacing.timeouts import time_limit
 
 if TYPE_CHECKING:
     from meshswarm.agent.runtimes.docker.runtime import DockerRuntime
@@ -91,7 +90,7 @@ class DiskWatch:
         while True:
             await asyncio.sleep(FAULT_LOOK_S)
             try:
-                async with time_limit(LOOK_S):
+                async with asyncio.timeout(LOOK_S):
                     fault = await self._space.fault()
             except TimeoutError:
                 fault = "its disk does not answer"
@@ -111,7 +110,7 @@ class DiskWatch:
         storage, space = self._storage if asks_engine else None, self._space
         # An engine that does not answer is reported by the description's `runtimes`.
         with suppress(TimeoutError, RuntimeFailure):
-            async with time_limit(LOOK_S):
+            async with asyncio.timeout(LOOK_S):
                 if storage is not None and not self._knows_root:
                     space.engine_root = await self._calls.run(storage.root)
                     space.image_root = await self._calls.run(storage.image_root)

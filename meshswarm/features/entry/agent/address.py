@@ -27,7 +27,6 @@ from meshswarm.formats.durable_file import replace_file
 from meshswarm.model.entry import AddressFacts
 from meshswarm.model.node import NodeDescription
 from meshswarm.network.routes import Routes
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.pacing.waiting import wait_at_most
 
 log = logging.getLogger(__name__)
@@ -112,7 +111,7 @@ class AddressKeeper:
         """Let another node take the address, and wait until one has."""
         self._is_going = True
         with suppress(TimeoutError):
-            async with time_limit(limit_s):
+            async with asyncio.timeout(limit_s):
                 # keepalived gives no signal, so this polls.
                 while (duty := self._duty) and duty.peers and (self._held or duty.is_named):  # noqa: ASYNC110
                     await asyncio.sleep(LOOK_S)
@@ -201,7 +200,7 @@ class AddressKeeper:
 async def _entry_answers(address: str, port: int) -> bool:
     """Return whether a client of this node would reach a Traefik that has its routes."""
     try:
-        async with time_limit(ANSWER_S):
+        async with asyncio.timeout(ANSWER_S):
             reader, writer = await asyncio.open_connection(address, port)
             with closing(writer):
                 writer.write(f"GET {PING} HTTP/1.0\r\nHost: {address}\r\n\r\n".encode())

@@ -14,7 +14,6 @@ from contextlib import suppress
 from meshswarm.features.entry.agent.document import CHALLENGES
 from meshswarm.features.entry.agent.holds import MAX_HELD_IN_ALL, Holds, is_hold
 from meshswarm.model.entry import CHALLENGE_PORT
-from meshswarm.pacing.timeouts import time_limit
 
 MAX_CONNECTIONS = 2 * MAX_HELD_IN_ALL
 MAX_REQUEST_BYTES = 16 << 10
@@ -84,7 +83,7 @@ class Challenges:
             writer.close()
 
     async def _answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        async with time_limit(REQUEST_S):
+        async with asyncio.timeout(REQUEST_S):
             line = await reader.readuntil(b"\r")
             if self._holds is None or not is_hold(line):
                 await reader.readuntil(b"\n\r\n")

@@ -18,7 +18,6 @@ from attrs import evolve
 from meshswarm.features.entry.agent.second_pass import HOLD, HOLD_S, ROUND_S, ROUNDS
 from meshswarm.ids import ServiceId, TaskId
 from meshswarm.network.routes import Routes
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.view import Table
 
 MAX_HELD = 1_000
@@ -114,7 +113,7 @@ class Holds:
         async def answer() -> None:
             writer.write(await self.answer(entry, balancer, int(found[3])))
 
-        async with time_limit(ROUND_S + CLOSE_S), asyncio.TaskGroup() as group:
+        async with asyncio.timeout(ROUND_S + CLOSE_S), asyncio.TaskGroup() as group:
             answering = group.create_task(answer(), name="held request")
             await _until_closed(reader)
             answering.cancel()
@@ -149,7 +148,7 @@ class Holds:
         self.waiting[service] += 1
         try:
             with suppress(TimeoutError):
-                async with time_limit(ROUND_S):
+                async with asyncio.timeout(ROUND_S):
                     while self._is_held(entry, balancer):
                         await self._next_change(entry, balancer)
         finally:
@@ -201,7 +200,7 @@ class Listening:
     async def _may_listen(self, place: str) -> bool:
         address, _, port = place.rpartition(":")
         try:
-            async with time_limit(CONNECT_S):
+            async with asyncio.timeout(CONNECT_S):
                 _, writer = await asyncio.open_connection(address, int(port))
         except ConnectionRefusedError:
             self._refused.add(place)

@@ -17,7 +17,6 @@ from meshswarm.errors import Unavailable
 from meshswarm.features.entry.agent.document import TOKEN_HEADER, metrics_file, version_file
 from meshswarm.features.entry.decide.traefik import AGENT_HOST, START_FILE, STARTED
 from meshswarm.ids import TaskId
-from meshswarm.pacing.timeouts import time_limit
 
 LOAD_S = 20.0
 """How long Traefik has to accept or refuse a document."""
@@ -87,7 +86,7 @@ class TraefikTask:
         token = self._token = secrets.token_hex(16)
         await asyncio.to_thread(self._write, files, token)
         try:
-            async with time_limit(LOAD_S):
+            async with asyncio.timeout(LOAD_S):
                 await self._runtime.signal(self._task_id, "SIGHUP")
                 return await self._verdict(token, files)
         except TimeoutError:

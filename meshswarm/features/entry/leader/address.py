@@ -14,7 +14,6 @@ from meshswarm.errors import MeshswarmError
 from meshswarm.features.entry.decide.address import after_call, next_move
 from meshswarm.model.entry import ENTRY, EntrySettings
 from meshswarm.model.node import Node
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.topics.entry import PutAddressMove
 from meshswarm.store.view import Table
@@ -93,7 +92,7 @@ class AddressMover:
         if not is_wanted():
             return None
         try:
-            async with time_limit(CALL_S), asyncio.TaskGroup() as group:
+            async with asyncio.timeout(CALL_S), asyncio.TaskGroup() as group:
                 call = group.create_task(command.run(words, body, hidden=()), name="address")
                 while not call.done() and is_wanted():
                     await asyncio.wait([call], timeout=LOOK_S)

@@ -16,7 +16,6 @@ from meshswarm.mesh import keys
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.git import Folder, GitSource, Reading, SyncOutcome
-from meshswarm.pacing.timeouts import time_limit
 
 PROGRAM = (sys.executable, "-P", "-m", "meshswarm.children.git")
 
@@ -43,7 +42,7 @@ class Children:
 
         async def explain_a_long_wait() -> None:
             try:
-                async with time_limit(QUIET_WAIT_S):
+                async with asyncio.timeout(QUIET_WAIT_S):
                     await has_turn.wait()
             except TimeoutError:
                 await explain(

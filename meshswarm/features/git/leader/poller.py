@@ -41,7 +41,6 @@ from meshswarm.model.git import (
     SyncOutcome,
     reason_of,
 )
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.commands import Command
 from meshswarm.store.lookups import git
 from meshswarm.store.topics.git import Found, MendDrift, ReportAttempt
@@ -111,7 +110,7 @@ class Poller:
     async def _until(self, holds: Callable[[], bool], limit_s: float | None = None) -> bool:
         """Wait until a condition on the rows holds. Return False if the time runs out first."""
         with self._feed.watching(TABLES) as watch, suppress(TimeoutError):
-            async with time_limit(limit_s):
+            async with asyncio.timeout(limit_s):
                 while not holds():
                     watch.take()
                     await watch.wait()

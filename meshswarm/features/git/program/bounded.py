@@ -13,7 +13,6 @@ from typing import IO, TypeVar
 from meshswarm.cluster.outbound.runner import Tail, kill, running
 from meshswarm.errors import Invalid, Unavailable
 from meshswarm.model.oom_scores import EXPENDABLE
-from meshswarm.pacing.timeouts import time_limit
 
 STALL_S = 60.0
 """How long a download may report no progress."""
@@ -128,11 +127,11 @@ async def run(
 
 @asynccontextmanager
 async def _time_limit(limit_s: float, progress: Tail | None) -> AsyncIterator[None]:
-    clock, stall = asyncio.get_running_loop().time, time_limit(STALL_S if progress else None)
+    clock, stall = asyncio.get_running_loop().time, asyncio.timeout(STALL_S if progress else None)
     if progress is not None:
         progress.on_more = lambda: None if stall.expired() else stall.reschedule(clock() + STALL_S)
     try:
-        async with time_limit(limit_s), stall:
+        async with asyncio.timeout(limit_s), stall:
             yield
     except TimeoutError:
         if stall.expired():

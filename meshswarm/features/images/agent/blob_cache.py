@@ -11,7 +11,6 @@ from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.errors import NotFound, Unavailable
 from meshswarm.features.images.agent.blob_files import BlobFiles, PartialBlob
 from meshswarm.model.image import Blob, short
-from meshswarm.pacing.timeouts import time_limit
 
 STALL_S = 60.0
 """How long to wait for a blob while this node receives nothing at all."""
@@ -105,7 +104,7 @@ class BlobCache:
 
 async def _next(news: asyncio.Event) -> None:
     try:
-        async with time_limit(STALL_S):
+        async with asyncio.timeout(STALL_S):
             await news.wait()
     except TimeoutError:
         raise Unavailable(f"it received nothing for {STALL_S:g} s") from None

@@ -14,7 +14,6 @@ from meshswarm.formats import codec
 from meshswarm.formats.text_codes import ON_NO_NODE
 from meshswarm.model.image import Blob, Image, short
 from meshswarm.model.image_messages import READ, Location, Read, Source
-from meshswarm.pacing.timeouts import time_limit
 
 log = logging.getLogger(__name__)
 
@@ -133,7 +132,7 @@ class Download:
         pieces: list[bytes] = []
         try:
             async with (
-                time_limit(SILENCE_S) as silence,
+                asyncio.timeout(SILENCE_S) as silence,
                 link.stream(READ, codec.unstructure(read)) as chunks,
             ):
                 async for chunk in chunks:

@@ -1,5 +1,6 @@
 """Give the tasks of this node their images from other nodes."""
 
+import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
@@ -16,7 +17,6 @@ from meshswarm.model.image import Image, ImageName, Manifest, platform_of, repos
 from meshswarm.model.image_messages import OFFER, Location, Offer
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason
-from meshswarm.pacing.timeouts import time_limit
 
 REPORT_S = 2.0
 """The time between two reports of a task's progress. Each one is an entry of the cluster's log."""
@@ -29,7 +29,7 @@ async def follow(transfer: Transfer, name: str, report: Report) -> None:
     pause_s = REPORT_S / 4
     while True:
         with suppress(TimeoutError):
-            async with time_limit(pause_s):
+            async with asyncio.timeout(pause_s):
                 await transfer.settled.wait()
             return
         report(transfer.text(name))

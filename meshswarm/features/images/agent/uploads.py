@@ -9,7 +9,6 @@ from meshswarm.errors import Unavailable
 from meshswarm.features.images.agent.blob_cache import STALL_S, BlobCache
 from meshswarm.features.images.agent.blob_files import PartialBlob
 from meshswarm.model.image import Manifest
-from meshswarm.pacing.timeouts import time_limit
 
 MAX_WAITING = 16
 """How many messages of an upload wait for the disk. Further ones are refused, and sent again."""
@@ -42,7 +41,7 @@ class Uploads:
         upload = self._open[part.blob.digest] = _Upload(part, part.size)
         try:
             while part.size < part.blob.size:
-                async with time_limit(STALL_S):
+                async with asyncio.timeout(STALL_S):
                     pieces, taken = await upload.waiting.get()
                 taken.set()
                 await self._cache.append(part, pieces)

@@ -22,7 +22,6 @@ from meshswarm.features.pools.decide.provider_answers import ProviderAnswer, Ver
 from meshswarm.features.pools.decide.steps import decide_pool
 from meshswarm.model.node import NodeRole
 from meshswarm.model.node_pool import NodePool
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.topics.pools import PutPoolToken
 from meshswarm.store.view import Table, View
 
@@ -200,7 +199,7 @@ async def call(
     words = [sys.executable, "-P", "-m", program] if program == "meshswarm" else [program]
     output = bytearray() if verb is Verb.LIST else None
     try:
-        async with time_limit(CALL_S[verb]):
+        async with asyncio.timeout(CALL_S[verb]):
             error = await command.run(
                 [*words, *arguments, verb.value],
                 request_of(pool, cluster_id, verb, node, token),

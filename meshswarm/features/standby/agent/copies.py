@@ -1,5 +1,6 @@
 """Do a standby's work: poll the primaries, fetch their snapshots, and offer them in a takeover."""
 
+import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
@@ -24,7 +25,6 @@ from meshswarm.model.standby_messages import (
     Poll,
     SendOrder,
 )
-from meshswarm.pacing.timeouts import time_limit
 from meshswarm.store.topics.standby import ReportStandby
 
 log = logging.getLogger(__name__)
@@ -266,7 +266,7 @@ async def _pieces(chunks: AsyncIterator[Chunk], copy: _Copy) -> AsyncIterator[by
     copy.received_bytes = 0
     while True:
         try:
-            async with time_limit(SILENCE_S):
+            async with asyncio.timeout(SILENCE_S):
                 chunk = await anext(chunks, Chunk())
         except TimeoutError:
             raise Unavailable(f"no data arrived for {SILENCE_S:g} s") from None

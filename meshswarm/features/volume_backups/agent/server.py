@@ -35,7 +35,6 @@ from meshswarm.model.volume_backup import (
 )
 from meshswarm.model.volume_transfer import staged_name
 from meshswarm.pacing import wall_clock
-from meshswarm.pacing.timeouts import time_limit
 
 FOLDER = "volume-backups"
 
@@ -253,7 +252,7 @@ class _Inbox:
 
     async def take(self) -> bytes:
         try:
-            async with time_limit(SILENCE_S):
+            async with asyncio.timeout(SILENCE_S):
                 while self._next not in self._pieces:
                     self._has_news.clear()
                     await self._has_news.wait()

@@ -1,5 +1,6 @@
 """Send a volume to the target of its move, and check there that all of it has arrived."""
 
+import asyncio
 import zlib
 from collections.abc import AsyncIterator, Callable, Mapping
 
@@ -12,7 +13,6 @@ from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import serve_call, serve_stream
 from meshswarm.mesh.requests import Chunk, Reply, Request, whole_of
 from meshswarm.model.volume_transfer import DESCRIBE, SEND
-from meshswarm.pacing.timeouts import time_limit
 
 SILENCE_S = 120.0
 """How long the target waits for the next piece."""
@@ -72,7 +72,7 @@ async def verified(
 
 async def _next(chunks: AsyncIterator[Chunk]) -> Chunk:
     try:
-        async with time_limit(SILENCE_S):
+        async with asyncio.timeout(SILENCE_S):
             return await anext(chunks, Chunk())
     except TimeoutError:
         raise Unavailable(f"no data arrived for {SILENCE_S:g} s") from None

@@ -15,7 +15,6 @@ from meshswarm.agent.runtimes.docker_background import Background, outcome_of
 from meshswarm.agent.runtimes.interface import Board, Executed, RuntimeFailure
 from meshswarm.agent.task_record import Held, HeldState
 from meshswarm.model.task import Reason
-from meshswarm.pacing.timeouts import time_limit
 
 log = logging.getLogger(__name__)
 
@@ -60,7 +59,7 @@ class Hooks:
     async def stopping(self, held: Held) -> None:
         """Run the commands that precede the stop signal, for the grace period at most."""
         try:
-            async with time_limit(held.grace_s):
+            async with asyncio.timeout(held.grace_s):
                 await self._all(held, PRE_STOP, hooks_of(held, PRE_STOP), held.grace_s)
         except TimeoutError:
             log.warning("task=%s %s took longer than its grace period", held.task_id, PRE_STOP)

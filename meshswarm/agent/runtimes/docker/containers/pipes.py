@@ -34,7 +34,6 @@ from meshswarm.agent.runtimes.subprocesses import TIMED_OUT
 from meshswarm.agent.task_record import Held
 from meshswarm.model.pipe import PIECE_BYTES, PipeKind, PipeRequest, WindowSize
 from meshswarm.model.task import Reason
-from meshswarm.pacing.timeouts import time_limit
 
 T = TypeVar("T")
 
@@ -94,7 +93,7 @@ async def execute(
     output, has_begun = bytearray(), False
     try:
         async with (
-            time_limit(timeout_s),
+            asyncio.timeout(timeout_s),
             opened(engine, pool, container, request, options) as pipe,
         ):
             has_begun = True

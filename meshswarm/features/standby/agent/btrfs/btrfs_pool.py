@@ -38,7 +38,6 @@ from meshswarm.features.standby.decide import room_to_run
 from meshswarm.formats.wording import size
 from meshswarm.model.standby import ASIDE_PREFIX, PoolFacts
 from meshswarm.model.standby_messages import Aside
-from meshswarm.pacing.timeouts import time_limit
 
 log = logging.getLogger(__name__)
 
@@ -107,7 +106,7 @@ class BtrfsPool:
         lack = await asyncio.to_thread(lack_for_folders)
         if not (obstacle and lack) and self._engine_obstacle != "":
             try:
-                async with time_limit(3):
+                async with asyncio.timeout(3):
                     await self._calls.run(self._engine.pid)
                 self._engine_obstacle = ""
             except Conflict as error:

@@ -1,5 +1,6 @@
 """Find out whether a task can have `standby: postgres`, before a deploy stops anything."""
 
+import asyncio
 import re
 from pathlib import Path
 
@@ -14,7 +15,6 @@ from meshswarm.features.standby.agent.postgres.psql import session
 from meshswarm.features.standby.launch import OLDEST, Launch, launch_of
 from meshswarm.model.postgres import HELP, Examination
 from meshswarm.model.registry import NeededImage, images_needed
-from meshswarm.pacing.timeouts import time_limit
 
 ANSWER_S = 60.0
 
@@ -67,7 +67,7 @@ def _change(old: str, new: str) -> str:
 
 async def _output_of(containers: Containers, image: NeededImage, script: str) -> str:
     config = await containers.config(image, "65534:65534", ("sh", "-c", script), {})
-    async with time_limit(ANSWER_S), containers.passing(config) as name:
+    async with asyncio.timeout(ANSWER_S), containers.passing(config) as name:
         return await containers.ended(name)
 
 

@@ -1,5 +1,6 @@
 """Ask a running server with its own `psql`, as the superuser that the official image creates."""
 
+import asyncio
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -10,7 +11,6 @@ from meshswarm.errors import Unavailable
 from meshswarm.features.standby.agent.postgres.containers import Containers, complaint_in
 from meshswarm.features.standby.agent.postgres.data_folder import DataFolder
 from meshswarm.model.pipe import PipeKind, PipeRequest
-from meshswarm.pacing.timeouts import time_limit
 
 ANSWER_S = 10.0
 MAX_ANSWER_BYTES = 256 << 10
@@ -45,7 +45,7 @@ class Psql:
         self._pipe.put(f"{statements};\n".encode())
         output = errors = b""
         try:
-            async with time_limit(timeout_s):
+            async with asyncio.timeout(timeout_s):
                 while not output.endswith(b"\n") and len(output) < MAX_ANSWER_BYTES:
                     if (piece := await self._pipe.read()) is None:
                         why = complaint_in(errors.decode(errors="replace"))
@@ -103,7 +103,7 @@ async def _login_from_files(containers: Containers, container: str) -> list[str]
     """
     variables: list[str] = []
     try:
-        async with time_limit(ANSWER_S):
+        async with asyncio.timeout(ANSWER_S):
             found = await containers.running(container)
             given = dict(x.partition("=")[::2] for x in (found and found["Config"]["Env"]) or ())
             for name in filter(given.get, _FILES):
@@ -131,7 +131,7 @@ async def _started(
 ) -> AsyncIterator[CommandPipe]:
     calls, engine = containers.calls, containers.engine
     try:
-        async with time_limit(ANSWER_S):
+        async with asyncio.timeout(ANSWER_S):
             made, connection = await calls.run(engine.open_exec, container, request)
     except TimeoutError:
         raise Unavailable(f"the engine has not started psql within {ANSWER_S:g} s") from None
