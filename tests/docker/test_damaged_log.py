@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import docker
 import pytest
 
+from meshswarm.agent.last_line import last_line
 from meshswarm.agent.serving.logs import serve_logs
 from tests.agent.ground import T1, ended
 from tests.docker.ground import started
@@ -44,3 +45,11 @@ async def test_zero_bytes_are_skipped_and_told_once(ground):
         ):
             lines, gaps = await served(runtime, **asked)
             assert (expected, [True]) == (lines, ["zero bytes" in gap for gap in gaps]), asked
+
+
+async def test_the_last_line_of_a_damaged_log_is_its_last_readable_one(ground):
+    async with ground.running() as runtime:
+        await started(runtime, ground.spec("seq 9"))
+        await ended(runtime)
+        damage(runtime.board.look(T1).runtime_id)
+        assert "8" == await last_line(runtime, T1)

@@ -39,10 +39,6 @@ Stream = Literal["stdout", "stderr"]
 STREAMS: tuple[Stream, ...] = ("stdout", "stderr")
 
 
-class DamagedLog(MeshswarmError):
-    """All readable lines of a log have been yielded, but others were lost."""
-
-
 class RuntimeFailure(MeshswarmError):
     """Raised if a runtime could not carry out a call. `reason` is for programs."""
 
@@ -51,6 +47,10 @@ class RuntimeFailure(MeshswarmError):
     def __init__(self, reason: Reason, message: str) -> None:
         super().__init__(message)
         self.reason = reason
+
+
+class DamagedLog(RuntimeFailure):
+    """All readable lines of a log have been yielded, but others were lost."""
 
 
 @frozen(kw_only=True)

@@ -36,7 +36,7 @@ async def test_what_we_do_is_not_looked_up_again_because_an_event_tells_it(
         engine.containers[NAME].end(3)
         status = await node.says(TaskState.FAILED, Reason.EXITED)
         assert 3 == status.exit_code
-        assert 2 == engine.count("GET /containers/.*/json")
+        assert 3 == engine.count("GET /containers/.*/json"), "for its end, and for its log's path"
 
 
 async def test_a_replica_costs_the_engine_five_calls_besides_one_for_its_image(

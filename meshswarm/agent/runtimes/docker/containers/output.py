@@ -51,7 +51,8 @@ class Output:
             async for lines in groups:
                 yield lines
         if files:
-            raise DamagedLog("a power cut has left zero bytes in it, which were skipped")
+            said = "a power cut has left zero bytes in it, which were skipped"
+            raise DamagedLog(Reason.RUNTIME_UNAVAILABLE, said)
 
     async def _lines(
         self, *, follow: bool, tail: int | None, since_ms: int

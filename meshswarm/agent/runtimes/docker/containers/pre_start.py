@@ -11,7 +11,7 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import AsyncGenerator, Iterator, Mapping
-from contextlib import ExitStack, aclosing, contextmanager
+from contextlib import ExitStack, aclosing, contextmanager, suppress
 
 from attrs import evolve
 
@@ -23,7 +23,7 @@ from meshswarm.agent.runtimes.docker.containers.options import PRE_START
 from meshswarm.agent.runtimes.docker.containers.output import Output
 from meshswarm.agent.runtimes.docker.containers.pre_start_spec import in_words
 from meshswarm.agent.runtimes.docker.engine.calls import Engine, Json
-from meshswarm.agent.runtimes.interface import Board, LogLine, RuntimeFailure
+from meshswarm.agent.runtimes.interface import Board, DamagedLog, LogLine, RuntimeFailure
 from meshswarm.agent.task_record import Exit, Held, HeldState
 from meshswarm.ids import ClusterId, NodeId, TaskId
 from meshswarm.model.task import Reason
@@ -182,9 +182,10 @@ class PreStart:
     async def _last_words(self, held: Held, container: str) -> str:
         output = Output(self._engine, self._streams, container, held.has_terminal)
         lines: list[str] = []
-        async with aclosing(output.lines(follow=False, tail=TOLD_LINES, since_ms=0)) as groups:
-            async for group in groups:
-                lines += [quotable(line.text) for line in group if line.text.strip()]
+        with suppress(DamagedLog):  # the readable lines have come
+            async with aclosing(output.lines(follow=False, tail=TOLD_LINES, since_ms=0)) as groups:
+                async for group in groups:
+                    lines += [quotable(line.text) for line in group if line.text.strip()]
         return f", last lines: {' / '.join(lines[-TOLD_LINES:])}" if lines else ""
 
     async def lines(
@@ -208,9 +209,10 @@ class PreStart:
                     self._engine, self._streams, listed[number]["Id"], held.has_terminal
                 )
                 found = output.lines(follow=follow, tail=tail, since_ms=since_ms)
-                async with aclosing(found) as groups:
-                    async for group in groups:
-                        yield group
+                with suppress(DamagedLog):  # it must not hide the output of the task itself
+                    async with aclosing(found) as groups:
+                        async for group in groups:
+                            yield group
             read.update(begun)
             if not (follow and is_waiting):
                 return
