@@ -17,7 +17,7 @@ from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from functools import wraps
 from pathlib import Path
 from types import AsyncGeneratorType
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate
 from weakref import WeakSet
 
 from meshswarm.answers import Answer, Elected, FileRow, LogLine, NodeStats, TaskLines
@@ -49,8 +49,6 @@ from meshswarm.store.view_encoding import decode_view
 if TYPE_CHECKING:  # a client that only reads starts faster without the classes of all commands
     from meshswarm.store.commands import Command, PutConfig, PutSecret
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
 MAX_TOGETHER = 1_000
 """The largest number of commands, or of rows to look up, in one request."""
@@ -82,7 +80,7 @@ async def connected(
     patience_s: float = PATIENCE_S,
     on_wait: Callable[[str], None] | None = None,
     addresses_file: Path | None = None,
-) -> AsyncIterator["Client"]:
+) -> AsyncIterator[Client]:
     """Yield a client of the cluster that these managers form.
 
     Connections are made on first use. `on_wait` is called with the reason when a request has to
@@ -105,9 +103,9 @@ async def connected(
             await client.end_streams()
 
 
-def _ended_with_client(
-    stream: Callable[Concatenate["Client", P], AsyncGenerator[T, None]],
-) -> Callable[Concatenate["Client", P], AsyncGenerator[T, None]]:
+def _ended_with_client[**P, T](
+    stream: Callable[Concatenate[Client, P], AsyncGenerator[T]],
+) -> Callable[Concatenate[Client, P], AsyncGenerator[T]]:
     """Have the client close this stream if its user did not.
 
     Otherwise Python closes all parts of the stream at once when the program ends, which fails with
@@ -115,7 +113,7 @@ def _ended_with_client(
     """
 
     @wraps(stream)
-    def begun(client: "Client", /, *args: P.args, **kwargs: P.kwargs) -> AsyncGenerator[T, None]:
+    def begun(client: Client, /, *args: P.args, **kwargs: P.kwargs) -> AsyncGenerator[T]:
         generator = stream(client, *args, **kwargs)
         client.streams.add(generator)
         return generator
@@ -144,7 +142,7 @@ class Client(ManagerCalls):
         self._tables = KnownTables()
         self._opened_at: Index | None = None
         self._unanswered: set[int] = set()
-        self.streams: WeakSet[AsyncGenerator[Any, None]] = WeakSet()
+        self.streams: WeakSet[AsyncGenerator[Any]] = WeakSet()
         """The open streams of `watch` and similar calls, for `end_streams`."""
         limits = {"most_items": MAX_TOGETHER, "most_bytes": MAX_TOGETHER_BYTES}
         self._proposals = Batching["bytes | PutConfig", Outcome](
@@ -160,7 +158,7 @@ class Client(ManagerCalls):
             if isinstance(generator, AsyncGeneratorType) and not generator.ag_running:
                 await generator.aclose()
 
-    async def propose(self, command: "Command") -> Outcome:
+    async def propose(self, command: Command) -> Outcome:
         """Carry out the command exactly once, and return its effects.
 
         Raises the error with which the cluster refuses the command, `Unavailable` if nothing was
@@ -207,7 +205,7 @@ class Client(ManagerCalls):
                 self._tables.forgo_new(error)
 
     @_ended_with_client
-    async def watch(self, *tables: Table) -> AsyncGenerator[View, None]:
+    async def watch(self, *tables: Table) -> AsyncGenerator[View]:
         """Yield the present state of these tables, or of all, then a newer one after every change.
 
         The stream moves to another manager when one fails, and never goes back to an older state.
@@ -235,7 +233,7 @@ class Client(ManagerCalls):
         return codec.decode(whole_of(reply), list[FileRow], lenient=True)
 
     @_ended_with_client
-    async def watch_files(self, kind: FileKind) -> AsyncGenerator[list[FileRow], None]:
+    async def watch_files(self, kind: FileKind) -> AsyncGenerator[list[FileRow]]:
         """Yield what `files` returns, then all of it again after every change.
 
         The stream moves to another manager when one fails.
@@ -245,7 +243,7 @@ class Client(ManagerCalls):
             async for chunk in chunks:
                 yield codec.decode(whole_of(chunk), list[FileRow], lenient=True)
 
-    async def sealed(self, name: str, content: bytes, **fields: Any) -> "PutSecret":
+    async def sealed(self, name: str, content: bytes, **fields: Any) -> PutSecret:
         """Return the command that stores this secret, with its content encrypted by a manager.
 
         `fields` are further attributes of the command. Raises `Invalid` if the content is too
@@ -278,7 +276,7 @@ class Client(ManagerCalls):
     @_ended_with_client
     async def log(
         self, *, start: Index | None = None, tail: int | None = None, follow: bool = False
-    ) -> AsyncGenerator[LogLine, None]:
+    ) -> AsyncGenerator[LogLine]:
         """Yield the log from index `start` on, or its last `tail` entries. With `follow`, wait for
         further entries without end."""
         last: Index | None = None
@@ -308,7 +306,7 @@ class Client(ManagerCalls):
         follow: bool = False,
         tail: int | None = None,
         since_ms: int | None = None,
-    ) -> AsyncGenerator[TaskLines, None]:
+    ) -> AsyncGenerator[TaskLines]:
         """Yield the output of a task.
 
         Raises `Unavailable` if its node cannot be reached, or is lost while its output is read.
@@ -341,7 +339,7 @@ class Client(ManagerCalls):
                 except Unavailable as error:
                     await stack.aclose()
                     tries.note(link, error)
-                except (TimeoutError, StopAsyncIteration):
+                except TimeoutError, StopAsyncIteration:
                     raise Unavailable(f"the node of task {task_id} opens no pipe") from None
                 else:
                     yield RemotePipe(link, name, chunks)
@@ -368,7 +366,7 @@ class Client(ManagerCalls):
 
     # --- several commands in one request ----------------------------------------------------------
 
-    async def _propose_all(self, asked: list["bytes | PutConfig"]) -> Sequence[Outcome]:
+    async def _propose_all(self, asked: list[bytes | PutConfig]) -> Sequence[Outcome]:
         """Send all these commands in one request, and return their outcomes."""
         from meshswarm.store.commands import encode_command, group_of
 
@@ -434,7 +432,7 @@ class Client(ManagerCalls):
         return looked_up(codec.decode(rows, Delta), keys)
 
 
-def _size_of(waiting: "bytes | PutConfig") -> int:
+def _size_of(waiting: bytes | PutConfig) -> int:
     return len(waiting if isinstance(waiting, bytes) else waiting.data)
 
 

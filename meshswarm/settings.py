@@ -37,49 +37,49 @@ _HOST = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,252}|[0-9A-Fa-f]*(:[0-9A-Fa-f]
 _Z85_KEY = re.compile(rb"[0-9A-Za-z.\-:+=^!/*?&<>()\[\]{}@%$#]{40}")
 
 
-def _is_name(_: object, attribute: "Attribute[Any]", value: Any) -> None:
+def _is_name(_: object, attribute: Attribute[Any], value: Any) -> None:
     if not _NAME.fullmatch(value):
         allowed = "1 to 63 letters, digits, `-`, `_` and `.`, with a letter or digit first"
         raise ValueError(f"'{attribute.name}' must be {allowed}: {value!r}")
 
 
-def _is_address(_: object, attribute: "Attribute[Any]", value: Any) -> None:
+def _is_address(_: object, attribute: Attribute[Any], value: Any) -> None:
     match = _ADDRESS.fullmatch(value)
     if match is None or int(match[2]) > 65535:
         form = "HOST:PORT, an IPv6 address in brackets ([fd00::1]:4747)"
         raise ValueError(f"'{attribute.name}' must be {form}: {value!r}")
 
 
-def _is_address_or_empty(_: object, attribute: "Attribute[Any]", value: Any) -> None:
+def _is_address_or_empty(_: object, attribute: Attribute[Any], value: Any) -> None:
     if value:
         _is_address(None, attribute, value)
 
 
-def _are_hosts(_: object, attribute: "Attribute[Any]", value: Any) -> None:
+def _are_hosts(_: object, attribute: Attribute[Any], value: Any) -> None:
     for host in value:
         if not _HOST.fullmatch(host):
             form = "host names or IP addresses, without a port"
             raise ValueError(f"'{attribute.name}' must be {form}: {host!r}")
 
 
-def _has_certificate(section: Any, attribute: "Attribute[Any]", value: Any) -> None:
+def _has_certificate(section: Any, attribute: Attribute[Any], value: Any) -> None:
     if value is not None and section.cert_file is None:
         raise ValueError(f"'{attribute.name}' needs 'cert_file'")
 
 
-def _is_public_key(_: object, attribute: "Attribute[Any]", value: Any) -> None:
+def _is_public_key(_: object, attribute: Attribute[Any], value: Any) -> None:
     if not _Z85_KEY.fullmatch(value):
         raise ValueError(f"'{attribute.name}' must be the 40 characters of a key file's `public`")
 
 
-def _are_devices(_: object, attribute: "Attribute[Any]", value: Any) -> None:
+def _are_devices(_: object, attribute: Attribute[Any], value: Any) -> None:
     try:
         offers_of(value)
     except ValueError as error:
         raise ValueError(f"'{attribute.name}': {error}") from error
 
 
-def _is_pool(_: object, attribute: "Attribute[Any]", value: Any) -> None:
+def _is_pool(_: object, attribute: Attribute[Any], value: Any) -> None:
     try:
         check_pool(value)
     except ValueError as error:
@@ -87,28 +87,28 @@ def _is_pool(_: object, attribute: "Attribute[Any]", value: Any) -> None:
         raise ValueError(f"'{attribute.name}' must be {form}: {error}") from error
 
 
-def _is_ipv4_or_empty(_: object, attribute: "Attribute[Any]", value: Any) -> None:
+def _is_ipv4_or_empty(_: object, attribute: Attribute[Any], value: Any) -> None:
     try:
         IPv4Address(value or 0)
     except ValueError as error:
         raise ValueError(f"'{attribute.name}' must be an IPv4 address: {value!r}") from error
 
 
-def _is_absolute(_: object, attribute: "Attribute[Any]", value: Any) -> None:
+def _is_absolute(_: object, attribute: Attribute[Any], value: Any) -> None:
     if not value.startswith("/"):
         raise ValueError(f"'{attribute.name}' must be an absolute path: {value!r}")
 
 
-def _is_absolute_or_empty(_: object, attribute: "Attribute[Any]", value: Any) -> None:
+def _is_absolute_or_empty(_: object, attribute: Attribute[Any], value: Any) -> None:
     _is_absolute(None, attribute, value or "/")
 
 
-def _is_pool_size(_: object, attribute: "Attribute[Any]", value: Any) -> None:
+def _is_pool_size(_: object, attribute: Attribute[Any], value: Any) -> None:
     if value != 0 and value < 256 << 20:
         raise ValueError(f"'{attribute.name}' must be 0, or at least 256 MiB: {value}")
 
 
-def _are_powers(_: object, attribute: "Attribute[Any]", value: Any) -> None:
+def _are_powers(_: object, attribute: Attribute[Any], value: Any) -> None:
     unknown = [name for name in value if name not in POWERS]
     if unknown:
         known = ", ".join(sorted(POWERS))

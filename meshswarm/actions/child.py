@@ -13,7 +13,7 @@ import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from meshswarm.actions.events import Tell
 from meshswarm.errors import MeshswarmError, to_wire
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
 
 Order = dict[str, Any]
 
-T = TypeVar("T")
 
 _OUT = sys.stdout
 
@@ -31,7 +30,7 @@ _OUT = sys.stdout
 class Caller(Protocol):
     """Connects a child's work to the cluster, and passes its notices to the user."""
 
-    def ask(self, work: Callable[["Client"], Awaitable[T]]) -> T:
+    def ask[T](self, work: Callable[[Client], Awaitable[T]]) -> T:
         """Connect, and return the result of `work`. A child can do that only once."""
 
     @property
@@ -62,7 +61,7 @@ def wait_until_taken(order: Order) -> None:
 
 
 @asynccontextmanager
-async def connected(order: Order) -> AsyncIterator["Client"]:
+async def connected(order: Order) -> AsyncIterator[Client]:
     """Yield a client of the parent process. The socket serves for one connection."""
     from meshswarm.client import LIMITS, Client  # work without a client starts sooner
     from meshswarm.formats import codec

@@ -57,8 +57,8 @@ class Accepted:
 class Applied:
     """The services and jobs before a deploy, and right after the cluster has accepted it."""
 
-    before: "View"
-    after: "View"
+    before: View
+    after: View
     """It also has the stacks."""
 
 
@@ -66,7 +66,7 @@ class Applied:
 class Progress:
     """The present state of all slots that the action waits for. It is repeated every second."""
 
-    slots: "tuple[SlotProgress, ...]"
+    slots: tuple[SlotProgress, ...]
 
 
 @frozen
@@ -78,9 +78,9 @@ class WaitEnded:
 class Serving:
     """A deploy has waited for its stack with success."""
 
-    view: "View"
+    view: View
     """The state at the end, with tasks, rollouts and the entry."""
-    verdict: "Verdict | None" = None
+    verdict: Verdict | None = None
 
 
 Event = Notice | Proposing | Accepted | Applied | Progress | WaitEnded | Serving

@@ -214,7 +214,7 @@ async def _looks(client: Client, view: View, paths: list[str], tell: Tell) -> Lo
             looks[node.id] = dict(zip(paths, answers, strict=True))
         except Denied:
             return  # a node that forbids these mounts never runs the service
-        except (TimeoutError, MeshswarmError):
+        except TimeoutError, MeshswarmError:
             silent.append(node.name)
 
     async with asyncio.TaskGroup() as group:

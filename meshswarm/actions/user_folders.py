@@ -23,7 +23,7 @@ def notes_in(record: Path) -> dict[str, str]:
     """Return the notes by key, the oldest first. A missing or damaged record counts as empty."""
     try:
         known = json.loads(record.read_text(encoding="utf-8"))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
     return {key: str(text) for key, text in known.items()} if isinstance(known, dict) else {}
 

@@ -1,7 +1,7 @@
 """Choose the manager to talk to, and decide when to give one up. Pure functions."""
 
 from collections.abc import Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from attrs import evolve, frozen
 
@@ -29,10 +29,7 @@ class Named(Protocol):
         ...
 
 
-M = TypeVar("M", bound=Named)
-
-
-def in_order(managers: Sequence[M], own: NodeId) -> tuple[M, ...]:
+def in_order[M: Named](managers: Sequence[M], own: NodeId) -> tuple[M, ...]:
     """Return the managers in the order in which this node tries them: first itself, if it is one.
 
     The order of the others depends on the node's id, so a cluster's workers spread over the
@@ -68,7 +65,7 @@ class ManagerChoice:
         """Return when the session is given up, unless another acknowledgement comes."""
         return self.answered_s + 2 * self.beat_s + SLACK_S
 
-    def awake_until(self, now_s: float) -> "ManagerChoice":
+    def awake_until(self, now_s: float) -> ManagerChoice:
         """Return the heartbeats with a later deadline if this process slept past `dead_s`.
 
         Acknowledgements that arrived during the sleep can then still be read.

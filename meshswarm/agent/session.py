@@ -206,7 +206,7 @@ class Session:
     async def _announce(self, command: Command) -> None:
         try:
             await self.propose(command)
-        except (Denied, Unavailable):
+        except Denied, Unavailable:
             await self._propose_elsewhere(command)
 
     async def leave(self) -> list[str]:

@@ -78,7 +78,7 @@ class Attended:
     """The state of one task's coroutine."""
 
     nudge: asyncio.Event = Factory(asyncio.Event)
-    preparing: "asyncio.Task[Held | Failure | None] | None" = None
+    preparing: asyncio.Task[Held | Failure | None] | None = None
     """The preparation that is under way, if any."""
     has_files: bool = True
     """Whether configs and secrets of the task may be on this node."""

@@ -138,7 +138,7 @@ class Probed:
             case ProbeKind.LIVENESS:
                 return self.liveness
 
-    def changed(self, kind: ProbeKind, said: Said) -> "Probed":
+    def changed(self, kind: ProbeKind, said: Said) -> Probed:
         """Return a copy with another report for one probe."""
         match kind:
             case ProbeKind.STARTUP:

@@ -95,7 +95,7 @@ class Forwarder:
                     stack.push_async_exit(attempt.pop_all())
             except Unavailable as error:
                 tries.note(link, error)
-            except (TimeoutError, StopAsyncIteration):
+            except TimeoutError, StopAsyncIteration:
                 tries.note(link, Unavailable("it opens no tunnel"))
             except NotFound:
                 tries.note(link, Unavailable("it runs a release without a dashboard"))

@@ -81,7 +81,7 @@ class GitHooks:
         try:
             async with asyncio.timeout(BODY_S):
                 payload = await _verified(request, (await self._secret(name)).encode())
-        except (TimeoutError, ClientDisconnect):
+        except TimeoutError, ClientDisconnect:
             return _answer(408, f"the body of a webhook must arrive within {BODY_S:g} s")
         except Denied:
             if is_current:
@@ -138,7 +138,7 @@ def _why_no_poll(source: GitSource, payload: bytes) -> str:
     """Return why the push needs no poll. In doubt it needs one, and the result is empty."""
     try:
         push = json.loads(payload)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return ""
     if not (isinstance(push, dict) and "ref" in push and source.branch):
         return ""

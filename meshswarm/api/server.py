@@ -54,7 +54,7 @@ class HttpServer:
             tunnels.serve = None
             self._backend.close()
 
-    async def connections(self) -> "Connections":
+    async def connections(self) -> Connections:
         """Return the part that speaks HTTP. The first call loads and starts it."""
         if self._connections is None:
             module = await asyncio.to_thread(importlib.import_module, "meshswarm.api.connections")

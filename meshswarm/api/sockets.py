@@ -73,7 +73,7 @@ async def accepted(listener: socket.socket) -> tuple[socket.socket, Any]:
         await readable(listener)
         try:
             caller, address = listener.accept()
-        except (BlockingIOError, ConnectionError):
+        except BlockingIOError, ConnectionError:
             continue
         except OSError as error:
             log.warning("cannot accept an HTTP connection: %s", error.strerror)

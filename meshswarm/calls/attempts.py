@@ -59,7 +59,7 @@ def processor_wait_s() -> float:
             return int(os.read(descriptor, 100).split()[1]) / 1e9
         finally:
             os.close(descriptor)
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return 0.0
 
 

@@ -54,7 +54,7 @@ class ManagerCalls:
 
     async def chunks(
         self, lane: Lane, method: str, body: Callable[[], object], *, resume: bool = True
-    ) -> AsyncGenerator[Chunk, None]:
+    ) -> AsyncGenerator[Chunk]:
         """Yield the chunks of a stream.
 
         With `resume` a broken stream continues at another manager, with a new `body()`.

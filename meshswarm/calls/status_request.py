@@ -3,7 +3,6 @@
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import TypeVar
 
 from attrs import evolve
 
@@ -13,8 +12,6 @@ from meshswarm.formats import codec
 from meshswarm.mesh.links import Link
 from meshswarm.mesh.peers import Lane
 
-T = TypeVar("T")
-
 STATUS_S = 1.5
 """The time that a manager has to report its status."""
 
@@ -22,7 +19,7 @@ RELAY = "status.relay"
 """The call by which a manager asks another one for its status, on behalf of a client."""
 
 
-async def ask_each(links: Iterable[Link], ask: Callable[[Link], Awaitable[T]]) -> list[T]:
+async def ask_each[T](links: Iterable[Link], ask: Callable[[Link], Awaitable[T]]) -> list[T]:
     """Ask all these managers at the same time, and return their answers by name."""
     async with asyncio.TaskGroup() as group:
         asked = [
@@ -32,7 +29,7 @@ async def ask_each(links: Iterable[Link], ask: Callable[[Link], Awaitable[T]]) -
     return [task.result() for task in asked]
 
 
-async def _asked(link: Link, ask: Callable[[Link], Awaitable[T]]) -> T:
+async def _asked[T](link: Link, ask: Callable[[Link], Awaitable[T]]) -> T:
     return await ask(link)
 
 

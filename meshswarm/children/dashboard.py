@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator
 
 from attrs import frozen
 
-from meshswarm.actions.child import Order, T, connected, send, serve
+from meshswarm.actions.child import Order, connected, send, serve
 from meshswarm.actions.events import Event, Notice
 from meshswarm.client import Client
 from meshswarm.errors import first_of
@@ -19,7 +19,7 @@ from meshswarm.formats.generated_code import cached_methods
 class _Manager:
     order: Order
 
-    def ask(self, work: Callable[[Client], Awaitable[T]]) -> T:
+    def ask[T](self, work: Callable[[Client], Awaitable[T]]) -> T:
         async def session() -> T:
             async with connected(self.order) as client:
                 return await work(client)

@@ -40,25 +40,25 @@ class Commands(MutableMapping[str, "Command"]):
     """The commands of a group by name. `make` makes each from its name and place on first use."""
 
     def __init__(
-        self, places: Mapping[str, str], make: "Callable[[str, str], Command] | None" = None
+        self, places: Mapping[str, str], make: Callable[[str, str], Command] | None = None
     ) -> None:
         self._places, self._make = dict(places), make or _load
         self._made: dict[str, Command] = {}
         self._prepare: Callable[[Command], None] = lambda _: None
 
-    def prepare(self, change: "Callable[[Command], None]") -> None:
+    def prepare(self, change: Callable[[Command], None]) -> None:
         """Apply the change to the commands that are made, and to the others when they are made."""
         self._prepare = change
         for command in self._made.values():
             change(command)
 
-    def __getitem__(self, name: str) -> "Command":
+    def __getitem__(self, name: str) -> Command:
         if name not in self._made:
             self._made[name] = self._make(name, self._places[name])
             self._prepare(self._made[name])
         return self._made[name]
 
-    def __setitem__(self, name: str, command: "Command") -> None:
+    def __setitem__(self, name: str, command: Command) -> None:
         self._places[name] = ""
         self._made[name] = command
 
@@ -131,7 +131,7 @@ def defer(app: typer.Typer, name: str, place: str) -> None:
     app.command(name, cls=_Deferred, help=place)(lambda: None)
 
 
-def _load(name: str, place: str) -> "Command":
+def _load(name: str, place: str) -> Command:
     module, _, attribute = place.partition(":")
     found = getattr(_imported(module), attribute)
     app = typer.Typer(add_completion=False, rich_markup_mode=None)
@@ -144,7 +144,7 @@ def _load(name: str, place: str) -> "Command":
     show_plainly(group)
     made = cast("dict[str, Command]", group.commands)
 
-    def make(key: str, its_place: str) -> "Command":
+    def make(key: str, its_place: str) -> Command:
         command = _load(key, its_place) if its_place else made[key]
         command.hidden |= f"{name} {key}" in OTHER_NAMES
         return command
@@ -175,13 +175,13 @@ def outlined() -> TyperGroup:
     return root
 
 
-def _stand_ins(outline: Mapping[str, Any], group: str) -> "MutableMapping[str, Any]":
+def _stand_ins(outline: Mapping[str, Any], group: str) -> MutableMapping[str, Any]:
     paths = ((path.rpartition(" "), path) for path in outline)
     below = {name: path for (parent, _, name), path in paths if parent == group}
     return Commands(below, partial(_stand_in, outline))
 
 
-def _stand_in(outline: Mapping[str, Any], name: str, path: str) -> "Command":
+def _stand_in(outline: Mapping[str, Any], name: str, path: str) -> Command:
     fields = outline[path] | {"params": list(map(_parameter, outline[path]["params"]))}
     if not (below := _stand_ins(outline, path)):
         return TyperCommand(name=name, **fields)

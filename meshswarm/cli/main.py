@@ -192,7 +192,7 @@ def main(arguments: Sequence[str] | None = None, connect: Connect = connection.c
         return error.exit_code
     except typer.TyperException as error:
         return _say_usage(error, sys.argv[1:] if arguments is None else arguments)
-    except (KeyboardInterrupt, typer.Abort):
+    except KeyboardInterrupt, typer.Abort:
         return 130
     except BrokenPipeError:  # as in `meshswarm service ls | head -1`
         return _end_output()

@@ -30,7 +30,7 @@ are then told to look at everything."""
 class Watch:
     """One watcher of the state. It holds no view: an old one would keep all its rows in memory."""
 
-    def __init__(self, feed: "ChangeFeed", tables: frozenset[Table] = ALL) -> None:
+    def __init__(self, feed: ChangeFeed, tables: frozenset[Table] = ALL) -> None:
         self.tables = tables
         self._feed = feed
         self._keys: set[Key] | None = None

@@ -66,13 +66,13 @@ class ControlLoop:
 
     def __init__(
         self,
-        driver: "Driver",
-        proposals: "Proposals",
+        driver: Driver,
+        proposals: Proposals,
         heard: LastHeard,
         awake_s: Callable[[], float],
         settings: ClusterSettings,
         ask: Callable[[Sequence[NodeId]], None],
-        clock: "LogClock | None" = None,
+        clock: LogClock | None = None,
     ) -> None:
         self._clock = clock
         self._driver = driver
@@ -134,7 +134,7 @@ class ControlLoop:
                 await self._rebalance(view)
             await self._sleep(watch, pause_s)
 
-    async def _keep_time(self, clock: "LogClock") -> bool:
+    async def _keep_time(self, clock: LogClock) -> bool:
         """Return True if a pass may run. Otherwise wait for the clocks, or set the time back.
 
         That happens between two passes, so that no batch has times from before the correction.

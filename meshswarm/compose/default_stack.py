@@ -35,7 +35,7 @@ def default_projects(project: Project, read: Read) -> list[Project]:
         found = find(
             Asked(profiles=(ALL,)), here=project.directory, environment=environment, read=read
         )
-    except (Invalid, NotFound):  # the folder is only deployed with `-f`
+    except Invalid, NotFound:  # the folder is only deployed with `-f`
         return [same]
     return [found, same] if found.directory == project.directory else [same]
 

@@ -140,7 +140,7 @@ class Report:
     def _warn(self, found: Fault, file: str | None) -> None:
         self._warnings.setdefault((found.message, file or self.file), []).append(found)
 
-    def at(self, file: str) -> "FileReport":
+    def at(self, file: str) -> FileReport:
         """Return the report of one of the files. An empty name means the main file."""
         return FileReport(self, file or self.file)
 

@@ -146,7 +146,7 @@ async def _ask(clients: _Clients, managers: Sequence[Peer]) -> Known | None:
 def _load(file: Path) -> Known | None:
     try:
         return codec.decode(file.read_bytes(), Known, lenient=True)
-    except (OSError, codec.Undecodable):
+    except OSError, codec.Undecodable:
         return None
 
 

@@ -146,7 +146,7 @@ def is_node_file(file: Path) -> bool:
     """Return whether the file has the settings of a node."""
     try:
         return isfile(file) and "node" in tomllib.loads(file.read_text(encoding="utf-8"))
-    except (OSError, ValueError):  # reading it as a context says what is wrong
+    except OSError, ValueError:  # reading it as a context says what is wrong
         return False
 
 

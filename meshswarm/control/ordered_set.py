@@ -3,12 +3,10 @@
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from itertools import islice
-from typing import Any, Generic, TypeVar
-
-T = TypeVar("T", bound=Any)
+from typing import Any
 
 
-class Ordered(Generic[T]):
+class Ordered[T: Any]:
     """Distinct values in ascending order. Adding the greatest value is cheapest."""
 
     def __init__(self) -> None:

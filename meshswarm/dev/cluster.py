@@ -48,7 +48,7 @@ class Recovery:
     """The tasks that had ended before the kill. They replace nothing."""
     left: tuple[Task, ...]
 
-    def after(self, view: View) -> "Recovery":
+    def after(self, view: View) -> Recovery:
         """Return the recovery without the tasks whose successors run or have completed."""
         slots = _slots(view, self.left)
         left = (task for task in self.left if not self._is_replaced(task, slots))

@@ -74,7 +74,7 @@ class Remains:
         finally:
             self._engine.close()
 
-    def _end_containers(self, engine: "Engine", *, remove: bool) -> int:
+    def _end_containers(self, engine: Engine, *, remove: bool) -> int:
         from meshswarm.agent.runtimes.docker.containers.spec import own_filter
 
         found = engine.containers(own_filter(self._settings.cluster.id, self._settings.me.id))
@@ -90,7 +90,7 @@ class Remains:
         sys.stderr.write(f"warning: {left} of {name} may be left: {why}\n")
 
 
-def _engine(host: str) -> "Engine":
+def _engine(host: str) -> Engine:
     from meshswarm.agent.runtimes.docker.engine.calls import Engine
 
     return Engine(host, ENGINE_CALLS)

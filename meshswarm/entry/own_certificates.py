@@ -52,7 +52,7 @@ def checked_certificate(chain: bytes, key: bytes, host: str, foreign: Set[str]) 
         ) from None
     try:
         private = forms.load_pem_private_key(key[:MAX_BYTES], None)
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         raise Invalid("its key must be a PEM file without a password") from None
     if private.public_key() != public:
         raise Invalid("its key belongs to another certificate")

@@ -94,7 +94,7 @@ class Tally:
 
     def after(
         self, service: ServiceId, answers: Mapping[str, NodeCounts | str], now_s: float
-    ) -> "Tally":
+    ) -> Tally:
         """Return the tally after the answers of all nodes with an entry. A text says why a node has
         not answered. Its series stay, since its next answer covers the gap."""
         series, fresh, gaps = {}, list[Series](), []

@@ -14,14 +14,12 @@ from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import Context
 from heapq import heappop, heappush
-from typing import Any, TypeVar
+from typing import Any
 
 from meshswarm.forecast.violation import Violation, describe
 
-T = TypeVar("T")
-
 Work = Callable[[], object]
-Coro = Coroutine[Any, Any, T]
+type Coro[T] = Coroutine[Any, Any, T]
 
 THREAD_MS = 1
 """How long any work takes that production code gives to a thread."""
@@ -45,7 +43,7 @@ class Handle:
     __slots__ = ("arguments", "loop", "work")
 
     def __init__(
-        self, loop: "EventLoop | None", work: Callable[..., object], arguments: tuple[Any, ...]
+        self, loop: EventLoop | None, work: Callable[..., object], arguments: tuple[Any, ...]
     ) -> None:
         self.loop = loop
         self.work: Callable[..., object] | None = work
@@ -87,7 +85,7 @@ class Clock:
         self,
         delay_ms: int,
         work: Callable[..., object],
-        loop: "EventLoop | None" = None,
+        loop: EventLoop | None = None,
         *arguments: Any,
     ) -> Handle:
         """Run `work` after `delay_ms`, as part of the process of `loop` if one is given.
@@ -143,7 +141,7 @@ class Clock:
         else:
             loop.hold(handle)
 
-    def remove_callbacks_of(self, loop: "EventLoop") -> deque[Handle]:
+    def remove_callbacks_of(self, loop: EventLoop) -> deque[Handle]:
         """Remove and return the callbacks of this process that are due now."""
         taken = deque(handle for handle in self.due_now if handle.loop is loop)
         if taken:
@@ -152,13 +150,13 @@ class Clock:
             self.due_now.extend(others)
         return taken
 
-    def enter(self, loop: "EventLoop | None") -> None:
+    def enter(self, loop: EventLoop | None) -> None:
         """Make this process the running one, and its event loop the current one."""
         self._running = loop
         events._set_running_loop(loop)
 
     @contextmanager
-    def within(self, loop: "EventLoop") -> Iterator[None]:
+    def within(self, loop: EventLoop) -> Iterator[None]:
         """Run the block as part of this process, then continue as the process that ran before."""
         before, come_back = self._running, _leave_running_loop(loop)
         self.enter(loop)
@@ -174,7 +172,7 @@ class Clock:
             self._running.spawn(generator.aclose())
 
 
-def _leave_running_loop(successor: "EventLoop | None") -> Work:
+def _leave_running_loop(successor: EventLoop | None) -> Work:
     """Let the tasks of another loop run in this thread, and return the function that comes back.
 
     From Python 3.14 on, a thread has one current task for all its loops.
@@ -270,7 +268,7 @@ class EventLoop(_Loop):  # type: ignore[misc]  # what nobody calls here raises `
         task = self.start_task(coroutine)
         assert task is not None, "it is kept among the others"
 
-    def start_task(self, coroutine: Coro[None]) -> "asyncio.Task[None]":
+    def start_task(self, coroutine: Coro[None]) -> asyncio.Task[None]:
         """Run a coroutine as `spawn` does, and return its task."""
         task = self.create_task(_watched(coroutine))
         task.add_done_callback(
@@ -278,7 +276,7 @@ class EventLoop(_Loop):  # type: ignore[misc]  # what nobody calls here raises `
         )  # for a task that was cancelled before it began
         return task
 
-    def sleep(self, delay_ms: int) -> "asyncio.Future[None]":
+    def sleep(self, delay_ms: int) -> asyncio.Future[None]:
         """Return a future that is done after `delay_ms`."""
         future: asyncio.Future[None] = self.create_future()
         self.after(delay_ms, lambda: settle(future, None))
@@ -373,13 +371,13 @@ class EventLoop(_Loop):  # type: ignore[misc]  # what nobody calls here raises `
             due_ms += 1
         return self.call_later((due_ms - self.clock.now_ms) / 1_000, callback, *args)
 
-    def create_future(self) -> "asyncio.Future[Any]":
+    def create_future(self) -> asyncio.Future[Any]:
         """Return a new future of this loop."""
         return asyncio.Future(loop=self)
 
     def create_task(
         self, coro: Any, *, name: str | None = None, context: Context | None = None
-    ) -> "asyncio.Task[Any]":
+    ) -> asyncio.Task[Any]:
         """Run a coroutine in the process, and return its task."""
         task: SimTask[Any] = SimTask(coro, loop=self, name=name)
         self._tasks[task] = None
@@ -388,10 +386,10 @@ class EventLoop(_Loop):  # type: ignore[misc]  # what nobody calls here raises `
             task.cancel()
         return task
 
-    def _forget(self, task: "asyncio.Task[Any]") -> None:
+    def _forget(self, task: asyncio.Task[Any]) -> None:
         self._tasks.pop(task, None)  # type: ignore[call-overload]  # all tasks here are `SimTask`
 
-    def run_in_executor(self, executor: Any, func: Callable[..., T], *args: Any) -> Any:
+    def run_in_executor[T](self, executor: Any, func: Callable[..., T], *args: Any) -> Any:
         """Call `func` as a thread would: it runs at once, `THREAD_MS` later.
 
         Return a future of its result.
@@ -428,7 +426,7 @@ class EventLoop(_Loop):  # type: ignore[misc]  # what nobody calls here raises `
         """Ignore exceptions that no code awaits. A real node only logs them."""
 
 
-class SimTask(asyncio.Task[T]):
+class SimTask[T](asyncio.Task[T]):
     """A task whose hash is the same in each run of a seed.
 
     A `TaskGroup` keeps its tasks in a set, and cancels them in the order of that set.
@@ -443,7 +441,7 @@ class SimTask(asyncio.Task[T]):
         return self._number
 
 
-def settle(future: "asyncio.Future[T]", outcome: T | Exception) -> None:
+def settle[T](future: asyncio.Future[T], outcome: T | Exception) -> None:
     """Set the result or exception of a future, unless it is already done."""
     if future.done():
         return

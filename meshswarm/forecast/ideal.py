@@ -239,7 +239,7 @@ class _Leader:
         """Keep the listener. It is called once, when the leader starts."""
         self.tell = listener
 
-    def status(self) -> "_Leader":
+    def status(self) -> _Leader:
         """Return an object that has `last_index`."""
         return self
 

@@ -7,7 +7,7 @@ reporter are those of production.
 import random
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from meshswarm.agent.files.file_store import FileStore
 from meshswarm.agent.reporter import Reporter
@@ -40,7 +40,6 @@ UNHEARD_SHARE = 0.1
 """The share of reports sent without a leader that are committed although the agent gets no
 answer."""
 
-T = TypeVar("T")
 
 ANSWERS_MS = 500
 """The longest time that a runtime takes to list its containers."""
@@ -58,7 +57,7 @@ class SimCalls(Calls):
     def __init__(self, loop: EventLoop, name: str, width: int) -> None:
         self._loop = loop
 
-    async def finish(self, work: Callable[..., T], *arguments: Any) -> T:
+    async def finish[T](self, work: Callable[..., T], *arguments: Any) -> T:
         """Return the result of `work`."""
         result: T = await self._loop.run_in_executor(None, work, *arguments)
         return result

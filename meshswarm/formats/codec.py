@@ -13,15 +13,13 @@ apply has diverged. Calls over the mesh pass `lenient=True`, so that old and new
 import struct
 from collections.abc import Callable
 from functools import cache, lru_cache, partial
-from typing import Any, TypeVar, get_args
+from typing import Any, get_args
 
 import cattrs
 import cbor2
 from cattrs.preconf.cbor2 import Cbor2Converter, make_converter
 
 from meshswarm.errors import MeshswarmError
-
-T = TypeVar("T")
 
 MAX_DEPTH = 32
 """The deepest nesting of containers that is decoded. Deeper input is refused."""
@@ -310,7 +308,7 @@ def _encoded_text(text: str) -> tuple[int, bytes]:
     return len(encoded), encoded
 
 
-def decode(data: bytes, as_type: type[T], *, lenient: bool = False) -> T:
+def decode[T](data: bytes, as_type: type[T], *, lenient: bool = False) -> T:
     """Return the `as_type` that `data` encodes; raises `Undecodable` for anything else."""
     value: T = structure(loads(data), as_type, lenient=lenient)
     return value

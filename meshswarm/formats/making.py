@@ -7,14 +7,12 @@ frozen, and then changes its class. Pure.
 """
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import attrs
 
-T = TypeVar("T")
 
-
-def maker(cls: type[T]) -> Callable[..., T]:
+def maker[T](cls: type[T]) -> Callable[..., T]:
     """Return a function that makes a `cls` from the values of all its attributes, by position.
 
     This works for slotted classes without `weakref_slot` (with it, CPython takes the layout of the

@@ -54,7 +54,7 @@ def format_of(data: bytes, name: str = "") -> str | None:
         tree = json.loads(data)
         is_binary = tree.keys() == {"data", "sops"} and isinstance(tree["data"], str)
         is_json = name.endswith(".json") and "unencrypted_suffix" in tree["sops"]
-    except (ValueError, TypeError, KeyError, RecursionError):
+    except ValueError, TypeError, KeyError, RecursionError:
         return None
     return "binary" if is_binary and not is_json else "json"
 

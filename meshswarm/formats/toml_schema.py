@@ -13,14 +13,12 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from enum import Enum
 from pathlib import Path
-from typing import Any, TypeVar, cast, get_args, get_origin, get_type_hints
+from typing import Any, cast, get_args, get_origin, get_type_hints
 
 import attrs
 
 from meshswarm.errors import Denied, Invalid, MeshswarmError, NotFound
 from meshswarm.formats.pasted_text import oddities
-
-T = TypeVar("T")
 
 ENVIRONMENT_PREFIX = "MESHSWARM_"
 FILE_BYTES_MAX = 1 << 20
@@ -48,7 +46,7 @@ class TomlFile:
             raise Invalid(f"not valid TOML: {error}", where=str(file), details=odd) from error
         self._places = {path: f"{file.name}:{line}" for path, line in _lines_of(text).items()}
 
-    def read(self, kind: type[T]) -> T:
+    def read[T](self, kind: type[T]) -> T:
         """Return the document as a `kind`; raises `Invalid` with a detail for each error."""
         self._overlay_environment(get_type_hints(kind))
         document = self._table("", self._document, kind)
@@ -117,7 +115,7 @@ class TomlFile:
                 values[name] = self._file.parent.absolute() / attribute.default
         return kind(**values) if len(self._faults) == faults_before else None
 
-    def _value(self, path: str, raw: object, hint: Any, attribute: "attrs.Attribute[Any]") -> Any:
+    def _value(self, path: str, raw: object, hint: Any, attribute: attrs.Attribute[Any]) -> Any:
         """Return `raw` as the attribute's type, checked by its validator, or remember an error."""
         faults_before = len(self._faults)
         try:

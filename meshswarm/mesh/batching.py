@@ -7,14 +7,10 @@ at once.
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from typing import Generic, TypeVar
 
 from meshswarm.errors import MeshswarmError
 
-Item = TypeVar("Item")
-Answer = TypeVar("Answer")
-
-Send = Callable[[list[Item]], Awaitable[Sequence[Answer]]]
+type Send[Item, Answer] = Callable[[list[Item]], Awaitable[Sequence[Answer]]]
 """Sends the items, in order, and returns an answer for each. An exception is the answer for all of
 them."""
 
@@ -25,7 +21,7 @@ WINDOW = 2
 """How many calls may be under way at once: the next one is sent while the answers to one return."""
 
 
-class Batching(Generic[Item, Answer]):
+class Batching[Item, Answer]:
     """Gathers items for `send`: at most `most_items`, or about `most_bytes`, in one call.
 
     `size_of` returns an item's size in bytes. The queue has no limit of its own; callers limit how

@@ -93,7 +93,7 @@ class Endpoint:
         return self._listener.address if self._listener else None
 
     @asynccontextmanager
-    async def opened(self) -> AsyncIterator["Endpoint"]:
+    async def opened(self) -> AsyncIterator[Endpoint]:
         """Listen and run handlers while the block lasts. It can be entered only once.
 
         An exception of the block is raised as it is, not wrapped in a group.

@@ -130,5 +130,5 @@ def _read(path: Path) -> dict[str, object]:
 def _public_of(secret: bytes) -> bytes | None:
     try:
         return zmq.curve_public(secret)
-    except (ValueError, zmq.ZMQError):
+    except ValueError, zmq.ZMQError:
         return None

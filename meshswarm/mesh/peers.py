@@ -62,18 +62,18 @@ def check_address(address: str, where: str, *, port_min: int = 1) -> None:
         )
 
 
-def _is_address(peer: "Peer", _: "Attribute[str | None]", value: str | None) -> None:
+def _is_address(peer: Peer, _: Attribute[str | None], value: str | None) -> None:
     if value is not None:
         check_address(value, f"peer {peer.name}")
 
 
-def _id_is_of_key(peer: "Peer", _: "Attribute[NodeId]", value: NodeId) -> None:
+def _id_is_of_key(peer: Peer, _: Attribute[NodeId], value: NodeId) -> None:
     expected = node_id_of(peer.public_key)
     if value != expected:
         raise Invalid(f"peer `{peer.name}`: its key stands for id {expected}, not for {value}")
 
 
-def _is_key(peer: "Peer", _: "Attribute[bytes]", value: bytes) -> None:
+def _is_key(peer: Peer, _: Attribute[bytes], value: bytes) -> None:
     if len(value) != 40:
         raise Invalid(
             f"peer `{peer.name}`: a public key is 40 characters of Z85, not {len(value)}",

@@ -1,7 +1,6 @@
 """Define what handlers get and return, and find the handler for a request."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
-from typing import Generic, TypeVar
 
 from attrs import frozen
 
@@ -9,8 +8,6 @@ from meshswarm.errors import Denied, KeyRefused, NotFound, Unavailable
 from meshswarm.formats.text_codes import UNKNOWN_METHOD
 from meshswarm.mesh.peers import EVERYONE, Peer, PeerRole
 from meshswarm.model.access import AccessRole, Need, check_role
-
-H = TypeVar("H")
 
 
 @frozen
@@ -61,7 +58,7 @@ CallHandler = Callable[[Request], Awaitable[Reply]]
 StreamHandler = Callable[[Request], AsyncIterator[Chunk]]
 
 
-class Handlers(Generic[H]):
+class Handlers[H]:
     """The handlers of one kind by name, each with the roles that it answers."""
 
     def __init__(self) -> None:

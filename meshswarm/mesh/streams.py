@@ -36,7 +36,7 @@ class ChunkReader:
         self._error = error
         self._news.set()
 
-    def __aiter__(self) -> "ChunkReader":
+    def __aiter__(self) -> ChunkReader:
         """Return the reader itself, since a stream is read only once."""
         return self
 

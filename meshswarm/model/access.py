@@ -17,7 +17,7 @@ class AccessRole(Enum):
     VIEW = "view"
     """Look at everything but secrets, the values of variables, and the files of projects."""
 
-    def includes(self, needed: "AccessRole") -> bool:
+    def includes(self, needed: AccessRole) -> bool:
         """Return whether this role may do everything that `needed` may do."""
         return _RANKS[self] <= _RANKS[needed]
 

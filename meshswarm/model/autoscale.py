@@ -161,7 +161,7 @@ class Measures:
     """How long the service has had no request. 0 if that is unknown at present; None for a service
     whose requests nobody counts."""
 
-    def __or__(self, other: "Measures") -> "Measures":
+    def __or__(self, other: Measures) -> Measures:
         idle = [one.idle_ms for one in (self, other) if one.idle_ms is not None]
         return Measures(
             readings={**self.readings, **other.readings},
@@ -217,7 +217,7 @@ class Scaling:
         """Return the number of the next step."""
         return self.steps[-1].number + 1 if self.steps else 1
 
-    def with_step(self, step: Step, setting: Autoscale) -> "Scaling":
+    def with_step(self, step: Step, setting: Autoscale) -> Scaling:
         """Return the row after this step."""
         last, is_up = self.steps[-1] if self.steps else None, step.after > step.before
         reverses = (

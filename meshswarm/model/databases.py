@@ -212,7 +212,7 @@ class Release:
     def __str__(self) -> str:
         return f"{self.series.name if self.series else ''} {_dotted(self.version)}".strip()
 
-    def obstacle_to(self, new: "Release", *, has_run: bool = False) -> str:
+    def obstacle_to(self, new: Release, *, has_run: bool = False) -> str:
         """Return the way to the new release, if that cannot open this one's data; otherwise "".
 
         `has_run` says whether the data has run on the new release before.

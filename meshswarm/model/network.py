@@ -187,7 +187,7 @@ class Wire:
         """Return whether the cluster is on one host, as with `meshswarm dev`."""
         return self.address.startswith("127.")
 
-    def refuses(self, other: "Wire") -> bool:
+    def refuses(self, other: Wire) -> bool:
         """Return whether two nodes exchange no traffic of tasks, because it would be plain text to
         or from a public address. With `network.wireguard = false`, a node agrees to plain text."""
         ends = {self.address, other.address}

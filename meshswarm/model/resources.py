@@ -18,7 +18,7 @@ class Resources:
     pids: int = field(default=0, validator=ge(0))
     """Number of processes and threads; only used in limits."""
 
-    def plus(self, other: "Resources") -> "Resources":
+    def plus(self, other: Resources) -> Resources:
         """Return the sum of both amounts."""
         return Resources(
             nano_cpus=self.nano_cpus + other.nano_cpus,

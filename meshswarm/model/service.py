@@ -216,7 +216,7 @@ class TaskSpec:
         """Return the digests of the task's image, and of the project's files that it mounts."""
         return {self.image_digest, *(mount.content for mount in self.mounts)} - {""}
 
-    def pinned(self, digest: str) -> "TaskSpec":
+    def pinned(self, digest: str) -> TaskSpec:
         """Return the spec with this digest for its present image; with "", without a digest."""
         return evolve(self, image_digest=digest, resolved_image=self.image or "")
 

@@ -41,7 +41,7 @@ class LinkHealth:
         """Return whether the overlay to the node counts as cut."""
         return self.unanswered >= (CUT_ROUNDS if self.has_answered else FIRST_ROUNDS)
 
-    def after(self, answers: int) -> "LinkHealth":
+    def after(self, answers: int) -> LinkHealth:
         """Return the health after a round of `pings` with this many answers."""
         calm = min(self.calm + 1, CALM_ROUNDS) if answers >= self.pings else 0
         partial = (*self.partial, 0 < answers < self.pings)[-OF_ROUNDS:]
@@ -53,7 +53,7 @@ class LinkHealth:
             is_lossy=sum(partial) >= LOSSY_ROUNDS or (self.is_lossy and calm < CALM_ROUNDS),
         )
 
-    def excused(self) -> "LinkHealth":
+    def excused(self) -> LinkHealth:
         """Return the health of a node that need not answer at present."""
         return evolve(self, has_answered=False, unanswered=0)
 

@@ -144,7 +144,7 @@ class Routes:
     certificates: Map[str, CertificateRoute] = Map()
     volume_sets: Map[str, StreamRoute] = Map()
 
-    def changed(self, index: Index, changes: Iterable[tuple[Key, Route | None]]) -> "Routes":
+    def changed(self, index: Index, changes: Iterable[tuple[Key, Route | None]]) -> Routes:
         """Return the routes after these changes. None removes a route."""
         tables: dict[str, Any] = {one.value: getattr(self, one.value).mutate() for one in KINDS}
         for (table, key), route in changes:

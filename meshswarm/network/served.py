@@ -65,7 +65,7 @@ class Asker:
         """Return the address that stands for the task, from whichever network it asks."""
         return self.copy_at or next(iter(self.addresses.values()))
 
-    def walled(self, outpost: OpenNamespace | None) -> "Asker":
+    def walled(self, outpost: OpenNamespace | None) -> Asker:
         """Return this asker for a container whose engine may pass on no query."""
         return evolve(self, is_open=False, has_local_names=True, outpost=outpost)
 

@@ -135,7 +135,7 @@ def _add_compose_projects(agent: Agent) -> None:
     agent.parts["projects of Compose"] = projects.run
 
 
-def _add_images(agent: Agent) -> "ImageService | None":
+def _add_images(agent: Agent) -> ImageService | None:
     # These imports load Docker's SDK, which a node without an engine does not need.
     docker = agent.runtimes.get(RuntimeKind.DOCKER)
     pinned, seeds = getattr(docker, "pinned", None), getattr(docker, "seeds", None)
@@ -248,7 +248,7 @@ def _add_standby(
 
 
 def _add_backups(
-    agent: Agent, data: VolumeData, standby: _Standby | None, images: "ImageService | None"
+    agent: Agent, data: VolumeData, standby: _Standby | None, images: ImageService | None
 ) -> None:
     saver = Saver(
         archiver=Archiver(standby.databases) if standby else None,

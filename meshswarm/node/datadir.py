@@ -39,7 +39,7 @@ class DataDir:
         self._lock = lock
 
     @staticmethod
-    def claim(path: Path, cluster_id: ClusterId, node_id: NodeId) -> "DataDir":
+    def claim(path: Path, cluster_id: ClusterId, node_id: NodeId) -> DataDir:
         """Claim the directory, and create it if it is missing.
 
         :raises Conflict: if another process uses it, or it belongs to another node or cluster.

@@ -127,7 +127,7 @@ def _process(directory: Path) -> int | None:
     try:
         process = int((directory / "lock").read_text(encoding="ascii"))
         stat = Path(f"/proc/{process}/stat").read_text(encoding="utf-8", errors="replace")
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     has_ended = stat.rpartition(")")[2].split()[0] == "Z"  # and its parent has not noticed yet
     return None if has_ended else process

@@ -295,7 +295,7 @@ async def _prepare_stop(
         await manager.leave_leadership(HAND_OVER_S)
 
 
-async def _stop_when_fenced(fenced: "asyncio.Future[Conflict]") -> None:
+async def _stop_when_fenced(fenced: asyncio.Future[Conflict]) -> None:
     raise await fenced
 
 

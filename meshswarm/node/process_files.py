@@ -50,7 +50,7 @@ def pulse(mark: Mark | None) -> Pulse:
         return Pulse.ENDED
     try:
         text = Path(f"/proc/{mark.pid}/stat").read_text(encoding="utf-8", errors="replace")
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return Pulse.ENDED
     return Pulse.PAUSED if text.rpartition(")")[2].split()[0] in "tT" else Pulse.RUNNING
 

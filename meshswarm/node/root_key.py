@@ -25,5 +25,5 @@ def saved_number(data_dir: Path) -> int:
     """Return the number of the key in use; 0 if the data directory has none that can be read."""
     try:
         return int((data_dir / NUMBER_FILE).read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0

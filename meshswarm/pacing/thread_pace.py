@@ -2,15 +2,12 @@
 
 import time
 from collections.abc import Iterable, Iterator
-from typing import TypeVar
-
-T = TypeVar("T")
 
 MAX_PAUSE_S = 1.0
 """The longest pause between two slices. A slice seems long if the process was suspended."""
 
 
-def unhurried(slices: Iterable[T], share: float) -> Iterator[T]:
+def unhurried[T](slices: Iterable[T], share: float) -> Iterator[T]:
     """Yield the slices slowly, so that other threads of this process get the rest of its time.
 
     Python runs one thread at a time. A thread that never waits takes its share of each turn of the

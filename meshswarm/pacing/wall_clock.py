@@ -22,7 +22,7 @@ def is_clock_kept() -> bool | None:
 
     try:
         adjtimex = ctypes.CDLL(None).adjtimex
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         return None
     state = adjtimex(ctypes.create_string_buffer(512))  # all zero: only ask (adjtimex(2))
     return None if state < 0 else state != TIME_ERROR

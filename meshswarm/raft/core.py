@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TypeVar
 
 from attrs import evolve
 
@@ -28,8 +27,6 @@ from meshswarm.raft.types import (
     Snapshot,
     SnapshotMeta,
 )
-
-T = TypeVar("T")
 
 
 class RaftCore:
@@ -479,7 +476,7 @@ class RaftCore:
         return self._state.reign.peers.get(peer) if self._state.reign else None
 
 
-def _taken(items: list[T]) -> tuple[T, ...]:
+def _taken[T](items: list[T]) -> tuple[T, ...]:
     """Return the content of the list, and empty the list."""
     taken = tuple(items)
     items.clear()

@@ -6,7 +6,6 @@ service. A reader that lags sees several changes as one. Pure.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import TypeVar
 
 from attrs import evolve, frozen
 
@@ -28,9 +27,6 @@ from meshswarm.reports.standby_events import set_changes
 from meshswarm.reports.wording import instant, node_name, state_in_words
 from meshswarm.store.handlers.autoscale import scaling_of
 from meshswarm.store.view import View
-
-K = TypeVar("K")
-R = TypeVar("R")
 
 
 @frozen(kw_only=True)
@@ -457,10 +453,10 @@ def _times(row: object) -> tuple[int, int]:
 # --- tables ---------------------------------------------------------------------------------------
 
 
-def _differing(before: Mapping[K, R], after: Mapping[K, R]) -> Iterable[R]:
+def _differing[K, R](before: Mapping[K, R], after: Mapping[K, R]) -> Iterable[R]:
     """Return the rows that are new or have changed."""
     return [row for key, row in after.items() if before.get(key) is not row]
 
 
-def _gone(before: Mapping[K, R], after: Mapping[K, R]) -> Iterable[R]:
+def _gone[K, R](before: Mapping[K, R], after: Mapping[K, R]) -> Iterable[R]:
     return [row for key, row in before.items() if key not in after]

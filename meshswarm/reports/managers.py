@@ -32,7 +32,7 @@ class Votes:
     """Voters that lost part of their log. They do not count until they have it again."""
 
     @classmethod
-    def counted_by(cls, leader: ManagerStatus | None, said: "list[ManagerStatus]") -> Self:
+    def counted_by(cls, leader: ManagerStatus | None, said: list[ManagerStatus]) -> Self:
         """Return the votes that this leader counts; `said` has the status of all managers."""
         if leader is None:
             return cls()

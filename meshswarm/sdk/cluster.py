@@ -187,7 +187,7 @@ class AsyncCluster:
         follow: bool = False,
         tail: int | None = None,
         since: datetime | None = None,
-    ) -> AsyncGenerator[Line, None]:
+    ) -> AsyncGenerator[Line]:
         """Yield the output of a stack, service, job, slot or task, in the order of time.
 
         `tail` counts for each task. Tasks whose lines are missing are reported to `on_event`.
@@ -212,9 +212,7 @@ class AsyncCluster:
         """Return these tables, or all, with every change that was acknowledged before."""
         return await self.client.read(*_tables(tables))
 
-    def watch(
-        self, *tables: Table | str, every_s: float | None = None
-    ) -> AsyncGenerator[View, None]:
+    def watch(self, *tables: Table | str, every_s: float | None = None) -> AsyncGenerator[View]:
         """Yield what `read` returns, then the newest view whenever these tables have changed.
 
         After `every_s` seconds without a change, the last view comes again.

@@ -14,7 +14,7 @@ from contextlib import (
 )
 from functools import wraps
 from pathlib import Path
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 from meshswarm.actions.events import Result, Tell, ignore, info
 from meshswarm.actions.logs.order import Line
@@ -40,27 +40,24 @@ __all__ = [
     "connect",
 ]
 
-P = ParamSpec("P")
-T = TypeVar("T")
-
 
 # The event loop has a thread of its own. So the connection stays alive between calls, and a caller
 # may run another loop, as a notebook does.
-def _blocking(
+def _blocking[**P, T](
     method: Callable[Concatenate[AsyncCluster, P], Coroutine[Any, Any, T]],
-) -> Callable[Concatenate["Cluster", P], T]:
+) -> Callable[Concatenate[Cluster, P], T]:
     @wraps(method)
-    def call(self: "Cluster", /, *args: P.args, **kwargs: P.kwargs) -> T:
+    def call(self: Cluster, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return self._wait_for(lambda: method(self._cluster, *args, **kwargs))
 
     return call
 
 
-def _iterating(
-    method: Callable[Concatenate[AsyncCluster, P], AsyncGenerator[T, None]],
-) -> Callable[Concatenate["Cluster", P], Generator[T, None, None]]:
+def _iterating[**P, T](
+    method: Callable[Concatenate[AsyncCluster, P], AsyncGenerator[T]],
+) -> Callable[Concatenate[Cluster, P], Generator[T]]:
     @wraps(method)
-    def call(self: "Cluster", /, *args: P.args, **kwargs: P.kwargs) -> Generator[T, None, None]:
+    def call(self: Cluster, /, *args: P.args, **kwargs: P.kwargs) -> Generator[T]:
         values = method(self._cluster, *args, **kwargs)  # the loop closes it once it is dropped
 
         async def take() -> T | None:
@@ -90,7 +87,7 @@ class Cluster:
     logs = _iterating(AsyncCluster.logs)
     watch = _iterating(AsyncCluster.watch)
 
-    def _wait_for(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    def _wait_for[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         if threading.current_thread() is self._thread:
             raise RuntimeError("a callback cannot call the cluster, which waits for the callback")
         with self._lock:  # a loop that is ending would never answer
@@ -135,7 +132,7 @@ def in_thread(opening: AbstractAsyncContextManager[AsyncCluster]) -> Iterator[Cl
     closed.result()
 
 
-def connect(context: FilePath | None = None, *, on_event: Tell = ignore) -> "Connection":
+def connect(context: FilePath | None = None, *, on_event: Tell = ignore) -> Connection:
     """Return a connection to a cluster, for `with` or `async with`.
 
     `context` is the name or path of a client context, by default the one that commands use.

@@ -7,10 +7,8 @@ program's own code when the work fails (PEP 789).
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from typing import TypeVar
 
-T = TypeVar("T")
-Put = Callable[[T], Awaitable[None]]
+type Put[T] = Callable[[T], Awaitable[None]]
 
 CLOSED = "the connection is closed; use the cluster inside the block of meshswarm.connect()"
 
@@ -23,9 +21,9 @@ class Streams:
         self._tasks: set[asyncio.Task[Exception | None]] = set()
         self.is_closed = False
 
-    async def of(
+    async def of[T](
         self, work: Callable[[Put[T]], Awaitable[None]], *, only_newest: bool = False
-    ) -> AsyncGenerator[T, None]:
+    ) -> AsyncGenerator[T]:
         """Yield the values that `work` puts, and raise its error.
 
         The work waits until each value is taken. With `only_newest` it replaces that value instead.

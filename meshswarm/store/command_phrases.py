@@ -69,7 +69,7 @@ def _instant(at_ms: int | None) -> str:
         return "no time"
     try:
         return datetime.fromtimestamp(at_ms // 1_000, UTC).isoformat().replace("+00:00", "Z")
-    except (OverflowError, OSError, ValueError):
+    except OverflowError, OSError, ValueError:
         return str(at_ms)
 
 

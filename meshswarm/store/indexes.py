@@ -1,23 +1,22 @@
 """Update secondary indexes, which are persistent maps: each function returns a new index."""
 
 from collections.abc import Mapping, Sequence
-from typing import TypeVar
 
 from meshswarm.ids import ServiceId, TaskId
 from meshswarm.model.service import Service
 from meshswarm.model.task import Task
 from meshswarm.store.persistent_map import Map
-from meshswarm.store.view import Id, IdSet
-
-K = TypeVar("K")
+from meshswarm.store.view import IdSet
 
 
-def with_one(index: Map[K, IdSet[Id]], key: K, member: Id) -> Map[K, IdSet[Id]]:
+def with_one[K, Id: str](index: Map[K, IdSet[Id]], key: K, member: Id) -> Map[K, IdSet[Id]]:
     """Return the index with one more member under the key."""
     return index.set(key, index.get(key, Map()).set(member, None))
 
 
-def with_all(index: Map[K, IdSet[Id]], members: Mapping[K, Sequence[Id]]) -> Map[K, IdSet[Id]]:
+def with_all[K, Id: str](
+    index: Map[K, IdSet[Id]], members: Mapping[K, Sequence[Id]]
+) -> Map[K, IdSet[Id]]:
     """Return the index with these members added."""
     outer = index.mutate()
     for key, ids in members.items():
@@ -28,7 +27,7 @@ def with_all(index: Map[K, IdSet[Id]], members: Mapping[K, Sequence[Id]]) -> Map
     return outer.finish()
 
 
-def _without(members: IdSet[Id], fewer: Sequence[Id]) -> IdSet[Id]:
+def _without[Id: str](members: IdSet[Id], fewer: Sequence[Id]) -> IdSet[Id]:
     """Return the set without some members.
 
     If few members are left, the set is built anew: removing a member costs three times as much as
@@ -43,7 +42,7 @@ def _without(members: IdSet[Id], fewer: Sequence[Id]) -> IdSet[Id]:
     return left.finish()
 
 
-def counted(
+def counted[K, Id: str](
     index: Map[K, Map[int, int]], more: Mapping[tuple[K, int], int]
 ) -> Map[K, Map[int, int]]:
     """Return the counts with these changes added. A count of zero is removed."""
@@ -58,7 +57,9 @@ def counted(
     return index
 
 
-def without_all(index: Map[K, IdSet[Id]], members: Mapping[K, Sequence[Id]]) -> Map[K, IdSet[Id]]:
+def without_all[K, Id: str](
+    index: Map[K, IdSet[Id]], members: Mapping[K, Sequence[Id]]
+) -> Map[K, IdSet[Id]]:
     """Return the index without these members. A key without members is removed."""
     outer = index.mutate()
     for key, ids in members.items():
@@ -70,7 +71,7 @@ def without_all(index: Map[K, IdSet[Id]], members: Mapping[K, Sequence[Id]]) -> 
     return outer.finish()
 
 
-def without_one(index: Map[K, IdSet[Id]], key: K, member: Id) -> Map[K, IdSet[Id]]:
+def without_one[K, Id: str](index: Map[K, IdSet[Id]], key: K, member: Id) -> Map[K, IdSet[Id]]:
     """Return the index without one member. A key without members is removed."""
     members = index[key].delete(member)
     return index.set(key, members) if members else index.delete(key)

@@ -81,7 +81,7 @@ class LogEntry:
         return b"".join((*start, codec.bytes_head(len(command)), command))
 
     @staticmethod
-    def decoded(data: bytes) -> "LogEntry":
+    def decoded(data: bytes) -> LogEntry:
         """Return the entry in these bytes. Raises `Undecodable`."""
         plain = codec.loads(data)
         if type(plain) is list and len(plain) == 4:

@@ -8,13 +8,11 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from enum import Enum, auto
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 import attrs
 
 from meshswarm.store.view import Key, Table, View, revision_key
-
-T = TypeVar("T")
 
 FIRST_INSTANT_MS = 10**12
 """September 2001. Smaller numbers are durations, or mean "never"."""
@@ -70,7 +68,7 @@ def event_times(view: View) -> set[int]:
     return found
 
 
-def with_times(value: T, change: Callable[[int, Kind], int]) -> T:
+def with_times[T](value: T, change: Callable[[int, Kind], int]) -> T:
     """Return the value with each log time changed, at every depth; the same object if none is."""
     result: T = _changed(value, change, None)
     return result

@@ -37,7 +37,7 @@ class Outcome:
     """Why the command was refused; None if it was carried out."""
     effects: tuple[tuple[str, str], ...] = ()
     """The changes, for users: (object, "created" | "updated" | "unchanged" | "removed" | ...)."""
-    parts: "tuple[Outcome, ...]" = ()
+    parts: tuple[Outcome, ...] = ()
     """The outcomes of a group's commands. They have the same index, and no parts of their own."""
 
     def to_plain(self) -> list[object]:
@@ -55,12 +55,12 @@ class Outcome:
         return codec.Encoded(b"".join((*start, *effects, codec.NO_ITEMS)))
 
     @staticmethod
-    def done(index: Index, effects: tuple[tuple[str, str], ...]) -> "Outcome":
+    def done(index: Index, effects: tuple[tuple[str, str], ...]) -> Outcome:
         """Return the outcome of a command that was carried out. Faster than calling the class."""
         return _outcome(index, None, effects, ())
 
     @staticmethod
-    def refused(index: Index, error: MeshswarmError) -> "Outcome":
+    def refused(index: Index, error: MeshswarmError) -> Outcome:
         """Return the outcome of a command that was refused."""
         refusal = Refusal(
             code=error.code,
@@ -187,7 +187,7 @@ class ClientSession:
     """Outcomes by sequence. All sequences are larger than `acknowledged`."""
     used_at: Index = Index(0)
 
-    def with_answer(self, sequence: int, acknowledged: int, outcome: Outcome) -> "ClientSession":
+    def with_answer(self, sequence: int, acknowledged: int, outcome: Outcome) -> ClientSession:
         """Return the session with one more answer, and without those that the client has
         received."""
         acknowledged = max(acknowledged, self.acknowledged)

@@ -16,11 +16,7 @@ from collections.abc import (
 )
 from itertools import chain
 from math import isqrt
-from typing import TYPE_CHECKING, Any, Self, TypeVar
-
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
-V_co = TypeVar("V_co", covariant=True)
+from typing import TYPE_CHECKING, Any, Self
 
 _NO_PARTS: list[dict[Any, Any]] = [{}, {}, {}]
 """Small maps have several parts too, so that tests notice code that depends on the order."""
@@ -29,20 +25,18 @@ _SMALL = 48
 """Up to this size, a map needs no further parts."""
 
 
-class Map(Mapping[K, V_co]):
+class Map[K: Hashable, V](Mapping[K, V]):
     """A persistent map. It is created like a dict, and hashable if its values are."""
 
     __slots__ = ("_parts", "_size")
-    _parts: list[dict[K, V_co]]
+    _parts: list[dict[K, V]]
     _size: int
 
-    def __init__(
-        self, rows: Mapping[K, V_co] | Iterable[tuple[K, V_co]] = (), /, **named: V_co
-    ) -> None:
-        whole: dict[Any, V_co] = dict(rows.items() if isinstance(rows, Map) else rows, **named)
+    def __init__(self, rows: Mapping[K, V] | Iterable[tuple[K, V]] = (), /, **named: V) -> None:
+        whole: dict[Any, V] = dict(rows.items() if isinstance(rows, Map) else rows, **named)
         self._parts, self._size = _spread([whole], len(whole)), len(whole)
 
-    def __getitem__(self, key: K) -> V_co:
+    def __getitem__(self, key: K) -> V:
         return self._parts[hash(key) % len(self._parts)][key]
 
     def __contains__(self, key: object) -> bool:
@@ -62,17 +56,17 @@ class Map(Mapping[K, V_co]):
     def __hash__(self) -> int:
         return hash(frozenset(self.items()))
 
-    def __reduce__(self) -> tuple[type[Self], tuple[dict[K, V_co]]]:
+    def __reduce__(self) -> tuple[type[Self], tuple[dict[K, V]]]:
         return type(self), (dict(self.items()),)  # another process has other hashes
 
     def __repr__(self) -> str:
         return f"Map({dict(self.items())!r})"
 
-    def values(self) -> ValuesView[V_co]:
+    def values(self) -> ValuesView[V]:
         """Return the values, in the order of the keys' iteration."""
         return _Values(self)
 
-    def items(self) -> ItemsView[K, V_co]:
+    def items(self) -> ItemsView[K, V]:
         """Return the pairs of key and value, in the order of the keys' iteration."""
         return _Items(self)
 
@@ -82,7 +76,7 @@ class Map(Mapping[K, V_co]):
             """Return the key's value, or the default."""
             return self._parts[hash(key) % len(self._parts)].get(key, default)
 
-    def set(self, key: K, value: V_co) -> "Map[K, V_co]":  # type: ignore[misc]  # makes a new map
+    def set(self, key: K, value: V) -> Map[K, V]:
         """Return a map in which the key has this value."""
         parts = self._parts.copy()
         at = hash(key) % len(parts)
@@ -91,7 +85,7 @@ class Map(Mapping[K, V_co]):
         part[key] = value
         return _map_of(parts, size)
 
-    def delete(self, key: K) -> "Map[K, V_co]":
+    def delete(self, key: K) -> Map[K, V]:
         """Return a map without the key. Raises `KeyError` if the key is missing."""
         parts = self._parts.copy()
         at = hash(key) % len(parts)
@@ -100,14 +94,14 @@ class Map(Mapping[K, V_co]):
         return _map_of(parts, self._size - 1)
 
     def update(
-        self, rows: Mapping[K, V_co] | Iterable[tuple[K, V_co]] = (), /, **named: Any
-    ) -> "Map[K, V_co]":
+        self, rows: Mapping[K, V] | Iterable[tuple[K, V]] = (), /, **named: Any
+    ) -> Map[K, V]:
         """Return a map with these further or changed rows."""
         mutation = self.mutate()
         mutation.update(rows, **named)
         return mutation.finish()
 
-    def differing(self, other: "Map[K, Any]") -> Iterator[K]:
+    def differing(self, other: Map[K, Any]) -> Iterator[K]:
         """Yield the keys that only one map has, or whose values are not the same object.
 
         That is fast if one map was made from the other by a few changes.
@@ -119,12 +113,12 @@ class Map(Mapping[K, V_co]):
                 yield from [key for key, value in own.items() if its.get(key, own) is not value]
                 yield from its.keys() - own.keys()
 
-    def mutate(self) -> "MapMutation[K, V_co]":
+    def mutate(self) -> MapMutation[K, V]:
         """Return a draft for many changes, which copies each part at most once."""
         return MapMutation(self)
 
 
-class MapMutation(MutableMapping[K, V]):
+class MapMutation[K: Hashable, V](MutableMapping[K, V]):
     """A mutable draft of a map. The map that it began with stays as it is."""
 
     def __init__(self, base: Map[K, V]) -> None:
@@ -168,7 +162,7 @@ class MapMutation(MutableMapping[K, V]):
         return self._parts[at]
 
 
-class _Values(ValuesView[V]):
+class _Values[V](ValuesView[V]):
     __slots__ = ()
     _mapping: Map[Any, V]
 
@@ -176,7 +170,7 @@ class _Values(ValuesView[V]):
         return chain.from_iterable(map(dict.values, self._mapping._parts))
 
 
-class _Items(ItemsView[K, V]):
+class _Items[K: Hashable, V](ItemsView[K, V]):
     __slots__ = ()
     _mapping: Map[K, V]
 
@@ -184,7 +178,7 @@ class _Items(ItemsView[K, V]):
         return chain.from_iterable(map(dict.items, self._mapping._parts))
 
 
-def _map_of(parts: list[dict[K, V]], size: int) -> Map[K, V]:
+def _map_of[K: Hashable, V](parts: list[dict[K, V]], size: int) -> Map[K, V]:
     """Return the map of these parts. It gets new parts once its size has changed fourfold."""
     made: Map[K, V] = object.__new__(Map)
     fits = 4 * (size - _SMALL) <= len(parts) ** 2 <= 64 * size + len(_NO_PARTS) ** 2
@@ -192,7 +186,7 @@ def _map_of(parts: list[dict[K, V]], size: int) -> Map[K, V]:
     return made
 
 
-def _spread(old: list[dict[K, V]], size: int) -> list[dict[K, V]]:
+def _spread[K: Hashable, V](old: list[dict[K, V]], size: int) -> list[dict[K, V]]:
     """Return the `size` rows of these dicts in as many parts as suit that size."""
     if not size:
         return _NO_PARTS

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import chain
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from attrs import evolve, frozen
 
@@ -57,8 +57,6 @@ if TYPE_CHECKING:  # a command imports only the classes of the rows that it read
 else:  # `Row` and `PlainRow` were released in this module
     from meshswarm.store.tables import __getattr__ as __getattr__
 
-Id = TypeVar("Id", bound=str)
-
 
 Key = tuple[Table, str]
 """A row in the change feed: its table and its key.
@@ -67,7 +65,7 @@ The key of a revision is `SERVICE_ID/NUMBER`, that of a rollout or run the id of
 of a kept file `KIND/NAME/VERSION`, and that of held volumes `SERVICE.SLOT`.
 """
 
-IdSet = Map[Id, None]
+type IdSet[Id: str] = Map[Id, None]
 """A persistent set."""
 
 
@@ -425,12 +423,7 @@ class ViewBuilder:
         )
 
 
-J = TypeVar("J")
-K = TypeVar("K")
-V = TypeVar("V")
-
-
-def _mapped(nested: dict[J, dict[K, V]]) -> Map[J, Map[K, V]]:
+def _mapped[J, K, V](nested: dict[J, dict[K, V]]) -> Map[J, Map[K, V]]:
     outer = Map[J, Map[K, V]]().mutate()
     for key, rows in nested.items():
         outer[key] = Map(rows)

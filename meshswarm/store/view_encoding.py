@@ -18,7 +18,7 @@ from meshswarm.model.stack import Stack
 from meshswarm.model.task import Task
 from meshswarm.store.outcome import ClientSession
 from meshswarm.store.persistent_map import Map
-from meshswarm.store.view import PLAIN_TABLES, Id, Table, View, ViewBuilder
+from meshswarm.store.view import PLAIN_TABLES, Table, View, ViewBuilder
 
 _KINDS: dict[Table | None, type] = {
     Table.NODES: Node,
@@ -169,7 +169,7 @@ def _kind_of(table: Table | None) -> Any:
     return _KINDS[table] if table is None or table in _KINDS else PLAIN_TABLES[table].kind
 
 
-def _sorted_keys(table: Mapping[Id, Any]) -> Iterator[Id]:
+def _sorted_keys[Id: str](table: Mapping[Id, Any]) -> Iterator[Id]:
     """Return the keys in order. Other threads can run between the steps of the sort."""
     keys, runs = iter(table), list[list[Id]]()
     while run := sorted(islice(keys, _SORTED_AT_ONCE)):

@@ -60,7 +60,7 @@ class Node:
         self.supervisor = Supervisor(runtimes, memory, self._say, FileStore(root, no_content))
 
     @asynccontextmanager
-    async def running(self, *assignments: Assignment) -> AsyncIterator["Node"]:
+    async def running(self, *assignments: Assignment) -> AsyncIterator[Node]:
         async with asyncio.TaskGroup() as group:
             task = group.create_task(self.supervisor.run(), name="supervisor")
             try:

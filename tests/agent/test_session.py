@@ -72,7 +72,7 @@ class Manager:
         )
 
     @asynccontextmanager
-    async def opened(self, peers: list[Peer]) -> AsyncIterator["Manager"]:
+    async def opened(self, peers: list[Peer]) -> AsyncIterator[Manager]:
         self.endpoint = Endpoint(
             self.keys, name=self.name, incarnation=1, listen="127.0.0.1:0", peers=peers
         )

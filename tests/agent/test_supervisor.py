@@ -46,7 +46,7 @@ class Rig:
         self.supervisor = Supervisor({self.fake.kind: self.fake}, memory, self._say, files)
 
     @asynccontextmanager
-    async def running(self) -> AsyncIterator["Rig"]:
+    async def running(self) -> AsyncIterator[Rig]:
         async with asyncio.TaskGroup() as group:
             task = group.create_task(self.supervisor.run(), name="supervisor")
             try:
@@ -54,7 +54,7 @@ class Rig:
             finally:
                 task.cancel()
 
-    def again(self) -> "Rig":
+    def again(self) -> Rig:
         fake = FakeRuntime(lambda: 2_000)
         for held in self.fake.board.all():
             fake.board.put(held)

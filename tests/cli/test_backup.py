@@ -42,7 +42,7 @@ class Source:
         self.asked = 0
         self._chunks = chunks
 
-    async def chunks(self, *_: object, **__: object) -> AsyncGenerator[Chunk, None]:
+    async def chunks(self, *_: object, **__: object) -> AsyncGenerator[Chunk]:
         self.asked += 1
         slices = list(view_slices(VIEW))
         digest = hashlib.blake2b(b"".join(slices), digest_size=DIGEST_BYTES).digest()

@@ -202,7 +202,7 @@ def test_a_node_that_falls_silent_is_named_and_hides_no_other_log(
     lost = chosen_tasks(client.view, ["shop_web"])[0]
     read = client.task_logs
 
-    async def task_logs(task_id: TaskId, **options: Any) -> AsyncGenerator[TaskLines, None]:
+    async def task_logs(task_id: TaskId, **options: Any) -> AsyncGenerator[TaskLines]:
         if task_id == lost.id:
             silent = SetNodeState(node_id=NodeId("idn1"), state=NodeState.SUSPECT, message="silent")
             client.view = then(client.view, silent)
@@ -310,7 +310,7 @@ def test_grep_prints_matching_lines(client: FakeClient, capsys: Capture, command
 
 
 def test_removed_and_broken_logs_are_named(client: FakeClient, capsys: Capture) -> None:
-    async def task_logs(task_id: TaskId, **_: Any) -> AsyncGenerator[TaskLines, None]:
+    async def task_logs(task_id: TaskId, **_: Any) -> AsyncGenerator[TaskLines]:
         if not client.view.tasks[task_id].is_live:
             raise NotFound("this node does not have the task")
         yield client.written[task_id][0]
@@ -348,7 +348,7 @@ def test_a_log_larger_than_the_memory_is_sorted_while_it_is_read(
     monkeypatch.setattr(f"meshswarm.actions.logs.order.{limit}", size)
     printed: list[str] = []
 
-    async def task_logs(task_id: TaskId, **_: Any) -> AsyncGenerator[TaskLines, None]:
+    async def task_logs(task_id: TaskId, **_: Any) -> AsyncGenerator[TaskLines]:
         for at_ms in range(list(client.written).index(task_id), 200, 4):
             printed.extend(texts(capsys))
             assert at_ms - len(printed) < 10

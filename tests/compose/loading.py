@@ -69,5 +69,5 @@ def resolved_config(
 def _read(path: str) -> bytes | None:
     try:
         return Path(path).read_bytes()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None

@@ -43,7 +43,7 @@ class Cluster:
         self._sent = SentAssignments(NODE)
 
     @asynccontextmanager
-    async def running(self) -> AsyncIterator["Cluster"]:
+    async def running(self) -> AsyncIterator[Cluster]:
         async with asyncio.TaskGroup() as group:
             tasks = [
                 group.create_task(self._supervisor.run(), name="supervisor"),

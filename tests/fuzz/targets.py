@@ -153,7 +153,7 @@ def journals(data: bytes) -> None:
         for _ in range(2):  # what a first start made of it, a second one must understand
             try:
                 recovered = asyncio.run(_reopened(directory))
-            except (Corrupt, Conflict):
+            except Corrupt, Conflict:
                 return
             if recovered.damage is None:
                 state = journal_world.state_after(WRITES)

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 PATIENT = {"MESHSWARM_LIVENESS_DOWN_MS": "60000"}
 
 
-def unlock(hosts: Hosts, key: str, *arguments: str) -> "subprocess.CompletedProcess[str]":
+def unlock(hosts: Hosts, key: str, *arguments: str) -> subprocess.CompletedProcess[str]:
     """`meshswarm cluster unlock` with this key on its standard input."""
     return subprocess.run(
         command("--context", str(hosts.dev.context), "cluster", "unlock", *arguments),

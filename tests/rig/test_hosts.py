@@ -131,7 +131,7 @@ class Visitors:
             self._is_over.wait(self._pause_s)
 
     @contextmanager
-    def visiting(self) -> Iterator["Visitors"]:
+    def visiting(self) -> Iterator[Visitors]:
         visitor = threading.Thread(target=self.run, name="visitors")
         visitor.start()
         try:

@@ -59,7 +59,7 @@ def inside(hosts: Fleet, line: str, host: str = "a") -> str:
     return hosts.engines[host].docker("exec", container(hosts, host), "sh", "-c", line).strip()
 
 
-def piped(dev: Dev, data: bytes, *arguments: str) -> "subprocess.CompletedProcess[bytes]":
+def piped(dev: Dev, data: bytes, *arguments: str) -> subprocess.CompletedProcess[bytes]:
     environment = {**os.environ, "XDG_STATE_HOME": str(dev.directory / "state")}
     line = command("--context", str(dev.context), "volume", *arguments)
     return subprocess.run(line, input=data, env=environment, capture_output=True, timeout=120)

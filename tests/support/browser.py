@@ -94,7 +94,7 @@ class Forwarder:
             writer.transport.abort()
 
     @asynccontextmanager
-    async def listening(self) -> AsyncIterator["Forwarder"]:
+    async def listening(self) -> AsyncIterator[Forwarder]:
         async with asyncio.TaskGroup() as tasks:
             server = await asyncio.start_server(
                 lambda *near: tasks.create_task(self._forward(*near)), "127.0.0.1", 0
@@ -124,7 +124,7 @@ class Forwarder:
 
 
 @asynccontextmanager
-async def browsing(chromium: str, address: str | Path, **options: Any) -> AsyncIterator["Page"]:
+async def browsing(chromium: str, address: str | Path, **options: Any) -> AsyncIterator[Page]:
     """Yield a page whose paths lead to this address, or to this Unix socket.
 
     `options` are those of Playwright's `new_context`. At the end, the test fails if a script
@@ -155,7 +155,7 @@ async def browsing(chromium: str, address: str | Path, **options: Any) -> AsyncI
     assert [] == faults
 
 
-async def check_fit(page: "Page", name: str) -> None:
+async def check_fit(page: Page, name: str) -> None:
     """Assert that the page fits a phone and a desk. With $SCREENSHOTS, save a picture of each."""
     for look, size in (("-phone", PHONE), ("", DESK)):
         await page.set_viewport_size(size)

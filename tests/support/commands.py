@@ -66,7 +66,7 @@ from meshswarm.store.topics.jobs import (
 from meshswarm.store.topics.networks import ForgetNetwork, NumberNode, PutNetwork
 from meshswarm.store.topics.nodes import AnnounceRestart, ForgetNode, RecordNodeEvent
 from meshswarm.store.topics.volumes import ForgetVolumes, HoldVolumes
-from meshswarm.store.view import Id, View
+from meshswarm.store.view import View
 from tests.support.builders import service_spec
 
 NAMES = ("db", "web", "shop_web", "shop_db")
@@ -339,7 +339,7 @@ def _aimed(command: Simple, view: View) -> Simple:
     return evolve(command, **fields)
 
 
-def _row_id(place: Id, table: Iterable[Id]) -> Id:
+def _row_id[Id: str](place: Id, table: Iterable[Id]) -> Id:
     """The id at that place of the table, counted round; the last place aims at nothing."""
     ids = sorted(table)
     return ids[int(place[1:]) % len(ids)] if ids and place != "#5" else place

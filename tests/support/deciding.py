@@ -1,7 +1,6 @@
 """One pass of the controllers over a view, for tests that look at what it decides."""
 
 from collections.abc import Mapping, Set
-from typing import TypeVar
 
 from meshswarm.control.decide import Decision, decide
 from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
@@ -9,8 +8,6 @@ from meshswarm.control.pass_state import MAX_COMMANDS
 from meshswarm.store.commands import Batch, Simple
 from meshswarm.store.view import Key, View
 from tests.support.builders import NOW_MS, commit
-
-C = TypeVar("C")
 
 
 def decided(
@@ -41,7 +38,7 @@ def carried_out(view: View, decision: Decision, *, now_ms: int | None = None) ->
     return applied.view
 
 
-def of_kind(decision: Decision, kind: type[C]) -> list[C]:
+def of_kind[C](decision: Decision, kind: type[C]) -> list[C]:
     """The decision's commands of one kind."""
     return [command for command in decision.commands if isinstance(command, kind)]
 

@@ -38,7 +38,7 @@ class Dev:
 
     def try_(
         self, *arguments: str, timeout_s: float = COMMAND_S
-    ) -> "subprocess.CompletedProcess[str]":
+    ) -> subprocess.CompletedProcess[str]:
         """`meshswarm ARGUMENTS` against this cluster, whatever its exit code."""
         environment = {
             **os.environ,
@@ -137,7 +137,7 @@ def is_alive(pid: int | str) -> bool:
     """Whether the process runs (a zombie does not)."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text(encoding="ascii")
-    except (FileNotFoundError, ProcessLookupError):  # the latter if it ends while being read
+    except FileNotFoundError, ProcessLookupError:  # the latter if it ends while being read
         return False
     return stat.rsplit(")", 1)[1].split()[0] != "Z"
 

@@ -46,7 +46,7 @@ def _problem() -> str | None:
     return None
 
 
-def put_image(api: "docker.APIClient") -> str | None:
+def put_image(api: docker.APIClient) -> str | None:
     """Make `IMAGE` in an engine from this host's static busybox; what prevented it, or None."""
     busybox = shutil.which("busybox")
     if busybox is None or b"/lib64/ld-linux" in Path(busybox).read_bytes()[:4096]:

@@ -3,7 +3,6 @@
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import wraps
 from itertools import chain
-from typing import ParamSpec
 
 from meshswarm.actions.doctor.cluster_checks import (
     check_cluster,
@@ -24,10 +23,8 @@ from meshswarm.reports.problems.setup import of_setup
 from meshswarm.store.view import View, build_view
 from tests.support.fake_cluster import managers as answers_of
 
-P = ParamSpec("P")
 
-
-def _as_check(find: Callable[P, Iterable[Problem]]) -> Callable[P, Iterator[Finding]]:
+def _as_check[**P](find: Callable[P, Iterable[Problem]]) -> Callable[P, Iterator[Finding]]:
     return wraps(find)(lambda *given, **named: findings_of(find(*given, **named)))
 
 

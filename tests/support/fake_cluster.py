@@ -109,7 +109,7 @@ class FakeClient:
         self._refuse()
         return listing(self.view, kind)
 
-    async def watch_files(self, kind: FileKind) -> AsyncGenerator[list[FileRow], None]:
+    async def watch_files(self, kind: FileKind) -> AsyncGenerator[list[FileRow]]:
         async for view in self.watch():
             yield listing(view, kind)
 
@@ -121,7 +121,7 @@ class FakeClient:
         digest = hashlib.sha256(content).digest()
         return PutSecret(name=name, sealed=digest, digest=digest, key_id="k", **fields)
 
-    async def watch(self, *tables: Table) -> AsyncGenerator[View, None]:
+    async def watch(self, *tables: Table) -> AsyncGenerator[View]:
         while self.on_change is not None:
             self._refuse()
             clock_ms = self.view.clock_ms + 1_000
@@ -141,7 +141,7 @@ class FakeClient:
 
     async def log(
         self, *, start: Index | None = None, tail: int | None = None, follow: bool = False
-    ) -> AsyncGenerator[LogLine, None]:
+    ) -> AsyncGenerator[LogLine]:
         for line in self.log_lines:
             if start is None or line.index >= start:
                 yield line
@@ -152,7 +152,7 @@ class FakeClient:
 
     async def task_logs(
         self, task_id: TaskId, *, follow: bool, tail: int | None, since_ms: int | None
-    ) -> AsyncGenerator[TaskLines, None]:
+    ) -> AsyncGenerator[TaskLines]:
         if task_id not in self.written:
             raise Unavailable("its node is down")
         for lines in self.written[task_id]:

@@ -39,7 +39,7 @@ Answer = tuple[int, object]
 class Container:
     """One container of the engine."""
 
-    engine: "FakeEngine"
+    engine: FakeEngine
     id: str
     name: str
     config: Json
@@ -157,7 +157,7 @@ class FakeEngine:
         self._lock = threading.RLock()
         self._server: _Server | None = None
 
-    def __enter__(self) -> "FakeEngine":
+    def __enter__(self) -> FakeEngine:
         self.start()
         return self
 
@@ -238,7 +238,7 @@ class FakeEngine:
         with self._lock:
             self._reported.clear()
 
-    def listen(self, *, is_past: bool = False) -> "SimpleQueue[Json | None]":
+    def listen(self, *, is_past: bool = False) -> SimpleQueue[Json | None]:
         """Events from now on, or only those until now."""
         stream: SimpleQueue[Json | None] = SimpleQueue()
         with self._lock:

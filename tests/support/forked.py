@@ -85,7 +85,7 @@ def run_forked(
     environment: Mapping[str, str],
     timeout_s: float | None,
     folder: Path = Path(),
-) -> "subprocess.CompletedProcess[str]":
+) -> subprocess.CompletedProcess[str]:
     """Run `meshswarm ARGUMENTS` to its end, as `subprocess.run` does with captured text."""
     with tempfile.NamedTemporaryFile("r") as out, tempfile.NamedTemporaryFile("r") as errors:
         process = Forked(arguments, environment, Path(out.name), Path(errors.name), folder)

@@ -67,7 +67,7 @@ class Hosts:
     def log(self, name: str) -> Path:
         return self.directory / f"{name}.log"
 
-    def refused(self, name: str, environment: dict[str, str]) -> "subprocess.CompletedProcess[str]":
+    def refused(self, name: str, environment: dict[str, str]) -> subprocess.CompletedProcess[str]:
         """A start that must fail by itself."""
         return run_forked(self.arguments(name), environment, 30)
 

@@ -8,7 +8,6 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import TypeVar
 
 from meshswarm.cli.main import main
 from meshswarm.client import Client, connected
@@ -31,8 +30,6 @@ from meshswarm.store.log_entry import Request
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.view import Table, View
 from tests.support.patience import PATIENCE_S
-
-T = TypeVar("T")
 
 FAST = ClusterSettings(
     heartbeat_ms=20,
@@ -59,7 +56,7 @@ def idle_service(name: str) -> PutService:
 class Manager:
     """One manager: its keys and directory stay, its process comes and goes."""
 
-    def __init__(self, name: str, directory: Path, cluster: "Managers") -> None:
+    def __init__(self, name: str, directory: Path, cluster: Managers) -> None:
         self.name = name
         self.keys = keys.generate()
         self.address: str | None = None
@@ -246,7 +243,7 @@ class Managers:
         return self.leader
 
 
-async def _answered(ask: Callable[[], Awaitable[T]]) -> T:
+async def _answered[T](ask: Callable[[], Awaitable[T]]) -> T:
     """Ask until there is a leader that answers, as clients do; fail after `PATIENCE_S`."""
     async with asyncio.timeout(PATIENCE_S):
         while True:

@@ -101,7 +101,7 @@ class Disk:
         self.names = self.names[-1:]
         self.durable = {**self.contents}
 
-    def kept(self) -> "Disk":
+    def kept(self) -> Disk:
         """What the kernel and the disk hold if the process ends now, for `in_place`."""
         self.look()
         return Disk(
@@ -113,7 +113,7 @@ class Disk:
             names=[{**names} for names in self.names],
         )
 
-    def in_place(self, directory: Path, on_call: Callable[[str], None]) -> "Disk":
+    def in_place(self, directory: Path, on_call: Callable[[str], None]) -> Disk:
         """The same disk with the files of another directory, for another process."""
         places = {}
         for number, inode in enumerate(self.contents, 1):

@@ -69,7 +69,7 @@ class Machine:
         return Snapshot(meta, codec.dumps([int(meta.index), self.history]))
 
     @classmethod
-    def restored(cls, snapshot: Snapshot) -> "Machine":
+    def restored(cls, snapshot: Snapshot) -> Machine:
         match codec.loads(snapshot.data):
             case [int() as index, [*history]]:
                 return cls(Index(index), [data for data in history if isinstance(data, bytes)])
@@ -136,7 +136,7 @@ class World:
         config: RaftConfig,
         learners: Iterable[str] = (),
         strangers: Iterable[str] = (),
-    ) -> "World":
+    ) -> World:
         """A cluster of these members, started; `strangers` run, but are no members."""
         conf = ConfState(
             tuple(NodeId(voter) for voter in voters), tuple(NodeId(node) for node in learners)

@@ -58,7 +58,7 @@ class SetWorld(ModelWorld):
         """The nodes that do no work on sets."""
 
     @classmethod
-    def with_db(cls, policy: StandbyPolicy = ONE_COPY) -> "SetWorld":
+    def with_db(cls, policy: StandbyPolicy = ONE_COPY) -> SetWorld:
         """Return a world at rest, in which `db` runs on `a`, and `b` is the first standby."""
         world = cls()
         world.deploy(stateful("db", "data", standby=policy))

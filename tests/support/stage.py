@@ -47,7 +47,7 @@ class Stage:
     async def run(self) -> None:
         await asyncio.Event().wait()
 
-    def client_of(self, caller: object) -> "Stage":
+    def client_of(self, caller: object) -> Stage:
         return self
 
     async def task_logs(self, task_id: str, **_: object) -> AsyncIterator[TaskLines]:

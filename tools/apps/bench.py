@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, TextIO, TypeVar
+from typing import Any, TextIO
 
 from attrs import evolve
 
@@ -43,7 +43,6 @@ done
 node starts with `systemd-run`, such as keepalived. Nothing else on a server makes such a scope."""
 
 Done = subprocess.CompletedProcess[str]
-T = TypeVar("T")
 
 
 class Bench:
@@ -125,7 +124,7 @@ class Bench:
         return {one.name: 1024 * sum(map(int, one.run(MEMORY).split())) for one in running}
 
 
-def side_by_side(apps: Sequence[App], work: Callable[[App], T]) -> dict[App, T]:
+def side_by_side[T](apps: Sequence[App], work: Callable[[App], T]) -> dict[App, T]:
     """Do the work for all apps at once, and return its results."""
     with ThreadPoolExecutor() as threads:
         return dict(zip(apps, threads.map(work, apps), strict=True))

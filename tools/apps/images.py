@@ -47,11 +47,11 @@ class Plan:
     layers: tuple[str, ...]
     settings: Image
 
-    def plus(self, layer: str) -> "Plan":
+    def plus(self, layer: str) -> Plan:
         """Return this image with a further layer."""
         return evolve(self, layers=(*self.layers, layer))
 
-    def rebuilt(self) -> "Plan":
+    def rebuilt(self) -> Plan:
         """Return another image with the same programs, since Debian has one version of each."""
         variables = {**self.settings.variables, "BUILD": "2"}
         return evolve(self, settings=evolve(self.settings, variables=variables))

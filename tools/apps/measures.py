@@ -140,7 +140,7 @@ def table(measures: Sequence[Measure]) -> str:
         step, memory = (one.step, memory) if is_first else ("", "")
         rows.append((step, *_cells(one), memory, f"[{len(notes)}]" if said else ""))
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    lines = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
+    lines = ["  ".join(map(str.ljust, row, widths, strict=False)).rstrip() for row in rows]
     return "\n".join([*lines, *([""] if notes else []), *notes])
 
 

@@ -35,7 +35,7 @@ class Outcome:
     """Whether a bad version has been left running, so that `rollback` is the first remedy."""
 
     @classmethod
-    def of(cls, done: Done) -> "Outcome":
+    def of(cls, done: Done) -> Outcome:
         """Return the exit code of a command, with its errors as notes."""
         errors = re.findall(r"^error: .*", done.stderr, re.MULTILINE)
         return cls(exit_code=done.returncode, notes=tuple(errors))

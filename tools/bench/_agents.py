@@ -112,7 +112,7 @@ async def run(plan: Plan, seeds: tuple[Seed, ...], directory: Path) -> None:
         await asyncio.Event().wait()
 
 
-async def _all_served(some: Sequence["_Made"]) -> None:
+async def _all_served(some: Sequence[_Made]) -> None:
     """Return once each of these has a session."""
     for one in some:
         while one.agent.manager is None:  # noqa: ASYNC110 - an agent tells nobody
@@ -127,7 +127,7 @@ class _Made:
 
 @asynccontextmanager
 async def _opened(
-    plan: Plan, seed: Seed, directory: Path, context: "zmq.Context[zmq.Socket[bytes]]"
+    plan: Plan, seed: Seed, directory: Path, context: zmq.Context[zmq.Socket[bytes]]
 ) -> AsyncIterator[_Made]:
     """One agent on an endpoint of its own, which is open as long as the block lasts."""
     keys = KeyPair(seed.public, seed.secret)

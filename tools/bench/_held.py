@@ -108,7 +108,10 @@ class Watch:
             run_once(loop)
             wall_s, self._began_at = time.monotonic() - self._began_at, math.inf
             if 1_000 * wall_s >= LEAST_MS:
-                self._note(wall_s, *map(sub, (*_processor_times(), self._queue.waited_s()), before))
+                self._note(
+                    wall_s,
+                    *map(sub, (*_processor_times(), self._queue.waited_s()), before, strict=False),
+                )
             self._seen.clear()
 
         def select(selector: selectors.DefaultSelector, timeout: float | None = None) -> Any:

@@ -122,7 +122,7 @@ def _await_leader(lab: Lab) -> None:
     lab.run("node", "ls")
 
 
-def _stop(process: "subprocess.Popen[bytes]") -> None:
+def _stop(process: subprocess.Popen[bytes]) -> None:
     process.send_signal(signal.SIGTERM)
     try:
         process.wait(STOP_S)

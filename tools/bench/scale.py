@@ -76,8 +76,8 @@ CASES = ("deploy", "single", "vanish", "leader_handed", "leader_killed")
 class Crowd:
     """Processes of agents."""
 
-    staying: list["subprocess.Popen[str]"]
-    vanishing: "subprocess.Popen[str]"
+    staying: list[subprocess.Popen[str]]
+    vanishing: subprocess.Popen[str]
     names: frozenset[str]
     """Of the agents that vanish."""
 
@@ -144,7 +144,7 @@ def crowd(plan: Plan) -> Iterator[Crowd]:
 
 
 @contextmanager
-def _agents(plan: Path, first: int, count: int) -> Iterator["subprocess.Popen[str]"]:
+def _agents(plan: Path, first: int, count: int) -> Iterator[subprocess.Popen[str]]:
     command = [sys.executable, "-m", "tools.bench._agents", "--plan", str(plan)]
     process = subprocess.Popen(
         [*command, "--first", str(first), "--count", str(count)], stdout=subprocess.PIPE, text=True

@@ -209,7 +209,7 @@ class Arena:
 
     async def begin_load(
         self, *, processes: int = 2, roaming: int = 3
-    ) -> "list[subprocess.Popen[bytes]]":
+    ) -> list[subprocess.Popen[bytes]]:
         """Start processes full of clients, and wait until each has written down an answer."""
         begun, histories = [], []
         for number in range(processes):
@@ -228,7 +228,7 @@ class Arena:
         )
         return begun
 
-    async def end_load(self, load: "list[subprocess.Popen[bytes]]") -> None:
+    async def end_load(self, load: list[subprocess.Popen[bytes]]) -> None:
         """Let the clients finish what they have begun; raises if one of them had failed."""
         for process in load:
             process.terminate()

@@ -45,7 +45,7 @@ def _sentence(kind: type) -> str:
     return (kind.__doc__ or "").splitlines()[0].rstrip(".")
 
 
-def _sections(group: Any, context: "typer.Context") -> Iterator[str]:
+def _sections(group: Any, context: typer.Context) -> Iterator[str]:
     for name in group.commands:
         command = group.commands[name]
         path = f"{context.command_path} {name}".partition(" ")[2]
@@ -69,7 +69,7 @@ def _text(help_: str) -> str:
     return "\n\n".join(" ".join(part.split()) for part in help_.strip().split("\n\n"))
 
 
-def _table(command: Any, context: "typer.Context") -> list[str]:
+def _table(command: Any, context: typer.Context) -> list[str]:
     """Return the arguments and options, but for those that every command has."""
     own = [param for param in command.params if param.name != "help"]
     if context.parent is not None:

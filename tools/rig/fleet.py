@@ -159,7 +159,7 @@ class Fleet:
         arguments: Sequence[str],
         log: IO[bytes] | int,
         variables: Mapping[str, str],
-    ) -> "subprocess.Popen[bytes]":
+    ) -> subprocess.Popen[bytes]:
         """Start a meshswarm command on the host. A node that it starts uses the host's engine."""
         command = [sys.executable, "-m", "meshswarm", *arguments]
         if self._has_pools:  # as under systemd; so the node's mounts end with it

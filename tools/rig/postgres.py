@@ -194,7 +194,7 @@ class Writer:
         self._port, self._is_over = port, threading.Event()
 
     @contextmanager
-    def writing(self) -> Iterator["Writer"]:
+    def writing(self) -> Iterator[Writer]:
         """Write in a thread during the block."""
         thread = threading.Thread(target=self._keep_writing, name="writer")
         self._is_over.clear()
@@ -216,7 +216,7 @@ class Writer:
             if self._is_over.wait(AGAIN_S):
                 return
 
-    def _write(self, psql: "subprocess.Popen[bytes]") -> bool:
+    def _write(self, psql: subprocess.Popen[bytes]) -> bool:
         """Insert a row, and return whether it was confirmed. psql prints only after the commit."""
         assert psql.stdin is not None
         assert psql.stdout is not None

@@ -61,7 +61,7 @@ def can_freeze() -> bool:
 
 
 @contextmanager
-def raised(*hosts: str) -> Iterator["Rig"]:
+def raised(*hosts: str) -> Iterator[Rig]:
     """These hosts, connected; all of it is gone afterwards, whatever happens."""
     sweep()
     rig = Rig(hosts)
@@ -164,7 +164,7 @@ class Rig:
         *,
         environment: Mapping[str, str] | None = None,
         out: IO[bytes] | int | None = None,
-    ) -> "subprocess.Popen[bytes]":
+    ) -> subprocess.Popen[bytes]:
         """Run the command on that host; its pid is the command's own.
 
         It is killed when the thread that spawned it ends, so no run outlives its driver.
@@ -187,7 +187,7 @@ class Rig:
         """Run the command on that host to its end, and return its output."""
         return _run("nsenter", f"--net={NAMESPACES / self.namespace(host)}", *command)
 
-    def _await_arrival(self, host: str, process: "subprocess.Popen[bytes]") -> None:
+    def _await_arrival(self, host: str, process: subprocess.Popen[bytes]) -> None:
         """Return once the process is on its host: from then on whatever cleans up will find it."""
         deadline = time.monotonic() + GONE_S
         wanted = (NAMESPACES / self.namespace(host)).stat()

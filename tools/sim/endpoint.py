@@ -92,7 +92,7 @@ class SimEndpoint(Endpoint):
         """Return the id of this node."""
         return self.peer.id
 
-    def start(self, work: Coroutine[object, object, None], name: str) -> "asyncio.Task[None]":
+    def start(self, work: Coroutine[object, object, None], name: str) -> asyncio.Task[None]:
         """Run `work` beside the handlers."""
         return self.loop.start_task(work)
 

@@ -126,7 +126,7 @@ class SimJournal(Journal):
         """Record on the disk that no entries are missing any more."""
         await self._durable(Note(False))
 
-    def _durable(self, write: Write) -> "asyncio.Future[None]":
+    def _durable(self, write: Write) -> asyncio.Future[None]:
         self.raise_if_failed()
         done: asyncio.Future[None] = self._loop.create_future()
         self._on.submit(self._loop, write, partial(settle, done, None))

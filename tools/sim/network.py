@@ -9,16 +9,12 @@ import random
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import Generic, TypeVar
 
 from attrs import define, field, frozen
 
 from meshswarm.errors import MeshswarmError, OutcomeUnknown, Unavailable
 from meshswarm.forecast.clock import Clock, Coro, EventLoop, Work, settle
 from meshswarm.forecast.trace import Trace
-
-P = TypeVar("P")
-T = TypeVar("T")
 
 RESEND_MS = 200
 """How long TCP takes to resend a lost packet. So calls and streams are late rather than lost."""
@@ -41,7 +37,7 @@ class Weather:
 
 
 @define(eq=False)
-class Destination(Generic[P]):
+class Destination[P]:
     """A process that others can reach by its id. `process` is None while it is down."""
 
     id: str
@@ -76,7 +72,7 @@ class Network:
         """Return whether messages in this direction are lost."""
         return (from_, to) in self.cuts
 
-    def send(
+    def send[P](
         self, from_: str, destination: Destination[P], what: str, work: Callable[[P], None]
     ) -> bool:
         """Send a message that may be lost, late or repeated.
@@ -101,7 +97,7 @@ class Network:
             self.trace.log_message(from_, to, what)
             loop.run(work)
 
-    def call(
+    def call[P, T](
         self,
         asker: EventLoop,
         from_: str,
@@ -109,7 +105,7 @@ class Network:
         what: str,
         question: Callable[[P], Coro[T]],
         limit_ms: int,
-    ) -> "asyncio.Future[T]":
+    ) -> asyncio.Future[T]:
         """Return a future with the answer of another process, or with the error that it raised.
 
         The error is `Unavailable` if the process was never reached, and `OutcomeUnknown` if it may
@@ -209,7 +205,7 @@ class Network:
         return delay
 
 
-class Stream(Generic[T]):
+class Stream[T]:
     """A stream of chunks from one process to another, in order, until one of them ends it or it
     breaks."""
 

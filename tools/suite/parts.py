@@ -119,11 +119,11 @@ def measured(part: Part, out: IO[str] | None = None) -> Result:
     )
 
 
-def _start(command: Sequence[str], out: IO[str] | None) -> "subprocess.Popen[bytes]":
+def _start(command: Sequence[str], out: IO[str] | None) -> subprocess.Popen[bytes]:
     return subprocess.Popen(command, stdout=out, stderr=out)
 
 
-def _start_yielding(command: Sequence[str], out: IO[str] | None) -> "subprocess.Popen[bytes]":
+def _start_yielding(command: Sequence[str], out: IO[str] | None) -> subprocess.Popen[bytes]:
     """Start a command with the least priority, which ends with this process.
 
     Linux shares the cores among sessions first, and `nice` counts only within one (sched(7)). Each
@@ -136,7 +136,7 @@ def _start_yielding(command: Sequence[str], out: IO[str] | None) -> "subprocess.
     return process
 
 
-def _watch(process: "subprocess.Popen[bytes]", machine: Machine) -> float:
+def _watch(process: subprocess.Popen[bytes], machine: Machine) -> float:
     """Wait for the end of the process, and return its processor time with all descendants."""
     descendants, samples_s, has_ended = Descendants(process.pid), [0.0], threading.Event()
 

@@ -81,6 +81,6 @@ def ask(address: str, port: int, page: str) -> dict[str, str]:
         with closing(HTTPConnection(address, port, timeout=5)) as connection:
             connection.request("GET", f"/cgi-bin/{page}")
             facts = facts_in(connection.getresponse().read().decode())
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return {}
     return {} if page == "facts" and "token" not in facts else facts  # the token comes last

@@ -21,7 +21,7 @@ MAX_WAITS = 5
 """The number of other backups in a row that a run waits for."""
 
 
-async def views_from(client: Client, index: Index, *tables: Table) -> AsyncGenerator[View, None]:
+async def views_from(client: Client, index: Index, *tables: Table) -> AsyncGenerator[View]:
     """Yield each state of the tables that includes this entry of the log."""
     async with aclosing(client.watch(*tables)) as views:
         async for view in views:

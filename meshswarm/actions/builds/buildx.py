@@ -47,7 +47,7 @@ def _is_installed() -> bool:
     try:
         command = ["docker", "buildx", "version"]
         subprocess.run(command, check=True, capture_output=True, timeout=VERSION_S)
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return False
     return True
 

@@ -64,7 +64,7 @@ class ClusterFacts:
     now_ms: int = 0
 
 
-async def gather_cluster(client: "Client") -> ClusterFacts:
+async def gather_cluster(client: Client) -> ClusterFacts:
     """Return the facts about the cluster of this client."""
     first = await client.statuses()  # the time of the first question includes connecting
     answers = [_newest(pair) for pair in zip(first, await client.statuses(), strict=True)]
@@ -88,17 +88,17 @@ def _newest(answers: tuple[Answer, Answer]) -> Answer:
     return first if second.status is None and first.status is not None else second
 
 
-async def _read(client: "Client") -> View | None:
+async def _read(client: Client) -> View | None:
     """Return the tables that the checks need, or None if no leader answers."""
     try:
         async with asyncio.timeout(READ_S):
             await client.read(Table.NODES)
         return await client.read(*TABLES)  # many tasks take longer
-    except (MeshswarmError, TimeoutError):
+    except MeshswarmError, TimeoutError:
         return None
 
 
-async def _hosts(client: "Client", nodes: Iterable[Node]) -> dict[str, HostReading]:
+async def _hosts(client: Client, nodes: Iterable[Node]) -> dict[str, HostReading]:
     """Ask the agents of the nodes that are up about their hosts, and return their answers."""
     found: dict[str, HostReading] = {}
     places = asyncio.Semaphore(AT_ONCE)

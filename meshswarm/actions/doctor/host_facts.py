@@ -5,13 +5,10 @@ import time
 from collections.abc import Callable, Mapping
 from enum import Enum
 from pathlib import Path
-from typing import Generic, TypeVar
 
 from attrs import Factory, frozen
 
 from meshswarm.errors import MeshswarmError
-
-T = TypeVar("T")
 
 
 @frozen
@@ -164,7 +161,7 @@ class HostFacts:
     """Whether something keeps the clock in step. None if the kernel does not say."""
 
 
-class Question(Generic[T]):
+class Question[T]:
     """Calls a function in a thread of its own, from now on."""
 
     def __init__(self, ask: Callable[[], T], limit_s: float) -> None:

@@ -112,7 +112,7 @@ class RepositoryFiles:
             # Unlike `os.path.islink`, this fails for a path that is too long to be examined.
             with _without_place():
                 is_link = stat.S_ISLNK(place.lstat().st_mode)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return ""
         target = os.readlink(place) if is_link else ""
         if kind := _NOT_FETCHED.get(target):

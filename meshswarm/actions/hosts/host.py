@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from shlex import join
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from attrs import evolve, frozen
 
@@ -17,8 +17,6 @@ from meshswarm.actions.hosts.shell import Passwords, Shell
 from meshswarm.actions.hosts.steps import Feed, Goal, Step, prepare
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound
-
-T = TypeVar("T")
 
 Planner = Callable[[Facts], Sequence[Step]]
 
@@ -43,7 +41,7 @@ for one; do probe "$one" & done; wait
 class Ask(Protocol):
     """Connects to the cluster, and returns the result of `work`."""
 
-    def __call__(self, work: Callable[[Client], Awaitable[T]], /) -> T:
+    def __call__[T](self, work: Callable[[Client], Awaitable[T]], /) -> T:
         """Run the work."""
 
 

@@ -89,9 +89,7 @@ def tell_limits(kept: Kept, since_ms: int | None, tell: Tell) -> None:
         tell(note(f"the lines of tasks that were removed more than {KEPT_DAYS} days ago are gone"))
 
 
-async def read_kept(
-    client: Client, task: Task, tail: int | None
-) -> AsyncGenerator[TaskLines, None]:
+async def read_kept(client: Client, task: Task, tail: int | None) -> AsyncGenerator[TaskLines]:
     """Yield the lines of a kept log. Raises as `Client.task_logs` does."""
     link, wanted = (
         await client.reach(task.node_id or NodeId("")),

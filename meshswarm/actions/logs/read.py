@@ -217,7 +217,7 @@ class _Reader:
         finally:
             self._readers.leave(task.id)
 
-    async def _lines_of(self, task: Task, tail: int | None) -> AsyncGenerator[TaskLines, None]:
+    async def _lines_of(self, task: Task, tail: int | None) -> AsyncGenerator[TaskLines]:
         """Yield the task's log; the kept one if the task was removed, even just now."""
         client, request, chunk = self._client, self._request, None
         if task.id not in self._kept:

@@ -107,7 +107,7 @@ async def task_like(client: Client, view: View, loaded: Loaded, spec: ServiceSpe
     """Return a running task that has this spec and the project's files, if there is one."""
     try:
         task = running_task(view, spec.name)
-    except (NotFound, Conflict, Unavailable):
+    except NotFound, Conflict, Unavailable:
         return None
     present = view.spec_of(task).task
     is_same = task.is_live and is_as_asked(spec.task, present)

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from meshswarm.compose.project import Project
 
 
-async def check_project(client: "Client", spec: StackSpec, project: "Project") -> None:
+async def check_project(client: Client, spec: StackSpec, project: Project) -> None:
     """Raise `Conflict` if this stack runs another project of this user, which still exists."""
     from meshswarm.actions.stacks.changes import removed_by  # loads the Compose reader
 
@@ -34,7 +34,7 @@ async def check_project(client: "Client", spec: StackSpec, project: "Project") -
         raise
 
 
-def note_project(view: View, name: str, project: "Project") -> None:
+def note_project(view: View, name: str, project: Project) -> None:
     """Note that this stack was deployed from the project's file."""
     if (stack := view.stacks.get(name)) is not None:
         remember(_record(), stack, project)
@@ -57,7 +57,7 @@ def _record() -> Path:
     return state_home() / "deployed-files.json"
 
 
-def refuse_other_project(record: Path, stack: Stack, project: "Project") -> None:
+def refuse_other_project(record: Path, stack: Stack, project: Project) -> None:
     """Raise `Conflict` if the stack runs another existing project of this user.
 
     This concerns only stacks that are named after their folder, since two folders can have the same
@@ -76,7 +76,7 @@ def refuse_other_project(record: Path, stack: Stack, project: "Project") -> None
         )
 
 
-def remember(record: Path, stack: Stack, project: "Project") -> None:
+def remember(record: Path, stack: Stack, project: Project) -> None:
     """Note that the stack was deployed from this project's file."""
     # Without a home directory, as in many CI jobs, only the check for other projects is missing.
     with contextlib.suppress(OSError):

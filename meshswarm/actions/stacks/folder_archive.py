@@ -76,7 +76,7 @@ class FolderArchive:
             raise self._changed()
         return found
 
-    def _cut(self) -> Generator[bytes, None, None]:
+    def _cut(self) -> Generator[bytes]:
         """Yield the archive in pieces of equal size, but for the last one."""
         waiting = bytearray()
         for part in self._parts():

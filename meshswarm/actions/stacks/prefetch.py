@@ -195,7 +195,7 @@ async def content_on(client: Client, view: View, asked: Prefetch, tell: Tell) ->
     asking = _Asking(client, view, asked.stack, tell)
     try:
         return (await asking.last_report(asked, view.nodes[asked.node_id])).content
-    except (MeshswarmError, TimeoutError):
+    except MeshswarmError, TimeoutError:
         return ""  # the image counts as a new one, and its prefetch reports the cause
 
 

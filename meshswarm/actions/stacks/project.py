@@ -76,7 +76,7 @@ def read(path: str) -> bytes | None:
         try:
             with Path(path).open("rb") as file:
                 data = file.read(MAX_READ_BYTES + 1)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
     if len(data) > MAX_READ_BYTES:
         raise OSError(f"it has more than {MAX_READ_BYTES >> 20} MiB")

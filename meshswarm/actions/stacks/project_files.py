@@ -24,7 +24,7 @@ def look(path: str, limit: int) -> tuple[Entry, ...]:
     top = Path(path)
     try:
         itself = evolve(_entry("", top, top.stat()), real_path=str(top.resolve()))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return ()
     below = _below(top, "") if itself.kind is EntryKind.FOLDER else iter(())
     return (itself, *islice(below, limit - 1))

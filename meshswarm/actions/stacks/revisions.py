@@ -212,7 +212,7 @@ def commit_of(folder: str) -> str:
         done = subprocess.run(
             command, stdin=subprocess.DEVNULL, capture_output=True, timeout=GIT_S, check=False
         )
-    except (OSError, subprocess.TimeoutExpired):  # such as on a host without git
+    except OSError, subprocess.TimeoutExpired:  # such as on a host without git
         return ""
     return done.stdout.decode(errors="replace").strip() if done.returncode == 0 else ""
 
@@ -279,7 +279,7 @@ async def add_way_back(
         return
     try:
         good = revision_before(view, stack)
-    except (Conflict, NotFound):
+    except Conflict, NotFound:
         return
     is_late = isinstance(error, WaitTimedOut)
     if goal and is_late and not _may_be_cause(view, goal, good):
@@ -363,7 +363,7 @@ async def following_rollback(
 
     try:
         yield
-    except (Unavailable, WaitTimedOut):
+    except Unavailable, WaitTimedOut:
         raise
     except MeshswarmError as error:
         view = await _until(client, lambda view: _has_ended(view, revision), left_s())

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import AsyncGenerator, Iterable
-from typing import TypeVar
 
 from meshswarm.client import Client
 from meshswarm.errors import MeshswarmError, Unavailable
@@ -22,8 +21,6 @@ from meshswarm.model.standby_messages import (
 )
 from meshswarm.store.lookups.streams import has_pool
 from meshswarm.store.view import View
-
-T = TypeVar("T")
 
 ANSWER_S = 3.0
 """How long a node may take to answer a question."""
@@ -53,7 +50,7 @@ async def asides(client: Client, view: View) -> tuple[list[tuple[Node, Aside]], 
 
 async def read_aside(
     client: Client, node: Node, aside: Aside, volume: str
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Yield the tar archive of a retained volume. Raises `Unavailable` if it is cut off."""
     order = codec.unstructure(AsideOrder(id=aside.id, volumes=(volume,)))
     length, announced = 0, None
@@ -72,7 +69,7 @@ async def remove_aside(client: Client, node: Node, aside: Aside) -> None:
     await (await client.reach(node.id)).call(REMOVE_ASIDE, order, timeout_s=REMOVE_S)
 
 
-async def ask_nodes(
+async def ask_nodes[T](
     client: Client, nodes: Iterable[Node], method: str, kind: type[T], limit_s: float | None = None
 ) -> tuple[dict[NodeId, T], dict[str, str]]:
     """Ask all nodes at once. Return the answers, and by their names why the others gave none."""

@@ -38,7 +38,7 @@ async def sights_of(
             sights[node.id] = codec.decode(b"".join(reply.payloads), Sight, lenient=True)
         except NotFound:
             return  # the node has no engine
-        except (TimeoutError, MeshswarmError):
+        except TimeoutError, MeshswarmError:
             silent.append(node.name)
 
     nodes = view.servers()

@@ -91,7 +91,7 @@ class Latest:
         self._view: View | None = None
         self._coming: asyncio.Queue[View] = asyncio.Queue(maxsize=1)
 
-    async def follow(self, views: AsyncGenerator[View, None]) -> None:
+    async def follow(self, views: AsyncGenerator[View]) -> None:
         """Store every view as it comes."""
         async with aclosing(views) as newer:
             async for view in newer:
@@ -108,7 +108,7 @@ class Latest:
 
 
 @asynccontextmanager
-async def latest_of(views: AsyncGenerator[View, None]) -> AsyncIterator[Latest]:
+async def latest_of(views: AsyncGenerator[View]) -> AsyncIterator[Latest]:
     """Follow these views until the block ends."""
     latest = Latest()
     try:
@@ -200,7 +200,7 @@ async def _given_up(
     return await crash_error(client, looping, tell) if looping else None
 
 
-async def views(client: Client, tables: Sequence[Table] = TABLES) -> AsyncGenerator[View, None]:
+async def views(client: Client, tables: Sequence[Table] = TABLES) -> AsyncGenerator[View]:
     """Yield a view with all acknowledged changes, then every newer one."""
     present = await client.read(*tables)
     yield present

@@ -126,7 +126,7 @@ class HostFence:
         for _ in range(2):  # a timeout may also mean that this process was paused
             try:
                 return await self._call(request, ANSWER_S)
-            except (FileNotFoundError, ConnectionRefusedError):
+            except FileNotFoundError, ConnectionRefusedError:
                 if not is_needed:
                     return {}
                 break

@@ -98,7 +98,7 @@ class Watched:
         )
         return is_recent or os.path.lexists(self.order.permit)
 
-    def successor(self, now_ms: int) -> "Watched | None":
+    def successor(self, now_ms: int) -> Watched | None:
         """Return what to watch now that the task has no process; None if it cannot get one."""
         again = Watched(
             order=self.order,

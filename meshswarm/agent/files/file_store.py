@@ -113,7 +113,7 @@ class FileStore:
         try:
             data = (self._root.of(kind, task_id) / "placed").read_bytes()
             return codec.decode(data, _Placed).files
-        except (OSError, codec.Undecodable):
+        except OSError, codec.Undecodable:
             return ()
 
     async def _content(self, use: FileUse) -> bytes:

@@ -7,11 +7,9 @@ import shutil
 import subprocess
 from collections.abc import Callable, Collection, Iterable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, TypeVar
+from typing import Any
 
 from meshswarm.network.served import OpenNamespace
-
-T = TypeVar("T")
 
 TIMEOUT_S = 20.0
 _CLONE_NEWNET = 0x40000000
@@ -66,7 +64,7 @@ def open_namespace(namespace: OpenNamespace) -> int:
     return descriptor
 
 
-def inside(namespace: int | None, work: Callable[[], T]) -> T:
+def inside[T](namespace: int | None, work: Callable[[], T]) -> T:
     """Do the work in the network namespace with this descriptor, or with None in a new one.
 
     The work gets a thread that ends with it, so nothing else ever runs in that namespace.

@@ -46,7 +46,7 @@ class _Probing:
 
     record: TaskRecord
     probed: Probed
-    running: "asyncio.Task[None] | None" = None
+    running: asyncio.Task[None] | None = None
 
 
 class ProbeRunner:

@@ -15,11 +15,9 @@ import weakref
 from collections.abc import Callable
 from concurrent.futures import Future
 from queue import SimpleQueue
-from typing import Any, TypeVar
+from typing import Any
 
 log = logging.getLogger(__name__)
-
-T = TypeVar("T")
 
 
 class Calls:
@@ -44,12 +42,12 @@ class Calls:
         """Return how many more calls may hang before others have to wait for them."""
         return self._spare
 
-    async def run(self, work: Callable[..., T], *arguments: Any) -> T:
+    async def run[T](self, work: Callable[..., T], *arguments: Any) -> T:
         """Return the result of `work`, or raise its exception. Calls start in order."""
         await self._free.acquire()
         return await self._begun(work, *arguments)
 
-    async def finish(self, work: Callable[..., T], *arguments: Any) -> T:
+    async def finish[T](self, work: Callable[..., T], *arguments: Any) -> T:
         """Do the same as `run`, but a caller that is cancelled first waits until the call has
         ended.
 
@@ -65,7 +63,7 @@ class Calls:
                 log.info("a cancelled call failed: %s", error)
             raise
 
-    def _begun(self, work: Callable[..., T], *arguments: Any) -> asyncio.Future[T]:
+    def _begun[T](self, work: Callable[..., T], *arguments: Any) -> asyncio.Future[T]:
         """Start a call whose turn it is."""
         loop = asyncio.get_running_loop()
         place = _Place(self)
@@ -94,7 +92,7 @@ class Calls:
         return asyncio.wrap_future(done)
 
 
-def _work(queue: "SimpleQueue[Callable[[], None] | None]") -> None:
+def _work(queue: SimpleQueue[Callable[[], None] | None]) -> None:
     """Carry out queued calls until None comes, and leave the None for the next thread."""
     while (work := queue.get()) is not None:
         work()

@@ -3,11 +3,9 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
-from typing import Any, ParamSpec
+from typing import Any
 
 from meshswarm.agent.runtimes.interface import Executed, RuntimeFailure
-
-P = ParamSpec("P")
 
 
 class Background:
@@ -28,7 +26,7 @@ class Background:
         finally:
             self._group = None
 
-    def begin(
+    def begin[**P](
         self,
         name: str,
         work: Callable[P, Coroutine[Any, Any, None]],

@@ -8,7 +8,7 @@ prepared task, start a running one, stop an ended one or remove a missing one do
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
-from typing import Literal, Protocol, TypeAlias
+from typing import Literal, Protocol
 
 from attrs import evolve, frozen
 
@@ -21,8 +21,8 @@ from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.model.task import Reason
 from meshswarm.store.assignments import Assignment
 
-SharingNames: TypeAlias = Callable[[Mapping[str, str]], AbstractAsyncContextManager[object]]
-Expecting: TypeAlias = Callable[[Held, str, Collection[str]], AbstractContextManager[None]]
+type SharingNames = Callable[[Mapping[str, str]], AbstractAsyncContextManager[object]]
+type Expecting = Callable[[Held, str, Collection[str]], AbstractContextManager[None]]
 
 MAX_EXEC_OUTPUT = 64 * 1024
 """How many bytes of output `execute` returns; the rest is dropped."""
@@ -32,7 +32,7 @@ MAX_LINE = 256 * 1024
 replaced by the three bytes of U+FFFD, a line fits one message."""
 
 
-Place: TypeAlias = tuple[ServiceId, int]
+type Place = tuple[ServiceId, int]
 """A service's slot on this node."""
 
 Stream = Literal["stdout", "stderr"]

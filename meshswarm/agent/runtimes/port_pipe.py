@@ -25,7 +25,7 @@ def connect(addresses: Sequence[tuple[str, int]]) -> socket.socket:
 
 
 @asynccontextmanager
-async def opened(port: int, dial: Callable[[], socket.socket]) -> AsyncIterator["PortPipe"]:
+async def opened(port: int, dial: Callable[[], socket.socket]) -> AsyncIterator[PortPipe]:
     """Open a pipe over the connection that `dial` makes in a thread."""
     try:
         reader, writer = await asyncio.open_connection(sock=await asyncio.to_thread(dial))

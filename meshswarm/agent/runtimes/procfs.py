@@ -168,6 +168,6 @@ def _stat(pid: int) -> list[str] | None:
     try:
         with open(f"{PROC}/{pid}/stat", "rb") as file:
             text = file.read().decode(errors="replace")
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return None
     return text.rpartition(")")[2].split()

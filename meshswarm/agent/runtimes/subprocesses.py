@@ -105,7 +105,7 @@ async def _read(channels: _Channels, output: bytearray, life: bytearray) -> None
         loop.remove_reader(channels.output)
 
 
-def watch_end(process: "subprocess.Popen[bytes]") -> "asyncio.Future[None]":
+def watch_end(process: subprocess.Popen[bytes]) -> asyncio.Future[None]:
     """Return a future that is done when the process has ended.
 
     The process is then reaped, even if nobody waits for the future any more.

@@ -25,7 +25,7 @@ class ContactFile:
         try:
             boot, _, instant = self._path.read_text().strip().partition(" ")
             return int(instant) if boot == boot_id() else None
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
 
     def save(self, contact_ms: int) -> None:

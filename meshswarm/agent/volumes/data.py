@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
 from meshswarm.agent.runtimes.bounded_threads import Calls
@@ -28,7 +28,6 @@ from meshswarm.model.task import Reason
 if TYPE_CHECKING:
     from meshswarm.agent.runtimes.docker.volumes.volume_engine import VolumeEngine
 
-T = TypeVar("T")
 
 PIECE_BYTES = 256 << 10
 
@@ -294,13 +293,13 @@ class VolumeData:
         is_reachable = self._root and folders.is_plain(found)
         return Path(found["Mountpoint"]) if is_reachable else folders.in_set(found)
 
-    async def _engine(self) -> "VolumeEngine":
+    async def _engine(self) -> VolumeEngine:
         async with self._connecting:
             if self._connected is None:
                 self._connected = await self._call(self._connect)
             return self._connected
 
-    def _connect(self) -> "VolumeEngine":
+    def _connect(self) -> VolumeEngine:
         from meshswarm.agent.runtimes.docker.volumes.volume_engine import VolumeEngine
 
         if self._host is None:
@@ -316,7 +315,7 @@ class VolumeData:
         if self._connected is not None:
             self._connected.close()
 
-    async def _call(self, work: Callable[..., T], *arguments: object) -> T:
+    async def _call[T](self, work: Callable[..., T], *arguments: object) -> T:
         with translated(self.node_name):
             return await self._calls.finish(work, *arguments)
 

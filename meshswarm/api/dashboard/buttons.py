@@ -41,7 +41,7 @@ class Button:
         """Return the question before the button posts; empty to post at once."""
         return self.question or VERBS[self.verb].question.format_map(self.fields)
 
-    def as_advice(self) -> "Button":
+    def as_advice(self) -> Button:
         """Return this remedy as the advised step, unless it has a harm to ask about.
 
         A rollback asks only to show its changes: as a remedy it replaces a revision that fails.

@@ -11,7 +11,6 @@ import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import TypeVar
 
 from meshswarm.api.backend import Backend
 from meshswarm.api.dashboard.drawing import Drawing, Kind, Subject, drawn, failure, sources_of
@@ -27,7 +26,6 @@ from meshswarm.store.guards.own_stacks import own_view
 
 log = logging.getLogger("meshswarm.api")
 
-T = TypeVar("T")
 
 MAX_BROWSERS = 1_000
 """The pages that may be open on one manager."""
@@ -116,7 +114,7 @@ class Dashboard:
                 hint="close some, or use another manager",
             )
 
-    async def events(self, subject: Subject) -> AsyncGenerator[bytes, None]:
+    async def events(self, subject: Subject) -> AsyncGenerator[bytes]:
         """Yield the manager's name, the page, then its changes and heartbeats.
 
         The stream may come from another manager than the page. A slow browser skips drawings.
@@ -224,7 +222,7 @@ class Dashboard:
             channel.sources, drawing = (scene,), failure(subject)
         channel.show(drawing)
 
-    async def _work(self, work: Callable[[], T]) -> T:
+    async def _work[T](self, work: Callable[[], T]) -> T:
         """Do the work in a thread, and count its processor time."""
 
         def timed() -> tuple[T, float]:

@@ -83,7 +83,7 @@ class Logs:
         self._reading = 0
         self._opened = asyncio.Event()
 
-    async def events(self, service: str, replica: str) -> AsyncGenerator[bytes, None]:
+    async def events(self, service: str, replica: str) -> AsyncGenerator[bytes]:
         """Yield the last lines of the service or of one replica, and then new ones."""
         feed, written = self._feeds.setdefault((service, replica), _Feed()), asyncio.Event()
         feed.browsers.add(written)

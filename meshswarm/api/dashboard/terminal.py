@@ -89,7 +89,7 @@ def _window(request: Request) -> WindowSize:
     asked = request.query_params
     try:
         return WindowSize(rows=int(asked["rows"]), columns=int(asked["columns"]))
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise Invalid(f"`rows` and `columns` must be numbers from 1 to {MAX_SIDE}") from None
 
 

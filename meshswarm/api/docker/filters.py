@@ -44,7 +44,7 @@ class Filters:
                 return False
         return True
 
-    def with_words(self, key: str, known: Collection[str]) -> "Filters":
+    def with_words(self, key: str, known: Collection[str]) -> Filters:
         """Return the filters with the key's values in lower case, and without empty ones.
 
         Raises `Unclassified` for an unknown value, as Swarm does for roles and states.
@@ -74,7 +74,7 @@ def parse_filters(text: str, known: Collection[str]) -> Filters:
     malformed = Invalid("invalid filter", hint='write filters as JSON: {"name": ["web"]}')
     try:
         plain = json.loads(text or "null")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise malformed from None
     if not isinstance(plain, dict | None):
         raise malformed

@@ -1,16 +1,12 @@
 """Find an object as Docker does: by its id, by its name, or by the beginning of its id."""
 
 from collections.abc import Mapping
-from typing import TypeVar
 
 from meshswarm.errors import Invalid, NotFound
 from meshswarm.store.lookups.names import may_be_chance, too_short
 
-Id = TypeVar("Id", bound=str)
-Row = TypeVar("Row")
 
-
-def find(
+def find[Id: str, Row](
     noun: str, text: str, rows: Mapping[Id, Row], ids: Mapping[str, Id], *, to_act: bool = False
 ) -> Row:
     """Return the row that the text names. `rows` are by id, and `ids` by name.

@@ -187,7 +187,7 @@ def credentials_of(request: HTTPConnection) -> Credentials | None:
     try:
         given, _ = conformed(json.loads(_decoded(text) or "{}") or {}, _SHAPE)
         user, _, password = _decoded(given.get("auth", "")).partition(":")
-    except (ValueError, RecursionError, Invalid):
+    except ValueError, RecursionError, Invalid:
         raise Invalid("invalid X-Registry-Auth header: it must be JSON in base64") from None
     credentials = Credentials(
         username=given.get("username", user),

@@ -1,7 +1,6 @@
 """Define a row of the table of metrics, and write such rows in Prometheus' text format."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Generic, TypeVar
 
 from attrs import frozen
 from prometheus_client import generate_latest
@@ -9,8 +8,6 @@ from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamil
 from prometheus_client.metrics_core import Metric as Family
 
 from meshswarm.api.metrics.facts import Facts
-
-T = TypeVar("T")
 
 PREFIX = "meshswarm_"
 
@@ -39,7 +36,7 @@ class Metric:
 
 
 @frozen
-class Each(Generic[T]):
+class Each[T]:
     """Makes metrics that have one series for each object of a kind."""
 
     labels: tuple[str, ...]

@@ -64,9 +64,7 @@ def backup(
     say(f"backed up the state at entry {contents.index}: {size(length)}")
 
 
-async def _received(
-    client: "Client", out: BinaryIO, lock: "Lock", keys: "Keys"
-) -> "tuple[Contents, int]":
+async def _received(client: Client, out: BinaryIO, lock: Lock, keys: Keys) -> tuple[Contents, int]:
     """Write the parts of the backup that a manager sends, and compare its fingerprint.
 
     Returns contents and size.
@@ -117,7 +115,7 @@ def opened(file: Path) -> BinaryIO:
 
 def read(
     data: BinaryIO, passphrase_file: Path | None, key_file: Path | None
-) -> "tuple[BackupReader, list[bytes], View]":
+) -> tuple[BackupReader, list[bytes], View]:
     """Read and check all of a backup. Returns its reader, and the state in slices and as a view.
 
     :raises Invalid: if it is not a backup, or damaged.
@@ -126,7 +124,7 @@ def read(
     return read_with(data, secret_of(passphrase_file, key_file, is_new=False))
 
 
-def read_with(data: BinaryIO, secret: "Secret") -> "tuple[BackupReader, list[bytes], View]":
+def read_with(data: BinaryIO, secret: Secret) -> tuple[BackupReader, list[bytes], View]:
     """Read and check all of a backup, as `read` does, with a secret that is known already."""
     from meshswarm.features.backup.file import BackupReader
 
@@ -145,7 +143,7 @@ def read_with(data: BinaryIO, secret: "Secret") -> "tuple[BackupReader, list[byt
     return reader, slices, view
 
 
-def described(reader: "BackupReader", view: View) -> dict[str, object]:
+def described(reader: BackupReader, view: View) -> dict[str, object]:
     """Return the contents of a backup for programs. Keys are never renamed or removed."""
     contents, ending = reader.contents, reader.ending
     assert ending is not None, "the backup was read to its end"

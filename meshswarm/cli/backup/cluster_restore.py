@@ -71,7 +71,7 @@ def restore(
 
 
 def begin_with(
-    place: Place, address: str, reader: "BackupReader", slices: Sequence[bytes], view: View
+    place: Place, address: str, reader: BackupReader, slices: Sequence[bytes], view: View
 ) -> None:
     """Write the files of the first manager, and print how other hosts join.
 
@@ -137,7 +137,7 @@ def _remove_state(directory: Path) -> None:
 
 
 async def _fill(
-    settings: Settings, reader: "BackupReader", slices: Sequence[bytes], origin: str
+    settings: Settings, reader: BackupReader, slices: Sequence[bytes], origin: str
 ) -> None:
     """Make the data directory of the first manager."""
     from meshswarm.features.backup.restoring import restore

@@ -173,7 +173,7 @@ async def _uploaded(
     origin = evolve(row.origin, node_id=row.node_id)
     try:
         yield [evolve(row, origin=origin, sources={name: upload.volume})]
-    except (Conflict, Denied, Invalid):
+    except Conflict, Denied, Invalid:
         await link.call(DISCARD, codec.unstructure(upload), timeout_s=copies.ANSWER_S)
         raise
 

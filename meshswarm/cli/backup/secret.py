@@ -33,7 +33,7 @@ KeyFile = Annotated[
 ]
 
 
-def secret_of(passphrase_file: Path | None, key_file: Path | None, *, is_new: bool) -> "Secret":
+def secret_of(passphrase_file: Path | None, key_file: Path | None, *, is_new: bool) -> Secret:
     """Return the passphrase or key that opens the backup. With `is_new`, a passphrase is asked for
     twice.
 

@@ -202,7 +202,7 @@ async def _statuses(client: Client) -> tuple[list[Answer], list[str]]:
     try:
         async with asyncio.timeout(STATUS_S):
             view = await client.read(*git.TABLES)
-    except (MeshswarmError, TimeoutError):
+    except MeshswarmError, TimeoutError:
         return answers, ["the leader did not report the git sources; try `meshswarm git ls`"]
     return answers, [f"{one.text}\n hint: {one.hint}" for _, one in troubles(view, now_ms())]
 

@@ -56,7 +56,7 @@ def check(
         raise typer.Exit(1)
 
 
-def document(report: "Report") -> dict[str, object]:
+def document(report: Report) -> dict[str, object]:
     """Return the report for programs. Its keys are never renamed or removed.
 
     The keys are the fields of `Report`, `sound`, `advice`, and `term`, `vote` and `commit_index`
@@ -76,7 +76,7 @@ def document(report: "Report") -> dict[str, object]:
     }
 
 
-def lines(report: "Report") -> list[str]:
+def lines(report: Report) -> list[str]:
     """Return the report for people: the content of the log, its damage, and what to do."""
     hard = report.hard_state
     entries = "none"

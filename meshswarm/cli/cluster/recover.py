@@ -70,7 +70,7 @@ async def _recover(options: Options, config: Path, *, yes: bool) -> bool:
     return is_agreed
 
 
-def _show(options: Options, outlook: "Outlook", *, is_done: bool) -> None:
+def _show(options: Options, outlook: Outlook, *, is_done: bool) -> None:
     from meshswarm.cli.cluster.recovery_report import document, lines
 
     match options.format:

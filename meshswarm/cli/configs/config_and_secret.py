@@ -137,7 +137,7 @@ def ls(
     async def once(client: Client) -> Listing:
         return listing(await client.files(kind), now_ms())
 
-    async def ever(client: Client) -> AsyncGenerator[Listing, None]:
+    async def ever(client: Client) -> AsyncGenerator[Listing]:
         async with aclosing(client.watch_files(kind)) as newer:
             async for rows in newer:
                 yield listing(rows, now_ms())

@@ -4,7 +4,7 @@ import os
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Options
@@ -24,8 +24,6 @@ from meshswarm.errors import NotFound
 if TYPE_CHECKING:
     from meshswarm.client import Client
     from meshswarm.settings import ClusterSection
-
-T = TypeVar("T")
 
 
 def say_which(found: Found) -> None:
@@ -56,7 +54,7 @@ def return_from_dev() -> None:
         say(now_used())
 
 
-def cluster_used(options: Options) -> "ClusterSection":
+def cluster_used(options: Options) -> ClusterSection:
     """Return the cluster of the client context that a command uses with these options.
 
     :raises MeshswarmError: if there is none, or if it is not valid.
@@ -69,7 +67,7 @@ def cluster_used(options: Options) -> "ClusterSection":
 
 def connect(
     named: Path | None, on_wait: Callable[[str], None] = say
-) -> AbstractAsyncContextManager["Client"]:
+) -> AbstractAsyncContextManager[Client]:
     """Return the connection to the cluster of this context file, or of the current context."""
     from meshswarm.contexts.connection import connect_by
 
@@ -79,6 +77,6 @@ def connect(
     return connect_by(named, on_wait)
 
 
-def ask(options: Options, work: Callable[["Client"], Awaitable[T]]) -> T:
+def ask[T](options: Options, work: Callable[[Client], Awaitable[T]]) -> T:
     """Connect to the cluster, and return the result of `work`."""
     return options.ask(work)

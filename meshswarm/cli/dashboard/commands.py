@@ -103,7 +103,7 @@ async def _forward(client: Client, listener: socket.socket, only_print: bool) ->
         with suppress(NotFound, Denied):  # the session has ended already
             async with asyncio.timeout(LOGOUT_S):
                 await end(client, client.member_id, [id_of(secret)])
-    except (TimeoutError, Unavailable):
+    except TimeoutError, Unavailable:
         say("the browser's session could not be ended; `meshswarm client logout NAME` does that")
 
 

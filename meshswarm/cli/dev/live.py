@@ -178,7 +178,7 @@ class Screen:
         down = [node for node in self.view.sorted_nodes() if node.state is NodeState.DOWN]
         return max(down, key=lambda node: node.since_ms).name if down else None
 
-    def picture(self, height: int) -> "RenderableType":
+    def picture(self, height: int) -> RenderableType:
         """Return the view in at most `height` lines, with parts left out if necessary."""
         from rich.console import Group
         from rich.text import Text

@@ -118,7 +118,7 @@ def in_background(options: Options, wanted: Wanted) -> None:
     try:
         _wait_for(supervisor, files)
         known, lines = asyncio.run(_wait_until_up(options, files))
-    except (MeshswarmError, KeyboardInterrupt):
+    except MeshswarmError, KeyboardInterrupt:
         control.stop(files)
         raise
     if stack is not None:
@@ -147,7 +147,7 @@ async def _deploy(options: Options, files: Layout, stack: Loaded) -> None:
             await deploy(client, stack, tell=tell)
 
 
-def _detached(files: Layout) -> "subprocess.Popen[bytes]":
+def _detached(files: Layout) -> subprocess.Popen[bytes]:
     """Start a supervisor in the background, in a session of its own."""
     command = [sys.executable, "-P", "-m", "meshswarm", "dev", "supervise", "--data-dir"]
     with files.log.open("wb") as log:
@@ -160,7 +160,7 @@ def _detached(files: Layout) -> "subprocess.Popen[bytes]":
         )
 
 
-def _wait_for(supervisor: "subprocess.Popen[bytes]", files: Layout) -> None:
+def _wait_for(supervisor: subprocess.Popen[bytes], files: Layout) -> None:
     """Return once the supervisor has started every node."""
     deadline = time.monotonic() + START_S
     while processes.noted(files.supervisor) is None:

@@ -135,7 +135,7 @@ def host_tools() -> HostTools:
 def _user() -> str:
     try:
         return getuser()
-    except (KeyError, OSError):  # the user has no name
+    except KeyError, OSError:  # the user has no name
         return str(os.getuid())
 
 

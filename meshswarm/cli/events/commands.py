@@ -211,7 +211,7 @@ def _non_users(view: View) -> set[str]:
 
 async def _follow(
     client: Client,
-    show: "Show",
+    show: Show,
     view: View,
     wanted: Wanted,
     is_meant: Callable[[Event], bool],
@@ -227,7 +227,7 @@ async def _follow(
 
 async def _follow_log(
     client: Client,
-    show: "Show",
+    show: Show,
     view: View,
     wanted: Wanted,
     is_meant: Callable[[Event], bool],
@@ -244,7 +244,7 @@ async def _follow_log(
                 show(wanted.chosen([event] if is_meant(event) else []))
 
 
-def _shower(options: Options) -> "Show":
+def _shower(options: Options) -> Show:
     """Return the function that prints events in the chosen format."""
     width = terminal_width(options)
     if width is not None and options.format in (Format.TABLE, Format.WIDE):
@@ -260,7 +260,7 @@ def _shower(options: Options) -> "Show":
     return show
 
 
-def _on_terminal(options: Options, width: int) -> "Show":
+def _on_terminal(options: Options, width: int) -> Show:
     from meshswarm.cli.terminal.console import PlainConsole
 
     lines = EventLines(width, now_ms())

@@ -27,14 +27,14 @@ class EventLines:
         self._names = 0
         self._has_dates = False
 
-    def of(self, events: Sequence["Event"]) -> "Iterable[Text]":
+    def of(self, events: Sequence[Event]) -> Iterable[Text]:
         """Yield the text of each event. The longest name and the oldest date set the columns."""
         lengths = [len(event.name) for event in events if len(event.name) <= NAME_MAX]
         self._names = max([self._names, *lengths])
         self._has_dates |= any(_moment(event.at_ms).date() != self._today for event in events)
         return map(self._line, events)
 
-    def _line(self, event: "Event") -> "Text":
+    def _line(self, event: Event) -> Text:
         from rich.text import Text
 
         moment = _moment(event.at_ms)

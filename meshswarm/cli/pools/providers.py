@@ -81,7 +81,7 @@ def request_in(data: bytes, verb: str) -> Request:
     """Return the request for this verb. Raises `Invalid`."""
     try:
         fields = json.loads(data)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         fields = None
     if not isinstance(fields, dict):
         raise Invalid(

@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 import typer
 from attrs import frozen
@@ -15,9 +14,6 @@ from meshswarm.model.node import ARCHITECTURES
 from meshswarm.model.node_pool import NodeOffer, PoolSpec
 from meshswarm.model.resources import DeviceOffer, Resources
 from meshswarm.model.service import RuntimeKind
-
-T = TypeVar("T")
-V = TypeVar("V")
 
 
 @frozen(kw_only=True)
@@ -73,7 +69,7 @@ def spec_of(flags: Flags, present: PoolSpec | None) -> PoolSpec:
     )
 
 
-def _read(given: V | None, read: Callable[[V], T], otherwise: T) -> T:
+def _read[V, T](given: V | None, read: Callable[[V], T], otherwise: T) -> T:
     return otherwise if given is None else read(given)
 
 

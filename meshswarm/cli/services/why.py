@@ -218,7 +218,7 @@ def traffic_document(view: View, service: Service) -> dict[str, Any]:
     }
 
 
-async def _crashes(client: Client, report: WhyReport) -> "LastLines":
+async def _crashes(client: Client, report: WhyReport) -> LastLines:
     """Return, for the first few slots, the last lines of the task that failed last."""
     found: LastLines = {}
     for slot in report.slots:
@@ -230,7 +230,7 @@ async def _crashes(client: Client, report: WhyReport) -> "LastLines":
     return found
 
 
-def in_lines(report: WhyReport, moment_ms: int, written: "LastLines") -> Iterator[str]:
+def in_lines(report: WhyReport, moment_ms: int, written: LastLines) -> Iterator[str]:
     """Yield the report as people read it."""
     yield from report.summary
     for slot in report.slots[:MAX_TOLD]:
@@ -249,7 +249,7 @@ def in_lines(report: WhyReport, moment_ms: int, written: "LastLines") -> Iterato
         yield f"{more} more are not well; all of them: meshswarm why {report.service} -o json"
 
 
-def _history(slot: SlotReport, moment_ms: int, written: "LastLines") -> Iterator[str]:
+def _history(slot: SlotReport, moment_ms: int, written: LastLines) -> Iterator[str]:
     """Yield a line for each ended task of the slot.
 
     Consecutive tasks that ended in the same way share a line, which counts them.

@@ -206,7 +206,7 @@ async def measured(
             try:
                 async with asyncio.timeout(ANSWER_S):
                     found[node_id] = await client.stats(node_id)
-            except (MeshswarmError, TimeoutError):  # the node's row then has no measurements
+            except MeshswarmError, TimeoutError:  # the node's row then has no measurements
                 return
 
     async with asyncio.TaskGroup() as group:

@@ -4,7 +4,7 @@ If the cluster cannot be asked, nothing is printed: a prompt is no place for err
 """
 
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import typer
 
@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from meshswarm.client import Client
     from meshswarm.store.view import View
 
-T = TypeVar("T")
 
 PATIENCE_S = 1.0
 """The longest time for which completion may delay the prompt."""
@@ -106,7 +105,7 @@ def complete_file(ctx: typer.Context, incomplete: str) -> list[str]:
     """Return the configs or secrets whose names begin with `incomplete`, by the command's group."""
     kind = ctx.parent.info_name if ctx.parent is not None else None
 
-    async def names(client: "Client") -> list[str]:
+    async def names(client: Client) -> list[str]:
         from meshswarm.model.file import FileKind
 
         return [row.name for row in await client.files(FileKind(kind))]
@@ -114,14 +113,14 @@ def complete_file(ctx: typer.Context, incomplete: str) -> list[str]:
     return _beginning(incomplete, _asked(ctx, names) or ())
 
 
-def _view(ctx: typer.Context, *tables: str) -> "View":
+def _view(ctx: typer.Context, *tables: str) -> View:
     """Return these tables, or empty ones if the cluster does not answer at once."""
     from meshswarm.store.view import Table, View
 
     return _asked(ctx, lambda client: client.read(*map(Table, tables))) or View()
 
 
-def _asked(ctx: typer.Context, work: "Callable[[Client], Awaitable[T]]") -> "T | None":
+def _asked[T](ctx: typer.Context, work: Callable[[Client], Awaitable[T]]) -> T | None:
     """Return the result of `work`, or None if the cluster does not answer at once."""
     import asyncio
 
@@ -129,12 +128,12 @@ def _asked(ctx: typer.Context, work: "Callable[[Client], Awaitable[T]]") -> "T |
     context: str | None = ctx.find_root().params.get("context")
     reach = connect if options is None else options.connect
 
-    async def asked() -> "T":
+    async def asked() -> T:
         file = file_named(context) if context else None
         async with asyncio.timeout(PATIENCE_S), reach(file) as client:
             return await work(client)
 
     try:
         return asyncio.run(asked())
-    except (MeshswarmError, TimeoutError, OSError, ExceptionGroup):
+    except MeshswarmError, TimeoutError, OSError, ExceptionGroup:
         return None

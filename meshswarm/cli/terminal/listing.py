@@ -117,7 +117,7 @@ def filtered(listing: Listing, filters: Sequence[Filter]) -> Listing:
     return evolve(listing, rows=rows, if_empty="no row passes the filter")
 
 
-def list_command(*tables: "Table") -> Callable[[Make], Callable[..., None]]:
+def list_command(*tables: Table) -> Callable[[Make], Callable[..., None]]:
     """Turn the maker of a listing into a command with the options that all lists have."""
 
     def decorate(make: Make) -> Callable[..., None]:
@@ -142,7 +142,7 @@ def list_command(*tables: "Table") -> Callable[[Make], Callable[..., None]]:
 
 def show_list(
     options: Options,
-    tables: "Sequence[Table]",
+    tables: Sequence[Table],
     make: Make,
     *,
     filters: Sequence[str] | None = None,
@@ -150,10 +150,10 @@ def show_list(
 ) -> None:
     """Read the tables and print the listing of `make`; with `watch` also print every change."""
 
-    async def once(client: "Client") -> Listing:
+    async def once(client: Client) -> Listing:
         return await make(client, await client.read(*tables))
 
-    async def ever(client: "Client") -> AsyncGenerator[Listing, None]:
+    async def ever(client: Client) -> AsyncGenerator[Listing]:
         async with aclosing(client.watch(*tables)) as newer:
             async for view in newer:
                 yield await make(client, view)
@@ -163,8 +163,8 @@ def show_list(
 
 def show_listings(
     options: Options,
-    once: Callable[["Client"], Awaitable[Listing]],
-    ever: Callable[["Client"], AsyncGenerator[Listing, None]],
+    once: Callable[[Client], Awaitable[Listing]],
+    ever: Callable[[Client], AsyncGenerator[Listing]],
     *,
     filters: Sequence[str] | None,
     watch: bool,
@@ -172,7 +172,7 @@ def show_listings(
     """Print the listing of `once`, or with `watch` those of `ever` as they come."""
     chosen = parse_filters(filters)
 
-    async def draw_all(client: "Client") -> None:
+    async def draw_all(client: Client) -> None:
         with _drawing(options) as draw:
             async with aclosing(ever(client)) as listings:
                 async for listing in listings:

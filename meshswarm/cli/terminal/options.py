@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from enum import Enum
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, TypeVar, cast
+from typing import TYPE_CHECKING, Annotated, cast
 
 import typer
 from attrs import evolve, frozen
@@ -15,9 +15,6 @@ from meshswarm.errors import first_of
 
 if TYPE_CHECKING:
     from meshswarm.client import Client
-
-
-T = TypeVar("T")
 
 
 class Format(Enum):
@@ -42,7 +39,7 @@ class When(Enum):
 class Options:
     """The options before the name of the command, and the function that connects to the cluster."""
 
-    connect: Callable[[Path | None], AbstractAsyncContextManager["Client"]]
+    connect: Callable[[Path | None], AbstractAsyncContextManager[Client]]
     """Takes the context file, or None for the default one, and returns a client of that cluster."""
     context: Path | None = None
     format: Format = Format.TABLE
@@ -59,7 +56,7 @@ class Options:
         """Return whether the output is for programs: JSON or YAML."""
         return self.format in (Format.JSON, Format.YAML)
 
-    def ask(self, work: Callable[["Client"], Awaitable[T]]) -> T:
+    def ask[T](self, work: Callable[[Client], Awaitable[T]]) -> T:
         """Connect to the cluster, and return the result of `work`."""
         import asyncio
 

@@ -182,7 +182,7 @@ class Drawn:
         self._rows = cells(listing, wide=wide)[1]
         self._wide = wide
 
-    def __rich_console__(self, console: "Console", options: "ConsoleOptions") -> "RenderResult":
+    def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
         """Yield the table for the available width."""
         from meshswarm.cli.terminal.tables import table_text
 
@@ -206,6 +206,6 @@ def plain_table(headings: Sequence[str], rows: Sequence[Sequence[str]]) -> list[
     widths = [max(len(line[i]) for line in (headings, *rows)) for i in range(len(headings))]
     below = "\n" + " " * sum(width + 2 for width in widths[:-1])
     return [
-        "  ".join(map(str.ljust, line, widths)).rstrip().replace("\n", below)
+        "  ".join(map(str.ljust, line, widths, strict=False)).rstrip().replace("\n", below)
         for line in (headings, *rows)
     ]

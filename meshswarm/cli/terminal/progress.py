@@ -115,7 +115,7 @@ def _line_report() -> Report:
     return report
 
 
-def drawn(slots: Sequence[SlotProgress], passed_s: float) -> "RenderableType":
+def drawn(slots: Sequence[SlotProgress], passed_s: float) -> RenderableType:
     """Return a bar for each service, then the problems of single slots, then the total."""
     from rich.console import Group
     from rich.progress_bar import ProgressBar

@@ -135,7 +135,7 @@ def table_text(
     width: int,
     *,
     keep_all: bool = False,
-) -> "Text":
+) -> Text:
     """Return the fitted table with colours, without a line end after its last row."""
     from rich.text import Span, Text
 

@@ -28,7 +28,7 @@ def instant_of(text: str | None, now_ms: int, option: str) -> int | None:
         at = _recent(zoned, now_ms) or datetime.fromisoformat(zoned)
         in_zone = at.replace(tzinfo=at.tzinfo or UTC)
         at_ms, here = round(in_zone.timestamp() * 1_000), in_zone.astimezone()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         message = f"{text!r} is neither a duration, as 10m, nor an instant, as {_example(now_ms)}"
         raise typer.BadParameter(message, param_hint=option) from None
     if at.tzinfo is None and here.utcoffset():

@@ -67,7 +67,7 @@ async def remove(client: Client, names: Sequence[str]) -> None:
 
 async def streamed(
     client: Client, node_id: NodeId, method: str, body: object
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Yield the pieces of a backup that a node sends."""
     async with (await client.reach(node_id)).stream(method, body) as chunks:
         async for chunk in chunks:

@@ -65,7 +65,7 @@ class Archive:
             return Note(volume="", created_at_ms=0)
         return Unpacker(self.name).note_in(self.head[:HEAD_BYTES])
 
-    async def pieces(self) -> AsyncGenerator[bytes, None]:
+    async def pieces(self) -> AsyncGenerator[bytes]:
         """Yield the file in the backup format. Add a note and a checksum to a plain tar."""
         packer = Packer(self.note)
         pack = packer.pack if self.is_plain else bytes
@@ -165,7 +165,7 @@ async def restore_from(
         say(f"checked the backup of {note.volume} from {instant(note.created_at_ms)}")
     try:
         lost = await begin_restore(client, upload, target)
-    except (Conflict, Denied, Invalid):
+    except Conflict, Denied, Invalid:
         await link.call(backups.DISCARD, codec.unstructure(upload), timeout_s=ANSWER_S)
         raise
     try:
@@ -187,7 +187,7 @@ def left_on(view: View, node_id: NodeId, volume: str) -> list[str]:
     return sorted({name for names in slots if volume in names for name in names} - {volume})
 
 
-async def stage(link: NodeLink, upload: Upload, pieces: AsyncGenerator[bytes, None]) -> Note:
+async def stage(link: NodeLink, upload: Upload, pieces: AsyncGenerator[bytes]) -> Note:
     """Send the backup, and return its note once the node has checked and stored all of it."""
     async with link.stream(backups.STAGE, codec.unstructure(upload)) as answers:
         await anext(answers)
@@ -197,7 +197,7 @@ async def stage(link: NodeLink, upload: Upload, pieces: AsyncGenerator[bytes, No
     return note
 
 
-async def _send(link: NodeLink, upload: Upload, pieces: AsyncGenerator[bytes, None]) -> None:
+async def _send(link: NodeLink, upload: Upload, pieces: AsyncGenerator[bytes]) -> None:
     turns, number, total = asyncio.Semaphore(backups.PIECES_IN_FLIGHT), 0, 0
 
     async def put(number: int, piece: bytes) -> None:
@@ -215,7 +215,7 @@ async def _send(link: NodeLink, upload: Upload, pieces: AsyncGenerator[bytes, No
     await put(number, b"")
 
 
-async def _pieces_of(file: BinaryIO) -> AsyncGenerator[bytes, None]:
+async def _pieces_of(file: BinaryIO) -> AsyncGenerator[bytes]:
     reads = Calls("read the backup", 1)  # its thread does not delay the exit if a pipe is silent
     with _reading("the backup"):
         while piece := await reads.run(file.read, PIECE_BYTES):

@@ -84,9 +84,7 @@ def progress(verb: str) -> Iterator[Callable[[int], None]]:
             print("\r\x1b[K", end="", file=unfiltered(sys.stderr), flush=True)
 
 
-async def _copy(
-    pieces: AsyncGenerator[bytes, None], file: BinaryIO, name: str
-) -> tuple[int, bytes]:
+async def _copy(pieces: AsyncGenerator[bytes], file: BinaryIO, name: str) -> tuple[int, bytes]:
     """Check a backup, and write all but its last piece. Return its size and that piece.
 
     A pipe cannot take data back, so the checksum goes out only once nothing else can fail.

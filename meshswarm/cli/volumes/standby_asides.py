@@ -59,7 +59,7 @@ def ls(
         )
         return Listing(columns=columns, rows=[aside_row(*one) for one in await _all(client, view)])
 
-    async def ever(client: Client) -> AsyncGenerator[Listing, None]:
+    async def ever(client: Client) -> AsyncGenerator[Listing]:
         while True:  # only the nodes know this data, so no change of the state announces it
             yield await once(client)
             await asyncio.sleep(WATCH_S)

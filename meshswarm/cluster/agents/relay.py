@@ -274,7 +274,7 @@ class NodeRelay:
             await self._catch_up()
         try:
             self.methods[method].check(self._view(), call)
-        except (Conflict, Denied, NotFound, Unavailable):
+        except Conflict, Denied, NotFound, Unavailable:
             await _before_refusal(self._catch_up)
             self.methods[method].check(self._view(), call)
         if self.methods[method].is_by_stack and request.peer.access.stacks:

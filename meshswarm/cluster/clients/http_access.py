@@ -6,7 +6,7 @@ may change nothing else. Only admins may use them for other clients.
 
 import asyncio
 import importlib
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from meshswarm.cluster.change_feed import ChangeFeed
 from meshswarm.cluster.consensus.proposals import Proposals
@@ -26,7 +26,6 @@ from meshswarm.store.view import Table
 if TYPE_CHECKING:
     from meshswarm.cluster.clients.http_authority import Authority
 
-C = TypeVar("C", PutCredential, EndCredentials)
 
 PUT, END, SIGN = "credential.put", "credential.end", "credential.sign"
 
@@ -51,7 +50,7 @@ class HttpAccess:
         endpoint.on_call(END, lambda asked: self._change(asked, EndCredentials), {PeerRole.CLIENT})
         endpoint.on_call(SIGN, self._sign, {PeerRole.CLIENT})
 
-    async def authority(self) -> "Authority":
+    async def authority(self) -> Authority:
         """Return the cluster's certificate authority. Raises `Unavailable` without its key."""
         if self._authority is None:
             seed = await self._encryption.derived(b"http authority")
@@ -60,7 +59,9 @@ class HttpAccess:
             self._authority = module.Authority(seed)
         return self._authority
 
-    async def _change(self, request: Request, kind: type[C]) -> Reply:
+    async def _change[C: (PutCredential, EndCredentials)](
+        self, request: Request, kind: type[C]
+    ) -> Reply:
         """Carry out the command in the caller's name, and answer with its effects."""
         command, caller = codec.structure(request.body, kind), request.peer
         if command.member_id != caller.id:

@@ -355,7 +355,7 @@ class SnapshotAnswer:
         return [self.state.value, self.offset]
 
     @staticmethod
-    def unpacked(body: object) -> "SnapshotAnswer":
+    def unpacked(body: object) -> SnapshotAnswer:
         """Return the answer in this body. Raises `Undecodable`."""
         match body:
             case [str() as state, int() as offset] if state in _STATES and offset >= 0:

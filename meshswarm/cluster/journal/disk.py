@@ -12,7 +12,6 @@ import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from meshswarm.cluster.journal.mark import SyncFailed
 from meshswarm.cluster.metrics import Delays, Recent
@@ -20,7 +19,6 @@ from meshswarm.errors import Corrupt, NoRoom
 
 log = logging.getLogger("meshswarm.journal")
 
-T = TypeVar("T")
 
 RETRY_S = 0.1
 """The pause between two attempts while the disk is full."""
@@ -117,7 +115,7 @@ class DiskWatch:
         self.sync_ms.add(sync_ms)
         self.pace.note(sync_ms)
 
-    def until_it_fits(self, job: Callable[[], T]) -> T:
+    def until_it_fits[T](self, job: Callable[[], T]) -> T:
         """Repeat `job` until the disk has space for it. A failed job must leave nothing behind.
 
         Raises the error of a full disk only after `give_up`.

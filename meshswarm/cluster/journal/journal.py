@@ -20,7 +20,6 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from attrs import evolve, frozen
 
@@ -41,7 +40,6 @@ __all__ = ["Damage", "Journal", "JournalWrite", "Recovered"]
 
 log = logging.getLogger("meshswarm.journal")
 
-T = TypeVar("T")
 
 MAX_QUEUED_BYTES = 256 << 20
 """The most data that may wait to be written. A further write is refused and ends the node like a
@@ -109,7 +107,7 @@ class Journal:
         min_free_bytes: int = MIN_FREE_BYTES,
         free_bytes: Callable[[Path], int] = free_bytes,
         reserved_bytes: int = 0,
-    ) -> tuple["Journal", Recovered]:
+    ) -> tuple[Journal, Recovered]:
         """Open this node's journal, or create it. Returns the journal and its contents.
 
         This blocks until everything is read and checked. `initial_conf` is used for a new directory
@@ -447,7 +445,7 @@ class Journal:
                 log.warning("the disk is full: unacknowledged writes are lost")
         self._files.close()
 
-    async def _in_writer(self, job: Callable[[], T]) -> T:
+    async def _in_writer[T](self, job: Callable[[], T]) -> T:
         def unless_failed() -> T:
             # Check this in the thread, because the previous job may have failed.
             with self._turn, self.disk.working:
@@ -456,13 +454,13 @@ class Journal:
 
         return await self._in(self._writer, unless_failed)
 
-    async def _in(self, executor: ThreadPoolExecutor, job: Callable[[], T]) -> T:
+    async def _in[T](self, executor: ThreadPoolExecutor, job: Callable[[], T]) -> T:
         try:
             return await asyncio.get_running_loop().run_in_executor(executor, job)
         except OSError as error:
             raise self._fail(error) from error
 
-    def _note_end(self, drained: "Future[None]") -> None:
+    def _note_end(self, drained: Future[None]) -> None:
         if (error := drained.exception()) is not None:
             self._fail(error)
 

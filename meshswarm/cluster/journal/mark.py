@@ -106,7 +106,7 @@ class MarkFile:
         self._descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
 
     @staticmethod
-    def create(path: Path, mark: Mark) -> "MarkFile":
+    def create(path: Path, mark: Mark) -> MarkFile:
         """Create a mark, which replaces an old one. It is durable when this returns."""
         aside = path.with_suffix(".tmp")
         with aside.open("wb") as file:
@@ -167,6 +167,6 @@ def _read_slot(slot: bytes) -> Mark | None:
         head_at = node_at + node_bytes
         head, end = read_head(slot, head_at)
         cluster_id, node_id = slot[_SLOT.size : node_at].decode(), slot[node_at:head_at].decode()
-    except (struct.error, UnicodeDecodeError, Corrupt):
+    except struct.error, UnicodeDecodeError, Corrupt:
         return None
     return Mark(ClusterId(cluster_id), NodeId(node_id), head) if end == size else None

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from meshswarm.cluster.journal.records import Segment, read_segment
 from meshswarm.cluster.journal.segment_copy import Copy, copy_segment
@@ -21,7 +21,6 @@ from meshswarm.formats.encryption.sealed_file import read_head
 
 log = logging.getLogger("meshswarm.journal")
 
-T = TypeVar("T")
 
 HEAD_BYTES = 64 << 10
 """Enough for the head of a segment."""
@@ -30,7 +29,7 @@ HEAD_BYTES = 64 << 10
 class InThread(Protocol):
     """Runs a job in one of the journal's threads."""
 
-    def __call__(self, job: Callable[[], T], /) -> Awaitable[T]:
+    def __call__[T](self, job: Callable[[], T], /) -> Awaitable[T]:
         """Run the job in the thread, and return its result."""
 
 
@@ -74,7 +73,7 @@ class Renewal:
         except Corrupt as error:
             log.error("a snapshot keeps its data key: %s", error.message)
 
-    def _tried(self, job: Callable[[], T]) -> T:
+    def _tried[T](self, job: Callable[[], T]) -> T:
         """Do the job unless the journal is closed. Raises `Unavailable` if the disk refuses it,
         which changes nothing: the old file is still there."""
         if self._is_closed():

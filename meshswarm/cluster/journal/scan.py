@@ -59,11 +59,11 @@ class Places:
     on.
     """
 
-    firsts: "array[int]" = Factory(lambda: array("Q"))
+    firsts: array[int] = Factory(lambda: array("Q"))
     """The index of each record's first entry."""
-    numbers: "array[int]" = Factory(lambda: array("Q"))
+    numbers: array[int] = Factory(lambda: array("Q"))
     """The segment of each record."""
-    offsets: "array[int]" = Factory(lambda: array("Q"))
+    offsets: array[int] = Factory(lambda: array("Q"))
 
     def add(self, first: int, number: int, offset: int) -> None:
         """Note that this record has the entries from `first` on. They replace those of earlier

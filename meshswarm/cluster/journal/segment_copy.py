@@ -98,7 +98,7 @@ def _first_of_next(directory: Path, segment: Segment) -> int | None:
     try:
         data = (directory / name).read_bytes()
         following = read_segment(data, name)
-    except (FileNotFoundError, Corrupt, Conflict):
+    except FileNotFoundError, Corrupt, Conflict:
         return None
     record = record_at(data, following.start, following)
     return None if record is None else record.counter

@@ -98,6 +98,6 @@ class LockedManager:
     def _head(self) -> Head:
         try:
             mark = read_mark(self._directory / MARK)
-        except (Corrupt, OSError):  # which the manager will judge once it is unlocked
+        except Corrupt, OSError:  # which the manager will judge once it is unlocked
             mark = None
         return Head() if mark is None else mark.head

@@ -63,7 +63,7 @@ class _Keys:
     digest: bytes = field(repr=False)
 
     @staticmethod
-    def of(key: bytes) -> "_Keys":
+    def of(key: bytes) -> _Keys:
         content, digest = (
             hashlib.blake2b(key=key, person=what, digest_size=32).digest()
             for what in (b"content", b"digest")
@@ -217,7 +217,7 @@ class SecretEncryption:
             raise Corrupt("this manager's copy of the key for secrets is damaged") from error
 
 
-def _sealed_for(key: bytes, managers: "list[Peer] | tuple[Peer, ...]") -> dict[NodeId, bytes]:
+def _sealed_for(key: bytes, managers: list[Peer] | tuple[Peer, ...]) -> dict[NodeId, bytes]:
     return {
         peer.id: SealedBox(PublicKey(keys.raw(peer.public_key))).encrypt(key) for peer in managers
     }

@@ -42,7 +42,7 @@ def load(directory: Path) -> tuple[Peer, ...]:
     try:
         data = (directory / FILE).read_bytes()
         admins = codec.decode(data, tuple[Admin, ...], lenient=True)
-    except (OSError, codec.Undecodable):
+    except OSError, codec.Undecodable:
         return ()
     return tuple(
         Peer(name=admin.name, role=PeerRole.CLIENT, public_key=admin.public_key) for admin in admins

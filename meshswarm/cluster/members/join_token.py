@@ -38,7 +38,7 @@ class JoinToken:
         return digest_id("join token", self.secret)
 
     @staticmethod
-    def new(managers: Sequence[Peer]) -> "JoinToken":
+    def new(managers: Sequence[Peer]) -> JoinToken:
         """Return a token with a new secret."""
         named = tuple(peer for peer in managers if peer.address)[:MAX_NAMED]
         return JoinToken(secret=os.urandom(SECRET_BYTES), managers=named)

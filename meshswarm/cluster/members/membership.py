@@ -90,7 +90,7 @@ class Membership:
         founders: Iterable[NodeId] = (),
         moved: Mapping[NodeId, str] | None = None,
         as_of: tuple[int, int] = (0, 0),
-    ) -> "Membership":
+    ) -> Membership:
         """Return the membership that these peers form. Raises `Invalid` if there are no managers
         among them, or too many."""
         membership = Membership(peers, founders, moved, as_of=as_of)

@@ -184,7 +184,7 @@ def renew_snapshot(path: Path, name: SnapshotName, ring: KeyRing, key: DataKey) 
                 sync_data(new.fileno())
             out.finish()
             sync_file(new.fileno())
-    except (OSError, Corrupt):
+    except OSError, Corrupt:
         aside.unlink(missing_ok=True)
         raise
     aside.rename(path)

@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from meshswarm.cluster.consensus.wire import SnapshotAnswer, SnapshotChunk, SnapshotState
 from meshswarm.cluster.journal.mark import sync_data, sync_file
@@ -40,7 +40,6 @@ from meshswarm.store.view_encoding import view_of_slices
 
 log = logging.getLogger("meshswarm.raft")
 
-T = TypeVar("T")
 Install = Callable[[InstallSnapshot, Stored | None, View | None], None]
 """Passes the message to the core. The state is None if the core does not want it."""
 
@@ -304,7 +303,7 @@ class Receiving:
             self._in_thread_later(partial(self._incoming.close, remove=False))
         await asyncio.to_thread(self._thread.shutdown)
 
-    def _in_thread(self, work: Callable[[], T]) -> asyncio.Future[T]:
+    def _in_thread[T](self, work: Callable[[], T]) -> asyncio.Future[T]:
         return asyncio.get_running_loop().run_in_executor(self._thread, work)
 
     def _in_thread_later(self, work: Callable[[], None]) -> None:

@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import BinaryIO, TypeVar
+from typing import BinaryIO
 
 from attrs import define
 
@@ -30,7 +30,6 @@ from meshswarm.raft.types import Snapshot
 
 log = logging.getLogger("meshswarm.raft")
 
-T = TypeVar("T")
 Call = Callable[[NodeId, str, object, Sequence[bytes], float], Awaitable[Reply]]
 """Calls another manager on the bulk lane: peer, method, body, payloads, timeout in seconds."""
 
@@ -191,7 +190,7 @@ class Sending:
         self._transfers[message.to] = task
         task.add_done_callback(partial(self._ended, message.to))
 
-    def _ended(self, peer: NodeId, task: "asyncio.Task[None]") -> None:
+    def _ended(self, peer: NodeId, task: asyncio.Task[None]) -> None:
         if self._transfers.get(peer) is task:
             del self._transfers[peer]
 
@@ -238,7 +237,7 @@ class Sending:
         """Note that the peer has received more of the file."""
         self._core.snapshot_moved(message.to)
 
-    async def _in_thread(self, work: Callable[[], T]) -> T:
+    async def _in_thread[T](self, work: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._reader, work)
 
     def _in_thread_later(self, work: Callable[[], None]) -> None:

@@ -135,7 +135,7 @@ class Cursor:
             self.warn(f"{written} is read as {text}, as Compose does; quote it to keep it as it is")
         return text
 
-    def items(self) -> tuple["Cursor", ...]:
+    def items(self) -> tuple[Cursor, ...]:
         """Return the items of the list here, or none after reporting that it is not a list."""
         if not isinstance(self.node, yaml_source.Sequence):
             self.fault(f"must be a list, not {self.kind}")
@@ -151,7 +151,7 @@ class Cursor:
             for index, item in enumerate(self.node.items)
         )
 
-    def entries(self, *, named: bool = False) -> dict[str, "Cursor"] | None:
+    def entries(self, *, named: bool = False) -> dict[str, Cursor] | None:
         """Return the mapping here by its keys, or None after reporting that it is not a mapping.
 
         With `named`, the keys are names that the author chose, not attributes.

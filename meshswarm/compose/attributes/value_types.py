@@ -9,7 +9,7 @@ import posixpath
 import re
 from collections.abc import Callable, Mapping
 from enum import Enum
-from typing import Any, TypeVar
+from typing import Any
 
 from attrs import frozen
 
@@ -20,8 +20,6 @@ from meshswarm.compose.convert import placeholders
 from meshswarm.compose.diagnostics import NotRunnable, Unfit
 from meshswarm.compose.source import yaml_source
 from meshswarm.formats.wording import listed
-
-E = TypeVar("E", bound=Enum)
 
 RESERVED_LABELS = "io.meshswarm."
 """The beginning of labels that are reserved for the agent."""
@@ -104,7 +102,7 @@ def whole(
     return read
 
 
-def choice(
+def choice[E: Enum](
     options: Mapping[str, E], *, later: tuple[str, ...] = (), is_open: bool = False
 ) -> Shape:
     """Return a shape that reads one of the words in `options`.

@@ -237,7 +237,9 @@ class FilePacker:
         pieces = self._pieces(source, data, ".seed" if is_seed else "")
         if is_seed and any(one.changed_s for one in entries):
             undated = archive_of(without_times(entries), contents, is_seed=True)
-            pieces = tuple(map(_with_digest, pieces, self._pieces(source, undated, "")))
+            pieces = tuple(
+                map(_with_digest, pieces, self._pieces(source, undated, ""), strict=False)
+            )
         return Taken(
             path=shown,
             files=len(files) if is_folder else None,

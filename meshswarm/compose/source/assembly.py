@@ -116,7 +116,7 @@ class Assembler:
             )
             raise self._stop(error.over, f"{kinds} in {where}") from None
 
-    def _stop(self, node: Node, message: str, path: str = "") -> "_Stop":
+    def _stop(self, node: Node, message: str, path: str = "") -> _Stop:
         """Report why the files cannot be joined, and return the exception to raise."""
         self._report.fault(node.line, path, message, file=node.origin.file)
         return _Stop()

@@ -30,7 +30,7 @@ class Encrypted(str):
     """Returns the plain variables of the file."""
 
     @classmethod
-    def of(cls, file: str, opened: Callable[[Decrypt], Mapping[str, str]]) -> "Encrypted":
+    def of(cls, file: str, opened: Callable[[Decrypt], Mapping[str, str]]) -> Encrypted:
         """Return a stand-in for a variable of this file."""
         made = cls("(encrypted)")
         made.file, made.opened = file, opened

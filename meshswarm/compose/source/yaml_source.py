@@ -84,7 +84,7 @@ class Sequence:
     line: int
     origin: Origin = MAIN
     change: Change = Change.MERGE
-    items: tuple["Node", ...]
+    items: tuple[Node, ...]
     size: int
     depth: int
 
@@ -95,7 +95,7 @@ class Entry:
 
     line: int
     key: str
-    value: "Node"
+    value: Node
 
 
 @frozen(kw_only=True)
@@ -122,7 +122,7 @@ def with_value(entry: Entry, value: Node) -> Entry:
 
 def is_same(after: Collection[object], before: Collection[object]) -> bool:
     """Return whether both have the same objects, so that their parent need not be copied."""
-    return len(after) == len(before) and all(map(is_, after, before))
+    return len(after) == len(before) and all(map(is_, after, before, strict=False))
 
 
 def kind(node: Node) -> str:
@@ -291,7 +291,7 @@ class _Composer:
             self._roots.append(Mapping(line=1, origin=self._origin, entries=(), size=1, depth=1))
         return tuple(self._roots)
 
-    def _stop(self, event: Any, message: str) -> "_Stop":
+    def _stop(self, event: Any, message: str) -> _Stop:
         """Report why the text cannot be read any further, and return the exception to raise."""
         self._report.fault(event.start_mark.line + 1, "", message)
         return _Stop()

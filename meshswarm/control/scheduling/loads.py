@@ -7,7 +7,7 @@ of a pass does not grow with the number of tasks on a node.
 from collections import defaultdict
 from collections.abc import Collection, Container, Iterable, Sequence
 from functools import reduce
-from typing import NewType, TypeVar
+from typing import NewType
 
 from attrs import asdict, evolve, frozen
 
@@ -26,8 +26,6 @@ nobody knows how much."""
 
 SharedPort = tuple[int, Protocol, str]
 """An ingress port: its published number, its protocol, and the full name of its service."""
-
-T = TypeVar("T")
 
 
 @frozen(kw_only=True)
@@ -55,7 +53,7 @@ class Load:
     """Services that a task on the node must be apart from."""
     devices: tuple[DeviceGrant, ...] = ()
 
-    def plus(self, more: "More", devices: tuple[DeviceGrant, ...] = (), times: int = 1) -> "Load":
+    def plus(self, more: More, devices: tuple[DeviceGrant, ...] = (), times: int = 1) -> Load:
         """Return the load with `times` more tasks of this kind."""
         name = more.name
         return Load(
@@ -72,7 +70,7 @@ class Load:
             devices=self.devices + devices if devices else self.devices,
         )
 
-    def and_of(self, more: "Load") -> "Load":
+    def and_of(self, more: Load) -> Load:
         """Return this load and the other one together."""
         return Load(
             tasks=self.tasks + more.tasks,
@@ -88,7 +86,7 @@ class Load:
             devices=self.devices + more.devices,
         )
 
-    def minus(self, part: "Load") -> "Load | None":
+    def minus(self, part: Load) -> Load | None:
         """Return the load without a part of it.
 
         The result is None if the part must be apart from some services: the rest may have the same
@@ -110,12 +108,12 @@ class Load:
             devices=_rest(self.devices, part.devices),
         )
 
-    def claiming(self, more: "More", devices: tuple[DeviceGrant, ...] = ()) -> "Load":
+    def claiming(self, more: More, devices: tuple[DeviceGrant, ...] = ()) -> Load:
         """Return the load with the capacity for one more task, which no score or spread counts."""
         weightless = evolve(more, weighed_nano_cpus=0, weighed_memory_bytes=0)
         return evolve(self.plus(weightless, devices), tasks=self.tasks).with_one_stopping(more.name)
 
-    def with_one_stopping(self, name: str, times: int = 1) -> "Load":
+    def with_one_stopping(self, name: str, times: int = 1) -> Load:
         """Return the load with one more stopping task of the named service; with -1, one less."""
         return evolve(self, stopping=_sum(self.stopping, Map({name: 1}), times))
 
@@ -151,7 +149,7 @@ UNOCCUPIED = Occupied(Load())
 """The load by which to ask whether a node could ever take a unit."""
 
 
-def with_task(load: Occupied, more: "More", devices: tuple[DeviceGrant, ...] = ()) -> Occupied:
+def with_task(load: Occupied, more: More, devices: tuple[DeviceGrant, ...] = ()) -> Occupied:
     """Return the load with one more task."""
     return Occupied(load.plus(more, devices))
 
@@ -164,7 +162,7 @@ def with_claims(load: Load, claims: Sequence[Claim]) -> Occupied:
     return Occupied(ClaimedLoad(**asdict(total, recurse=False), of_tasks=load, claims=claims))
 
 
-def _sum(counts: Map[T, int], others: Map[T, int], times: int = 1) -> Map[T, int]:
+def _sum[T](counts: Map[T, int], others: Map[T, int], times: int = 1) -> Map[T, int]:
     """Return the counts with the others added `times` times (-1 subtracts), without zeros."""
     for name, count in others.items():
         total = counts.get(name, 0) + times * count
@@ -172,7 +170,7 @@ def _sum(counts: Map[T, int], others: Map[T, int], times: int = 1) -> Map[T, int
     return counts
 
 
-def _rest(things: tuple[T, ...], gone: tuple[T, ...]) -> tuple[T, ...]:
+def _rest[T](things: tuple[T, ...], gone: tuple[T, ...]) -> tuple[T, ...]:
     """Return the things without those in `gone`, each of which takes away one equal thing."""
     if not gone:
         return things

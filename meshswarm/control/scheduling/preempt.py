@@ -121,7 +121,7 @@ def _suited_nodes(state: PassState, spec: TaskSpec, only: Collection[NodeId] | N
 
 
 def _best(
-    state: PassState, preemption: "_Preemption", offers: list[_Offer], skew: Skew | None
+    state: PassState, preemption: _Preemption, offers: list[_Offer], skew: Skew | None
 ) -> _Offer | None:
     """Take the best offer off the heap, checked again; None if no offer is left.
 

@@ -78,7 +78,7 @@ def plan(
     return tuple(found)
 
 
-def _board(state: PassState, service: Service) -> "_Board | None":
+def _board(state: PassState, service: Service) -> _Board | None:
     """Return the service's tasks by node; None if the service must not be moved now."""
     view, spec = state.view, service.spec.task
     rollout = view.rollouts.get(service.id)

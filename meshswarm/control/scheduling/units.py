@@ -38,11 +38,11 @@ class Unit:
     slots: frozenset[tuple[str, str]] = frozenset()
     """The slots that these tasks fill, by the name of their service. Their claims do not count."""
     priority: int = 0
-    parts: tuple["Unit", ...] = ()
+    parts: tuple[Unit, ...] = ()
     """The parts that can start without each other: each a main container with its sidecars."""
     is_essential: bool = False
     """Whether this part has the service that the data is for."""
-    needs: tuple["Unit", ...] = ()
+    needs: tuple[Unit, ...] = ()
     """The other parts without which this essential one cannot start."""
 
     def fills(self, name: str, slot: str) -> bool:
@@ -50,11 +50,11 @@ class Unit:
         return (name, slot) in self.slots or (name, ANY_SLOT) in self.slots
 
     @property
-    def essentials(self) -> list["Unit"]:
+    def essentials(self) -> list[Unit]:
         """Return the parts without which the data is of no use."""
         return [one for one in self.parts if one.is_essential]
 
-    def without(self, slots: Set[tuple[str, str]]) -> "Unit":
+    def without(self, slots: Set[tuple[str, str]]) -> Unit:
         """Return this part without its tasks in these slots."""
         names = {name for name, _ in self.slots - slots}
         tasks = tuple(one for one in self.tasks if one[0] in names)

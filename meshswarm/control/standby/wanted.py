@@ -33,7 +33,7 @@ class Wanted:
     """The strictest of the members' requests."""
     company: tuple[ServiceSpec, ...] = ()
     """The members, and the services without volumes that affinities keep on their node."""
-    parts: tuple["Wanted", ...] = ()
+    parts: tuple[Wanted, ...] = ()
     """If only affinities join some of the volumes: the groups that they would otherwise form."""
 
     @property
@@ -52,7 +52,7 @@ class Wishes:
     units: Sequence[Wanted] = ()
     """Like `sets`, but the volume groups that stay apart on one node count as one."""
 
-    def settled(self, view: View, is_released: Callable[[ServiceSpec], bool]) -> "Wishes":
+    def settled(self, view: View, is_released: Callable[[ServiceSpec], bool]) -> Wishes:
         """Return the wishes with the parts of those volume groups that cannot become one now."""
         apart = [x for x in self.sets if x.parts and _stays_apart(view, x, is_released)]
         if not apart:

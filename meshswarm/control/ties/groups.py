@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from operator import is_
-from typing import TypeVar, cast
+from typing import cast
 
 from meshswarm.control.scheduling.filters import suits
 from meshswarm.control.scheduling.loads import fixed_ports
@@ -18,8 +18,6 @@ from meshswarm.store.lookups.ports import PortUsers
 from meshswarm.store.lookups.restored import awaits_restore
 from meshswarm.store.lookups.volumes import name_for, owner_of, places_of
 from meshswarm.store.view import View
-
-T = TypeVar("T")
 
 _LACKING = (Reason.NETWORK_FAILED, Reason.MOUNT_FAILED)
 """The reasons with which a node rejects a task because it lacks a network or a path."""
@@ -46,10 +44,10 @@ def all_groups(view: View) -> list[Group]:
     return [group for name, group in groups_in(view).items() if name == group.names[0]]
 
 
-def _kept(group: Group, key: str, tables: tuple[object, ...], compute: Callable[[], T]) -> T:
+def _kept[T](group: Group, key: str, tables: tuple[object, ...], compute: Callable[[], T]) -> T:
     """Return the last result for this key, or compute it if one of the tables has changed."""
     known = group.known.get(key)
-    if known is None or not all(map(is_, known[0], tables)):
+    if known is None or not all(map(is_, known[0], tables, strict=False)):
         known = group.known[key] = tables, compute()
     return cast("T", known[1])
 

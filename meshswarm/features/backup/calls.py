@@ -20,7 +20,7 @@ async def ordered(link: NodeLink, method: str, order: object) -> bytes:
 
 async def archive_from(
     link: NodeLink, method: str, row: Restore, name: str
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Yield the tar archive of one part of a restore. Raises `Unavailable` if it is cut off."""
     length, announced = 0, None
     async with link.stream(method, codec.unstructure(ReadOrder(restore=row, name=name))) as chunks:

@@ -14,7 +14,7 @@ import hashlib
 import struct
 import zlib
 from collections.abc import Iterator, Mapping
-from typing import BinaryIO, TypeVar
+from typing import BinaryIO
 
 from attrs import Factory, frozen
 from nacl.bindings import crypto_secretstream as sodium
@@ -25,8 +25,6 @@ from meshswarm.errors import Corrupt, Invalid
 from meshswarm.features.backup.keys import Keys, Lock, Secret, keys_of
 from meshswarm.formats import codec
 from meshswarm.ids import ClusterId, Index, Term
-
-T = TypeVar("T")
 
 MAGIC = b"meshbak1"
 
@@ -170,7 +168,7 @@ class BackupReader:
         return frame, tag == _FINAL
 
 
-def _decoded(data: bytes, kind: type[T]) -> T:
+def _decoded[T](data: bytes, kind: type[T]) -> T:
     try:
         return codec.decode(data, kind, lenient=True)
     except codec.Undecodable as error:

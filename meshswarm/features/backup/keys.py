@@ -46,14 +46,14 @@ class Secret:
     is_passphrase: bool
 
     @staticmethod
-    def passphrase(content: bytes) -> "Secret":
+    def passphrase(content: bytes) -> Secret:
         """Return a passphrase. Raises `Invalid` if it is empty or too long."""
         if not 0 < len(content) <= PASSPHRASE_BYTES_MAX:
             raise Invalid(f"a passphrase has 1 to {PASSPHRASE_BYTES_MAX} bytes, not {len(content)}")
         return Secret(content=content, is_passphrase=True)
 
     @staticmethod
-    def key_file(content: bytes) -> "Secret":
+    def key_file(content: bytes) -> Secret:
         """Return the key in a key file. Raises `Invalid` if the file is too short or too long."""
         if not KEY_FILE_BYTES_MIN <= len(content) <= KEY_FILE_BYTES_MAX:
             raise Invalid(

@@ -38,7 +38,7 @@ def look_at(path: Path) -> PathLook:
         boot_id = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
         identity = f"{boot_id}:{found.st_dev}:{found.st_ino}"
         return PathLook(content=_content(path, found), identity=identity)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return PathLook(content=Content.NOTHING)
     except OSError as error:
         raise Unavailable(f"cannot look at {path}: {error.strerror}") from error

@@ -45,7 +45,7 @@ class DataKey:
         return derived(self.secret, b"data key id", ID_BYTES)
 
     @staticmethod
-    def random() -> "DataKey":
+    def random() -> DataKey:
         """Return a new key."""
         return DataKey(os.urandom(SECRET_BYTES))
 

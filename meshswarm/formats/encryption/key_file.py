@@ -64,14 +64,14 @@ class KeyFile:
         self._lock = threading.Lock()
 
     @staticmethod
-    def create(path: Path, wrapping: DataKey, now_ms: int) -> "KeyFile":
+    def create(path: Path, wrapping: DataKey, now_ms: int) -> KeyFile:
         """Create a file with a first key. Raises `OSError`."""
         file = KeyFile(path, KeyRecord(wrapped_by=wrapping.id), wrapping, KeyRing())
         file.renew(now_ms)
         return file
 
     @staticmethod
-    def open(path: Path, wrapping: DataKey) -> "KeyFile | None":
+    def open(path: Path, wrapping: DataKey) -> KeyFile | None:
         """Open the file. Return None if there is no file.
 
         :raises Denied: if the file needs another wrapping key.

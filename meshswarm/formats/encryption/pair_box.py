@@ -21,6 +21,6 @@ class PairBox:
         """Return the data of a message; None unless the other node has sealed it."""
         try:
             data = self._box.decrypt(sealed)
-        except (CryptoError, ValueError):
+        except CryptoError, ValueError:
             return None
         return data.removeprefix(self._other) if data.startswith(self._other) else None

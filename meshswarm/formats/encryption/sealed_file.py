@@ -106,7 +106,7 @@ class SealedWriter:
         """Whether this end is in the file."""
 
     @staticmethod
-    def create(descriptor: int, key: DataKey, about: bytes) -> "SealedWriter":
+    def create(descriptor: int, key: DataKey, about: bytes) -> SealedWriter:
         """Begin a new file. `about` describes it to those who have no key."""
         file_id = os.urandom(_FILE_ID_BYTES)
         head = _HEAD.pack(_MAGIC, 0, key.id, file_id, len(about)) + about
@@ -201,7 +201,7 @@ class _SealedReader(io.RawIOBase):
         """Return the position in the data."""
         return self._at
 
-    def readinto(self, buffer: "bytearray | memoryview") -> int:  # type: ignore[override]
+    def readinto(self, buffer: bytearray | memoryview) -> int:  # type: ignore[override]
         """Read from one block. Raises `Corrupt` if it is damaged."""
         if self._at >= self._size:
             return 0

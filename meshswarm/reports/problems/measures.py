@@ -20,7 +20,7 @@ class ClockReading:
     """The largest error of `ahead_ms`: half of the time that the question took."""
 
     @staticmethod
-    def of(clock_ms: int, asked_ms: float, answered_ms: float) -> "ClockReading":
+    def of(clock_ms: int, asked_ms: float, answered_ms: float) -> ClockReading:
         """Return the difference, given the answer of the host's clock and our clock before and
         after it."""
         middle_ms = (asked_ms + answered_ms) / 2

@@ -1,7 +1,6 @@
 """Find the problems of nodes and their hosts."""
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TypeVar
 
 from attrs import evolve
 
@@ -23,8 +22,6 @@ from meshswarm.reports.problems.problem import Problem, Remedy, run
 from meshswarm.reports.wording import is_restarting
 from meshswarm.store.lookups.standby import sorted_sets
 from meshswarm.store.view import View
-
-_P = TypeVar("_P", bound=Problem)
 
 _CURES = {
     AilmentKind.ENGINE: "systemctl restart docker",
@@ -205,7 +202,7 @@ def _use_of(node: Node) -> Mapping[str, int]:
     return _disk_use(node) if node.suffers(AilmentKind.DISK) else {}
 
 
-def after_old_data(problem: _P, node: Node) -> _P:
+def after_old_data[P: Problem](problem: P, node: Node) -> P:
     """Name the old data that fills the node's disk or pool, and advise its removal first."""
     if not (old_bytes := _use_of(node).get(disk_use.OLD_DATA)):
         return problem

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from attrs import evolve
 
@@ -24,8 +24,6 @@ from meshswarm.store.outcome import Effects
 from meshswarm.store.task_rows import altered
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import View
-
-C = TypeVar("C")
 
 MAX_TASKS = 500_000
 """How many task rows the cluster may have, including dead tasks. Further ones are refused."""
@@ -284,7 +282,7 @@ def _forget_revisions(transaction: Transaction, service_ids: Collection[ServiceI
             transaction.prune_revisions(service_id, keep=0)
 
 
-def _each_row(
+def _each_row[C](
     row_of: Callable[[C], Task], commands: Sequence[C]
 ) -> tuple[list[Task], list[MeshswarmError | None]]:
     """Return the rows that the commands write or delete, and an error or None for each command."""

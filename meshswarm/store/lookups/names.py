@@ -1,14 +1,11 @@
 """Find a row by the beginning of its id, and suggest names that resemble an unknown one."""
 
 from collections.abc import Iterable
-from typing import TypeVar
 
 from meshswarm.errors import Conflict, NotFound
 from meshswarm.ids import TaskId
 from meshswarm.model.member import Member, MemberRole
 from meshswarm.model.task import Task
-
-Id = TypeVar("Id", bound=str)
 
 MIN_ID_LENGTH = 5
 """Shorter words, such as `db` or the number of a slot, often begin some id by chance."""
@@ -60,7 +57,9 @@ def too_short(text: str) -> str:
     return f"if {text!r} is the beginning of an id, type at least {SURE_ID_LENGTH} characters"
 
 
-def by_prefix(text: str, table: Iterable[Id], noun: str, hint: str, *, to_act: bool = False) -> Id:
+def by_prefix[Id: str](
+    text: str, table: Iterable[Id], noun: str, hint: str, *, to_act: bool = False
+) -> Id:
     """Return the only id that begins with `text`. Raises `Conflict` or `NotFound`.
 
     Set `to_act` for anything but showing the object: then no match counts that `may_be_chance`.

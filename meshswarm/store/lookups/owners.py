@@ -145,7 +145,9 @@ class Owners:
         hosts = (self.view.node_ids if ".Node.Hostname" in source else ()) or ("",)
         forms = (partly_filled(source, {".Node.Hostname": host}).split("_") for host in hosts)
         parts = name.split("_")
-        return any(len(form) == len(parts) and all(map(_fits, form, parts)) for form in forms)
+        return any(
+            len(form) == len(parts) and all(map(_fits, form, parts, strict=False)) for form in forms
+        )
 
     @cached_property
     def _given(self) -> set[str]:

@@ -37,7 +37,7 @@ def started(spec: ServiceSpec) -> ServiceSpec:
         return spec
     try:
         before = codec.structure(json.loads(spec.labels[LABEL]), _Before, lenient=True)
-    except (codec.Undecodable, ValueError, RecursionError):  # users can edit labels
+    except codec.Undecodable, ValueError, RecursionError:  # users can edit labels
         before = _Before(1)
     return evolve(
         spec,

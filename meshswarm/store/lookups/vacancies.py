@@ -42,7 +42,7 @@ class Vacancies:
         """Return the vacant places on the node, sorted."""
         return sorted(place for place, other in self.nodes.items() if other == node_id)
 
-    def following(self, before: View, view: View) -> tuple["Vacancies", set[NodeId | None]]:
+    def following(self, before: View, view: View) -> tuple[Vacancies, set[NodeId | None]]:
         """Return the vacancies of `view`, given that these are those of `before`.
 
         Also return the nodes on which a task or a vacancy has changed.

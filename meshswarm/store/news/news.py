@@ -20,7 +20,7 @@ class News:
     """New members by name. For older managers, the enumeration's first member takes their place."""
     tables: frozenset[Table] = frozenset()
 
-    def __or__(self, other: "News") -> "News":
+    def __or__(self, other: News) -> News:
         return News(
             classes=self.classes | other.classes,
             attributes=_merged(self.attributes, other.attributes),

@@ -217,7 +217,7 @@ def test_what_fails_and_is_not_restarted_ends_a_deploy_with_its_last_lines(
 async def test_a_wait_fails_with_the_clients_own_error() -> None:
     """Not with a group of errors, which nobody expects."""
 
-    async def views() -> AsyncGenerator[View, None]:
+    async def views() -> AsyncGenerator[View]:
         yield cluster_of("n1")
         raise Unavailable("no manager could answer")
 

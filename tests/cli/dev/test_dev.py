@@ -63,7 +63,7 @@ def files(tmp_path: Path) -> Layout:
 
 
 @contextmanager
-def child(program: str, *arguments: str) -> Iterator["subprocess.Popen[str]"]:
+def child(program: str, *arguments: str) -> Iterator[subprocess.Popen[str]]:
     """A Python process that is killed at the end."""
     command = [sys.executable, "-c", program, *arguments]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:

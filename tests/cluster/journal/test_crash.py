@@ -14,7 +14,7 @@ from tests.cluster.journal.journal_world import IN_FLIGHT, number_of, open_journ
 ROUNDS = 6
 
 
-def start(*arguments: object) -> "subprocess.Popen[str]":
+def start(*arguments: object) -> subprocess.Popen[str]:
     return subprocess.Popen(
         [sys.executable, "-m", "tests.cluster.journal.journal_world", *map(str, arguments)],
         stdout=subprocess.PIPE,

@@ -176,7 +176,7 @@ def judged(image: Image, root: Path, acknowledged: int, submitted: int) -> None:
     assert candidates
 
 
-def all_judged(life: Life) -> "Counter[str]":
+def all_judged(life: Life) -> Counter[str]:
     """Open what was left at each step; how often which call was the last one."""
     seen, tried = Counter(what for what, *_ in life.left), set()
     for at, (what, acknowledged, submitted, image) in enumerate(life.left):

@@ -83,7 +83,7 @@ class World:
     def step(self, **result: Any) -> None:
         assert "" == self.do(evolve(self.claim(), **result))
 
-    def copying(self, begin: BeginTransfer = MOVE) -> "World":
+    def copying(self, begin: BeginTransfer = MOVE) -> World:
         assert "" == self.do(begin)
         self.step()
         assert TransferPhase.COPYING is self.row.phase

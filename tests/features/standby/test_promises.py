@@ -27,7 +27,7 @@ class Side:
     def send(self, node_id: NodeId, data: bytes) -> None:
         self.sent.append((node_id, data))
 
-    def tell(self, other: "Side") -> None:
+    def tell(self, other: Side) -> None:
         """Deliver all messages that this process has ever sent to the other node."""
         for data in [data for to, data in self.sent if to == other.me]:
             other.on_message(self.me, data)

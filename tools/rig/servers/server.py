@@ -231,7 +231,7 @@ class Server:
             raise RuntimeError(f"{self.name}: {script}\n{done.stdout}\n{done.stderr}")
         return done.stdout.strip()
 
-    def try_(self, script: str, *arguments: str) -> "subprocess.CompletedProcess[str]":
+    def try_(self, script: str, *arguments: str) -> subprocess.CompletedProcess[str]:
         """Run lines of shell as root, as on the provider's console: that needs no network."""
         entering = ["nsenter", f"--target={self._first_process()}", "--all", "--root", "--wd"]
         return subprocess.run(

@@ -96,7 +96,7 @@ class Site:
 
     def try_(
         self, *arguments: str, tree: Path | None = None, typed: str = ""
-    ) -> "subprocess.CompletedProcess[str]":
+    ) -> subprocess.CompletedProcess[str]:
         """Run `meshswarm` on the laptop, from another source tree if one is named."""
         # A fork saves a second of imports. Installs and upgrades run as they do for users.
         if not (tree or typed or "cluster" in arguments):

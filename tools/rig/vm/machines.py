@@ -17,7 +17,6 @@ import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from attrs import frozen
 
@@ -26,8 +25,6 @@ from tools.rig.debian import CannotRun, call
 from tools.rig.rig import CLONE_NEWNET, set_namespace
 from tools.rig.vm import slow_time
 from tools.rig.vm.image import DISK, INITRD, KERNEL, KEY
-
-T = TypeVar("T")
 
 FOLDER = debian.CACHE / "vm-run"
 SSH_CONFIG = FOLDER / "ssh_config"
@@ -75,7 +72,7 @@ class Process:
         try:
             pid = int(self.file("pid").read_text())
             command = Path(f"/proc/{pid}/cmdline").read_text()
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             return None
         return pid if str(self.file("")) in command else None
 
@@ -185,7 +182,7 @@ def remove() -> None:
         shutil.rmtree(FOLDER)
 
 
-def wait_until(look: Callable[[], T | None], goal: str, pause_s: float = 3) -> T:
+def wait_until[T](look: Callable[[], T | None], goal: str, pause_s: float = 3) -> T:
     """Poll until the result is true, and return it. Raises `CannotRun` after `PATIENCE_S`."""
     deadline = time.perf_counter() + PATIENCE_S  # this clock is never slowed down
     while not (found := look()):

@@ -44,7 +44,7 @@ class Cluster:
         for node_id in self.hosts:
             self.register(node_id)
 
-    def copy(self) -> "Cluster":
+    def copy(self) -> Cluster:
         """Return the same cluster, whose later changes do not affect this one."""
         other = Cluster(())
         other.hosts, other.off_since = self.hosts, dict(self.off_since)

@@ -67,7 +67,7 @@ class Play:
         self._only_lost = ""
         """The host that was lost while all was well, until the next step."""
 
-    def until(self, rule: Rule | None = None) -> "Play":
+    def until(self, rule: Rule | None = None) -> Play:
         """Play to the end, or until a judge objects under this rule."""
         story = self._story
         self._say(f"nodes {', '.join(map(str, story.hosts))}; a copy takes {story.copy_s} s")

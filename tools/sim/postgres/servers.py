@@ -96,11 +96,11 @@ class SimServers(SimPool):
         self.own, self.hosts, self.loop, self.rng = hosts[me], hosts, loop, rng
         super().__init__(self.own.host.storage, loop, rng, self.own.host.in_use)
 
-    def primary(self, set_id: str) -> "SimPrimary":
+    def primary(self, set_id: str) -> SimPrimary:
         """Return the server of a set that this node owns."""
         return SimPrimary(self, set_id)
 
-    def follower(self, set_id: str) -> "SimFollower":
+    def follower(self, set_id: str) -> SimFollower:
         """Return the server of a set whose standby this node is."""
         return SimFollower(self, set_id)
 

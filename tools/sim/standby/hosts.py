@@ -152,7 +152,7 @@ class Post:
     """Carries the datagrams of a world. They have the weather of the mesh, and most of its cuts."""
 
     network: Network
-    boxes: dict[NodeId, "SimDatagrams"] = Factory(dict)
+    boxes: dict[NodeId, SimDatagrams] = Factory(dict)
     spared: set[tuple[str, str]] = Factory(set)
     """The paths on which a cut blocks only the mesh, as a firewall's rule for its port does."""
 

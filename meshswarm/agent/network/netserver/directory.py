@@ -44,7 +44,7 @@ class Directory:
         try:
             pid, start, boot_id, release, *_ = self._process.read_text().split()
             mark = procfs.Mark(int(pid), int(start))
-        except (FileNotFoundError, NotADirectoryError, ValueError):
+        except FileNotFoundError, NotADirectoryError, ValueError:
             return None
         return (mark, release) if boot_id == procfs.boot_id() else None
 

@@ -45,7 +45,7 @@ class Ports:
     """The ports of the resolver and of the forwards."""
 
     def __init__(
-        self, group: asyncio.TaskGroup, dns_port: int, resolver: "Resolver | None" = None
+        self, group: asyncio.TaskGroup, dns_port: int, resolver: Resolver | None = None
     ) -> None:
         # Traffic must leave descriptors for the listeners, the resolver and the agent.
         descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -103,7 +103,7 @@ class Ports:
         targets.change(forward)
         return targets
 
-    def _change_names(self, served: Served) -> "Mapping[Key, Resolver]":
+    def _change_names(self, served: Served) -> Mapping[Key, Resolver]:
         """Pass the names to the resolver, and return the ports that it needs."""
         if self._resolver is None:
             if not served.zones:

@@ -119,7 +119,7 @@ class Acceptor:
         for _ in range(BATCH):
             try:
                 connection, source = self._listener.accept()
-            except (BlockingIOError, ConnectionAbortedError):
+            except BlockingIOError, ConnectionAbortedError:
                 return
             except OSError as error:
                 warn("cannot accept connections: %s", error)
@@ -163,7 +163,7 @@ class Receiver:
     """Owns a UDP socket, and calls `take` with itself, each datagram and its sender."""
 
     def __init__(
-        self, listener: socket.socket, take: Callable[["Receiver", bytes, Sender], None]
+        self, listener: socket.socket, take: Callable[[Receiver, bytes, Sender], None]
     ) -> None:
         self._listener = listener
         self._take = take

@@ -14,7 +14,7 @@ import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from functools import cached_property, partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from attrs import evolve
 
@@ -58,7 +58,6 @@ from meshswarm.store.assignments import Assignment
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 RELIST_S = 10.0
 VERSION_TIMEOUT_S = 5.0
@@ -471,7 +470,7 @@ class DockerRuntime:
             raise RuntimeFailure(Reason.START_FAILED, f"task {task_id} has no container here")
         return held
 
-    async def _change(self, work: Callable[..., T], *arguments: Any) -> T:
+    async def _change[T](self, work: Callable[..., T], *arguments: Any) -> T:
         """Change something in the engine; fail at once if the engine does not answer.
 
         Wait while two networks have the same name: one of the nodes that made them removes its own.

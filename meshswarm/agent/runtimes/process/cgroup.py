@@ -57,7 +57,7 @@ class Cgroups:
     @staticmethod
     def detect(
         mount: Path = MOUNT, own: Path = Path("/proc/self/cgroup"), *, scope: Path | None = None
-    ) -> "Cgroups":
+    ) -> Cgroups:
         """Return the host's cgroups; raise OSError if none of them may be used.
 
         `scope` is a cgroup of version 2 that was made for the tasks. Without it our own cgroup is

@@ -54,7 +54,7 @@ def main(descriptor: int) -> int:
     return 0
 
 
-def run(launch: "dict[str, Any]") -> None:
+def run(launch: dict[str, Any]) -> None:
     """Become the command."""
     environment = launch["environment"]
     command = find(launch["argv"][0], environment.get("PATH", os.defpath))

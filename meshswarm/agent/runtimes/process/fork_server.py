@@ -101,7 +101,7 @@ def step_aside() -> str:
     return scope
 
 
-def serve(connection: int, message: bytes, given: "Mapping[str, int]") -> None:
+def serve(connection: int, message: bytes, given: Mapping[str, int]) -> None:
     """Fork the keeper of a command."""
     os.write(given["begun"], b".")
     try:
@@ -117,7 +117,7 @@ def serve(connection: int, message: bytes, given: "Mapping[str, int]") -> None:
         os._exit(0)
 
 
-def keep(request: "Mapping[str, object]", given: "Mapping[str, int]") -> None:
+def keep(request: Mapping[str, object], given: Mapping[str, int]) -> None:
     """Run the command in its own session, and write down how it ended.
 
     A command on a leash ends when the reader of its events is gone, together with everything that
@@ -154,7 +154,7 @@ def keep(request: "Mapping[str, object]", given: "Mapping[str, int]") -> None:
         os.killpg(0, signal.SIGKILL)  # what the command left behind, and this process
 
 
-def oom_kills() -> "int | None":
+def oom_kills() -> int | None:
     """Return how many processes the kernel has killed since the boot because memory ran out; None
     if it does not say so."""
     with contextlib.suppress(OSError), open("/proc/vmstat", encoding="ascii") as file:
@@ -171,7 +171,7 @@ def await_end(command: int, life: int) -> None:
         os.killpg(0, signal.SIGKILL)
 
 
-def begin(given: "Mapping[str, int]", nothing: int) -> None:
+def begin(given: Mapping[str, int], nothing: int) -> None:
     """Become the command; return only if that failed, after noting why."""
     life = given["life"]
     reason, prefix = "start_failed", ""

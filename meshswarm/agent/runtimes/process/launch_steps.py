@@ -29,7 +29,7 @@ def find(command: str, path: str) -> str:
     raise PermissionError(errno.EACCES, f"{present[0]!r} is not executable")
 
 
-def become(launch: "dict[str, Any]") -> None:
+def become(launch: dict[str, Any]) -> None:
     """Give up the node's OOM score, join the cgroups and change the user; may raise OSError."""
     # Where this is refused, the node could not lower its own score either.
     with (

@@ -36,7 +36,7 @@ END_OF_INPUT = b"\x04"
 
 
 @asynccontextmanager
-async def opened(launch: Launch, request: PipeRequest) -> AsyncIterator["ProcessPipe"]:
+async def opened(launch: Launch, request: PipeRequest) -> AsyncIterator[ProcessPipe]:
     """Open a pipe to a new process. When the block is left, its whole session is killed."""
     with contextlib.ExitStack() as ours:
         try:
@@ -50,7 +50,7 @@ async def opened(launch: Launch, request: PipeRequest) -> AsyncIterator["Process
             pipe.close()
 
 
-def _started(launch: Launch, request: PipeRequest, ours: contextlib.ExitStack) -> "ProcessPipe":
+def _started(launch: Launch, request: PipeRequest, ours: contextlib.ExitStack) -> ProcessPipe:
     """Start `exec_helper`. `ours` later closes this side's descriptors."""
     has_input = request.has_input or request.kind is PipeKind.WRITE
     with contextlib.ExitStack() as theirs:
@@ -104,7 +104,7 @@ class ProcessPipe:
     """The agent's side of the pipe."""
 
     def __init__(
-        self, process: "subprocess.Popen[bytes]", outputs: dict[Stream, int], writer: int
+        self, process: subprocess.Popen[bytes], outputs: dict[Stream, int], writer: int
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._process = process

@@ -87,7 +87,7 @@ class TaskDir:
         try:
             data = (keys or StateKeys()).read(self.path / "record.cbor")
             return codec.decode(data, Record)
-        except (FileNotFoundError, Corrupt, codec.Undecodable):
+        except FileNotFoundError, Corrupt, codec.Undecodable:
             return None
 
     def note_cgroups(self, cgroups: Sequence[str]) -> None:
@@ -98,7 +98,7 @@ class TaskDir:
         """Return the cgroups that the task was put into; none if the file is damaged or missing."""
         try:
             launch = json.loads(self.launch_file.read_bytes())
-        except (FileNotFoundError, ValueError, RecursionError):
+        except FileNotFoundError, ValueError, RecursionError:
             return []
         match launch:
             case {"cgroups": [*files]}:

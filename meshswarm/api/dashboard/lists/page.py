@@ -87,7 +87,7 @@ class Section:
         """The numbers of the columns in which some row has content."""
         return [at for at in range(len(self.heads)) if any(row.cells[at] for row in self.rows)]
 
-    def narrowed(self, search: str) -> "Section":
+    def narrowed(self, search: str) -> Section:
         """Return the section with the first `MAX_ROWS` rows that contain all words of a search."""
         words = search.casefold().split()
         rows = [row for row in self.rows if all(one in str(row).casefold() for one in words)]

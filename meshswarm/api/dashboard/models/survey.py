@@ -4,7 +4,6 @@ import heapq
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
-from typing import TypeVar
 
 from attrs import Factory, asdict, evolve, frozen
 
@@ -33,9 +32,6 @@ from meshswarm.reports.problems.problem import Problem
 from meshswarm.reports.verdict import Verdicts
 from meshswarm.store.lookups.backups import is_trial
 from meshswarm.store.view import View
-
-K = TypeVar("K")
-R = TypeVar("R")
 
 MAX_GAP_MS = 30_000
 """After a longer time without a survey, a service may have been well in between."""
@@ -247,7 +243,7 @@ def _concerned(before: Survey, view: View) -> Iterator[ServiceId]:
             yield service_id
 
 
-def _differing(before: Mapping[K, R], after: Mapping[K, R]) -> Iterator[R]:
+def _differing[K, R](before: Mapping[K, R], after: Mapping[K, R]) -> Iterator[R]:
     """Yield the rows that are new, changed or gone."""
     if before is not after:
         yield from (row for key, row in after.items() if before.get(key) is not row)

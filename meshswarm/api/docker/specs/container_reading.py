@@ -142,7 +142,7 @@ def _security(posted: Json, found: Findings) -> Iterator[str]:
         try:
             profile = json.loads(base64.b64decode(seccomp.get("Profile", ""), validate=True))
             yield f"seccomp={json.dumps(profile, separators=(',', ':'))}"
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             found.faults.append("Privileges.Seccomp.Profile is not JSON in base64")
     if posted.get("AppArmor", {}).get("Mode") == "disabled":
         yield "apparmor=unconfined"

@@ -16,7 +16,7 @@ class Findings:
         """Warn of a value that Swarm accepts, although engines refuse to start a task with it."""
         self.warnings.append(f"{sentence}, so tasks will fail")
 
-    def since(self, before: "Findings") -> "Findings":
+    def since(self, before: Findings) -> Findings:
         """Return the new findings. An update is not refused for what the service already has."""
         return Findings(
             _new(self.faults, before.faults),

@@ -240,7 +240,7 @@ An option that is not given changes nothing.
 """
 
 
-def edits(given: Mapping[str, Any]) -> "list[Edit]":
+def edits(given: Mapping[str, Any]) -> list[Edit]:
     """Return the edits for the given options, in the order of the table; raises usage errors."""
     checks = [name for name in given if name.startswith("health_") and given[name] is not None]
     if given.get("no_healthcheck") and checks:

@@ -3,7 +3,7 @@
 import shlex
 from collections.abc import Callable, Mapping, Sequence
 from enum import Enum
-from typing import Any, TypeVar
+from typing import Any
 
 import typer
 from attrs import evolve
@@ -16,9 +16,6 @@ from meshswarm.compose.diagnostics import Unfit
 from meshswarm.model.network import EndpointMode
 from meshswarm.model.rollout import FailureAction, UpdateOrder
 from meshswarm.model.service import HealthCheck, Mode, RuntimeKind, ServiceSpec
-
-E = TypeVar("E", bound=Enum)
-T = TypeVar("T")
 
 LEAST_BYTES = 6 << 20
 """The least memory that an engine gives a container. A smaller number probably lacks its unit."""
@@ -270,7 +267,7 @@ def size(text: str) -> int:
     return found
 
 
-def one_of(kind: type[E], word: str, option: str) -> E:
+def one_of[E: Enum](kind: type[E], word: str, option: str) -> E:
     """Return the member that the word names."""
     try:
         return kind(word)
@@ -290,7 +287,7 @@ def action_of_way_back(word: str) -> FailureAction:
     return action
 
 
-def parsed(parse: Callable[[str], T], text: str, option: str) -> T:
+def parsed[T](parse: Callable[[str], T], text: str, option: str) -> T:
     """Parse the text as in a Compose file, and turn errors into usage errors."""
     try:
         return parse(text)

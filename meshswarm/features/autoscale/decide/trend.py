@@ -38,7 +38,7 @@ class Line:
     time_squares: float = 0.0
     products: float = 0.0
 
-    def after(self, load: float, passed_s: float, fade_s: float) -> "Line":
+    def after(self, load: float, passed_s: float, fade_s: float) -> Line:
         """Return the line with one more measure, by Welford's update."""
         kept = math.exp(-passed_s / fade_s)
         weight_s, age_s = kept * self.weight_s, self.mean_age_s + passed_s
@@ -74,12 +74,12 @@ class Trend:
     """The standard deviation of the measures from the fast line, as a share of the load."""
 
     @classmethod
-    def begun(cls, load: float, now_ms: int, noise: float = 0.0) -> "Trend":
+    def begun(cls, load: float, now_ms: int, noise: float = 0.0) -> Trend:
         """Return the trend of a single measure."""
         line = Line(mean=load)
         return cls(at_ms=now_ms, since_ms=now_ms, fast=line, slow=line, noise=noise)
 
-    def after(self, load: float, now_ms: int) -> "Trend":
+    def after(self, load: float, now_ms: int) -> Trend:
         """Return the trend with one more measure."""
         passed_s = (now_ms - self.at_ms) / 1_000
         if passed_s <= 0:

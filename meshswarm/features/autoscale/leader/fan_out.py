@@ -3,14 +3,10 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
-from typing import Generic, TypeVar
 
 from meshswarm.errors import MeshswarmError
 from meshswarm.ids import NodeId
 from meshswarm.mesh.node_links import NodeLink
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 Reach = Callable[[NodeId], Awaitable[NodeLink]]
 
@@ -23,14 +19,14 @@ ROUND_S = 8.0
 MAX_REASON = 400
 
 
-class FanOut(Generic[K]):
+class FanOut[K]:
     """Asks one question for each key. Keys that a round did not reach come first in the next."""
 
     def __init__(self, timeout_s: float) -> None:
         self._timeout_s = timeout_s
         self._left_out: set[K] = set()
 
-    async def ask(
+    async def ask[V](
         self, keys: Collection[K], question: Callable[[K], Awaitable[V]]
     ) -> tuple[dict[K, V], dict[K, str]]:
         """Return the answers, and for each other key the reason why it has none."""

@@ -37,7 +37,7 @@ def _value_of(status: int, body: bytes) -> str:
         raise Unavailable(f"Prometheus answered {status}, and redirects are not followed")
     try:
         answer = json.loads(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         answer = None
     match answer:
         case {"status": "error", "errorType": str(), "error": str() as error}:

@@ -37,7 +37,7 @@ NOTED_DAYS = 30
 
 _IN_POOL = (OriginKind.SNAPSHOT, OriginKind.ASIDE)
 
-Pieces = AsyncGenerator[bytes, None]
+Pieces = AsyncGenerator[bytes]
 
 
 class InPool(Protocol):

@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
-from typing import TypeVar
 
 from meshswarm.agent.runtimes.interface import Runtime
 from meshswarm.agent.volumes.dump_commands import run_in_task
@@ -18,8 +17,6 @@ from meshswarm.mesh.requests import Chunk, Request
 from meshswarm.model import backup_messages as calls
 from meshswarm.model.backup import Restore
 
-T = TypeVar("T")
-
 
 def serve_repository(
     endpoint: Endpoint,
@@ -30,7 +27,7 @@ def serve_repository(
 ) -> None:
     """Register the methods. `folder` is restic's place on this node."""
 
-    def serve(method: str, kind: type[T], work: Callable[[T], Awaitable[object]]) -> None:
+    def serve[T](method: str, kind: type[T], work: Callable[[T], Awaitable[object]]) -> None:
         async def answer(request: Request) -> AsyncIterator[Chunk]:
             order = codec.decode(b"".join(request.payloads), kind, lenient=True)
             yield Chunk(None, (codec.encode(await work(order)),))

@@ -72,7 +72,7 @@ class Copy:
         """Return the kind that users know."""
         return kind_of(self.origin)
 
-    def only(self, names: Collection[str]) -> "Copy":
+    def only(self, names: Collection[str]) -> Copy:
         """Return the copy with just these volumes and paths."""
         parts = tuple(one for one in self.content.parts if one.name in names)
         return evolve(self, content=evolve(self.content, parts=parts))

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TypeVar
 
 from attrs import Factory, frozen
 
@@ -17,8 +16,6 @@ from meshswarm.model.backup_messages import Credentials
 from meshswarm.store.commands import Command
 from meshswarm.store.lookups.backups import find_plan
 from meshswarm.store.view import View
-
-T = TypeVar("T")
 
 LOOK_S = 0.2
 
@@ -59,7 +56,7 @@ class Session:
         """Let a node's agent carry out an order, and return the encoded result."""
         return await ordered(await self.reach(node_id), method, order)
 
-    async def until(self, find: Callable[[View], T | None]) -> T:
+    async def until[T](self, find: Callable[[View], T | None]) -> T:
         """Return the first result of `find` that is true."""
         while True:
             if found := find(self.view):

@@ -28,7 +28,7 @@ from meshswarm.features.builds.agent.output import BuildOutput
 from meshswarm.formats.text_codes import ENGINE_SILENT, ENGINE_STOPPED
 from meshswarm.model.build import OWN_NETWORKS, Recipe, name_on_node
 
-Lines = Generator[list[str], None, None]
+Lines = Generator[list[str]]
 
 MAX_DOCKERFILE_BYTES = 1 << 20
 
@@ -55,7 +55,7 @@ class EngineBuild:
         self._is_cancelled = threading.Event()
         self._answer: CancellableStream[bytes] | None = None
 
-    async def run(self) -> AsyncGenerator[list[str], None]:
+    async def run(self) -> AsyncGenerator[list[str]]:
         """Yield the lines of the output. Closing the generator cancels the build.
 
         :raises MeshswarmError: with the last lines of the failing step as details.

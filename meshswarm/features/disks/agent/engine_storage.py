@@ -239,7 +239,7 @@ def containerd_root(info: Json) -> Path | None:
         return None
     try:
         settings = tomllib.loads(CONTAINERD_SETTINGS.read_text())
-    except (OSError, ValueError):  # containerd needs no such file
+    except OSError, ValueError:  # containerd needs no such file
         settings = {}
     own = settings.get("grpc", {}).get("address") or CONTAINERD_SOCKET
     used = (info.get("Containerd") or {}).get("Address") or own

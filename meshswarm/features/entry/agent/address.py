@@ -183,7 +183,7 @@ class AddressKeeper:
     def _loaded(self) -> tuple[Duty | None, str]:
         try:
             return codec.decode(self._file.read_bytes(), tuple[Duty | None, str])
-        except (OSError, codec.Undecodable):  # the next routes bring the duty
+        except OSError, codec.Undecodable:  # the next routes bring the duty
             return None, ""
 
     async def _keep_asking(self) -> None:
@@ -205,5 +205,5 @@ async def _entry_answers(address: str, port: int) -> bool:
             with closing(writer):
                 writer.write(f"GET {PING} HTTP/1.0\r\nHost: {address}\r\n\r\n".encode())
                 return (await reader.readexactly(12)).endswith(b" 200")
-    except (OSError, asyncio.IncompleteReadError):
+    except OSError, asyncio.IncompleteReadError:
         return False

@@ -162,6 +162,6 @@ class Publisher:
     def _saved(self) -> dict[ServiceId, Labelled]:
         try:
             sources = codec.decode((self.traefik.folder / _ACCEPTED).read_bytes(), list[Source])
-        except (FileNotFoundError, codec.Undecodable):
+        except FileNotFoundError, codec.Undecodable:
             return {}
         return {source.id: source.labelled for source in sources}

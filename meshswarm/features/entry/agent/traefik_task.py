@@ -126,7 +126,7 @@ class TraefikTask:
                 connection.request("GET", path, headers=headers)
                 with connection.getresponse() as response:
                     return response.status, response.read(MAX_ANSWER_BYTES)
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return 0, b""
 
     async def _refusals(self, names: Collection[str], lines: int) -> dict[str, str]:

@@ -63,7 +63,7 @@ class DnsKeeper:
                     await asyncio.sleep(CALL_S)
                 await asyncio.sleep(LOOK_S)
 
-    async def _preview(self, request: Request) -> AsyncGenerator[Chunk, None]:
+    async def _preview(self, request: Request) -> AsyncGenerator[Chunk]:
         """Answer in a stream, because the provider may take longer than a call waits."""
         dns = codec.decode(codec.structure(request.body, bytes), DnsSettings)
         view = await self._proposals.read()

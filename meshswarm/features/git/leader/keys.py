@@ -48,7 +48,7 @@ def serve_git_keys(manager: ManagerNode, endpoint: Endpoint, port: HookPort) -> 
     """Register the methods on a manager's endpoint."""
     encryption = manager.encryption
 
-    async def login(request: Request) -> AsyncGenerator[Chunk, None]:
+    async def login(request: Request) -> AsyncGenerator[Chunk]:
         """Answer in a stream, because an SSH server may take longer than a call waits."""
         asked = codec.decode(codec.structure(request.body, bytes), LoginRequest)
         old = (await manager.proposals.read()).git_sources.get(asked.source)

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
-from typing import IO, TypeVar
+from typing import IO
 
 from meshswarm.cluster.outbound.runner import Tail, kill, running
 from meshswarm.errors import Invalid, Unavailable
@@ -28,8 +28,6 @@ KEPT_BYTES = 8 << 10
 _PASSED_ON = re.compile(r"PATH|SSL_CERT_(FILE|DIR)|(?i:(https?|all|no)_proxy)")
 _SSH = "openssh-client (with dnf: openssh-clients)"
 _PACKAGES = {"git": "git", "ssh": _SSH, "ssh-keyscan": _SSH, "setpriv": "util-linux"}
-
-T = TypeVar("T")
 
 
 class Failed(Exception):
@@ -59,7 +57,7 @@ def require(*programs: str) -> None:
             )
 
 
-async def in_thread(work: Callable[[], T], stop: Callable[[], None] = lambda: None) -> T:
+async def in_thread[T](work: Callable[[], T], stop: Callable[[], None] = lambda: None) -> T:
     """Return the result of blocking work. A cancelled call calls `stop`, and awaits the work's end.
 
     The work gets a thread of its own, so that servers that hang cannot use up the loop's threads.

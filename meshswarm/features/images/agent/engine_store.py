@@ -103,7 +103,7 @@ class EngineStore:
         with self._cache.files.path(manifest.config.digest).open("rb") as file:
             try:
                 layers = json.loads(file.read(MAX_JSON_BYTES))["rootfs"].get("diff_ids") or []
-            except (ValueError, KeyError, TypeError, AttributeError):
+            except ValueError, KeyError, TypeError, AttributeError:
                 layers = None
         if layers != [layer.digest for layer in manifest.layers]:
             raise RuntimeFailure(Reason.PULL_FAILED, "its configuration lists other layers")

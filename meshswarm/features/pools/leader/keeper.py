@@ -221,7 +221,7 @@ def _names_in(output: bytearray) -> frozenset[str] | None:
     """Return the names in an answer to `list`; None if the answer has another form."""
     try:
         answer = json.loads(output)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     names = answer.get("nodes") if isinstance(answer, dict) else None
     if not isinstance(names, list):

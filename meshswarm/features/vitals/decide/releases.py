@@ -51,7 +51,7 @@ class Comparison:
     deviation: float = 0.0
     variance: float = 0.0
 
-    def after(self, new: Counts, old: Counts) -> "Comparison":
+    def after(self, new: Counts, old: Counts) -> Comparison:
         """Return the sums with one more round."""
         both = new.requests + old.requests
         share = (new.errors + old.errors) / both

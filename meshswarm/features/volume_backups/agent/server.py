@@ -5,7 +5,7 @@ import os
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, suppress
 from pathlib import Path
-from typing import BinaryIO, TypeVar
+from typing import BinaryIO
 from weakref import WeakValueDictionary
 
 from meshswarm.agent.disk_space import DiskSpace
@@ -38,7 +38,6 @@ from meshswarm.pacing import wall_clock
 
 FOLDER = "volume-backups"
 
-T = TypeVar("T")
 
 SYNC_BYTES = 16 << 20
 """How much is written between syncs. A single large sync would delay a manager's journal."""
@@ -74,7 +73,7 @@ class KeptBackups:
                     await self._call(lambda: part.unlink(missing_ok=True))
             await self._call(self._rotate, name, count)
 
-    async def read(self, name: str) -> AsyncGenerator[bytes, None]:
+    async def read(self, name: str) -> AsyncGenerator[bytes]:
         """Yield the pieces of a backup."""
         path = await self._existing(name)
         with await self._call(lambda: path.open("rb")) as file:
@@ -134,7 +133,7 @@ class KeptBackups:
         name_parts(name)  # refuses names that lead out of the folder
         return self._folder / f"{name}.tar"
 
-    async def _call(self, work: Callable[..., T], *arguments: object) -> T:
+    async def _call[T](self, work: Callable[..., T], *arguments: object) -> T:
         try:
             return await self._disk.finish(work, *arguments)
         except OSError as error:
@@ -171,7 +170,7 @@ class BackupServer:
         serve_call(endpoint, backups.PUT, staging.put)
         serve_call(endpoint, backups.DISCARD, staging.discard)
 
-    async def archive_of(self, name: str) -> AsyncGenerator[bytes, None]:
+    async def archive_of(self, name: str) -> AsyncGenerator[bytes]:
         """Yield the volume's archive in a kept backup. It ends with an error if it is damaged."""
         unpacker = Unpacker(name)
         async with aclosing(self._kept.read(name)) as pieces:
@@ -203,13 +202,13 @@ class BackupServer:
         await self._kept.remove(str(request.body))
         return Reply()
 
-    async def _fetched(self, source: BackupSource) -> AsyncGenerator[bytes, None]:
+    async def _fetched(self, source: BackupSource) -> AsyncGenerator[bytes]:
         link = await self._reach(source.node_id)
         async with link.stream(backups.MAKE, codec.unstructure(source)) as chunks:
             async for chunk in chunks:
                 yield whole_of(chunk)
 
-    async def _made(self, source: BackupSource) -> AsyncGenerator[bytes, None]:
+    async def _made(self, source: BackupSource) -> AsyncGenerator[bytes]:
         deletion = self._data.next_deletion(source.volume)
         async with self._data.turn(source.volume):
             if source.before:
@@ -227,7 +226,7 @@ class BackupServer:
             yield packer.tail()
 
 
-async def _chunks(pieces: AsyncGenerator[bytes, None]) -> AsyncIterator[Chunk]:
+async def _chunks(pieces: AsyncGenerator[bytes]) -> AsyncIterator[Chunk]:
     async with aclosing(pieces):
         async for piece in pieces:
             yield Chunk(None, (piece,))

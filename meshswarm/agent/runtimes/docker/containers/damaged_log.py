@@ -42,7 +42,7 @@ def _has_zero_byte(file: Path) -> bool:
 
 def frames_in(
     files: Sequence[Path], *, has_terminal: bool, tail: int | None, since_ms: int
-) -> Generator[Frame, None, None]:
+) -> Generator[Frame]:
     """Yield the readable frames, as `Engine.logs` would for an intact log. Blocks."""
     frames = (frame for file in files for frame in _frames(file, has_terminal))
     for number, content in frames if tail is None else deque(frames, maxlen=tail):

@@ -42,7 +42,7 @@ class Output:
 
     async def lines(
         self, *, follow: bool, tail: int | None, since_ms: int
-    ) -> AsyncGenerator[Lines, None]:
+    ) -> AsyncGenerator[Lines]:
         """Yield the last `tail` lines (None: all) since `since_ms`, and with `follow` new ones as
         they come. Raises `DamagedLog` after the last line if zero bytes were skipped."""
         files = await self.calls.run(damaged_files, self.engine, self.container)
@@ -56,7 +56,7 @@ class Output:
 
     async def _lines(
         self, *, follow: bool, tail: int | None, since_ms: int
-    ) -> AsyncGenerator[Lines, None]:
+    ) -> AsyncGenerator[Lines]:
         latest = Latest(wall_clock.now_ms())
         if tail is None or tail > MAX_HELD:
             latest = Latest(since_ms)
@@ -87,7 +87,7 @@ class Output:
                 count += len(lines)
         return count
 
-    async def _rest(self, latest: Latest, *, follow: bool) -> AsyncGenerator[Lines, None]:
+    async def _rest(self, latest: Latest, *, follow: bool) -> AsyncGenerator[Lines]:
         """Yield the lines that `latest` has not seen."""
         latest.begin_again()
         count = 1 if follow else MANY_FRAMES
@@ -120,9 +120,9 @@ class Output:
 
     async def _frames(
         self, since_ms: int, count: int, *, follow: bool = False, tail: int | None = None
-    ) -> AsyncGenerator[list[tuple[int, bytes]], None]:
+    ) -> AsyncGenerator[list[tuple[int, bytes]]]:
         """Yield the engine's frames, at most `count` at a time. Raises if the log breaks off."""
-        stream: Frames | Generator[Frame, None, None]
+        stream: Frames | Generator[Frame]
         if self.damaged:
             stream = frames_in(
                 self.damaged, has_terminal=self.has_terminal, tail=tail, since_ms=since_ms

@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from meshswarm.agent.network.programs import inside
 from meshswarm.agent.probes.verdicts import LOOPBACK, address_of
@@ -34,8 +34,6 @@ from meshswarm.agent.runtimes.subprocesses import TIMED_OUT
 from meshswarm.agent.task_record import Held
 from meshswarm.model.pipe import PIECE_BYTES, PipeKind, PipeRequest, WindowSize
 from meshswarm.model.task import Reason
-
-T = TypeVar("T")
 
 MAX_INPUTS = 4
 """How many pieces of input are accepted before the command, or the engine, has read them."""
@@ -126,7 +124,7 @@ def dial(engine: Engine, held: Held, port: int) -> socket.socket:
     return port_pipe.connect([address_of(held, port)])
 
 
-def _begin(work: Callable[[], T]) -> "Future[T]":
+def _begin[T](work: Callable[[], T]) -> Future[T]:
     """Run `work` in a thread of its own. The process can end without waiting for it."""
     done: Future[T] = Future()
 
@@ -141,7 +139,7 @@ def _begin(work: Callable[[], T]) -> "Future[T]":
 
 
 def _archive(
-    engine: Engine, container: str, request: PipeRequest, inputs: "Inputs"
+    engine: Engine, container: str, request: PipeRequest, inputs: Inputs
 ) -> Callable[[], Iterator[bytes]]:
     """Return the function that a thread runs for the request, and that yields its result in
     pieces."""

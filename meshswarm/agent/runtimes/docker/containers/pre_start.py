@@ -190,7 +190,7 @@ class PreStart:
 
     async def lines(
         self, held: Held, *, follow: bool, tail: int | None, since_ms: int
-    ) -> AsyncGenerator[tuple[LogLine, ...], None]:
+    ) -> AsyncGenerator[tuple[LogLine, ...]]:
         """Yield the output of the `pre_start` containers.
 
         With `tail`, yield only the last lines, and nothing if the task's own container has started.

@@ -5,7 +5,7 @@ import contextlib
 import json
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, TypeAlias
+from typing import Any
 
 from attrs import evolve
 from docker import errors
@@ -47,7 +47,7 @@ GO_DIRECTORY, GO_LINK = 1 << 31, 1 << 27
 """The mode bits that mark a directory and a symbolic link in Go, the engine's language."""
 
 Json = dict[str, Any]
-Frames: TypeAlias = "CancellableStream[tuple[int, bytes]]"
+type Frames = "CancellableStream[tuple[int, bytes]]"
 """Pieces of a container's output: (1 stdout | 2 stderr, bytes)."""
 
 
@@ -430,7 +430,7 @@ class Engine(EngineConnection):
 
     # --- streams ----------------------------------------------------------------------------------
 
-    def events(self, filters: dict[str, list[str]]) -> "CancellableStream[Json]":
+    def events(self, filters: dict[str, list[str]]) -> CancellableStream[Json]:
         """Return the stream of new container events. Close it from another thread to end it."""
         with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
             chosen = {"type": ["container"], "event": EVENTS, **filters}

@@ -41,7 +41,7 @@ class Login:
     secrets: tuple[str, ...] = field(default=(), repr=False)
 
     @staticmethod
-    def of(host: str, credentials: Credentials) -> "Login":
+    def of(host: str, credentials: Credentials) -> Login:
         """Return the login with these credentials."""
         basic = base64.b64encode(f"{credentials.username}:{credentials.password}".encode())
         secrets = (basic.decode(), credentials.password, credentials.identity_token)

@@ -50,7 +50,7 @@ class ExecSocket:
                     self._left = int.from_bytes(head[4:], "big")
                 data = self._reader.read1(min(self._left, PIECE_BYTES))
                 self._left -= len(data)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
         return Piece("stderr" if self._stderr else "stdout", data) if data else None
 

@@ -4,7 +4,7 @@ import contextlib
 import itertools
 from collections.abc import Generator, Iterator
 from http.client import HTTPException
-from typing import Any, TypeVar
+from typing import Any
 
 import requests
 import urllib3
@@ -13,8 +13,6 @@ from docker.types import CancellableStream
 
 from meshswarm.agent.runtimes.docker.engine import descriptions
 from meshswarm.agent.runtimes.interface import MAX_LINE, LogLine, Stream
-
-T = TypeVar("T")
 
 STDOUT = 1
 STDERR = 2
@@ -126,7 +124,7 @@ def frames_of(
     """
     try:
         yield from terminal_frames(_pieces(response)) if has_terminal else _multiplexed(response)
-    except (urllib3.exceptions.HTTPError, HTTPException, OSError):
+    except urllib3.exceptions.HTTPError, HTTPException, OSError:
         if not follow:
             yield STDERR, BROKEN + b"the connection to the engine broke"
 
@@ -167,16 +165,16 @@ def terminal_frames(pieces: Iterator[bytes]) -> Iterator[Frame]:
         yield STDOUT, rest
 
 
-def end(stream: "CancellableStream[Any] | Generator[Any, None, None]") -> None:
+def end(stream: CancellableStream[Any] | Generator[Any]) -> None:
     """End a stream from any thread. The SDK's own method fails if the engine has ended the stream
     before, and so does a generator's while a thread reads it."""
     with contextlib.suppress(OSError, AttributeError, ValueError):
         stream.close()
 
 
-def next_of(stream: Iterator[T], count: int) -> list[T]:
+def next_of[T](stream: Iterator[T], count: int) -> list[T]:
     """Return the next items, at most `count`; fewer at the end of the stream, and none after it."""
     try:
         return list(itertools.islice(stream, count))
-    except (requests.RequestException, urllib3.exceptions.HTTPError, OSError, ValueError):
+    except requests.RequestException, urllib3.exceptions.HTTPError, OSError, ValueError:
         return []  # closed by us, or by an engine that went away

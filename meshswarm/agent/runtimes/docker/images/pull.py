@@ -5,7 +5,7 @@ import logging
 import time
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import requests
 from docker import APIClient
@@ -24,10 +24,10 @@ STALL_S = 120.0
 PAUSES_S = (0.1, 0.5, 1.0)
 """The least pauses before the further attempts at a registry that throttles requests briefly."""
 
-_Result = TypeVar("_Result")
 
-
-def with_retries(attempt: Callable[[], _Result], error_of: Callable[[_Result], str]) -> _Result:
+def with_retries[Result](
+    attempt: Callable[[], Result], error_of: Callable[[Result], str]
+) -> Result:
     """Return the result of a request, which is repeated if the registry asks for a short pause."""
     for least_s in PAUSES_S:
         result = attempt()
@@ -108,5 +108,5 @@ def message_of(content: bytes) -> str:
     """Return the message in the body of the engine's error response."""
     try:
         return str(json.loads(content)["message"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return content.decode(errors="replace")[:1000]

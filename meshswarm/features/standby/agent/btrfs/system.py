@@ -63,7 +63,7 @@ async def run(program: str, *arguments: object) -> str:
         return _words((await process.communicate())[0])
 
 
-async def output_of(program: str, *arguments: object) -> AsyncGenerator[bytes, None]:
+async def output_of(program: str, *arguments: object) -> AsyncGenerator[bytes]:
     """Yield the pieces of a program's output. They end with an error unless they are all."""
     async with running(program, *arguments) as process:
         assert process.stdout is not None
