@@ -8,7 +8,7 @@ slower manager.
 import asyncio
 import logging
 import time
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 
@@ -103,7 +103,11 @@ class Dashboard:
         view = own_view(self._backend.view, subject.access)
         if subject.kind is Kind.STACK:
             return subject.name in stack_names(view)
-        names = {Kind.SERVICE: view.service_ids, Kind.JOB: view.job_ids, Kind.HOST: view.node_ids}
+        names: dict[Kind, Container[str]] = {
+            Kind.SERVICE: view.service_ids,
+            Kind.JOB: view.job_ids,
+            Kind.HOST: view.node_ids,
+        }
         return not subject.name or subject.name in names[subject.kind]
 
     def check_room(self) -> None:
