@@ -8,15 +8,19 @@ ones). Callers that read from outside limit the size first. Bytes that do not fi
 
 Unknown attributes are refused by default. The log needs that, for a node that skips what others
 apply has diverged. Calls over the mesh pass `lenient=True`, so that old and new nodes can talk.
+
+Classes and attributes are stored under their names, unless `stored_as` gives them others.
 """
 
 import struct
 from collections.abc import Callable
 from functools import cache, lru_cache, partial
+from operator import attrgetter
 from typing import Any, get_args
 
 import cattrs
 import cbor2
+from cattrs.gen import make_dict_structure_fn, make_dict_unstructure_fn, override
 from cattrs.preconf.cbor2 import Cbor2Converter, make_converter
 
 from meshswarm.errors import MeshswarmError
@@ -34,6 +38,44 @@ class Undecodable(MeshswarmError):
     code = "undecodable"
 
 
+_CLASS_NAMES: dict[type, str] = {}
+_ATTRIBUTE_NAMES: dict[type, dict[str, str]] = {}
+
+
+def stored_as[T](name: str = "", /, **attributes: str) -> Callable[[type[T]], type[T]]:
+    """Return a decorator that keeps the released names of a renamed attrs class and its attributes.
+
+    Logs, files, messages and JSON have these names. Programs can read the attributes by them too,
+    as `docs/tables.md` says. Write the decorator above `@frozen`, which makes a new class.
+    """
+
+    def decorate(cls: type[T]) -> type[T]:
+        if name:
+            _CLASS_NAMES[cls] = name
+        if attributes:
+            _ATTRIBUTE_NAMES[cls] = attributes
+        for attribute, stored in attributes.items():
+            setattr(cls, stored, property(attrgetter(attribute)))
+        return cls
+
+    return decorate
+
+
+def stored_name(cls: type, attribute: str = "") -> str:
+    """Return the name under which the class is stored, or this attribute of it."""
+    if attribute:
+        return _ATTRIBUTE_NAMES.get(cls, {}).get(attribute, attribute)
+    return _CLASS_NAMES.get(cls, cls.__name__)
+
+
+def _has_stored_names(kind: Any) -> bool:
+    return isinstance(kind, type) and kind in _ATTRIBUTE_NAMES
+
+
+def _renames(cls: type) -> dict[str, Any]:
+    return {name: override(rename=stored) for name, stored in _ATTRIBUTE_NAMES[cls].items()}
+
+
 @cache
 def _converter(lenient: bool) -> Cbor2Converter:
     converter = make_converter(
@@ -44,6 +86,15 @@ def _converter(lenient: bool) -> Cbor2Converter:
     for kind in (bool, int, str, bytes):
         converter.register_structure_hook(kind, _exactly(kind))
     converter.register_structure_hook(float, _real)
+    converter.register_structure_hook_factory(
+        _has_stored_names, lambda cls: make_dict_structure_fn(cls, converter, **_renames(cls))
+    )
+    converter.register_unstructure_hook_factory(
+        _has_stored_names,
+        lambda cls: make_dict_unstructure_fn(
+            cls, converter, _cattrs_omit_if_default=True, **_renames(cls)
+        ),
+    )
     return converter
 
 
@@ -87,7 +138,7 @@ def _real(plain: Any, _: Any) -> float:
 
 def register_union(union: Any) -> None:
     """Encode and decode members of `union` (`A | B | ...` of attrs classes) with their names."""
-    members = {member.__name__: member for member in get_args(union)}
+    members = {stored_name(member): member for member in get_args(union)}
     for lenient in (False, True):
         _register(union, members, _converter(lenient))
     _forget_generated()
@@ -115,7 +166,7 @@ def _register(union: Any, members: dict[str, type], converter: Cbor2Converter) -
             plain[TAG] = name  # leave the caller's map unchanged
 
     def unstructure_member(value: Any) -> Any:
-        name = type(value).__name__
+        name = stored_name(type(value))
         plain = unstructuring(name)(value)
         plain[TAG] = name
         return plain
@@ -344,4 +395,6 @@ def _described(plain: object, as_type: Any) -> str:
     """
     if get_args(as_type) and isinstance(plain, dict):
         return f"{plain.get(TAG, 'member of a union')!s:.60}"
+    if isinstance(as_type, type):
+        return stored_name(as_type)
     return f"{getattr(as_type, '__name__', as_type)!s:.60}"

@@ -4,11 +4,12 @@ from enum import Enum
 
 import attrs
 
+from meshswarm.formats.codec import stored_name
 from meshswarm.model.task import DesiredState, TaskState
 
 
 def plain(value: object) -> object:
-    """Return a frozen value as JSON has it: attributes by their names, and states as words."""
+    """Return a frozen value as JSON has it: attributes by their stored names, states as words."""
     match value:
         case DesiredState() | TaskState():
             return value.label
@@ -20,7 +21,7 @@ def plain(value: object) -> object:
             return {str(key): plain(item) for key, item in value.items()}
         case _ if attrs.has(type(value)):
             names = [field.name for field in attrs.fields(type(value))]  # type: ignore[arg-type]
-            return {name: plain(getattr(value, name)) for name in names}
+            return {stored_name(type(value), name): plain(getattr(value, name)) for name in names}
         case _:
             return value
 
@@ -36,5 +37,5 @@ def without_defaults(value: object) -> object:
     for field in attrs.fields(kind):
         part = getattr(value, field.name)
         if part != field.default and (inner := without_defaults(part)) != {}:
-            shown[field.name] = inner
+            shown[stored_name(kind, field.name)] = inner
     return shown

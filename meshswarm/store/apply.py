@@ -11,7 +11,7 @@ from typing import cast
 from attrs import evolve, frozen
 
 from meshswarm.errors import Conflict, MeshswarmError, SessionExpired
-from meshswarm.formats.codec import Undecodable
+from meshswarm.formats.codec import Undecodable, stored_name
 from meshswarm.ids import Index, Term
 from meshswarm.store.command_registry import REGISTRY, Result
 from meshswarm.store.commands import Batch, Command, Group, Simple, decode_command
@@ -142,7 +142,7 @@ def _run_batch(transaction: Transaction, batch: Batch) -> Outcome:
     """Carry out each command separately. The effects name the commands that were refused."""
     results = carry_out_all(transaction, batch.commands)
     effects = [
-        (type(command).__name__, f"refused: {result.message}")
+        (stored_name(type(command)), f"refused: {result.message}")
         for command, result in zip(batch.commands, results, strict=True)
         if isinstance(result, MeshswarmError)
     ]

@@ -26,9 +26,9 @@ def write_commands(commands: Sequence[Any]) -> list[Any]:
         maps = list(map(codec.unstructurer(kind), some))
         if len(maps) > 1 and len(set(map(tuple, maps))) == 1:  # all have the same attributes
             columns = {name: [one[name] for one in maps] for name in maps[0]}
-            plain.append([kind.__name__, columns])
+            plain.append([codec.stored_name(kind), columns])
         else:
-            plain += [{codec.TAG: kind.__name__, **one} for one in maps]
+            plain += [{codec.TAG: codec.stored_name(kind), **one} for one in maps]
     return plain
 
 
@@ -40,7 +40,7 @@ def _read_commands(plain: Any, member: Any, makers: Makers) -> tuple[Any, ...]:
     for item in plain:
         if type(item) is list:
             name, columns = item
-            kind = {one.__name__: one for one in get_args(member)}[name]
+            kind = _by_stored_name(member)[name]
             read += _read_columns(kind, columns, makers.get(kind))
         else:
             read.append(codec.structure(item, member))
@@ -50,8 +50,10 @@ def _read_commands(plain: Any, member: Any, makers: Makers) -> tuple[Any, ...]:
 def _read_columns(kind: type, columns: Any, make: Maker | None) -> list[Any]:
     if not columns or not all(type(column) is list and column for column in columns.values()):
         raise TypeError(f"not the values of commands: {columns!r:.100}")
-    types = _types_of(kind)
-    read = {name: _read_column(column, types[name]) for name, column in columns.items()}
+    read = {}
+    for stored, column in columns.items():
+        name, type_ = _attributes_of(kind)[stored]
+        read[name] = _read_column(column, type_)
     if make is not None and (made := make(read)) is not None:
         return made
     return [kind(**dict(zip(read, row, strict=True))) for row in zip(*read.values(), strict=True)]
@@ -64,7 +66,16 @@ def _read_column(column: list[Any], type_: Any) -> Sequence[Any]:
     return read
 
 
-_types_of = cache(get_type_hints)
+@cache
+def _by_stored_name(union: Any) -> dict[str, type]:
+    return {codec.stored_name(kind): kind for kind in get_args(union)}
+
+
+@cache
+def _attributes_of(kind: type) -> dict[str, tuple[str, Any]]:
+    """Return the name and the type of each attribute, by its stored name."""
+    hints = get_type_hints(kind).items()
+    return {codec.stored_name(kind, name): (name, type_) for name, type_ in hints}
 
 
 def register_sequence(member: Any, makers: Makers) -> None:

@@ -2,6 +2,7 @@
 
 from collections import Counter
 
+from meshswarm.formats.codec import stored_name
 from meshswarm.store.command_phrases import LISTED, Phrases
 from meshswarm.store.command_registry import REGISTRY
 from meshswarm.store.commands import Batch, Command, Group, Simple
@@ -50,5 +51,5 @@ def _batch(batch: Batch, view: View) -> str:
 
 def _kind(command: Simple) -> str:
     """Return the words in the name of the command's class: "create task" for `CreateTask`."""
-    name = type(command).__name__
+    name = stored_name(type(command))
     return "".join(f" {c.lower()}" if c.isupper() else c for c in name).strip()

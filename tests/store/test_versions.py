@@ -10,6 +10,7 @@ from attrs import evolve
 
 from meshswarm.calls.known_tables import KnownTables
 from meshswarm.errors import Invalid, Unavailable
+from meshswarm.formats.codec import stored_name
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.task import DesiredState, Reason, TaskState, TaskStatus
 from meshswarm.store.commands import (
@@ -64,10 +65,10 @@ def test_what_a_release_stored_is_still_read_as_it_was_meant(release):
 def test_news_lists_all_that_was_added_since(release):
     released, news = schema_of(release), news_since(release_of(release))
     assert len(news.tables) == len(NOW["tables"]) - len(released["tables"])
-    listed: dict[str, Any] = {cls.__name__: "class" for cls in news.classes}
+    listed: dict[str, Any] = {stored_name(cls): "class" for cls in news.classes}
     for cls, names in [*news.attributes.items(), *news.members.items()]:
         if cls not in news.classes:
-            listed |= {f"{cls.__name__}.{name}": "part" for name in names}
+            listed |= {f"{stored_name(cls)}.{stored_name(cls, name)}": "part" for name in names}
     added = dict.fromkeys(NOW["classes"].keys() - released["classes"].keys(), "class")
     for name, parts in released["classes"].items():
         added |= {f"{name}.{part}": "part" for part in NOW["classes"][name].keys() - parts.keys()}

@@ -6,6 +6,7 @@ from typing import Any, get_args
 
 import attrs
 
+from meshswarm.formats.codec import stored_name
 from meshswarm.store.commands import Command
 from meshswarm.store.news.releases import NEWS
 from meshswarm.store.view import Row
@@ -17,11 +18,11 @@ def schema() -> dict[str, Any]:
     classes: dict[type, Any] = {}
     for kind in (*get_args(Command), *get_args(Row)):
         _add(kind, classes)
-    found = {kind.__name__: described for kind, described in classes.items()}
+    found = {stored_name(kind): described for kind, described in classes.items()}
     return {
         "classes": dict(sorted(found.items())),
-        "commands": sorted(kind.__name__ for kind in get_args(Command)),
-        "tables": [kind.__name__ for kind in get_args(Row)],
+        "commands": sorted(stored_name(kind) for kind in get_args(Command)),
+        "tables": [stored_name(kind) for kind in get_args(Row)],
     }
 
 
@@ -36,7 +37,7 @@ def _add(kind: Any, classes: dict[type, Any]) -> None:
     elif attrs.has(kind):
         attrs.resolve_types(kind)
         fields = attrs.fields(kind)
-        classes[kind] = {field.name: _default(field.default) for field in fields}
+        classes[kind] = {stored_name(kind, field.name): _default(field.default) for field in fields}
         for field in fields:
             _add(field.type, classes)
 
@@ -60,7 +61,8 @@ def _described(value: object) -> str:
     """The value as `repr` has it, but for attributes that are news: they have defaults."""
     if not attrs.has(type(value)):
         return repr(value)
-    news = NEWS.attributes.get(type(value), frozenset())
-    names = [field.name for field in attrs.fields(type(value)) if field.name not in news]
-    described = (f"{name}={_described(getattr(value, name))}" for name in names)
-    return f"{type(value).__name__}({', '.join(described)})"
+    kind = type(value)
+    news = NEWS.attributes.get(kind, frozenset())
+    names = [field.name for field in attrs.fields(kind) if field.name not in news]
+    described = (f"{stored_name(kind, name)}={_described(getattr(value, name))}" for name in names)
+    return f"{stored_name(kind)}({', '.join(described)})"

@@ -4,12 +4,14 @@ import inspect
 import re
 from collections.abc import Iterator
 from enum import Enum
+from operator import attrgetter
 from types import NoneType, UnionType
 from typing import Any, Union, get_args, get_origin, get_type_hints
 
 import attrs
 
 from meshswarm.cluster.clients.needs import TABLE_NEEDS
+from meshswarm.formats.codec import stored_name
 from meshswarm.store import rows
 from meshswarm.store.view import Table, View
 from tools.references.source import fields_of
@@ -49,27 +51,34 @@ def _fields(cls: type) -> dict[str, Any]:
 
 
 def _collect(cls: type, found: dict[str, type]) -> None:
-    if cls.__name__ in found:
-        assert found[cls.__name__] is cls, f"{cls} and {found[cls.__name__]} need two headings"
+    if (name := stored_name(cls)) in found:
+        assert found[name] is cls, f"{cls} and {found[name]} need two headings"
         return
-    found[cls.__name__] = cls
+    found[name] = cls
     for hint in _fields(cls).values():
         for part in _classes_in(hint):
             _collect(part, found)
 
 
 def _section(cls: type) -> Iterator[str]:
-    yield f"{_summary(cls)} Defined in `{cls.__module__}`."
+    as_other = "" if stored_name(cls) == cls.__name__ else f" as `{cls.__name__}`"
+    yield f"{_summary(cls)} Defined in `{cls.__module__}`{as_other}."
     yield ""
     if issubclass(cls, Enum):
         yield f"Members: {', '.join(f'`{member.name}`' for member in cls)}."
         return
     texts = fields_of(cls)
     for name, hint in _fields(cls).items():
-        yield f"- `{name}`: {_type(hint)}. {texts.get(name, '')}".rstrip()
+        yield f"- `{stored_name(cls, name)}`: {_type(hint)}. {texts.get(name, '')}".rstrip()
     for name, member in vars(cls).items():
-        if isinstance(member, property) and name.startswith("is_"):
-            yield f"- `{name}`: bool. {re.sub('^Return w', 'W', _summary(member))}".rstrip()
+        if isinstance(member, property) and name.startswith("is_") and not _is_stored(member):
+            text = re.sub("^Return w", "W", _summary(member))
+            yield f"- `{stored_name(cls, name)}`: bool. {text}".rstrip()
+
+
+def _is_stored(member: property) -> bool:
+    """Return whether `stored_as` has added the property, as a second name of an attribute."""
+    return isinstance(member.fget, attrgetter)
 
 
 def _summary(documented: object) -> str:
@@ -80,8 +89,9 @@ def _type(hint: Any) -> str:
     """Return a type in words, with links to the sections of its classes."""
     origin, arguments = get_origin(hint), get_args(hint)
     if origin is None:
-        name = "None" if hint is NoneType else getattr(hint, "__name__", repr(hint))
-        return f"[{name}](#{name.lower()})" if list(_classes_in(hint)) else name
+        if list(_classes_in(hint)):
+            return f"[{stored_name(hint)}](#{stored_name(hint).lower()})"
+        return "None" if hint is NoneType else getattr(hint, "__name__", repr(hint))
     parts = [_type(argument) for argument in arguments if argument is not ...]
     if origin in (Union, UnionType):
         return " or ".join(parts)
