@@ -17,7 +17,7 @@ from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from functools import wraps
 from pathlib import Path
 from types import AsyncGeneratorType
-from typing import TYPE_CHECKING, Any, Concatenate
+from typing import Any, Concatenate
 from weakref import WeakSet
 
 from meshswarm.answers import Answer, Elected, FileRow, LogLine, NodeStats, TaskLines
@@ -45,10 +45,16 @@ from meshswarm.pacing import wall_clock
 from meshswarm.store.outcome import Outcome, outcome_of
 from meshswarm.store.view import Key, Table, View
 from meshswarm.store.view_encoding import decode_view
-
-if TYPE_CHECKING:  # a client that only reads starts faster without the classes of all commands
-    from meshswarm.store.commands import Command, PutConfig, PutSecret
-
+lazy from meshswarm.store.commands import (
+    Command,
+    Group,
+    PutConfig,
+    PutSecret,
+    encode_command,
+    group_of,
+)
+lazy from meshswarm.store.feed import Copy, Delta, looked_up
+lazy from meshswarm.store.log_entry import Request, proposal_of
 
 MAX_TOGETHER = 1_000
 """The largest number of commands, or of rows to look up, in one request."""
@@ -164,8 +170,6 @@ class Client(ManagerCalls):
         Raises the error with which the cluster refuses the command, `Unavailable` if nothing was
         done, and `OutcomeUnknown` if the command may still be carried out.
         """
-        from meshswarm.store.commands import Group, PutConfig, encode_command
-
         if isinstance(command, Group):  # which cannot be in another one
             outcome = await self._propose_one(encode_command(command))
         else:
@@ -211,8 +215,6 @@ class Client(ManagerCalls):
         The stream moves to another manager when one fails, and never goes back to an older state.
         Raises `Unavailable` when no manager serves it any longer.
         """
-        from meshswarm.store.feed import Copy
-
         newest = Index(0)
         while True:
             chunks = self.chunks(Lane.DATA, "watch", lambda: self._tables.asked(tables))
@@ -249,8 +251,6 @@ class Client(ManagerCalls):
         `fields` are further attributes of the command. Raises `Invalid` if the content is too
         large.
         """
-        from meshswarm.store.commands import PutSecret
-
         reply = await self.call(
             Lane.DATA, "seal", {"name": name}, payloads=(content,), repeatable=True
         )
@@ -368,8 +368,6 @@ class Client(ManagerCalls):
 
     async def _propose_all(self, asked: list[bytes | PutConfig]) -> Sequence[Outcome]:
         """Send all these commands in one request, and return their outcomes."""
-        from meshswarm.store.commands import encode_command, group_of
-
         first = asked[0]
         if len(asked) > 1:
             encoded = group_of(asked)
@@ -382,8 +380,6 @@ class Client(ManagerCalls):
 
     async def _propose_one(self, encoded: bytes) -> Outcome:
         """Send one request, and repeat it until it is answered."""
-        from meshswarm.store.log_entry import Request, proposal_of
-
         self._sequence += 1
         sequence = self._sequence
         self._unanswered.add(sequence)
@@ -419,8 +415,6 @@ class Client(ManagerCalls):
         self._opened_at = None
 
     async def _look_up_all(self, keys: list[Key]) -> Sequence[object | None]:
-        from meshswarm.store.feed import Delta, looked_up
-
         pairs = [[table.value, key] for table, key in keys]
         body = {"keys": pairs, "knows_fetched": True, "knows_vitals": True, "knows_problems": True}
         reply = await self.call(Lane.DATA, "rows", body, repeatable=True)

@@ -13,13 +13,18 @@ import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from meshswarm.actions.events import Tell
 from meshswarm.errors import MeshswarmError, to_wire
-
-if TYPE_CHECKING:
-    from meshswarm.client import Client
+lazy from meshswarm.client import LIMITS, Client
+lazy from meshswarm.formats import codec
+lazy from meshswarm.ids import ClientId, digest_id, node_id_of
+lazy from meshswarm.mesh import keys
+lazy from meshswarm.mesh.endpoint import Endpoint
+lazy from meshswarm.mesh.peers import Peer, PeerRole
+lazy from meshswarm.model.access import Access
+lazy from meshswarm.model.member import Member, MemberRole
 
 Order = dict[str, Any]
 
@@ -63,15 +68,6 @@ def wait_until_taken(order: Order) -> None:
 @asynccontextmanager
 async def connected(order: Order) -> AsyncIterator[Client]:
     """Yield a client of the parent process. The socket serves for one connection."""
-    from meshswarm.client import LIMITS, Client  # work without a client starts sooner
-    from meshswarm.formats import codec
-    from meshswarm.ids import ClientId, digest_id, node_id_of
-    from meshswarm.mesh import keys
-    from meshswarm.mesh.endpoint import Endpoint
-    from meshswarm.mesh.peers import Peer, PeerRole
-    from meshswarm.model.access import Access
-    from meshswarm.model.member import Member, MemberRole
-
     (manager_name, manager_key), (name, key, access) = order["manager"], order["client"]
     manager = Peer(name=manager_name, role=PeerRole.MANAGER, public_key=manager_key.encode())
     own = Endpoint(keys.generate(), name="child", incarnation=1, limits=LIMITS)

@@ -23,6 +23,7 @@ from meshswarm.store.commands import Group
 from meshswarm.store.topics.credentials import EndCredentials, PutCredential
 from meshswarm.store.topics.members import PutClientKey, RemoveMember
 from meshswarm.store.view import Table, View
+lazy from meshswarm.cluster.clients.http_authority import new_key, private_pem, public_pem
 
 TOKEN_PREFIX = "mst1-"
 """Lets people and scanners recognise a token."""
@@ -51,8 +52,6 @@ async def new_certificate(
     client: Client, member_id: NodeId, name: str, lifetime_ms: int | None
 ) -> tuple[str, dict[str, bytes]]:
     """Return the id of a new certificate of this member, and its files under Docker's names."""
-    from meshswarm.cluster.clients.http_authority import new_key, private_pem, public_pem
-
     key = new_key()
     signed = await _ask(client, SIGN, [name, public_pem(key)])
     certificate, authority = codec.structure(signed, tuple[bytes, bytes])

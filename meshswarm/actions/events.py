@@ -1,15 +1,15 @@
 """Define the values that an action reports while it runs, and the result that it returns."""
 
+from __future__ import annotations  # or attrs would load the lazy imports that the fields name
+
 from collections.abc import Callable, Iterable
 from enum import Enum
-from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-if TYPE_CHECKING:
-    from meshswarm.actions.waiting.slots import SlotProgress
-    from meshswarm.reports.verdict import Verdict
-    from meshswarm.store.view import View
+lazy from meshswarm.actions.waiting.slots import SlotProgress
+lazy from meshswarm.reports.verdict import Verdict
+lazy from meshswarm.store.view import View
 
 Effects = tuple[tuple[str, str], ...]
 """Names, each with what the cluster did: `created`, `unchanged`, `removed` and the like."""

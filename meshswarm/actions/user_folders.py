@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 from pathlib import Path
+lazy import fcntl  # Windows lacks it, and must get far enough to be told about WSL
 
 KEPT = 1_000
 """The number of notes in a file; the oldest are forgotten."""
@@ -30,8 +31,6 @@ def notes_in(record: Path) -> dict[str, str]:
 
 def put_note(record: Path, key: str, text: str) -> None:
     """Add or replace a note. Raises `OSError`."""
-    import fcntl  # Windows lacks it, and must get far enough to be told about WSL
-
     record.parent.mkdir(parents=True, exist_ok=True)
     with record.with_suffix(".lock").open("a") as lock:
         with contextlib.suppress(OSError):  # some network file systems have no locks

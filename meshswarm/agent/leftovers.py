@@ -3,12 +3,16 @@
 from contextlib import closing
 from pathlib import Path
 
+lazy from docker.errors import DockerException
+
 from meshswarm.agent.network import links, programs
 from meshswarm.agent.network.kernel import Kernel
 from meshswarm.agent.network.netserver.directory import Directory
 from meshswarm.errors import MeshswarmError
 from meshswarm.ids import ClusterId, NodeId
 from meshswarm.network.devices import WIRE
+lazy from meshswarm.agent.runtimes.docker.containers.spec import helper_labels, own_filter
+lazy from meshswarm.agent.runtimes.docker.engine.clients import clients_of
 
 _ENGINE_S = 60.0
 
@@ -18,11 +22,6 @@ def remove_containers(host: str, cluster_id: ClusterId, node_id: NodeId) -> None
 
     :raises MeshswarmError: if the engine at `host` does not answer, or refuses.
     """
-    from docker.errors import DockerException
-
-    from meshswarm.agent.runtimes.docker.containers.spec import helper_labels, own_filter
-    from meshswarm.agent.runtimes.docker.engine.clients import clients_of
-
     ours = own_filter(cluster_id, node_id)
     helpers = [f"{key}={value}" for key, value in helper_labels(cluster_id, node_id).items()]
     try:

@@ -9,6 +9,7 @@ from meshswarm.agent.runtimes.process.runtime import ProcessRuntime, root_of
 from meshswarm.agent.saved.state_keys import StateKeys
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.model.service import RuntimeKind
+lazy from meshswarm.agent.runtimes.docker.runtime import DockerRuntime
 
 
 def make_runtimes(
@@ -36,8 +37,6 @@ def make_runtimes(
                     )
                 )
             case RuntimeKind.DOCKER:
-                from meshswarm.agent.runtimes.docker.runtime import DockerRuntime
-
                 made.append(
                     DockerRuntime(
                         cluster_id=identity.cluster_id,

@@ -17,6 +17,7 @@ from meshswarm.errors import Conflict, Denied, MeshswarmError, NotFound, Unavail
 from meshswarm.mesh.links import Link
 from meshswarm.mesh.peers import Lane
 from meshswarm.mesh.requests import Chunk
+lazy from meshswarm.api.login_page import not_forwarded
 
 BUSY_PAUSE_S = 0.02
 """The pause before input is offered again to a server that has no space for it."""
@@ -76,8 +77,6 @@ class Forwarder:
                 down.add_done_callback(lambda _: up.cancel())
 
     async def _refuse(self, caller: socket.socket, error: MeshswarmError) -> None:
-        from meshswarm.api.login_page import not_forwarded  # starlette takes long to load
-
         reason = "; ".join((error.message, *error.details))
         self._note(reason)
         status = 403 if isinstance(error, Denied) else 503

@@ -1,20 +1,16 @@
 """Listen for HTTP on a manager. No fault of the server ends the node."""
 
 import asyncio
-import importlib
 import logging
 import socket
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from functools import partial
-from typing import TYPE_CHECKING
 
 from meshswarm.api import sockets
 from meshswarm.api.backend import Backend
 from meshswarm.mesh.peers import Peer
-
-if TYPE_CHECKING:
-    from meshswarm.api.connections import Connections
+lazy from meshswarm.api.connections import Connections
 
 log = logging.getLogger("meshswarm.api")
 
@@ -57,9 +53,9 @@ class HttpServer:
     async def connections(self) -> Connections:
         """Return the part that speaks HTTP. The first call loads and starts it."""
         if self._connections is None:
-            module = await asyncio.to_thread(importlib.import_module, "meshswarm.api.connections")
+            await asyncio.to_thread(lambda: Connections)  # the import would hold the loop
             if self._connections is None:
-                self._connections = module.Connections(self._backend)
+                self._connections = Connections(self._backend)
                 self._parts.create_task(self._connections.run(), name="http connections")
         return self._connections
 

@@ -4,6 +4,7 @@ from collections.abc import Iterable
 
 from meshswarm.errors import Invalid
 from meshswarm.store.tables import Table
+lazy from meshswarm.store.news.releases import RELEASES
 
 
 class KnownTables:
@@ -22,8 +23,6 @@ class KnownTables:
     def forgo_new(self, error: Invalid) -> None:
         """Request only the tables of the release before. Raises `error` again if new tables were
         not its cause."""
-        from meshswarm.store.news.releases import RELEASES  # slow, because it loads all commands
-
         left = [release for release, news in RELEASES.items() if news.tables - self._unknown]
         if not left:
             raise error

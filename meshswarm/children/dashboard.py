@@ -1,6 +1,6 @@
 """Do one piece of work for the dashboard. `api/dashboard/children.py` is the other side.
 
-The imports come late, so that each kind of work loads only its own modules.
+The imports are lazy, so that each kind of work loads only its own modules.
 """
 
 import asyncio
@@ -13,6 +13,10 @@ from meshswarm.actions.events import Event, Notice
 from meshswarm.client import Client
 from meshswarm.errors import first_of
 from meshswarm.formats.generated_code import cached_methods
+lazy from meshswarm.children.buttons import actions_for
+lazy from meshswarm.children.forecasts import all_verdicts, what_if
+lazy from meshswarm.children.log_search import search
+lazy from meshswarm.children.pasted_stack import deploy, plan
 
 
 @frozen
@@ -38,21 +42,12 @@ def _results(order: Order) -> Iterator[tuple[str, object]]:
     manager = _Manager(order)
     tell = manager.on_notice
     if order["work"] == "command":
-        from meshswarm.children.buttons import actions_for
-
         manager.ask(lambda client: actions_for(client, order["fields"], tell)[order["verb"]]())
     elif order["work"] == "logs":
-        from meshswarm.children.log_search import search
-
         yield "found", manager.ask(lambda client: search(client, order, tell))
     elif order["work"] == "verdicts":
-        from meshswarm.children.forecasts import all_verdicts
-
         yield from all_verdicts(manager)
     else:
-        from meshswarm.children.forecasts import what_if
-        from meshswarm.children.pasted_stack import deploy, plan
-
         yield from {"what-if": what_if, "plan": plan, "deploy": deploy}[order["work"]](
             manager, order
         )

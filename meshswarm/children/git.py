@@ -1,35 +1,32 @@
 """Read or deploy a checkout for the leader. `features/git/leader/children.py` is the other side.
 
-The imports come late, so that each kind of work loads only its own modules.
+The imports are lazy, so that each kind of work loads only its own modules.
 """
 
 from collections.abc import Iterator
 from pathlib import Path
+lazy import asyncio
 
 from meshswarm.actions.child import Order, connected, send, serve, wait_until_taken
 from meshswarm.formats import codec
 from meshswarm.formats.generated_code import cached_methods
 from meshswarm.model.git import Folder
+lazy from meshswarm.actions.events import Building, Event, Level, Notice, Proposing
+lazy from meshswarm.actions.git.deploying import deploy_folder
+lazy from meshswarm.actions.git.reading import read_folder
 
 
 def _results(order: Order) -> Iterator[tuple[str, object]]:
     root, folders = Path(order["root"]), codec.structure(order["folders"], list[Folder])
     if order["work"] == "deploy":
-        import asyncio
-
         asyncio.run(_deploy(order, root, *folders))
         return
-    from meshswarm.actions.git.reading import read_folder
-
     for folder in folders:
         found = read_folder(root, folder, order["identity"], bytes.fromhex(order["key"]))
         yield "stack", [folder.stack, found.fingerprint.hex(), found.outcome.value, found.reason]
 
 
 async def _deploy(order: Order, root: Path, folder: Folder) -> None:
-    from meshswarm.actions.events import Building, Event, Level, Notice, Proposing
-    from meshswarm.actions.git.deploying import deploy_folder
-
     def tell(event: Event) -> None:
         if isinstance(event, Notice) and event.level is Level.WARNING:
             send("warning", event.text)

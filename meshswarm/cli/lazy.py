@@ -12,7 +12,7 @@ from functools import cache, partial
 from importlib import import_module
 from pathlib import Path
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 import typer
 from attrs import evolve
@@ -25,9 +25,9 @@ from meshswarm.cli.arguments import show_plainly
 from meshswarm.cli.help_groups import OTHER_NAMES, write_groups
 from meshswarm.cli.terminal import complete
 from meshswarm.contexts.files import file_named
+lazy from meshswarm.actions.stacks.folder import find_folder
 
-if TYPE_CHECKING:
-    Command = TyperCommand | TyperGroup
+type Command = TyperCommand | TyperGroup
 
 OUTLINE = Path(__file__).with_name("outline.json")
 """The summary and the parameters of each command, by its path such as `service ls`."""
@@ -36,7 +36,7 @@ ANY_TEXT = resolve_type_descriptor(str, OptionInfo())
 """The type of the parameters that are made here."""
 
 
-class Commands(MutableMapping[str, "Command"]):
+class Commands(MutableMapping[str, Command]):
     """The commands of a group by name. `make` makes each from its name and place on first use."""
 
     def __init__(
@@ -115,8 +115,6 @@ def lazy_group(places: Mapping[str, str]) -> type[TyperGroup]:
 def _means_compose_config(words: list[str]) -> bool:
     """Return whether this is Compose's `config`, and not a command of the group with that name."""
     if words == ["config"]:
-        from meshswarm.actions.stacks.folder import find_folder
-
         return find_folder() is not None
     option = words[1].partition("=")[0] if words[0] == "config" else ""
     return option.startswith("-") and option not in ("-h", "--help", "--context")
@@ -138,7 +136,7 @@ def _load(name: str, place: str) -> Command:
     if not isinstance(found, typer.Typer):
         app.command(name=name, cls=getattr(sys.modules[module], "COMMAND_CLASS", None))(found)
         show_plainly(single := get_command(app))
-        return cast("Command", single)
+        return cast(Command, single)
     app.add_typer(found, name=name)
     group = cast("TyperGroup", cast("TyperGroup", get_command(app)).commands[name])
     show_plainly(group)

@@ -9,11 +9,9 @@ import gc
 import os
 import re
 import sys
-from collections.abc import Callable, Sequence
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Sequence
 from itertools import pairwise
-from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 from attrs import evolve
@@ -23,16 +21,13 @@ from meshswarm import __version__
 from meshswarm.cli.contexts import connection
 from meshswarm.cli.lazy import lazy_group
 from meshswarm.cli.terminal.messages import accept_any_text, say, say_error
-from meshswarm.cli.terminal.options import Format, Options, Output, When, options_of
+from meshswarm.cli.terminal.options import Connect, Format, Options, Output, When, options_of
 from meshswarm.cli.terminal.plain_streams import open_closed_streams, plain_streams
 from meshswarm.contexts.files import file_named
 from meshswarm.errors import MeshswarmError
 from meshswarm.formats.generated_code import cached_methods
-
-if TYPE_CHECKING:
-    from meshswarm.client import Client
-
-Connect = Callable[[Path | None], AbstractAsyncContextManager["Client"]]
+lazy from meshswarm.cli.suggestions import instead_of, instead_of_option
+lazy from meshswarm.cli.terminal.output import show_result
 
 COMMANDS = {
     "up": "meshswarm.cli.project.up:up",
@@ -162,8 +157,6 @@ def version_command(ctx: typer.Context, output: Output = None) -> None:
 
     Example: `meshswarm version`
     """
-    from meshswarm.cli.terminal.output import show_result
-
     show_result(options_of(ctx, output), {"version": __version__}, __version__)
 
 
@@ -234,8 +227,6 @@ def _command_of(arguments: Sequence[str]) -> str:
 
 def _elsewhere(message: str, context: typer.Context | None, arguments: Sequence[str]) -> str | None:
     """Suggest the closest command or option for an unknown one."""
-    from meshswarm.cli.suggestions import instead_of, instead_of_option
-
     if (
         re.match(r"No such option: (-f|-p|--profile|--env-file)\b", message)
         and context is not None

@@ -8,6 +8,9 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
+lazy from rich.console import Console
+lazy from rich.markdown import Markdown
+lazy from rich.theme import Theme
 
 import meshswarm
 from meshswarm.cli.help_groups import write_groups
@@ -235,10 +238,6 @@ def _no_such_topic(topic: str, pages: Mapping[str, str], *, is_command: bool) ->
 
 
 def _print_page(options: Options, text: str) -> None:
-    from rich.console import Console
-    from rich.markdown import Markdown
-    from rich.theme import Theme
-
     text = text.replace("```\n\n```text\n", "```\n\nOutput:\n\n```text\n")
     text = _LINK_HERE.sub(r"\1", text)
     text = _LINK.sub(r"\1 (`meshswarm help \2`)", text)

@@ -9,7 +9,6 @@ everything once.
 import asyncio
 import logging
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING
 
 from meshswarm.cluster.agents.last_heard import LastHeard
 from meshswarm.cluster.change_feed import Watch
@@ -25,11 +24,9 @@ from meshswarm.ids import NodeId, ServiceId, Term
 from meshswarm.store.commands import Batch, Simple
 from meshswarm.store.topics.nodes import RecordNodeEvent
 from meshswarm.store.view import Key, Table, View
-
-if TYPE_CHECKING:  # a forecast runs this loop without a log and its disk
-    from meshswarm.cluster.consensus.driver import Driver
-    from meshswarm.cluster.consensus.proposals import Proposals
-    from meshswarm.cluster.log_clock import LogClock
+lazy from meshswarm.cluster.consensus.driver import Driver
+lazy from meshswarm.cluster.consensus.proposals import Proposals
+lazy from meshswarm.cluster.log_clock import LogClock
 
 log = logging.getLogger("meshswarm.control")
 

@@ -26,6 +26,7 @@ from meshswarm.contexts.known_managers import connected_to_present
 from meshswarm.contexts.line import context_in
 from meshswarm.errors import MeshswarmError, NotFound
 from meshswarm.mesh.peers import Peer, PeerRole
+lazy from meshswarm.actions.hosts.known import route_to
 
 
 def context_for(cluster_id: str, named: Path | None) -> Path | None:
@@ -77,6 +78,4 @@ def _route_to(cluster_id: str) -> AbstractContextManager[Callable[[str], str]]:
     """Return the way to the addresses of managers, which may be a tunnel through ssh."""
     if not os.path.exists(hosts_folder() / cluster_id):
         return nullcontext(str)
-    from meshswarm.actions.hosts.known import route_to
-
     return route_to(cluster_id)

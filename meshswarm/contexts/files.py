@@ -14,6 +14,8 @@ from attrs import frozen
 
 from meshswarm.actions.user_folders import state_home
 from meshswarm.errors import MeshswarmError, NotFound
+lazy from meshswarm.contexts.line import is_manager
+lazy from meshswarm.node.process_files import noted
 
 SYSTEM_CONTEXT = Path("/etc/meshswarm/client.toml")
 
@@ -99,8 +101,6 @@ def dev_context() -> Path | None:
 
 def _runs(context: Path) -> bool:
     """Return whether the dev cluster with this context runs."""
-    from meshswarm.node.process_files import noted
-
     return noted(dev_supervisor(context.parent)) is not None
 
 
@@ -142,8 +142,6 @@ def built_in_contexts() -> dict[str, Path]:
     dev = [(DEV, latest), *((str(file), file) for file in older)]
     own = [(USER, user_context()), (SYSTEM, SYSTEM_CONTEXT)]
     if not any(isfile(file) for _, file in own) and isfile(node_file()):
-        from meshswarm.contexts.line import is_manager
-
         own = [(MANAGER, node_file())] if is_manager(node_file()) else []
     places = [*dev, *own] if latest is not None and _runs(latest) else [*own, *dev]
     return {name: file for name, file in places if file is not None and isfile(file)}

@@ -29,6 +29,8 @@ from meshswarm.settings import (
     load_client_context,
     load_settings,
 )
+lazy from meshswarm.node.roster_file import RosterFile
+lazy from meshswarm.node.start import start_of
 
 FILE_BYTES_MAX = 2 * LINE_LENGTH_MAX
 """How much of a file is searched for a line to paste."""
@@ -163,9 +165,6 @@ def managers_of(settings: Settings) -> tuple[ManagerRow, ...]:
 
     :raises MeshswarmError: if the node is a worker, or was removed.
     """
-    from meshswarm.node.roster_file import RosterFile
-    from meshswarm.node.start import start_of
-
     try:
         stored = RosterFile(settings.node.data_dir).load()
     except PermissionError:  # reading the key fails too, and says what helps

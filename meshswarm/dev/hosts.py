@@ -3,7 +3,6 @@
 import socket
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from meshswarm.agent.files.files_dir import FilesRoot, home_of
@@ -14,9 +13,8 @@ from meshswarm.errors import MeshswarmError
 from meshswarm.formats.plain_text import plain_text
 from meshswarm.model.service import RuntimeKind
 from meshswarm.settings import load_settings
-
-if TYPE_CHECKING:
-    from meshswarm.agent.runtimes.docker.engine.calls import Engine
+lazy from meshswarm.agent.runtimes.docker.containers.spec import own_filter
+lazy from meshswarm.agent.runtimes.docker.engine.calls import Engine
 
 ENGINE_CALLS = 8
 """The number of containers that are ended at the same time."""
@@ -63,8 +61,6 @@ class Remains:
         """
         if self._engine is None:
             return
-        from meshswarm.agent.runtimes.docker.containers.spec import own_filter
-
         ours = own_filter(self._settings.cluster.id, self._settings.me.id)
         try:
             for network in self._engine.networks(ours["label"]):
@@ -75,8 +71,6 @@ class Remains:
             self._engine.close()
 
     def _end_containers(self, engine: Engine, *, remove: bool) -> int:
-        from meshswarm.agent.runtimes.docker.containers.spec import own_filter
-
         found = engine.containers(own_filter(self._settings.cluster.id, self._settings.me.id))
         running = [each["Id"] for each in found if each["State"] != "exited"]
         with ThreadPoolExecutor(ENGINE_CALLS, thread_name_prefix="end-containers") as pool:
@@ -91,8 +85,6 @@ class Remains:
 
 
 def _engine(host: str) -> Engine:
-    from meshswarm.agent.runtimes.docker.engine.calls import Engine
-
     return Engine(host, ENGINE_CALLS)
 
 

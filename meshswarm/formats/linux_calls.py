@@ -6,6 +6,7 @@ is called. The fork server loads this module, so it imports little.
 
 import os
 import signal
+lazy import ctypes
 
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434
 """The numbers of the system calls, which are the same on x86-64 and aarch64."""
@@ -39,8 +40,6 @@ def syncfs(descriptor: int) -> None:
 
 
 def _call(function: str, *arguments: int | bytes | None) -> int:
-    import ctypes
-
     result: int = ctypes.CDLL(None, use_errno=True)[function](*arguments)
     if result < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from attrs import evolve
 
@@ -43,9 +43,19 @@ from meshswarm.model.node import NodeDescription
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.standby import PoolFacts
 from meshswarm.node import systemd
-
-if TYPE_CHECKING:
-    from meshswarm.features.images.agent.service import ImageService
+lazy from meshswarm.agent.runtimes.docker.images.image_engine import ImageEngine
+lazy from meshswarm.features.compose_projects.agent import Projects
+lazy from meshswarm.features.compose_projects.engine import ProjectEngine
+lazy from meshswarm.features.images.agent.cluster_calls import ClusterCalls
+lazy from meshswarm.features.images.agent.prefetching import Prefetcher
+lazy from meshswarm.features.images.agent.service import ImageService
+lazy from meshswarm.features.standby.agent.btrfs.pool_copies import PoolCopies
+lazy from meshswarm.features.standby.agent.btrfs.wiring import add_pool
+lazy from meshswarm.features.standby.agent.postgres.archive import PostgresDatabases
+lazy from meshswarm.features.standby.agent.postgres.containers import Containers
+lazy from meshswarm.features.standby.agent.postgres.folders import Folders
+lazy from meshswarm.features.standby.agent.postgres.servers import PostgresServers
+lazy from meshswarm.features.standby.agent.postgres.wiring import add_servers
 
 
 class _Standby(NamedTuple):
@@ -116,8 +126,6 @@ def _add_disks(agent: Agent) -> None:
 def _add_compose_projects(agent: Agent) -> None:
     if getattr(agent.runtimes.get(RuntimeKind.DOCKER), "volumes", None) is None:
         return
-    from meshswarm.features.compose_projects.agent import Projects
-    from meshswarm.features.compose_projects.engine import ProjectEngine
 
     def has_stack(name: str) -> bool | None:
         routes = agent.traffic.stream.routes if agent.traffic else None
@@ -141,10 +149,6 @@ def _add_images(agent: Agent) -> ImageService | None:
     pinned, seeds = getattr(docker, "pinned", None), getattr(docker, "seeds", None)
     if pinned is None or seeds is None:
         return None
-    from meshswarm.agent.runtimes.docker.images.image_engine import ImageEngine
-    from meshswarm.features.images.agent.cluster_calls import ClusterCalls
-    from meshswarm.features.images.agent.service import ImageService
-
     service = ImageService(
         ImageEngine(agent.settings.docker_host),
         ClusterCalls(agent.session, agent.identity.node_id),
@@ -166,8 +170,6 @@ def _add_prefetching(agent: Agent) -> Fetch | None:
     pinned, registries = getattr(docker, "pinned", None), getattr(docker, "registries", None)
     if pinned is None or registries is None:
         return None
-    from meshswarm.features.images.agent.prefetching import Prefetcher
-
     prefetcher = Prefetcher(pinned, registries)
     prefetcher.serve(agent.endpoint)
     return prefetcher.fetch
@@ -203,14 +205,6 @@ def _add_standby(
     if fetch is None:
         agent.describers.append(_without_pool)
         return None
-    from meshswarm.features.standby.agent.btrfs.pool_copies import PoolCopies
-    from meshswarm.features.standby.agent.btrfs.wiring import add_pool
-    from meshswarm.features.standby.agent.postgres.archive import PostgresDatabases
-    from meshswarm.features.standby.agent.postgres.containers import Containers
-    from meshswarm.features.standby.agent.postgres.folders import Folders
-    from meshswarm.features.standby.agent.postgres.servers import PostgresServers
-    from meshswarm.features.standby.agent.postgres.wiring import add_servers
-
     deputy.dismiss(agent.data_dir)
     need_overlay = agent.traffic.need_overlay if agent.traffic else lambda is_needed: None
     datagrams = OverlayDatagrams(keys, agent.data_dir / "standby" / "peers", need_overlay)

@@ -1,6 +1,7 @@
 """Read this host's wall clock, and what tells whether that clock is right."""
 
 import time
+lazy import ctypes
 
 TIME_ERROR = 5
 """The result of adjtimex(2) if nothing keeps the clock in step."""
@@ -18,8 +19,6 @@ def steady_ms() -> int:
 
 def is_clock_kept() -> bool | None:
     """Return whether something keeps the clock in step, or None if the kernel does not say."""
-    import ctypes  # slow to import, and every command reads the clock
-
     try:
         adjtimex = ctypes.CDLL(None).adjtimex
     except OSError, AttributeError:

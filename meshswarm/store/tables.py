@@ -119,10 +119,3 @@ PLAIN_TABLES: Mapping[Table, PlainTable] = {
 }
 """Add a new table at the end, since snapshots contain its position. It also needs a line in
 `Table`, `View`, `rows.PlainRow` and `feed.Delta`."""
-
-
-def __getattr__(name: str) -> Any:
-    """Return the unions that have moved to `rows`."""
-    if name not in ("Row", "PlainRow"):
-        raise AttributeError(f"the module has no attribute {name!r}")
-    return getattr(import_module("meshswarm.store.rows"), name)

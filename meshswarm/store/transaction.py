@@ -33,7 +33,8 @@ from meshswarm.store.lookups.last_words import words_of
 from meshswarm.store.outcome import ClientSession
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.pins import Pinning, repinned
-from meshswarm.store.view import Key, PlainRow, Table, View, revision_key
+from meshswarm.store.rows import PlainRow
+from meshswarm.store.view import Key, Table, View, revision_key
 
 _names = [attribute.name for attribute in attrs.fields(View)]
 assert _names[:3] == ["index", "term", "clock_ms"], "where a view stands comes first"

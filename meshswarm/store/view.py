@@ -5,11 +5,11 @@ costs only what has changed. Persistent maps have no stable order, so code that 
 anything must use the sorted methods here.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # or attrs would load the lazy imports that the fields name
 
 from collections.abc import Iterable
 from itertools import chain
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from attrs import evolve, frozen
 
@@ -29,34 +29,28 @@ from meshswarm.store.persistent_map import Map
 from meshswarm.store.tables import PLAIN_TABLES as PLAIN_TABLES
 from meshswarm.store.tables import PlainTable as PlainTable
 from meshswarm.store.tables import Table as Table
-
-if TYPE_CHECKING:  # a command imports only the classes of the rows that it reads
-    from meshswarm.model.alert import Alert, Notification, Receiver
-    from meshswarm.model.autoscale import Scaling
-    from meshswarm.model.backup import Backup, BackupPlan, Restore
-    from meshswarm.model.cluster_defaults import ClusterDefaults
-    from meshswarm.model.cluster_lock import ClusterLock
-    from meshswarm.model.credential import Credential
-    from meshswarm.model.docker_objects import DeclaredNetwork, PostedService
-    from meshswarm.model.docker_swarm import DockerSwarm
-    from meshswarm.model.entry import Certificate, HttpEntry
-    from meshswarm.model.git import GitSource, GitStack
-    from meshswarm.model.image import Image
-    from meshswarm.model.last_words import LastWords
-    from meshswarm.model.member import JoinToken, Member
-    from meshswarm.model.network import Network
-    from meshswarm.model.node_pool import NodePool
-    from meshswarm.model.registry import RegistryLogin
-    from meshswarm.model.stack_revision import StackRevision
-    from meshswarm.model.standby import VolumeSet
-    from meshswarm.model.vitals import Observation
-    from meshswarm.model.volume import HeldVolumes
-    from meshswarm.model.volume_transfer import VolumeTransfer
-    from meshswarm.store.rows import PlainRow as PlainRow
-    from meshswarm.store.rows import Row as Row
-else:  # `Row` and `PlainRow` were released in this module
-    from meshswarm.store.tables import __getattr__ as __getattr__
-
+lazy from meshswarm.model.alert import Alert, Notification, Receiver
+lazy from meshswarm.model.autoscale import Scaling
+lazy from meshswarm.model.backup import Backup, BackupPlan, Restore
+lazy from meshswarm.model.cluster_defaults import ClusterDefaults
+lazy from meshswarm.model.cluster_lock import ClusterLock
+lazy from meshswarm.model.credential import Credential
+lazy from meshswarm.model.docker_objects import DeclaredNetwork, PostedService
+lazy from meshswarm.model.docker_swarm import DockerSwarm
+lazy from meshswarm.model.entry import Certificate, HttpEntry
+lazy from meshswarm.model.git import GitSource, GitStack
+lazy from meshswarm.model.image import Image
+lazy from meshswarm.model.last_words import LastWords
+lazy from meshswarm.model.member import JoinToken, Member
+lazy from meshswarm.model.network import Network
+lazy from meshswarm.model.node_pool import NodePool
+lazy from meshswarm.model.registry import RegistryLogin
+lazy from meshswarm.model.stack_revision import StackRevision
+lazy from meshswarm.model.standby import VolumeSet
+lazy from meshswarm.model.vitals import Observation
+lazy from meshswarm.model.volume import HeldVolumes
+lazy from meshswarm.model.volume_transfer import VolumeTransfer
+lazy from meshswarm.store.rows import Row
 
 Key = tuple[Table, str]
 """A row in the change feed: its table and its key.

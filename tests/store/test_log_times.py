@@ -12,10 +12,11 @@ from meshswarm.store.commands import PutConfig, UpdateNode
 from meshswarm.store.feed import delta_of, follow
 from meshswarm.store.log_times import Kind, event_times, kind_of, rows_in
 from meshswarm.store.lookups.backups import newest_first
+from meshswarm.store.rows import Row
 from meshswarm.store.topics.backups import BeginBackup, EndBackup
 from meshswarm.store.topics.clock import SetClockBack
 from meshswarm.store.topics.members import PutJoinToken
-from meshswarm.store.view import Row, Table
+from meshswarm.store.view import Table
 from tests.support import schema
 from tests.support.builders import commit
 from tests.support.jobs import FIRST, MINUTE, RUN, START_MS, JobCluster, job_spec

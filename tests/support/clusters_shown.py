@@ -18,7 +18,8 @@ from meshswarm.model.service import Mode, Revision, RuntimeKind, Service
 from meshswarm.model.task import DesiredState, Health, Reason, Task, TaskState
 from meshswarm.model.vitals import Requests
 from meshswarm.model.volume import HeldVolumes, Mount, MountKind
-from meshswarm.store.view import Row, View, build_view
+from meshswarm.store.rows import Row
+from meshswarm.store.view import View, build_view
 from tests.support import builders
 from tests.support.builders import NOW_MS
 from tests.support.jobs import job_spec

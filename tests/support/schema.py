@@ -9,7 +9,7 @@ import attrs
 from meshswarm.formats.codec import stored_name
 from meshswarm.store.commands import Command
 from meshswarm.store.news.releases import NEWS
-from meshswarm.store.view import Row
+from meshswarm.store.rows import Row
 
 
 def schema() -> dict[str, Any]:

@@ -13,6 +13,7 @@ from meshswarm.store.apply import apply_command
 from meshswarm.store.commands import PutStack
 from meshswarm.store.lookups.standby import takes_capacity
 from meshswarm.store.view import View
+lazy from meshswarm.forecast.forecast import Question, forecast_with_view
 
 MOST_REPLICAS = 1_000
 """In a larger cluster the forecast takes seconds, so only `plan` makes it."""
@@ -22,8 +23,6 @@ async def warn_of_crowding(client: Client, before: View, stack: StackSpec, tell:
     """Warn of the tasks that the stack will preempt, and of the standbys that it will fill."""
     if not _may_crowd(before, stack):
         return
-    from meshswarm.forecast.forecast import Question, forecast_with_view  # slow to import
-
     view, put = await client.read(), PutStack(spec=stack)
     trial = apply_command(evolve(view, index=Index(view.index + 1)), put)
     if trial.outcome.error is None:  # otherwise the deploy reports the refusal

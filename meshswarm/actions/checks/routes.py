@@ -40,6 +40,7 @@ from meshswarm.network.endpoints import Standing, endpoint_of, standing_of
 from meshswarm.store.lookups.vitals import observation_of
 from meshswarm.store.versions import WITH_VITALS, behind
 from meshswarm.store.view import Table, View
+lazy from meshswarm.entry.own_certificates import checked_certificate
 
 NOT_ENABLED = "the cluster has no HTTP entry; `meshswarm entry enable` starts it"
 
@@ -116,8 +117,6 @@ def check_certificates(
             faults.append(f"the certificate of another stack names {host}: use the same secrets")
         if not names or not contents.keys() >= set(names):
             continue  # only the leader can open external secrets
-        from meshswarm.entry.own_certificates import checked_certificate  # slow to import
-
         taken = names_of_others(foreign | own, view.certificates, names)
         try:
             found = checked_certificate(contents[names[0]], contents[names[1]], host, taken)

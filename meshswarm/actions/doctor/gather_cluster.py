@@ -3,7 +3,6 @@
 import asyncio
 import time
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING
 
 from attrs import Factory, frozen
 
@@ -18,9 +17,7 @@ from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.problems import listing
 from meshswarm.reports.problems.measures import START, ClockReading
 from meshswarm.store.view import Table, View
-
-if TYPE_CHECKING:
-    from meshswarm.client import Client
+lazy from meshswarm.client import Client
 
 TABLES = listing.TABLES
 

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from meshswarm.actions.doctor.host_facts import EngineFacts, EngineProblem
 from meshswarm.agent.runtimes.docker.engine.address import USUAL_SOCKET, default_address, is_snap
 from meshswarm.agent.runtimes.interface import RuntimeFailure
+lazy from meshswarm.agent.runtimes.docker.engine.calls import Engine
 
 UNIX = "unix://"
 USUAL = USUAL_SOCKET
@@ -37,8 +38,6 @@ def engine_facts(docker_host: str, environment: Mapping[str, str]) -> EngineFact
             message=os.strerror(error.errno or 0),
             is_installed=is_installed,
         )
-    from meshswarm.agent.runtimes.docker.engine.calls import Engine
-
     engine = Engine(docker_host, POOL_SIZE)
     try:
         version, traits = engine.version(), engine.traits()

@@ -22,6 +22,7 @@ from meshswarm.model.stack import StackSpec
 from meshswarm.store.lookups.images import engine_nodes, image_named
 from meshswarm.store.topics.images import NameImage
 from meshswarm.store.view import Table, View
+lazy from meshswarm.actions.builds.deploying import UNCHANGED, build_and_push
 
 LAST_LINES = 20
 """How many lines of output an error gets if the engine names no failing step."""
@@ -91,11 +92,6 @@ async def _name(
 async def _build(
     client: Client, view: View, loaded: Loaded, wanted: Sequence[Build], node: Node, tell: Tell
 ) -> Loaded:
-    from meshswarm.actions.builds.deploying import (
-        UNCHANGED,
-        build_and_push,
-    )  # loads Docker's library
-
     lines = deque[str](maxlen=LAST_LINES)
 
     def record(event: Event) -> None:

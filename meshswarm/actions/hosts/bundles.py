@@ -16,6 +16,9 @@ from functools import cache
 from pathlib import Path
 
 from attrs import frozen
+lazy import rattler
+lazy from rattler import Channel
+lazy from rattler.exceptions import InstallerError
 
 from meshswarm.actions.hosts.layout import BUNDLES
 from meshswarm.errors import MeshswarmError
@@ -72,8 +75,6 @@ def pinned() -> Mapping[tuple[str, str], Bundle]:
 
 def channel_url(folder: Path | None = None) -> str:
     """Return the address of the channel, in the folder if one is named. It ends with a slash."""
-    from rattler import Channel  # 40 MB, which only the install of a bundle needs
-
     server = folder.as_uri() if folder else os.environ.get(MIRROR_VARIABLE)
     return f"{server.rstrip('/')}/{CHANNEL}/" if server else Channel(CHANNEL).base_url
 
@@ -100,9 +101,6 @@ def _as_needed(entry: tarfile.TarInfo) -> tarfile.TarInfo | None:
 
 
 async def _lay_out(bundle: Bundle, folder: Path | None, root: Path, cache_dir: Path) -> None:
-    import rattler
-    from rattler.exceptions import InstallerError
-
     channel, subdir, records = channel_url(folder), bundle.subdir, []
     for package, sha256 in bundle.packages:
         name, version, build = package.rsplit("-", 2)

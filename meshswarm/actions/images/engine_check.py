@@ -20,6 +20,8 @@ from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.store.lookups.registries import engine_nodes
 from meshswarm.store.view import Table, View
+lazy from meshswarm.agent.runtimes.docker.images.registry_calls import RegistryCalls
+lazy from meshswarm.features.builds.agent.client_engine import use_docker_context
 
 log = logging.getLogger(__name__)
 
@@ -141,9 +143,6 @@ async def _ask_own(names: list[str]) -> dict[str, EngineCopy]:
 
 def own_copies(names: list[str]) -> dict[str, EngineCopy]:
     """Return what the engine that `docker` would use has under these names. Blocks."""
-    from meshswarm.agent.runtimes.docker.images.registry_calls import RegistryCalls  # slow to load
-    from meshswarm.features.builds.agent.client_engine import use_docker_context
-
     use_docker_context()
     engine = RegistryCalls("", 1)
     try:

@@ -26,6 +26,7 @@ from meshswarm.store.commands import Command, PutService
 from meshswarm.store.lookups.images import naming_of
 from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
 from meshswarm.store.view import Table, View
+lazy from meshswarm.agent.runtimes.docker.engine.cli_settings import credentials_for, has_login
 
 _ERRORS = {Verdict.DENIED: Denied, Verdict.UNKNOWN_IMAGE: NotFound, Verdict.NO_ANSWER: Unavailable}
 
@@ -128,8 +129,6 @@ async def take_logins(client: Client, specs: Iterable[ServiceSpec], tell: Tell) 
 
     :raises Denied: if a registry refuses one. The cluster then keeps the login that it has.
     """
-    from meshswarm.agent.runtimes.docker.engine.cli_settings import credentials_for
-
     view = await client.read(*TABLES)
     tasks = [one.task.pinned(known_digest(view, one, Resolve.NEVER) or "") for one in specs]
     hosts = sorted({host for task in tasks for host in registries_of(task, view.images)})
@@ -165,8 +164,6 @@ async def _hint(client: Client, tag: Unresolved) -> str:
         )
     if tag.answer.verdict is not Verdict.DENIED:
         return ""
-    from meshswarm.agent.runtimes.docker.engine.cli_settings import has_login
-
     host = registry_of(tag.image)
     is_stored = await client.row(Table.REGISTRY_LOGINS, host) is not None
     verb = "renew the login" if is_stored else "log in"

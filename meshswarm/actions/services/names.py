@@ -8,6 +8,7 @@ from meshswarm.model.job import Job
 from meshswarm.store.lookups.names import MIN_ID_LENGTH
 from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.view import Table, View
+lazy from meshswarm.actions.stacks.project import find_project, load
 
 TABLES = (Table.STACKS, Table.SERVICES, Table.JOBS)
 """The tables that `full_name` needs. Without the jobs, it finds only services."""
@@ -89,8 +90,6 @@ def refuse_undeployed(
     try:
         if (here := folder()) is None or here.path is None or here.stack in view.git_stacks:
             return
-        from meshswarm.actions.stacks.project import find_project, load  # slow to import
-
         loaded = load(find_project())
     except MeshswarmError:  # the caller reports the unknown name, and `up` the file's faults
         return

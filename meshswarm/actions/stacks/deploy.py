@@ -66,6 +66,9 @@ from meshswarm.store.commands import RestartService, ScaleService
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.versions import WITH_COMPOSE_HABITS, managers_know
 from meshswarm.store.view import Table, View
+lazy from meshswarm.actions.backups.rehearsing import rehearse
+lazy from meshswarm.actions.builds.deploying import build_and_push
+lazy from meshswarm.actions.builds.node_choice import BUILDER_TABLES, choose_builder
 
 
 @frozen(kw_only=True)
@@ -147,8 +150,6 @@ async def _rehearse(
     always: bool = False,
 ) -> None:
     if choices.will_rehearse(loaded):
-        from meshswarm.actions.backups.rehearsing import rehearse  # most deploys need no backups
-
         await rehearse(client, spec, loaded.files, tell, always=always)
 
 
@@ -165,9 +166,6 @@ async def with_images(client: Client, loaded: Loaded, choices: Choices, tell: Te
     removed_by(view, loaded.spec, replace=choices.replace, left_out=loaded.left_out)
     if not (wanted := await chosen_builds(view, loaded, choices.rebuild, tell, choices.only)):
         return loaded
-    from meshswarm.actions.builds.deploying import build_and_push  # loads Docker's library
-    from meshswarm.actions.builds.node_choice import BUILDER_TABLES, choose_builder
-
     node = choices.build_on
     if node == "auto" and view.node_named(node) is None:
         node = choose_builder(await client.read(*BUILDER_TABLES), loaded.spec, wanted).id

@@ -7,23 +7,19 @@ first one, and run on its data.
 
 import contextlib
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from meshswarm.actions.user_folders import notes_in, put_note, state_home
 from meshswarm.compose.default_names import normalised
 from meshswarm.errors import Conflict
 from meshswarm.model.stack import Stack, StackSpec
 from meshswarm.store.view import Table, View
-
-if TYPE_CHECKING:
-    from meshswarm.client import Client
-    from meshswarm.compose.project import Project
+lazy from meshswarm.actions.stacks.changes import removed_by
+lazy from meshswarm.client import Client
+lazy from meshswarm.compose.project import Project
 
 
 async def check_project(client: Client, spec: StackSpec, project: Project) -> None:
     """Raise `Conflict` if this stack runs another project of this user, which still exists."""
-    from meshswarm.actions.stacks.changes import removed_by  # loads the Compose reader
-
     if (stack := (await client.read(Table.STACKS)).stacks.get(spec.name)) is None:
         return
     try:

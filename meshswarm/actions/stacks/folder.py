@@ -11,6 +11,8 @@ from meshswarm.actions.stacks.deployed_files import deployed_from
 from meshswarm.compose.default_names import NAMES, OVERRIDES, normalised
 from meshswarm.errors import Conflict
 from meshswarm.store.view import View
+lazy from meshswarm.actions.stacks.project import find_project, read
+lazy from meshswarm.compose.stack_name import name_of
 
 _MAX_GLANCE_BYTES = 1 << 20
 _SETTINGS = ("COMPOSE_FILE", "COMPOSE_ENV_FILES", "COMPOSE_PROJECT_NAME")
@@ -68,9 +70,6 @@ def find_folder(
             return None
         if name := _plain_name(path):
             return Folder(name, path)
-    from meshswarm.actions.stacks.project import find_project, read
-    from meshswarm.compose.stack_name import name_of
-
     project = find_project(files=files, env_files=env_files)
     return Folder(name_of(project, read), Path(project.directory))
 

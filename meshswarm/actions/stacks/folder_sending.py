@@ -16,7 +16,7 @@ from attrs import evolve
 
 from meshswarm.actions.checks.ties import names_in
 from meshswarm.actions.events import Tell, info, note, warn, warning
-from meshswarm.actions.images.delivery import keepers_for
+from meshswarm.actions.images.delivery import Delivery, keepers_for
 from meshswarm.actions.images.scope import scope_of
 from meshswarm.actions.stacks.folder_archive import FolderArchive
 from meshswarm.actions.stacks.folder_volumes import (
@@ -41,6 +41,8 @@ from meshswarm.model.stack import StackSpec
 from meshswarm.model.volume import MountKind
 from meshswarm.store.topics.images import PutImage
 from meshswarm.store.view import Table, View
+lazy from meshswarm.agent.runtimes.docker.engine.calls import Engine
+lazy from meshswarm.agent.runtimes.interface import RuntimeFailure
 
 HASHED_PIECES = 32
 """How many pieces a thread reads in one call while the digest is computed."""
@@ -172,9 +174,6 @@ def _written_paths() -> Iterator[tuple[str, Path]]:
     host = default_address()
     if not host.startswith("unix://") or not os.access(host.removeprefix("unix://"), os.W_OK):
         return
-    from meshswarm.agent.runtimes.docker.engine.calls import Engine  # loads Docker's library
-    from meshswarm.agent.runtimes.interface import RuntimeFailure
-
     with closing(Engine(host, 1)) as engine, suppress(RuntimeFailure):  # it is not running
         for container in engine.containers({"status": ["running", "paused", "restarting"]}):
             for mount in container.get("Mounts") or ():
@@ -212,8 +211,6 @@ class _Upload:
 
     async def send(self, client: Client, present: Container[str], tell: Tell) -> str:
         """Send the archive until at least one keeper has it, and return the manifest's digest."""
-        from meshswarm.actions.images.delivery import Delivery  # few deploys need it
-
         name, view = self._archive.name, await client.read(Table.NODES, Table.MEMBERS)
         scope_of(client, view, name.stack)
         manifest = await self._manifest(tell)

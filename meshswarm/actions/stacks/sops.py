@@ -12,6 +12,7 @@ from meshswarm.compose.project import Project
 from meshswarm.compose.source.assembly import Read
 from meshswarm.errors import Invalid, Unavailable
 from meshswarm.formats import sops_files
+lazy from meshswarm.formats.age_keys import recipient_of, seed_of
 
 MAX_FILES = 200
 """The largest number of SOPS files that are opened for one stack."""
@@ -121,8 +122,6 @@ class _Sops:
 
 
 def _for_cluster(file: str, data: bytes, format: str, identity: str) -> bytes:
-    from meshswarm.formats.age_keys import recipient_of, seed_of  # OpenSSL is slow to import
-
     recipient = recipient_of(seed_of(identity))
     try:
         return sops_files.only_for(recipient, data, format)

@@ -15,6 +15,8 @@ from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.verdict import Outcome, Verdict
 from meshswarm.store.commands import Command
 from meshswarm.store.view import View
+lazy from meshswarm.actions.simulation import question_of
+lazy from meshswarm.forecast.verdicts import verdicts
 
 log = logging.getLogger("meshswarm.forecast")
 
@@ -40,9 +42,6 @@ async def verdicts_of(
     """
     if not (view.stacks or commands):
         return []
-    from meshswarm.actions.simulation import question_of  # slow to import
-    from meshswarm.forecast.verdicts import verdicts
-
     if not answers:
         with suppress(TimeoutError):  # a manager is silent, so the default settings are assumed
             async with asyncio.timeout(ANSWER_S):

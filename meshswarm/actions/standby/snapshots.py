@@ -32,6 +32,8 @@ from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.topics.standby import DropSnapshot, KeepSnapshot, RestoreSnapshot
 from meshswarm.store.view import Table, View
+lazy from meshswarm.actions.backups.opening import opened
+lazy from meshswarm.features.backup.decide.copies import snapshot_name
 
 TAKE_S = 30.0
 """How long a primary may take for a snapshot."""
@@ -86,8 +88,6 @@ async def replayed(
     client: Client, snapshots: Iterable[tuple[VolumeSet, str]], tell: Tell
 ) -> AsyncIterator[None]:
     """Let the primaries of streamed volume groups have these snapshots ready during the block."""
-    from meshswarm.actions.backups.opening import opened  # most deploys need no backups
-
     async with AsyncExitStack() as stack:
         for row, name in (one for one in snapshots if one[0].policy.streams):
             view, kept = await client.read(Table.BACKUPS, Table.SERVICES), find_kept(row, name)
@@ -201,8 +201,6 @@ async def _before_release(
 ) -> None:
     """Take a release's snapshot. It belongs to the stack's revision only if the group's services
     still run as that says, so that a rollback never pairs it with other code."""
-    from meshswarm.features.backup.decide.copies import snapshot_name
-
     command = KeepSnapshot(id=row.id, label=label, stack_revision=1)
     if (revision := latest_revision(view, stack)) is not None:
         recorded = {spec.name: spec.task for spec in revision.spec.services}

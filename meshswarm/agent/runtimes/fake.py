@@ -7,7 +7,6 @@ in `stubborn`; SIGKILL ends it with 137.
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
 
 from attrs import evolve
 
@@ -27,9 +26,7 @@ from meshswarm.model.pipe import PipeRequest
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import Health, Reason
 from meshswarm.store.assignments import Assignment
-
-if TYPE_CHECKING:
-    from meshswarm.agent.runtimes.fake_pipe import FakePipe
+lazy from meshswarm.agent.runtimes.fake_pipe import FakePipe
 
 SIGKILL, SIGTERM = 9, 15
 
@@ -151,10 +148,6 @@ class FakeRuntime:
     async def pipe(self, task_id: TaskId, request: PipeRequest) -> AsyncIterator[Pipe]:
         """Open a pipe. Every command acts like `cat`; files return what was written to their
         path."""
-        from meshswarm.agent.runtimes.fake_pipe import (
-            FakePipe,
-        )  # it waits, which is not allowed in a simulation
-
         self._raise("pipe", task_id)
         self._required(task_id)
         pipe = FakePipe(request, self.files[task_id])

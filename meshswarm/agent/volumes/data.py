@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from weakref import WeakValueDictionary
 
 from meshswarm.agent.runtimes.bounded_threads import Calls
@@ -24,10 +24,7 @@ from meshswarm.errors import Conflict, Invalid, NotFound, Unavailable
 from meshswarm.ids import ClusterId, NodeId, ServiceId
 from meshswarm.model.host_data import device_path, is_path
 from meshswarm.model.task import Reason
-
-if TYPE_CHECKING:
-    from meshswarm.agent.runtimes.docker.volumes.volume_engine import VolumeEngine
-
+lazy from meshswarm.agent.runtimes.docker.volumes.volume_engine import VolumeEngine
 
 PIECE_BYTES = 256 << 10
 
@@ -300,8 +297,6 @@ class VolumeData:
             return self._connected
 
     def _connect(self) -> VolumeEngine:
-        from meshswarm.agent.runtimes.docker.volumes.volume_engine import VolumeEngine
-
         if self._host is None:
             raise Invalid(f"{self.node_name} runs no containers, so it has no volumes")
         engine = VolumeEngine(self._host, 2 * MAX_STREAMS, *self._ids)

@@ -21,6 +21,7 @@ from meshswarm.errors import NotFound
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.handlers.autoscale import scaling_of
 from meshswarm.store.view import Table
+lazy from meshswarm.compose.convert.autoscale import amount, checked_time, percent
 
 NONE = "none"
 """The value that removes a target."""
@@ -65,7 +66,6 @@ def autoscale(
 
     Example: `meshswarm service autoscale shop_web --min 2 --max 10 --cpu 70%`
     """
-    from meshswarm.compose.convert.autoscale import amount, checked_time, percent
 
     def seconds(text: str) -> float:
         return checked_time(duration(text))

@@ -10,9 +10,18 @@ from meshswarm.cli.backup.data_restore import export, restore_data
 from meshswarm.cli.backup.login import CaCertificate, EnvFile, SshKey, repository_of
 from meshswarm.cli.backup.secret import PassphraseFile
 from meshswarm.cli.hosts.dialogue import Addresses, Docker, Managers, SshConfig, WheelFolder
-from meshswarm.cli.nodes.new_node import Config, DataDir, NodeName, Runtimes
+from meshswarm.cli.nodes.new_node import (
+    Config,
+    DataDir,
+    NodeName,
+    Runtimes,
+    checked_runtimes,
+    place_of,
+)
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Timeout, options_of
 from meshswarm.pacing import wall_clock
+lazy from meshswarm.cli.backup.backup_restore_cluster import Rebuilder
+lazy from meshswarm.cli.hosts.over_ssh import Choices
 
 _OF_CLUSTER = ("passphrase_file", "env_file", "ssh_key", "cacert", "address", "runtime")
 _OF_THIS_HOST = ("name", "config", "data_dir")
@@ -110,10 +119,6 @@ def restore(
         else:
             restore_data(options, asked, into, yes=yes, wait_s=None if detach else timeout)
         return
-    from meshswarm.cli.backup.backup_restore_cluster import Rebuilder
-    from meshswarm.cli.hosts.over_ssh import Choices
-    from meshswarm.cli.nodes.new_node import checked_runtimes, place_of
-
     chosen = Choices(
         wheels=wheels,
         ssh_config=ssh_config,

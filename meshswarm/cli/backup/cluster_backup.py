@@ -3,7 +3,7 @@
 import sys
 from contextlib import aclosing
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, BinaryIO
+from typing import Annotated, BinaryIO
 
 import typer
 
@@ -22,11 +22,9 @@ from meshswarm.mesh.peers import Lane
 from meshswarm.mesh.requests import whole_of
 from meshswarm.store.view import View
 from meshswarm.store.view_encoding import view_of_slices
-
-if TYPE_CHECKING:
-    from meshswarm.client import Client
-    from meshswarm.features.backup.file import BackupReader, Contents
-    from meshswarm.features.backup.keys import Keys, Lock, Secret
+lazy from meshswarm.client import Client
+lazy from meshswarm.features.backup.file import BackupReader, BackupWriter, Contents, Ending
+lazy from meshswarm.features.backup.keys import Keys, Lock, Secret, new_keys
 
 
 def backup(
@@ -55,8 +53,6 @@ def backup(
     if verify:
         _verify(options, file, passphrase_file, key_file)
         return
-    from meshswarm.features.backup.keys import new_keys
-
     check_target(file, force=force)
     lock, keys = new_keys(secret_of(passphrase_file, key_file, is_new=True))
     with written(file) as out:
@@ -69,8 +65,6 @@ async def _received(client: Client, out: BinaryIO, lock: Lock, keys: Keys) -> tu
 
     Returns contents and size.
     """
-    from meshswarm.features.backup.file import BackupWriter, Contents, Ending
-
     request = {"public_key": keys.public}
     stream = client.chunks(Lane.BULK, "backup", lambda: request, resume=False)
     async with aclosing(stream) as chunks:
@@ -126,8 +120,6 @@ def read(
 
 def read_with(data: BinaryIO, secret: Secret) -> tuple[BackupReader, list[bytes], View]:
     """Read and check all of a backup, as `read` does, with a secret that is known already."""
-    from meshswarm.features.backup.file import BackupReader
-
     try:
         reader = BackupReader(data, secret)
         slices = list(reader.slices())

@@ -4,7 +4,7 @@ import asyncio
 import shutil
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -32,9 +32,12 @@ from meshswarm.model.alert import ON_HOLD
 from meshswarm.settings import Settings, load_settings
 from meshswarm.store.lookups.backups import RESUME, plan_of
 from meshswarm.store.view import View
-
-if TYPE_CHECKING:
-    from meshswarm.features.backup.file import BackupReader
+lazy from meshswarm.features.backup import restoring
+lazy from meshswarm.features.backup.file import BackupReader
+lazy from meshswarm.node import datadir
+lazy from meshswarm.node import lifecycle as node
+lazy from meshswarm.node import part_settings as node_settings
+lazy from meshswarm.node.start import start_of
 
 ORIGIN = "restored-from"
 """The file in the data directory that lets `backup restore --cluster` continue."""
@@ -112,10 +115,8 @@ def origin_of(view: View) -> str:
 
 def _discard(place: Place, unfinished: Path) -> None:
     """Remove the files of an attempt that was killed. The claim refuses any other node's data."""
-    from meshswarm.node.datadir import DataDir
-
     settings = load_settings(unfinished, {})
-    with DataDir.claim(settings.node.data_dir, settings.cluster.id, settings.me.id):
+    with datadir.DataDir.claim(settings.node.data_dir, settings.cluster.id, settings.me.id):
         _remove_state(settings.node.data_dir)
     for made in (place.client, place.client.with_suffix(".key"), place.key, unfinished):
         made.unlink(missing_ok=True)
@@ -140,21 +141,17 @@ async def _fill(
     settings: Settings, reader: BackupReader, slices: Sequence[bytes], origin: str
 ) -> None:
     """Make the data directory of the first manager."""
-    from meshswarm.features.backup.restoring import restore
-    from meshswarm.node import lifecycle as node
-    from meshswarm.node import part_settings as node_settings
-    from meshswarm.node.datadir import DataDir
-    from meshswarm.node.start import start_of
-
     directory = settings.node.data_dir
     keys = node_settings.own_keys(settings)
     try:
-        with DataDir.claim(directory, settings.cluster.id, settings.me.id) as data_dir:
+        with datadir.DataDir.claim(directory, settings.cluster.id, settings.me.id) as data_dir:
             stored = node.stored_state(settings, data_dir, start_of(settings, None), keys)
             assert stored is not None, "the first node is a manager"
             try:
                 identity, address = node_settings.identity_of(settings), settings.me.address
-                await restore(stored.journal, reader, slices, identity, keys.public, address)
+                await restoring.restore(
+                    stored.journal, reader, slices, identity, keys.public, address
+                )
             finally:
                 await stored.journal.close()
             if origin:

@@ -11,6 +11,9 @@ from meshswarm.cli.backup.secret import content_of, secret_of
 from meshswarm.errors import Invalid
 from meshswarm.features.backup.decide.addresses import VARIABLES, kind_of, login_in
 from meshswarm.model.backup_messages import Repository
+lazy from meshswarm.compose.diagnostics import Report
+lazy from meshswarm.compose.source import dotenv
+lazy from meshswarm.compose.source.interpolate import Budget, Variables
 
 MAX_FILE_BYTES = 64 << 10
 
@@ -63,10 +66,6 @@ def repository_of(
 
 
 def _variables(url: str, file: Path) -> dict[str, str]:
-    from meshswarm.compose.diagnostics import Report
-    from meshswarm.compose.source import dotenv
-    from meshswarm.compose.source.interpolate import Budget, Variables
-
     report, outer = Report(str(file)), Variables({}, Budget())
     found = dotenv.parse(_whole(file), report, file=str(file), outer=outer, before={})
     report.raise_faults()

@@ -3,14 +3,12 @@
 import os
 from getpass import getpass
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
 from meshswarm.errors import Denied, Invalid, NotFound
-
-if TYPE_CHECKING:
-    from meshswarm.features.backup.keys import Secret
+lazy from meshswarm.features.backup.keys import KEY_FILE_BYTES_MAX, PASSPHRASE_BYTES_MAX, Secret
 
 VARIABLE = "MESHSWARM_BACKUP_PASSPHRASE"
 
@@ -41,8 +39,6 @@ def secret_of(passphrase_file: Path | None, key_file: Path | None, *, is_new: bo
         not fit.
     :raises NotFound: if there is no such file.
     """
-    from meshswarm.features.backup.keys import KEY_FILE_BYTES_MAX, PASSPHRASE_BYTES_MAX, Secret
-
     if passphrase_file is not None and key_file is not None:
         raise typer.BadParameter("choose one of them", param_hint="--passphrase-file, --key-file")
     if key_file is not None:

@@ -25,6 +25,8 @@ from meshswarm.model.member import MemberRole
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.handlers.credentials import holder_of
 from meshswarm.store.view import Table, View
+lazy from meshswarm.actions.clients import end, id_of, new_certificate, new_token
+lazy from meshswarm.cli.services.update import spec_edits
 
 Name = Annotated[
     str,
@@ -53,8 +55,6 @@ def token(
 
     Example: `meshswarm client token prometheus > /etc/prometheus/meshswarm.token`
     """
-    from meshswarm.actions.clients import id_of, new_token
-
     lifetime_ms = _lifetime_ms(expires)
 
     async def made(client: Client) -> str:
@@ -85,8 +85,6 @@ def certificate(
 
     Example: `meshswarm client certificate anna ~/.docker/shop`
     """
-    from meshswarm.actions.clients import new_certificate
-
     lifetime_ms = _lifetime_ms(expires)
     for file in ("ca.pem", "cert.pem", "key.pem"):
         whole_file.check_target(folder / file, force=force)
@@ -171,7 +169,6 @@ def logout(
 
     Example: `meshswarm client logout anna`
     """
-    from meshswarm.actions.clients import end
 
     async def ended(client: Client) -> list[tuple[str, str]]:
         return await end(client, await _member_id(client, name), ids or ())
@@ -181,8 +178,6 @@ def logout(
 
 
 def _lifetime_ms(expires: str) -> int | None:
-    from meshswarm.cli.services.update import spec_edits
-
     if expires == "never":
         return None
     return round(1_000 * spec_edits.parsed(parse_text.duration, expires, "--expires"))

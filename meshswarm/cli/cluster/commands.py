@@ -43,6 +43,8 @@ from meshswarm.reports.wording import instant
 from meshswarm.store.lookups import git
 from meshswarm.store.lookups.protection import protects_by_default
 from meshswarm.store.view import Table
+lazy from meshswarm.actions.standby.protection import set_default
+lazy from meshswarm.cluster.keys.data_protection import UNLOCK_KEY_BYTES
 
 app = typer.Typer(
     no_args_is_help=True,
@@ -75,7 +77,6 @@ def defaults(
 
     Example: `meshswarm cluster defaults --standby`
     """
-    from meshswarm.actions.standby.protection import set_default
 
     async def work(client: Client) -> bool:
         if standby is not None:
@@ -102,8 +103,6 @@ def lock(
 
     Example: `meshswarm cluster lock > unlock.key`
     """
-    from meshswarm.cluster.keys.data_protection import UNLOCK_KEY_BYTES
-
     unlock_key = os.urandom(UNLOCK_KEY_BYTES)
     text = encode(UNLOCK_KEY, unlock_key)
 

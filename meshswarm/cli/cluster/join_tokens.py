@@ -18,6 +18,7 @@ from meshswarm.model.member import JoinToken as Stored
 from meshswarm.model.node import NodeRole
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.view import Table, View
+lazy from meshswarm.cli.services.update import spec_edits
 
 app = typer.Typer(no_args_is_help=True, help="Manage the tokens with which hosts join.")
 
@@ -54,8 +55,6 @@ def create(
 
     Example: `meshswarm cluster token create --manager --uses 1`
     """
-    from meshswarm.cli.services.update import spec_edits
-
     lifetime_s = (
         None if expires == "never" else spec_edits.parsed(parse_text.duration, expires, "--expires")
     )

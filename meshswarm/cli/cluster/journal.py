@@ -1,7 +1,7 @@
 """`meshswarm journal`: check a manager's log on its disk, without its node."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -10,9 +10,7 @@ from meshswarm.cli.terminal.options import Format, Output, options_of
 from meshswarm.cli.terminal.output import show_document
 from meshswarm.formats.wording import count, size
 from meshswarm.reports.plain import plain
-
-if TYPE_CHECKING:
-    from meshswarm.cluster.journal.check import Report
+lazy from meshswarm.cluster.journal.check import Report, inspect
 
 app = typer.Typer(no_args_is_help=True, help="Check a manager's log on this host's disk.")
 
@@ -40,8 +38,6 @@ def check(
 
     Example: `meshswarm journal check /var/lib/meshswarm -o json`
     """
-    from meshswarm.cluster.journal.check import inspect
-
     options = options_of(ctx, output)
     report = inspect(directory)
     match options.format:

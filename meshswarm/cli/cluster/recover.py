@@ -3,7 +3,7 @@
 import asyncio
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -13,9 +13,9 @@ from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of
 from meshswarm.cli.terminal.output import show_document
 from meshswarm.pacing.wall_clock import now_ms
-
-if TYPE_CHECKING:
-    from meshswarm.cli.cluster.recovery_report import Outlook
+lazy from meshswarm.cli.cluster.recovery_report import Outlook, document, lines, refuse_needless
+lazy from meshswarm.cli.cluster.stopped_manager import stopped_manager
+lazy from meshswarm.cluster.members import recovery
 
 
 def recover(
@@ -43,13 +43,9 @@ def recover(
 
 async def _recover(options: Options, config: Path, *, yes: bool) -> bool:
     """Recover the manager if the user agrees. Returns whether that was done."""
-    from meshswarm.cli.cluster.recovery_report import Outlook, refuse_needless
-    from meshswarm.cli.cluster.stopped_manager import stopped_manager
-    from meshswarm.cluster.members.recovery import recover, survivor_of
-
     async with stopped_manager(config) as manager:
         identity, restored = manager.identity, manager.restored
-        survivor = survivor_of(restored, identity, manager.membership)
+        survivor = recovery.survivor_of(restored, identity, manager.membership)
         damage = restored.recovered.damage
         outlook = Outlook(
             manager=identity.name,
@@ -63,7 +59,7 @@ async def _recover(options: Options, config: Path, *, yes: bool) -> bool:
             _show(options, outlook, is_done=False)
         is_agreed = yes or _agrees(identity.name)
         if is_agreed:
-            await recover(restored, survivor, identity, manager.address)
+            await recovery.recover(restored, survivor, identity, manager.address)
             say(f"{identity.name} can lead alone now: start its node")
         if not is_for_people:
             _show(options, outlook, is_done=is_agreed)
@@ -71,8 +67,6 @@ async def _recover(options: Options, config: Path, *, yes: bool) -> bool:
 
 
 def _show(options: Options, outlook: Outlook, *, is_done: bool) -> None:
-    from meshswarm.cli.cluster.recovery_report import document, lines
-
     match options.format:
         case Format.JSON | Format.YAML:
             show_document(options, document(outlook, is_done=is_done))

@@ -4,7 +4,6 @@ import os
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Options
@@ -20,10 +19,10 @@ from meshswarm.contexts.files import (
     leave_dev,
 )
 from meshswarm.errors import NotFound
-
-if TYPE_CHECKING:
-    from meshswarm.client import Client
-    from meshswarm.settings import ClusterSection
+lazy from meshswarm.client import Client
+lazy from meshswarm.contexts.connection import connect_by
+lazy from meshswarm.contexts.line import context_in
+lazy from meshswarm.settings import ClusterSection
 
 
 def say_which(found: Found) -> None:
@@ -59,8 +58,6 @@ def cluster_used(options: Options) -> ClusterSection:
 
     :raises MeshswarmError: if there is none, or if it is not valid.
     """
-    from meshswarm.contexts.line import context_in
-
     named = options.context
     return context_in(current().file if named is None else existing(named)).cluster
 
@@ -69,8 +66,6 @@ def connect(
     named: Path | None, on_wait: Callable[[str], None] = say
 ) -> AbstractAsyncContextManager[Client]:
     """Return the connection to the cluster of this context file, or of the current context."""
-    from meshswarm.contexts.connection import connect_by
-
     if named is None:
         say_which(found := current())
         named = found.file

@@ -21,6 +21,7 @@ from meshswarm.client import Client
 from meshswarm.errors import Denied, NotFound, Unavailable
 from meshswarm.model.addresses import is_loopback
 from meshswarm.model.credential import LINK_MS
+lazy from meshswarm.actions.clients import end, id_of, new_link
 
 LOGOUT_S = 2.0
 """How long the command tries to end its session when it stops."""
@@ -59,8 +60,6 @@ def dashboard(
 
     Example: `meshswarm dashboard --print`
     """
-    from meshswarm.actions.clients import new_link
-
     options = options_of(ctx, None)
     if url is not None:
         base = _base_of(url, port)
@@ -88,8 +87,6 @@ def _base_of(url: str, port: int | None) -> str:
 
 async def _forward(client: Client, listener: socket.socket, only_print: bool) -> None:
     """Forward until a signal comes. Then log out: another program may get the port next."""
-    from meshswarm.actions.clients import end, id_of, new_link
-
     secret, stop = await new_link(client), asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)

@@ -13,13 +13,15 @@ from meshswarm.cli.terminal.arguments import DataDir
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Options, Output, options_of
 from meshswarm.cli.terminal.output import Column, Listing, show, show_document
-from meshswarm.dev import layout
+from meshswarm.dev import layout, supervisor
 from meshswarm.dev.cluster import Cost, cost_of_losing_leader
 from meshswarm.dev.layout import Layout
 from meshswarm.errors import Unavailable
 from meshswarm.formats.wording import count, seconds
 from meshswarm.node.process_files import Pulse, noted, pulse
 from meshswarm.reports.plain import plain
+lazy from meshswarm.cli.dev import control, run
+lazy from meshswarm.cli.dev.live import program
 
 app = typer.Typer()
 
@@ -68,8 +70,6 @@ def dev(
     require_linux()
     if ctx.invoked_subcommand is not None:
         return
-    from meshswarm.cli.dev import run
-
     options = options_of(ctx)
     wanted = run.Wanted(nodes=nodes, deploy=deploy, data_dir=data_dir)
     if detach:
@@ -86,8 +86,6 @@ def supervise(
 
     Example: `meshswarm dev supervise --data-dir DIR`
     """
-    from meshswarm.dev import supervisor
-
     asyncio.run(supervisor.supervise(layout.find(data_dir)))
 
 
@@ -135,8 +133,6 @@ def stop(ctx: typer.Context, data_dir: DataDir = None) -> None:
 
     Example: `meshswarm dev stop`
     """
-    from meshswarm.cli.dev import control
-
     try:
         control.stop(_layout(ctx, data_dir))
     finally:  # the folder of a crashed cluster may be gone
@@ -153,8 +149,6 @@ def kill(
 
     Example: `meshswarm dev kill leader`
     """
-    from meshswarm.cli.dev import control
-
     layout = _layout(ctx, data_dir)
     if node == "leader":
         _kill_leader(options_of(ctx, output), layout)
@@ -164,9 +158,6 @@ def kill(
 
 
 def _kill_leader(options: Options, layout: Layout) -> None:
-    from meshswarm.cli.dev import control
-    from meshswarm.cli.dev.live import program
-
     async def measure() -> Cost:
         async with options.connect(layout.client) as client:
             return await cost_of_losing_leader(client, lambda name: control.aim(layout.node(name)))
@@ -189,8 +180,6 @@ def _kill_leader(options: Options, layout: Layout) -> None:
 
 
 def _say_how_back(node: str) -> None:
-    from meshswarm.cli.dev.live import program
-
     say(f"{node} is lost; `{program()} dev start {node}` brings it back")
 
 
@@ -200,8 +189,6 @@ def start(ctx: typer.Context, node: Node, data_dir: DataDir = None) -> None:
 
     Example: `meshswarm dev start n1`
     """
-    from meshswarm.cli.dev import control
-
     layout = _layout(ctx, data_dir)
     control.start(layout, layout.node(node))
     say(f"{node} started")
@@ -213,8 +200,6 @@ def pause(ctx: typer.Context, node: NodeOrLeader, data_dir: DataDir = None) -> N
 
     Example: `meshswarm dev pause n2`
     """
-    from meshswarm.cli.dev import control
-
     layout = _layout(ctx, data_dir)
     name = _leader_name(options_of(ctx), layout) if node == "leader" else node
     control.pause(layout.node(name))
@@ -227,8 +212,6 @@ def resume(ctx: typer.Context, node: Node, data_dir: DataDir = None) -> None:
 
     Example: `meshswarm dev resume n2`
     """
-    from meshswarm.cli.dev import control
-
     control.resume(_layout(ctx, data_dir).node(node))
     say(f"{node} goes on")
 

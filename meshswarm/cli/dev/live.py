@@ -12,9 +12,11 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import aclosing
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from attrs import evolve
+lazy from rich.console import Group, RenderableType
+lazy from rich.live import Live
+lazy from rich.text import Text
 
 from meshswarm.actions.waiting.slots import Goal, progress
 from meshswarm.actions.waiting.wait import TABLES
@@ -32,10 +34,7 @@ from meshswarm.model.node import NodeState
 from meshswarm.model.service import Mode, ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.store.view import Table, View
-
-if TYPE_CHECKING:
-    from rich.console import RenderableType
-
+lazy from meshswarm.cli.terminal.console import PlainConsole
 
 EVENTS_MAX = 8
 """The largest number of events that the view shows."""
@@ -157,10 +156,6 @@ class Screen:
             await asyncio.sleep(ASK_S)
 
     async def _drawing(self) -> None:
-        from rich.live import Live
-
-        from meshswarm.cli.terminal.console import PlainConsole
-
         console = PlainConsole()
         with Live(console=console, auto_refresh=False, screen=False) as live:
             self._draw = lambda: live.update(self.picture(console.height), refresh=True)
@@ -180,9 +175,6 @@ class Screen:
 
     def picture(self, height: int) -> RenderableType:
         """Return the view in at most `height` lines, with parts left out if necessary."""
-        from rich.console import Group
-        from rich.text import Text
-
         leader = self.view.node_named(self.leader) if self.leader else None
         nodes = rows.nodes(self.view, None if leader is None else leader.id)
         services = rows.services(self.view)

@@ -19,10 +19,20 @@ from meshswarm.cli.nodes.node_home import require_linux, runs_nodes
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of
 from meshswarm.cli.terminal.output import Column, Listing, Row, show, terminal_width
 from meshswarm.cli.terminal.tables import hanging
-from meshswarm.contexts.files import choice, config_home, current, dev_contexts, named_contexts
+from meshswarm.contexts.files import (
+    choice,
+    config_home,
+    current,
+    dev_chosen,
+    dev_context,
+    dev_contexts,
+    named_contexts,
+)
 from meshswarm.contexts.known_managers import doubt_managers
 from meshswarm.errors import MeshswarmError, NotFound
 from meshswarm.reports.problems.folding import folded
+lazy from meshswarm.contexts.connection import context_for
+lazy from meshswarm.settings import load_settings
 
 SETTINGS = Path("/etc/meshswarm/node.toml")
 """The usual place of a node's settings."""
@@ -103,10 +113,6 @@ def examine(options: Options, config: Path | None) -> list[Finding]:
 
 def _context_of_node(settings_file: Path) -> Path | None:
     """Return a context of the node's cluster, if only a dev cluster would come before it."""
-    from meshswarm.contexts.connection import context_for
-    from meshswarm.contexts.files import dev_chosen, dev_context
-    from meshswarm.settings import load_settings
-
     if dev_context() is None or (choice() is not None and not dev_chosen().exists()):
         return None
     try:

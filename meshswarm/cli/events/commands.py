@@ -23,6 +23,7 @@ from meshswarm.model.member import MemberRole
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.event_history import Event, asked, changes, concerns, past
 from meshswarm.store.view import Table, View
+lazy from meshswarm.cli.terminal.console import PlainConsole
 
 Show = Callable[["Sequence[Event]"], None]
 """Prints events."""
@@ -261,8 +262,6 @@ def _shower(options: Options) -> Show:
 
 
 def _on_terminal(options: Options, width: int) -> Show:
-    from meshswarm.cli.terminal.console import PlainConsole
-
     lines = EventLines(width, now_ms())
     force = True if options.color is When.ALWAYS else None
     console = PlainConsole(force_terminal=force, highlight=False)

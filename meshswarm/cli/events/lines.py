@@ -2,14 +2,11 @@
 
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING
+
+lazy from rich.text import Text
 
 from meshswarm.cli.terminal.tables import hanging, style_of
-
-if TYPE_CHECKING:
-    from rich.text import Text
-
-    from meshswarm.reports.event_history import Event
+lazy from meshswarm.reports.event_history import Event
 
 NAME_MAX = 32
 """A longer name moves its text to the right."""
@@ -35,8 +32,6 @@ class EventLines:
         return map(self._line, events)
 
     def _line(self, event: Event) -> Text:
-        from rich.text import Text
-
         moment = _moment(event.at_ms)
         time = moment.strftime("%Y-%m-%d %H:%M:%SZ" if self._has_dates else "%H:%M:%SZ")
         kind = f"{event.kind:8}  " if self._width >= ROOMY else ""

@@ -25,6 +25,13 @@ from meshswarm.cli.nodes.new_node import (
     refuse_beside_witness,
 )
 from meshswarm.cli.terminal.options import Seconds, options_of
+lazy from meshswarm.cli.hosts.over_ssh import (
+    Choices,
+    add_node,
+    create_cluster,
+    reboot_cluster,
+    upgrade_cluster,
+)
 
 
 def create(
@@ -67,8 +74,6 @@ def create(
 
     Example: `meshswarm cluster create root@a root@b root@c --docker`
     """
-    from meshswarm.cli.hosts.over_ssh import Choices, create_cluster
-
     chosen = Choices(
         wheels=wheels,
         ssh_config=ssh_config,
@@ -110,8 +115,6 @@ def add(
 
     Example: `meshswarm node add root@d --docker`
     """
-    from meshswarm.cli.hosts.over_ssh import Choices, add_node
-
     if witness:
         refuse_beside_witness(runtime=runtime, docker=docker)
     chosen = Choices(
@@ -154,8 +157,6 @@ def upgrade(
 
     Example: `meshswarm cluster upgrade --dry-run`
     """
-    from meshswarm.cli.hosts.over_ssh import Choices, upgrade_cluster
-
     chosen = Choices(
         wheels=wheels, ssh_config=ssh_config, timeout_s=timeout, yes=yes, dry_run=dry_run
     )
@@ -180,8 +181,6 @@ def reboot(
 
     Example: `meshswarm cluster reboot --if-needed`
     """
-    from meshswarm.cli.hosts.over_ssh import Choices, reboot_cluster
-
     chosen = Choices(
         wheels=None, ssh_config=ssh_config, timeout_s=timeout, yes=yes, dry_run=dry_run
     )

@@ -20,6 +20,8 @@ from meshswarm.model.image_messages import megabytes
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.lookups.images import naming_of, pinned_digests, users_of
 from meshswarm.store.view import Table, View
+lazy from meshswarm.actions.images.push import push_from_node, push_image
+lazy from meshswarm.features.builds.agent.client_engine import use_docker_context
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -63,9 +65,6 @@ def push(
 
     Example: `meshswarm image push app:1`
     """
-    from meshswarm.actions.images.push import push_from_node, push_image
-    from meshswarm.features.builds.agent.client_engine import use_docker_context
-
     if source is None:
         use_docker_context()
     options, rows = options_of(ctx, output), []

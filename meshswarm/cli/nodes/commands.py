@@ -37,6 +37,12 @@ from meshswarm.reports.managers import votes_of
 from meshswarm.reports.plain import plain
 from meshswarm.settings import load_settings
 from meshswarm.store.view import Table, View
+lazy from meshswarm.actions.nodes.availability import relabel, set_availability
+lazy from meshswarm.cli.services.update import spec_edits
+lazy from meshswarm.cli.terminal.progress import act
+lazy from meshswarm.compose.attributes import parse_text
+lazy from meshswarm.node import lifecycle as node
+lazy from meshswarm.node.process_files import die_with_parent
 
 app = typer.Typer(
     no_args_is_help=True, help="Add, join, start, list, label, drain and remove nodes."
@@ -60,11 +66,7 @@ def start(
 
     Example: `meshswarm node start --config /etc/meshswarm/node.toml`
     """
-    from meshswarm.node.process_files import die_with_parent
-
     gc.disable()  # objects made now live as long as the node, which enables it again
-    from meshswarm.node import lifecycle as node
-
     if die_with is not None:
         die_with_parent(die_with)
     raise typer.Exit(node.run(load_settings(settings_file(config), os.environ)))
@@ -130,9 +132,6 @@ def update(
 
     Example: `meshswarm node update n1 --label-add disk=ssd --label-rm old`
     """
-    from meshswarm.actions.nodes.availability import relabel
-    from meshswarm.cli.services.update import spec_edits
-
     options = options_of(ctx, output)
     if not label_add and not label_rm:
         raise typer.BadParameter("nothing to change", param_hint="--label-add, --label-rm")
@@ -201,9 +200,6 @@ def drain(
 
     Example: `meshswarm node drain n2 --deadline 10m`
     """
-    from meshswarm.cli.services.update import spec_edits
-    from meshswarm.compose.attributes import parse_text
-
     limit_s = (
         0.0 if deadline is None else spec_edits.parsed(parse_text.duration, deadline, "--deadline")
     )
@@ -249,9 +245,6 @@ def _set(
     *,
     force: bool = False,
 ) -> None:
-    from meshswarm.actions.nodes.availability import set_availability
-    from meshswarm.cli.terminal.progress import act
-
     action = partial(
         set_availability, names=nodes, availability=Availability(word), drain_s=drain_s
     )

@@ -32,6 +32,8 @@ from meshswarm.formats.pasted_line import JOIN_TOKEN
 from meshswarm.model.joining import JoinAnswer
 from meshswarm.node import joining
 from meshswarm.settings import ClusterSection, PeerRow, load_settings
+lazy from meshswarm.node.roster_file import RosterFile
+lazy from meshswarm.node.start import StoredRoster, addresses_of, start_of
 
 PATIENCE_S = 15.0
 """How long `node join` tries to reach the managers."""
@@ -128,9 +130,6 @@ def join(
 
 def _refuse_second_node(place: Place) -> None:
     """Raise `Conflict` if these settings belong to a node already."""
-    from meshswarm.node.roster_file import RosterFile
-    from meshswarm.node.start import start_of
-
     if place.config.exists():
         settings = load_settings(place.config, os.environ)
         start_of(settings, RosterFile(settings.node.data_dir).load())  # a removed node says so
@@ -147,9 +146,6 @@ def write_member(place: Place, public_key: bytes, address: str, answer: JoinAnsw
 
     :raises MeshswarmError: if a file cannot be written.
     """
-    from meshswarm.node.roster_file import RosterFile
-    from meshswarm.node.start import StoredRoster, addresses_of
-
     roster = answer.roster
     own = PeerRow(name=place.name, public_key=public_key, address=address, role=roster.role)
     managers = [

@@ -31,6 +31,9 @@ from meshswarm.contexts.line import is_node_file
 from meshswarm.model.node import NodeRole
 from meshswarm.node.leave_request import ask_to_leave
 from meshswarm.settings import load_settings
+lazy from meshswarm.actions.hosts.uninstall import pools_left
+lazy from meshswarm.node.roster_file import RosterFile
+lazy from meshswarm.node.start import start_of
 
 WAIT_S = Seconds(120)
 """How long these commands wait by default."""
@@ -116,10 +119,6 @@ def leave(
 
     Example: `meshswarm node leave`
     """
-    from meshswarm.actions.hosts.uninstall import pools_left
-    from meshswarm.node.roster_file import RosterFile
-    from meshswarm.node.start import start_of
-
     options = options_of(ctx, output)
     settings = load_settings(settings_file(config), os.environ)
     own = settings.me

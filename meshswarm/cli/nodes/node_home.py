@@ -9,6 +9,7 @@ from pathlib import Path
 from meshswarm.actions.user_folders import state_home
 from meshswarm.contexts.files import config_home
 from meshswarm.errors import MeshswarmError, NotFound
+lazy from meshswarm.agent.host_facts import addresses_towards
 
 SYSTEM_FOLDER = Path("/etc/meshswarm")
 
@@ -58,8 +59,6 @@ def settings_file(config: Path | None) -> Path:
 def own_address(towards: Iterable[str] = ()) -> str | None:
     """Return the address from which this host reaches the `towards` (`IP:PORT`), or else its
     default gateway. Return None if there is no route. Nothing is sent."""
-    from meshswarm.agent.host_facts import addresses_towards
-
     gateway = default_gateway(ROUTES.read_text(encoding="ascii")) if ROUTES.exists() else None
     others = list(towards) or ([f"{gateway}:{PORT}"] if gateway else [])
     return next(iter(addresses_towards(others)), None)

@@ -12,6 +12,7 @@ from meshswarm.actions.hosts.layout import example_text, own_program, unit_text
 from meshswarm.cli.terminal.messages import say
 from meshswarm.errors import MeshswarmError
 from meshswarm.settings import load_settings
+lazy from meshswarm.node import lifecycle as node
 
 SYSTEMD = Path("/run/systemd/system")
 """Exists while systemd manages the host (sd_booted(3))."""
@@ -37,8 +38,6 @@ def start_here(config: Path, *, no_start: bool) -> None:
         say("The node runs as the service meshswarm: `systemctl status meshswarm`")
     else:
         say(f"The node runs here until you press Ctrl-C. Later, start it with: {command}")
-        from meshswarm.node import lifecycle as node
-
         raise SystemExit(node.run(load_settings(config, os.environ)))
 
 

@@ -23,6 +23,8 @@ from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.wording import instant
 from meshswarm.store.lookups.names import meant
 from meshswarm.store.view import Table, View
+lazy from meshswarm.actions.autoscaling import put_pool, remove_pool
+lazy from meshswarm.cli.pools.settings import Flags, spec_of
 
 Name = Annotated[
     str | None,
@@ -134,9 +136,6 @@ def autoscale(
 
     Example: `meshswarm node autoscale burst --provider /opt/provider --max 5 --cpus 4 --memory 8G`
     """
-    from meshswarm.actions.autoscaling import put_pool, remove_pool
-    from meshswarm.cli.pools.settings import Flags, spec_of
-
     flags = Flags(
         provider=provider,
         min_nodes=min_nodes,

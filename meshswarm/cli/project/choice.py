@@ -18,6 +18,7 @@ from meshswarm.model.node import Node
 from meshswarm.model.service import Service
 from meshswarm.store.lookups.names import may_be_chance, no_stack
 from meshswarm.store.view import Table, View
+lazy from meshswarm.actions.services.stopping import set_grace
 
 SomeServices = Annotated[
     list[str] | None,
@@ -110,6 +111,4 @@ def volume_meant(options: Options, text: str) -> str:
 def give_grace(options: Options, names: Sequence[str], grace_s: float | None) -> None:
     """Carry out the option `-t` for the tasks of these services, if it was given."""
     if grace_s is not None:
-        from meshswarm.actions.services.stopping import set_grace  # slow to import
-
         ask(options, lambda client: set_grace(client, names, grace_s, tell=options.on_notice))

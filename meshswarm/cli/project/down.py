@@ -26,6 +26,7 @@ from meshswarm.store.lookups import git
 from meshswarm.store.lookups.disks import TABLES
 from meshswarm.store.versions import WITH_SAFE_DEFAULTS, is_earlier
 from meshswarm.store.view import Table, View
+lazy from meshswarm.actions.stacks.project import find_project, load_with
 
 
 def down(
@@ -102,8 +103,6 @@ def _meant(view: View, stack: str, name: str) -> str:
     deployed = {one.spec.name for one in view.services_of(stack)}
     if found := deployed & {name, f"{stack}_{name}"}:
         return max(found, key=len)
-    from meshswarm.actions.stacks.project import find_project, load_with  # slow to import
-
     (full,) = selected(load_with(find_project(name=stack), [name]).spec, [name], with_needed=False)
     if full in view.job_ids:
         raise Conflict(f"{full} is a job, not a service", hint=f"meshswarm job rm {full}")

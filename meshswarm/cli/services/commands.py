@@ -32,6 +32,9 @@ from meshswarm.cli.terminal.output import Listing, show_document
 from meshswarm.client import Client
 from meshswarm.model.task import Task
 from meshswarm.store.view import Table, View
+lazy from meshswarm.actions.services import verbs
+lazy from meshswarm.actions.waiting.wait import TABLES
+lazy from meshswarm.cli.terminal.progress import act
 
 app = typer.Typer(no_args_is_help=True, help="List, update, scale and remove services.")
 
@@ -83,8 +86,6 @@ def inspect(ctx: typer.Context, service: Service, output: Output = None) -> None
 
     Example: `meshswarm service inspect shop_web -o json`
     """
-    from meshswarm.actions.waiting.wait import TABLES
-
     options = options_of(ctx, output)
     view = ask(options, lambda client: client.read(*TABLES, Table.STACKS))
     note_guess(service, found := view.find_service(full_name(view, service)))
@@ -145,9 +146,6 @@ def scale(
 
     Example: `meshswarm service scale shop_web=5 shop_api=2`, `meshswarm scale web=3`
     """
-    from meshswarm.actions.services import verbs
-    from meshswarm.cli.terminal.progress import act
-
     wanted = [split_count(text, "SERVICE=N", "SERVICE=N") for text in counts]
     names = resolved(options_of(ctx), *(name for name, _ in wanted))
     wanted = [(name, count) for name, (_, count) in zip(names, wanted, strict=True)]
@@ -172,9 +170,6 @@ def rm(
 
     Example: `meshswarm service rm shop_web`
     """
-    from meshswarm.actions.services import verbs
-    from meshswarm.cli.terminal.progress import act
-
     wait_s = None if detach else timeout
     services = resolved(options_of(ctx), *services)
     act(options_of(ctx, output), partial(verbs.remove, names=services, wait_s=wait_s))

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import groupby
-from typing import TYPE_CHECKING, Annotated, Any, cast
+from typing import Annotated, Any, cast
 
 import typer
 
@@ -38,8 +38,7 @@ from meshswarm.reports.why_job import why_job
 from meshswarm.store.handlers.services import is_of_job
 from meshswarm.store.view import View
 
-if TYPE_CHECKING:
-    LastLines = dict[TaskId, list[str]]
+type LastLines = dict[TaskId, list[str]]
 
 MAX_READ = 3
 """The number of slots whose last lines are read."""

@@ -31,6 +31,8 @@ from meshswarm.client import Client
 from meshswarm.model.task import Task
 from meshswarm.store.lookups.names import no_stack
 from meshswarm.store.view import Table, View
+lazy from meshswarm.actions.services import verbs
+lazy from meshswarm.cli.terminal.progress import act
 
 app = typer.Typer(
     no_args_is_help=True, help="List, roll back and remove stacks; show their tasks and logs."
@@ -126,9 +128,6 @@ def rm(
 
     Example: `meshswarm stack rm shop`
     """
-    from meshswarm.actions.services import verbs
-    from meshswarm.cli.terminal.progress import act
-
     if not stacks and sys.stdin.isatty():
         view = ask(options_of(ctx), lambda client: client.read(Table.STACKS))
         stacks = [stack_of(view, folder_of())]

@@ -43,6 +43,8 @@ from meshswarm.formats.wording import count
 from meshswarm.model.resolve import Resolve
 from meshswarm.reports.plain import plain
 from meshswarm.store.view import View
+lazy from meshswarm.actions.stacks.dry_run import Planned
+lazy from meshswarm.actions.stacks.dry_run import dry_run as try_out
 
 Replace = Annotated[
     bool,
@@ -140,9 +142,6 @@ def show_changes(options: Options, loaded: Loaded, choices: Choices) -> None:
 
     Without a cluster, print what the file describes.
     """
-    from meshswarm.actions.stacks.dry_run import Planned
-    from meshswarm.actions.stacks.dry_run import dry_run as try_out  # loads the forecast
-
     if choices.rehearses:
         raise typer.BadParameter("--dry-run runs nothing; use `meshswarm plan --rehearse`")
     if options.wants_document:

@@ -26,6 +26,7 @@ from meshswarm.mesh.peers import Lane
 from meshswarm.model.pipe import PipeKind, PipeRequest
 from meshswarm.model.task import Task
 from meshswarm.store.view import Table, View
+lazy from meshswarm.cli.tasks.run_choice import task_for_run
 
 TABLES = (*names.TABLES, Table.TASKS, Table.NODES)
 
@@ -229,8 +230,6 @@ def run(
     if changes["entrypoint"] == () and not command:
         raise typer.BadParameter("an empty entrypoint needs a command", param_hint="--entrypoint")
     request = _request(flags, kind=PipeKind.ONE_OFF, argv=tuple(command or ()), **changes)
-
-    from meshswarm.cli.tasks.run_choice import task_for_run  # loads the Compose reader
 
     async def work(client: Client) -> int:
         async with task_for_run(client, target, request, no_deps=no_deps, build=build) as found:

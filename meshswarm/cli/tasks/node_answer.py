@@ -12,6 +12,7 @@ from meshswarm.errors import Conflict
 from meshswarm.model.pipe import PipeRequest
 from meshswarm.model.task import Task
 from meshswarm.store.view import View
+lazy from meshswarm.store.versions import is_earlier
 
 
 @asynccontextmanager
@@ -23,13 +24,11 @@ async def pipe_to(
     :raises Unavailable: if the task's node does not answer.
     """
     name = label(view, task)
-    if any(request.release) and task.node_id and (node := view.nodes.get(task.node_id)):
-        from meshswarm.store.versions import is_earlier
-
-        if is_earlier(node, request.release):
-            release = node.description.meshswarm_version
-            message = f"node {node.name} runs release {release}, which cannot do this for {name}"
-            raise Conflict(message, hint="meshswarm cluster upgrade")
+    node = view.nodes.get(task.node_id) if task.node_id else None
+    if any(request.release) and node and is_earlier(node, request.release):
+        release = node.description.meshswarm_version
+        message = f"node {node.name} runs release {release}, which cannot do this for {name}"
+        raise Conflict(message, hint="meshswarm cluster upgrade")
     async with AsyncExitStack() as stack:
         async with answer_of_node(client, task, name, cannot=f"{name} cannot be reached: "):
             pipe = await stack.enter_async_context(client.pipe(task.id, request))

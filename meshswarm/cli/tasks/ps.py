@@ -29,6 +29,7 @@ from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.lookups.names import no_stack
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.view import Table, View
+lazy from meshswarm.cli.tasks.waiting_sidecars import lack_tasks, placeholders
 
 Every = Annotated[
     bool | None,
@@ -144,13 +145,10 @@ def show_tasks(
 
     async def make(client: Client, view: View) -> Listing:
         awaited: list[Task] = []
-        if scope is task_list.Scope.NOW and sidecars(view):
-            # Only sidecars need the scheduler, which is slow to import and reads more tables.
-            from meshswarm.cli.tasks.waiting_sidecars import lack_tasks, placeholders
-
-            if lack_tasks(view, sidecars(view)):
-                view = await client.read()
-                awaited += placeholders(view, sidecars(view))
+        # Only sidecars need the scheduler, which is slow to import and reads more tables.
+        if scope is task_list.Scope.NOW and sidecars(view) and lack_tasks(view, sidecars(view)):
+            view = await client.read()
+            awaited += placeholders(view, sidecars(view))
         return task_list.tasks(view, choose(view), now_ms(), scope, awaited)
 
     show_list(options, (*task_list.TABLES, *tables), make, filters=filters, watch=watch)

@@ -4,7 +4,7 @@ If the cluster cannot be asked, nothing is printed: a prompt is no place for err
 """
 
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TYPE_CHECKING
+lazy import asyncio
 
 import typer
 
@@ -12,11 +12,12 @@ from meshswarm.cli.contexts.connection import connect
 from meshswarm.cli.terminal.options import Options
 from meshswarm.contexts.files import everything, file_named
 from meshswarm.errors import MeshswarmError
-
-if TYPE_CHECKING:
-    from meshswarm.client import Client
-    from meshswarm.store.view import View
-
+lazy from meshswarm.actions.task_selector import label
+lazy from meshswarm.client import Client
+lazy from meshswarm.model.file import FileKind
+lazy from meshswarm.model.member import MemberRole
+lazy from meshswarm.model.task import TaskState
+lazy from meshswarm.store.view import Table, View
 
 PATIENCE_S = 1.0
 """The longest time for which completion may delay the prompt."""
@@ -49,8 +50,6 @@ def complete_node(ctx: typer.Context, incomplete: str) -> list[str]:
 
 def complete_client(ctx: typer.Context, incomplete: str) -> list[str]:
     """Return the clients whose names begin with `incomplete`."""
-    from meshswarm.model.member import MemberRole
-
     members = _view(ctx, "members").members.values()
     clients = [one for one in members if one.role is MemberRole.CLIENT and not one.is_removed]
     return _beginning(incomplete, (one.name for one in clients if not one.is_root))
@@ -69,9 +68,6 @@ def complete_service_or_job(ctx: typer.Context, incomplete: str) -> list[str]:
 
 def complete_task(ctx: typer.Context, incomplete: str) -> list[str]:
     """Return the services, slots and ids of running tasks that begin with `incomplete`."""
-    from meshswarm.actions.task_selector import label
-    from meshswarm.model.task import TaskState
-
     view = _view(ctx, "services", "tasks", "nodes")
     running = [t for t in view.tasks.values() if t.status.state is TaskState.RUNNING]
     slots = {label(view, task) for task in running}
@@ -106,8 +102,6 @@ def complete_file(ctx: typer.Context, incomplete: str) -> list[str]:
     kind = ctx.parent.info_name if ctx.parent is not None else None
 
     async def names(client: Client) -> list[str]:
-        from meshswarm.model.file import FileKind
-
         return [row.name for row in await client.files(FileKind(kind))]
 
     return _beginning(incomplete, _asked(ctx, names) or ())
@@ -115,15 +109,11 @@ def complete_file(ctx: typer.Context, incomplete: str) -> list[str]:
 
 def _view(ctx: typer.Context, *tables: str) -> View:
     """Return these tables, or empty ones if the cluster does not answer at once."""
-    from meshswarm.store.view import Table, View
-
     return _asked(ctx, lambda client: client.read(*map(Table, tables))) or View()
 
 
 def _asked[T](ctx: typer.Context, work: Callable[[Client], Awaitable[T]]) -> T | None:
     """Return the result of `work`, or None if the cluster does not answer at once."""
-    import asyncio
-
     options = ctx.find_object(Options)
     context: str | None = ctx.find_root().params.get("context")
     reach = connect if options is None else options.connect

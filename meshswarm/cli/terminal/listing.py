@@ -5,10 +5,11 @@ A filter names a key of the rows, as in JSON: `state=running`, `node!=n1`, `labe
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing, contextmanager
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 from attrs import evolve, frozen
+lazy from rich.live import Live
 
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.options import Format, Options, Output, Stale, When, options_of
@@ -23,10 +24,10 @@ from meshswarm.cli.terminal.output import (
     show_json_line,
     terminal_width,
 )
-
-if TYPE_CHECKING:
-    from meshswarm.client import Client
-    from meshswarm.store.view import Table, View
+lazy from meshswarm.cli.terminal.console import PlainConsole
+lazy from meshswarm.cli.terminal.key_value_options import split_pair
+lazy from meshswarm.client import Client
+lazy from meshswarm.store.view import Table, View
 
 Filters = Annotated[
     list[str] | None,
@@ -83,8 +84,6 @@ def parse_filters(texts: Sequence[str] | None) -> tuple[Filter, ...]:
     """Parse the values of `--filter`; raise a usage error for a text that is not KEY=VALUE."""
     if not texts:
         return ()
-    from meshswarm.cli.terminal.key_value_options import split_pair
-
     found = []
     for text in texts:
         key, value = split_pair(text, "KEY=VALUE", "--filter")
@@ -193,10 +192,6 @@ def _drawing(options: Options) -> Iterator[Callable[[Listing], None]]:
     if terminal_width(options) is None or options.format not in (Format.TABLE, Format.WIDE):
         yield Changes(options)
         return
-    from rich.live import Live
-
-    from meshswarm.cli.terminal.console import PlainConsole
-
     is_wide = options.format is Format.WIDE
     console = PlainConsole(color_system=None if options.color is When.NEVER else "auto")
     with Live(console=console, auto_refresh=False) as live:

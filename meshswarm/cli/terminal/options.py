@@ -4,7 +4,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from enum import Enum
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, cast
+from typing import Annotated, cast
+lazy import asyncio
 
 import typer
 from attrs import evolve, frozen
@@ -12,9 +13,12 @@ from attrs import evolve, frozen
 from meshswarm.actions.events import Tell
 from meshswarm.cli.terminal.messages import say_notice
 from meshswarm.errors import first_of
+lazy from meshswarm.cli.contexts.old_state import OldState
+lazy from meshswarm.client import Client
+lazy from meshswarm.compose.attributes.parse_text import duration
+lazy from meshswarm.compose.diagnostics import Unfit
 
-if TYPE_CHECKING:
-    from meshswarm.client import Client
+type Connect = Callable[[Path | None], AbstractAsyncContextManager[Client]]
 
 
 class Format(Enum):
@@ -39,7 +43,7 @@ class When(Enum):
 class Options:
     """The options before the name of the command, and the function that connects to the cluster."""
 
-    connect: Callable[[Path | None], AbstractAsyncContextManager[Client]]
+    connect: Connect
     """Takes the context file, or None for the default one, and returns a client of that cluster."""
     context: Path | None = None
     format: Format = Format.TABLE
@@ -58,13 +62,10 @@ class Options:
 
     def ask[T](self, work: Callable[[Client], Awaitable[T]]) -> T:
         """Connect to the cluster, and return the result of `work`."""
-        import asyncio
 
         async def session() -> T:
             async with self.connect(self.context) as client:
                 if self.stale:
-                    from meshswarm.cli.contexts.old_state import OldState
-
                     client = cast("Client", OldState(client))
                 return await work(client)
 
@@ -111,9 +112,6 @@ def seconds_of(text: str) -> float:
 
     :raises typer.BadParameter: if the text is neither, or negative.
     """
-    from meshswarm.compose.attributes.parse_text import duration
-    from meshswarm.compose.diagnostics import Unfit
-
     try:
         number = float(text)
     except ValueError:

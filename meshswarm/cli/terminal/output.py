@@ -9,17 +9,18 @@ import os
 import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, assert_never
+from typing import assert_never
 
 from attrs import frozen
+lazy from rich.console import Console, ConsoleOptions, RenderResult
 
 from meshswarm.cli.terminal.messages import is_unicode, say
 from meshswarm.cli.terminal.options import Format, Options, When
 from meshswarm.cli.terminal.plain_streams import unfiltered
 from meshswarm.formats.plain_text import plain_line, plain_text
-
-if TYPE_CHECKING:
-    from rich.console import Console, ConsoleOptions, RenderResult
+lazy from meshswarm.cli.terminal.console import PlainConsole
+lazy from meshswarm.cli.terminal.tables import table_text
+lazy from meshswarm.cli.terminal.yaml_documents import write_yaml
 
 Row = Mapping[str, object]
 """An object for programs. Its keys are documented, and never renamed or removed."""
@@ -93,8 +94,6 @@ def show_document(options: Options, document: object) -> None:
     if options.format is Format.JSON:
         print(_json(document, indent=2))
         return
-    from meshswarm.cli.terminal.yaml_documents import write_yaml
-
     write_yaml(document, unfiltered(sys.stdout), is_unicode=is_unicode(sys.stdout))
 
 
@@ -148,9 +147,6 @@ def _print_table(options: Options, listing: Listing) -> None:
         say(listing.if_empty)
         return
     if width is not None:
-        from meshswarm.cli.terminal.console import PlainConsole
-        from meshswarm.cli.terminal.tables import table_text
-
         is_wide = options.format is Format.WIDE
         columns, rows = columns_of(listing, wide=is_wide), cells(listing, wide=is_wide)[1]
         text = table_text(columns, rows, width, keep_all=is_wide)
@@ -184,8 +180,6 @@ class Drawn:
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
         """Yield the table for the available width."""
-        from meshswarm.cli.terminal.tables import table_text
-
         yield table_text(self._columns, self._rows, options.max_width, keep_all=self._wide)
 
 

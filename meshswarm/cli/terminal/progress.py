@@ -5,9 +5,14 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 import typer
+lazy from rich.console import Group, RenderableType
+lazy from rich.live import Live
+lazy from rich.progress_bar import ProgressBar
+lazy from rich.table import Table
+lazy from rich.text import Text
 
 from meshswarm.actions.events import Accepted, Event, Notice, Progress, Tell, WaitEnded
 from meshswarm.actions.waiting import wait as waiting
@@ -21,9 +26,7 @@ from meshswarm.cli.terminal.output import show
 from meshswarm.cli.terminal.rows import effects
 from meshswarm.client import Client
 from meshswarm.formats.text_codes import TO_REVISION
-
-if TYPE_CHECKING:
-    from rich.console import RenderableType
+lazy from meshswarm.cli.terminal.console import PlainConsole
 
 BAR_WIDTH = 24
 
@@ -96,10 +99,6 @@ def reporting(options: Options) -> Iterator[Report]:
     if not is_live:
         yield _line_report()
         return
-    from rich.live import Live
-
-    from meshswarm.cli.terminal.console import PlainConsole
-
     began_s = time.monotonic()
     with Live(console=PlainConsole(stderr=True), auto_refresh=False) as live:
         yield lambda slots: live.update(drawn(slots, time.monotonic() - began_s), refresh=True)
@@ -117,11 +116,6 @@ def _line_report() -> Report:
 
 def drawn(slots: Sequence[SlotProgress], passed_s: float) -> RenderableType:
     """Return a bar for each service, then the problems of single slots, then the total."""
-    from rich.console import Group
-    from rich.progress_bar import ProgressBar
-    from rich.table import Table
-    from rich.text import Text
-
     services = services_of(slots)
     shown = sorted(services, key=lambda service: service.is_done)[:SERVICES_MAX]
     table = Table.grid(padding=(0, 2, 0, 0))

@@ -9,12 +9,11 @@ import functools
 import re
 import textwrap
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from attrs import frozen
-
-if TYPE_CHECKING:
-    from rich.text import Text
+lazy from rich.cells import cell_len
+lazy from rich.text import Span, Text
 
 GAP = 2
 """The number of spaces between two columns."""
@@ -137,8 +136,6 @@ def table_text(
     keep_all: bool = False,
 ) -> Text:
     """Return the fitted table with colours, without a line end after its last row."""
-    from rich.text import Span, Text
-
     chosen = fit(columns, rows, width, keep_all=keep_all, length=_length)
     sizes = _sizes(columns, rows, _length)
     indent = " " * min(sizes[chosen.beside[0]] + GAP, INDENT_MAX)
@@ -176,8 +173,6 @@ def _length(text: str) -> int:
     """Return how many cells of the terminal the text takes."""
     if text.isascii():
         return len(text)
-    from rich.cells import cell_len
-
     return cell_len(text)
 
 

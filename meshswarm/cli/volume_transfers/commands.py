@@ -19,6 +19,7 @@ from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeT
 from meshswarm.store.lookups.standby import sorted_sets
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import Table, View
+lazy from meshswarm.actions.standby.takeovers import switched
 
 Volume = Annotated[
     str, typer.Argument(metavar="VOLUME", help="The volume's name, as `volume ls` shows it.")
@@ -120,8 +121,6 @@ async def moves(client: Client, view: View) -> Listing:
 
 def _set_row(view: View, row: VolumeSet) -> dict[str, object] | None:
     """Return the move of a volume group that is under way, as a transfer."""
-    from meshswarm.actions.standby.takeovers import switched
-
     step = row.takeover if row.takeover and row.takeover.kind is TakeoverKind.PLANNED else None
     if not row.names or (target := step.target if step else row.moves_to) is None:
         return None

@@ -13,6 +13,8 @@ from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.options import Output, Stale, options_of
 from meshswarm.store.lookups.disks import TABLES
 from meshswarm.store.view import Table
+lazy from meshswarm.actions.volumes import survey
+lazy from meshswarm.cli.terminal.progress import act
 
 app = typer.Typer(
     no_args_is_help=True,
@@ -85,9 +87,6 @@ def forget(
 
     Example: `meshswarm volume forget shop_data --node n1`
     """
-    from meshswarm.actions.volumes import survey
-    from meshswarm.cli.terminal.progress import act
-
     action = partial(survey.forget, volumes=volumes, nodes=node, force=force)
     act(options_of(ctx, output), action, "meshswarm volume ls")
 

@@ -5,8 +5,6 @@ may change nothing else. Only admins may use them for other clients.
 """
 
 import asyncio
-import importlib
-from typing import TYPE_CHECKING
 
 from meshswarm.cluster.change_feed import ChangeFeed
 from meshswarm.cluster.consensus.proposals import Proposals
@@ -22,10 +20,7 @@ from meshswarm.store import log_entry
 from meshswarm.store.commands import encode_command
 from meshswarm.store.topics.credentials import EndCredentials, PutCredential
 from meshswarm.store.view import Table
-
-if TYPE_CHECKING:
-    from meshswarm.cluster.clients.http_authority import Authority
-
+lazy from meshswarm.cluster.clients.http_authority import Authority
 
 PUT, END, SIGN = "credential.put", "credential.end", "credential.sign"
 
@@ -54,9 +49,8 @@ class HttpAccess:
         """Return the cluster's certificate authority. Raises `Unavailable` without its key."""
         if self._authority is None:
             seed = await self._encryption.derived(b"http authority")
-            name = "meshswarm.cluster.clients.http_authority"  # its library takes long to load
-            module = await asyncio.to_thread(importlib.import_module, name)
-            self._authority = module.Authority(seed)
+            await asyncio.to_thread(lambda: Authority)  # the import would hold the loop
+            self._authority = Authority(seed)
         return self._authority
 
     async def _change[C: (PutCredential, EndCredentials)](

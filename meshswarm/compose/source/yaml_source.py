@@ -14,6 +14,8 @@ from typing import Any
 
 import yaml
 from attrs import evolve, field, frozen
+lazy from ruamel.yaml import YAML
+lazy from ruamel.yaml.error import MarkedYAMLError, YAMLError
 
 from meshswarm.compose.diagnostics import FileReport, Report
 from meshswarm.compose.source import scalars
@@ -240,9 +242,6 @@ def _events(text: str) -> Iterator[Any]:
 
 
 def _thorough_events(text: str) -> Iterator[Any]:
-    from ruamel.yaml import YAML  # most files never need it
-    from ruamel.yaml.error import MarkedYAMLError, YAMLError
-
     try:
         yield from YAML(typ="safe", pure=True).parse(text)
     except MarkedYAMLError as error:

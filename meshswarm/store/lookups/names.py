@@ -1,6 +1,7 @@
 """Find a row by the beginning of its id, and suggest names that resemble an unknown one."""
 
 from collections.abc import Iterable
+lazy from difflib import get_close_matches
 
 from meshswarm.errors import Conflict, NotFound
 from meshswarm.ids import TaskId
@@ -16,8 +17,6 @@ SURE_ID_LENGTH = 4
 
 def meant(text: str, names: Iterable[str], listing: str) -> str:
     """Return a hint with the names that resemble the unknown one, if there are any."""
-    from difflib import get_close_matches  # only for errors
-
     known = sorted(names)
     near = [name for name in known if name.endswith(f"_{text}")][:3]
     near = near or get_close_matches(text, known, n=3, cutoff=0.75)

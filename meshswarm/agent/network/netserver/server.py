@@ -11,7 +11,6 @@ import time
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from meshswarm.agent import host_claims
 from meshswarm.agent.network.netserver import messages, sockets, tcp, udp
@@ -23,9 +22,7 @@ from meshswarm.agent.network.netserver.targets import Targets
 from meshswarm.formats import codec
 from meshswarm.model.network import Protocol
 from meshswarm.network.served import Dialing, Forward, Served
-
-if TYPE_CHECKING:
-    from meshswarm.agent.network.netserver.resolver import Resolver
+lazy from meshswarm.agent.network.netserver.resolver import Resolver
 
 log = logging.getLogger(__name__)
 
@@ -108,9 +105,6 @@ class Ports:
         if self._resolver is None:
             if not served.zones:
                 return {}
-            # The DNS library takes time and memory that a mere forwarder can save.
-            from meshswarm.agent.network.netserver.resolver import Resolver
-
             self._resolver = Resolver(self._group)
         self._resolver.change(served)
         protocols = (Protocol.UDP, Protocol.TCP) if served.zones else ()

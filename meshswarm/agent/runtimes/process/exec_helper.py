@@ -11,10 +11,7 @@ import json
 import os
 import sys
 import termios
-
-TYPE_CHECKING = False  # type checkers know the name; `typing` itself costs 5 ms
-if TYPE_CHECKING:
-    from typing import Any
+lazy from typing import Any
 
 sys.path.append(__file__.rsplit("/", 5)[0])  # `-I` leaves us only the standard library
 

@@ -26,12 +26,10 @@ import sys
 
 sys.path.append(__file__.rsplit("/", 5)[0])  # `-I` leaves us only the standard library
 
+lazy from collections.abc import Mapping
+
 from meshswarm.agent.runtimes.process.launch_steps import become, execute, find
 from meshswarm.formats.linux_calls import pidfd_open
-
-TYPE_CHECKING = False  # type checkers know the name; `typing` itself costs 5 ms
-if TYPE_CHECKING:
-    from collections.abc import Mapping
 
 GIVEN = ("launch", "life", "stdout", "stderr", "begun")
 """The descriptors of a request: what to execute, where to write events, both outputs, and a pipe.

@@ -8,10 +8,7 @@ import contextlib
 import errno
 import os
 import signal
-
-TYPE_CHECKING = False  # type checkers know the name; `typing` itself costs 5 ms
-if TYPE_CHECKING:
-    from typing import Any
+lazy from typing import Any
 
 
 def find(command: str, path: str) -> str:

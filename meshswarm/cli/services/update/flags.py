@@ -5,12 +5,12 @@ additions.
 """
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
-if TYPE_CHECKING:
-    from meshswarm.cli.services.update.spec_edits import Edit
+lazy from meshswarm.cli.services.update.flag_edits import EDITS
+lazy from meshswarm.cli.services.update.spec_edits import Edit
 
 
 def _option(kind: Any, help_: str, metavar: str | None = None, *names: str, **more: Any) -> Any:
@@ -246,7 +246,5 @@ def edits(given: Mapping[str, Any]) -> list[Edit]:
     if given.get("no_healthcheck") and checks:
         option = "--" + checks[0].replace("_", "-")
         raise typer.BadParameter(f"does not go with {option}", param_hint="--no-healthcheck")
-    from meshswarm.cli.services.update.flag_edits import EDITS
-
     assert EDITS.keys() == OPTIONS.keys(), f"one edit an option: {EDITS.keys() ^ OPTIONS.keys()}"
     return [EDITS[name](given[name]) for name in OPTIONS if given.get(name) is not None]

@@ -24,6 +24,7 @@ from meshswarm.store.lookups.alerts import queue_of
 from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.topics.alerts import RecordDelivery
 from meshswarm.store.view import Table, View
+lazy from meshswarm.cluster.outbound.webhook import post
 
 log = logging.getLogger("meshswarm.alerts")
 
@@ -178,8 +179,6 @@ class Notifier:
             async with asyncio.timeout(DELIVERY_S):
                 if receiver.kind is ReceiverKind.COMMAND:
                     return await command.run(target.split("\0"), body_for(Payload.JSON))
-                from meshswarm.cluster.outbound.webhook import post  # most managers never need h11
-
                 webhook = webhook_of(target)
                 return await post(webhook, body_for(webhook.payload))
         except TimeoutError:

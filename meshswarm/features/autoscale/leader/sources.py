@@ -37,6 +37,7 @@ from meshswarm.model.task_load import (
 )
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
+lazy from meshswarm.features.autoscale.leader.prometheus import query
 
 ANSWER_S = USAGE_S + 1.0
 """How long a node may take to answer."""
@@ -126,10 +127,6 @@ class PrometheusSource(_AmountSource):
         super().__init__(Metric.PROMETHEUS, NUMBER_S)
 
     async def _amount(self, view: View, service_id: ServiceId, target: Target) -> float:
-        from meshswarm.features.autoscale.leader.prometheus import (
-            query,  # most managers never need h11
-        )
-
         text = await query(target.url, target.query)
         return _amount_of(text, f"the query gave {text!r:.60}, which")
 

@@ -36,6 +36,8 @@ from meshswarm.model.build import (
     name_on_node,
 )
 from meshswarm.model.service import RuntimeKind
+lazy from meshswarm.agent.runtimes.docker.engine.clients import trim_build_cache
+lazy from meshswarm.features.builds.agent.engine_build import EngineBuild, node_engine
 
 log = logging.getLogger(__name__)
 
@@ -86,8 +88,6 @@ class BuildServer:
             yield Chunk({"upload": token})
             await _received(upload)
             log.info("building image=%r stack=%r", asked.recipe.names[0], asked.stack)
-            from meshswarm.features.builds.agent.engine_build import EngineBuild, node_engine
-
             clients = await self._engine.run(node_engine, self._settings.docker_host, ENGINE_S)
             with closing(clients):
                 build = EngineBuild(clients.questions, recipe, upload.file, asked.logins)
@@ -106,8 +106,6 @@ class BuildServer:
                 await self._disk.finish(upload.file.close)
 
     async def _trim_cache(self, api: Any) -> None:
-        from meshswarm.agent.runtimes.docker.engine.clients import trim_build_cache
-
         try:
             await self._engine.run(
                 trim_build_cache, api, self._settings.build_cache_bytes, ENGINE_S

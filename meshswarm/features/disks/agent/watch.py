@@ -4,7 +4,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from attrs import evolve
 
@@ -18,10 +18,10 @@ from meshswarm.mesh.node_links import serve_call, serve_stream
 from meshswarm.model.ailment import Ailment, AilmentKind
 from meshswarm.model.disk_use import BUILD_CACHE_METHOD, LIST_METHOD, REMOVE_METHOD, images_of
 from meshswarm.model.node import NodeDescription
-
-if TYPE_CHECKING:
-    from meshswarm.agent.runtimes.docker.runtime import DockerRuntime
-    from meshswarm.features.disks.agent.engine_storage import EngineStorage
+lazy from meshswarm.agent.runtimes.docker.containers.spec import own_labels
+lazy from meshswarm.agent.runtimes.docker.runtime import DockerRuntime
+lazy from meshswarm.features.disks.agent.engine_storage import EngineStorage
+lazy from meshswarm.features.disks.agent.inventory import Inventory
 
 log = logging.getLogger(__name__)
 
@@ -58,10 +58,6 @@ class DiskWatch:
 
     def serve(self, endpoint: Endpoint, runtime: Runtime, host: str, me: AgentIdentity) -> None:
         """Watch the disk of the Docker runtime too, and answer requests about its storage."""
-        from meshswarm.agent.runtimes.docker.containers.spec import own_labels
-        from meshswarm.features.disks.agent.engine_storage import EngineStorage
-        from meshswarm.features.disks.agent.inventory import Inventory
-
         cast("DockerRuntime", runtime).guard_pulls(self._space.require, self._space.sync_images)
         storage = self._storage = EngineStorage(host, own_labels(me.cluster_id, me.node_id))
         inventory = Inventory(storage, runtime, self._records, me.name, self._space.outdated.set)

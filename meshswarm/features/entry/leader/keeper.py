@@ -43,6 +43,7 @@ from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.topics.entry import ForgetCertificate, PutAcmeAccount, PutCertificate
 from meshswarm.store.versions import WITH_VITALS, managers_know
 from meshswarm.store.view import View
+lazy from meshswarm.entry.own_certificates import checked_certificate
 
 log = logging.getLogger("meshswarm.certificates")
 
@@ -123,8 +124,6 @@ class CertificateKeeper:
 
     async def _read_own(self, view: View, name: str, routers: Mapping[str, Router]) -> None:
         """Copy a certificate from its secrets if they have changed. A bad one replaces nothing."""
-        from meshswarm.entry.own_certificates import checked_certificate  # slow to import
-
         names, row = routers[name].secrets, view.certificates.get(name) or Certificate(name=name)
         secrets = [view.secrets[one] for one in names if one in view.secrets]
         others = names_of_others(routers, view.certificates, names)

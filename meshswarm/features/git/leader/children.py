@@ -16,6 +16,7 @@ from meshswarm.mesh import keys
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.git import Folder, GitSource, Reading, SyncOutcome
+lazy from meshswarm.formats.age_keys import identity_of
 
 PROGRAM = (sys.executable, "-P", "-m", "meshswarm.children.git")
 
@@ -101,8 +102,6 @@ class Children:
         take: Take,
         acting: Acting | None,
     ) -> None:
-        from meshswarm.formats.age_keys import identity_of  # it loads a large library
-
         identity = identity_of(await age_seed(self._manager.encryption, source.spec))
         order = {**order, "root": str(root), "identity": identity}
         try:

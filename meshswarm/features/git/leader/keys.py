@@ -17,6 +17,7 @@ from meshswarm.mesh.requests import Chunk, Reply, Request
 from meshswarm.model.git import SEALED_LOGIN, GitSource, Login, SealedLogin, SourceSpec
 from meshswarm.model.git_messages import KEYS, LOGIN, PORT, HookPort, Keys, LoginRequest
 from meshswarm.store.lookups.git import find_source
+lazy from meshswarm.formats.age_keys import recipient_of
 
 AGE, FINGERPRINTS, WEBHOOKS = b"git age", b"git fingerprints", b"git webhooks"
 """The purposes for `SecretEncryption.derived`."""
@@ -57,8 +58,6 @@ def serve_git_keys(manager: ManagerNode, endpoint: Endpoint, port: HookPort) -> 
             yield Chunk(None, (codec.encode(sealed),))
 
     async def keys(request: Request) -> Reply:
-        from meshswarm.formats.age_keys import recipient_of  # it loads a large library
-
         secret, spec = "", None
         if name := codec.structure(request.body, str):
             source = find_source(await manager.proposals.read(), name)

@@ -3,6 +3,9 @@
 import hashlib
 from base64 import b64decode, b64encode
 
+lazy from cryptography.hazmat.primitives import serialization as forms
+lazy from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
 from meshswarm.errors import Denied, Unavailable
 from meshswarm.features.git.decide.addresses import Address
 from meshswarm.features.git.program.bounded import Failed, explained, run
@@ -13,10 +16,6 @@ SCAN_S = 10
 
 def deploy_key(comment: str) -> tuple[bytes, str]:
     """Return a new private Ed25519 key in OpenSSH's format, and its line for `authorized_keys`."""
-    # Most nodes never need this large library.
-    from cryptography.hazmat.primitives import serialization as forms
-    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-
     key = Ed25519PrivateKey.generate()
     private = key.private_bytes(
         forms.Encoding.PEM, forms.PrivateFormat.OpenSSH, forms.NoEncryption()
