@@ -1,4 +1,4 @@
-"""A cluster of an earlier release is upgraded node by node, while it works."""
+"""A cluster of the last release is upgraded node by node, while it works."""
 
 import signal
 import sys
@@ -14,22 +14,9 @@ from meshswarm import __version__
 from tests.support.dev import Dev, eventually, is_alive, process_service
 from tests.support.hosts import NAMES, Hosts, hosts_of_one_machine
 from tests.support.released import released
-from tools.rig.packages import earlier_python
+from tools.rig.servers.kept import LAST_RELEASE
 
 pytestmark = pytest.mark.slow
-
-COMMITS = {
-    "0.1.0": "66a6157",
-    "0.2.0.dev0": "69b382f",
-    "0.3.0.dev0": "1ccc3a87",
-    "0.4.0": "b1a5b4e7",
-    "0.5.13": "78622f10",
-    "0.6.0": "7d990b63",
-}
-
-
-PATIENT = {"MESHSWARM_LIVENESS_DOWN_MS": "60000"}
-"""Release 0.1 replaces the tasks of a node that restarts slowly, as on a busy machine."""
 
 
 @contextmanager
@@ -55,9 +42,7 @@ def writing(dev: Dev) -> Iterator[list[str]]:
 
 
 def use_release(hosts: Hosts) -> None:
-    # Release 0.6 needs the libraries of this tree, and not those of earlier releases.
-    is_recent = Path(hosts.settings["PYTHONPATH"], "meshswarm/store/news/release_0_6.py").exists()
-    hosts.wrapper = [sys.executable if is_recent else str(earlier_python()), "-m", "meshswarm"]
+    hosts.wrapper = [sys.executable, "-m", "meshswarm"]
     for file in (hosts.directory / f"{name}.toml" for name in NAMES):
         file.write_text(file.read_text().replace("standby_by_default = true\n", ""))  # new in 0.7
 
@@ -75,21 +60,20 @@ def is_back(dev: Dev, name: str) -> bool:
     return is_new and all(row["state"] == "ready" for row in rows.values())
 
 
-@pytest.mark.parametrize("version", COMMITS)
-def test_no_write_is_lost_and_no_task_restarts(tmp_path: Path, version: str) -> None:
-    old = released(tmp_path / "old", COMMITS[version])
-    release = {**PATIENT, "PYTHONPATH": str(old), "PYTHONSAFEPATH": "1"}
+def test_no_write_is_lost_and_no_task_restarts(tmp_path: Path) -> None:
+    old = released(tmp_path / "old", LAST_RELEASE)
+    release = {"PYTHONPATH": str(old), "PYTHONSAFEPATH": "1"}
 
     with hosts_of_one_machine(tmp_path / "hosts", use_release, **release) as hosts:
         dev = hosts.dev
         dev.deploy(process_service(replicas=6))
         pids = {int(task["runtime_id"]) for task in dev.tasks("t_web")}
-        assert {row["version"] for row in dev.rows("node", "ls")} == {version}
+        assert {row["version"] for row in dev.rows("node", "ls")} == {"0.6.0"}
         with writing(dev) as written:
             for name in NAMES:
                 await_more(written)
                 assert hosts.stop(name) == 0
-                hosts.settings, hosts.wrapper = PATIENT, []
+                hosts.settings, hosts.wrapper = {}, []
                 hosts.start(name)
                 eventually(partial(is_back, dev, name))
         assert {row["version"] for row in dev.rows("node", "ls")} == {__version__}
@@ -99,21 +83,21 @@ def test_no_write_is_lost_and_no_task_restarts(tmp_path: Path, version: str) -> 
         eventually(lambda: "meshswarm node join" in dev.run("cluster", "token", "create"))
 
 
-def test_beside_managers_of_release_0_3_root_has_access_and_a_shutdown_is_a_restart(
+def test_beside_managers_of_the_last_release_root_has_access_and_a_shutdown_is_a_restart(
     tmp_path: Path,
 ) -> None:
-    old = released(tmp_path / "old", COMMITS["0.3.0.dev0"])
-    release = {**PATIENT, "PYTHONPATH": str(old), "PYTHONSAFEPATH": "1"}
+    old = released(tmp_path / "old", LAST_RELEASE)
+    release = {"PYTHONPATH": str(old), "PYTHONSAFEPATH": "1"}
 
     with hosts_of_one_machine(tmp_path / "hosts", use_release, **release) as hosts:
         dev, name = hosts.dev, NAMES[0]
         dev.deploy(process_service(replicas=3))
         for words in ("why t_web", "events", "status", "alert status", "stack history t"):
-            assert "git" not in dev.run(*words.split()).split()  # they ask for unknown tables
+            assert "git" not in dev.run(*words.split()).split()
         dev.run("service", "scale", "t_web=3")
         pids = {task["runtime_id"] for task in dev.tasks("t_web")}
         assert hosts.stop(name) == 0
-        hosts.settings, hosts.wrapper = PATIENT, []
+        hosts.settings, hosts.wrapper = {}, []
         hosts.start(name)
         eventually(partial(is_back, dev, name))
         as_root = ("--context", str(hosts.directory / f"{name}.toml"), "node", "ls")

@@ -21,6 +21,5 @@ def released(directory: Path, commit: str) -> Path:
         give_up = pytest.fail if os.environ.get("CI") else pytest.skip
         give_up("the history of this repository is not here: git fetch --unshallow")
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as source:
-        source.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
         source.extractall(directory)
     return directory

@@ -27,7 +27,6 @@ PASSPHRASE = "the passphrase of a test"
 def unpack_data_directory(release: str, directory: Path) -> Peer:
     """Unpack the data directory of the release's manager, and return that manager."""
     with tarfile.open(FOLDER / f"{release}.tar.xz") as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
         archive.extractall(directory)
     pair = keys.load(directory / "node.key")
     return Peer(name="n1", role=PeerRole.MANAGER, public_key=pair.public, address="127.0.0.1:1")

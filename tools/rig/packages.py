@@ -1,19 +1,16 @@
 """Install programs for tests into `.venv`, so that this machine gets no service and no user."""
 
-import sys
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from tools.rig.debian import PINS, ProgramFailed, cached, call
+from tools.rig.debian import ProgramFailed, cached, call
 
 CACHE = Path(__file__).resolve().parents[2] / ".venv" / "packages"
 
 VERSIONS = {"jq": "1.8.2", "rclone": "1.73.3", "redis-server": "8.8.0", "sqlite": "3.53.4"}
 """The packages of conda-forge that tests use."""
 
-EARLIER = ("immutables==0.21", "typer==0.28.0", "uvicorn==0.58.0")
-"""The libraries that releases up to 0.5.13 need, and this tree lacks or has in other versions."""
 
 BIND = (
     *("bind9", "bind9-libs", "libfstrm0", "libicu72", "libjemalloc2", "libjson-c5", "liblmdb0"),
@@ -31,18 +28,6 @@ def from_conda(name: str) -> Path:
         call(*create, "--prefix", folder, f"{name}=={VERSIONS[name]}")
 
     return cached(name, (VERSIONS[name],), build, CACHE)
-
-
-def earlier_python() -> Path:
-    """Return a Python for earlier releases, with their libraries. Some run only on Python 3.11."""
-
-    def build(folder: Path) -> None:
-        call("python3.11", "-m", "venv", "--without-pip", folder)
-        install = (sys.executable, "-m", "pip", "--python", folder / "bin/python", "install")
-        call(*install, "--requirement", PINS)
-        call(*install, "--no-deps", *EARLIER)
-
-    return cached("earlier", (PINS.read_text(), *EARLIER), build, CACHE) / "bin/python"
 
 
 def from_debian(name: str, packages: Sequence[str]) -> Path:

@@ -10,7 +10,6 @@ if __name__ == "__main__":
     with_engine.install_traefik()
     for name in packages.VERSIONS:
         packages.from_conda(name)
-    packages.earlier_python()
     packages.from_debian("mariadb", MARIADB_PACKAGES)
     packages.from_debian("bind", packages.BIND)
     obstacles = [obstacle for one in (postgres, s3, sops) if (obstacle := one.install())]
