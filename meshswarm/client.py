@@ -22,7 +22,7 @@ from weakref import WeakSet
 
 from meshswarm.answers import Answer, Elected, FileRow, LogLine, NodeStats, TaskLines
 from meshswarm.calls.attempts import PATIENCE, PATIENCE_S, Attempts, Patience
-from meshswarm.calls.known_tables import KnownTables
+from meshswarm.calls.known_tables import MARKS, KnownTables
 from meshswarm.calls.manager_calls import ManagerCalls
 from meshswarm.calls.remote_pipe import RemotePipe
 from meshswarm.calls.status_request import statuses_of
@@ -199,7 +199,7 @@ class Client(ManagerCalls):
         """
         while True:
             try:
-                body = {**self._tables.asked(tables), "can_stream": True}
+                body = {**self._tables.asked(tables), "can_stream": True}  # for managers of 0.6
                 reply = await self.call(Lane.DATA, "read", body, repeatable=True)
                 if reply.body != {"stream": True}:
                     return decode_view(whole_of(reply))
@@ -416,7 +416,7 @@ class Client(ManagerCalls):
 
     async def _look_up_all(self, keys: list[Key]) -> Sequence[object | None]:
         pairs = [[table.value, key] for table, key in keys]
-        body = {"keys": pairs, "knows_fetched": True, "knows_vitals": True, "knows_problems": True}
+        body = {"keys": pairs, **MARKS}
         reply = await self.call(Lane.DATA, "rows", body, repeatable=True)
         match reply.payloads:
             case [rows, *leader]:

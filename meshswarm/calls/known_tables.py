@@ -2,9 +2,13 @@
 
 from collections.abc import Iterable
 
-from meshswarm.errors import Invalid
+from meshswarm.errors import Conflict, Invalid
 from meshswarm.store.tables import Table
 lazy from meshswarm.store.news.releases import RELEASES
+lazy from meshswarm.store.versions import UPGRADE_FIRST
+
+MARKS = frozendict(knows_fetched=True, knows_vitals=True, knows_problems=True)
+"""Part of each request for rows. Without it, managers take the client for one before 0.6."""
 
 
 class KnownTables:
@@ -18,12 +22,14 @@ class KnownTables:
         `tables`, request all."""
         wanted = tuple(tables) or tuple(Table)
         left = [one.value for one in wanted if one not in self._unknown]
-        return {"tables": left, "knows_fetched": True, "knows_vitals": True, "knows_problems": True}
+        return {"tables": left, **MARKS}
 
     def forgo_new(self, error: Invalid) -> None:
         """Request only the tables of the release before. Raises `error` again if new tables were
-        not its cause."""
+        not its cause, and `Conflict` if the managers lack a table of release 0.6."""
         left = [release for release, news in RELEASES.items() if news.tables - self._unknown]
+        if not left and error.message.startswith("no table"):
+            raise Conflict(f"the managers run a release before 0.6: {UPGRADE_FIRST}") from error
         if not left:
             raise error
         self._unknown |= RELEASES[max(left)].tables

@@ -29,7 +29,6 @@ from meshswarm.cluster.keys.data_protection import DataProtection
 from meshswarm.cluster.keys.secret_encryption import SecretEncryption
 from meshswarm.cluster.members.epochs import Epochs, named
 from meshswarm.cluster.members.joining import Joining
-from meshswarm.cluster.members.leader_choice import lead_upgrade
 from meshswarm.cluster.members.member_changes import MemberChanges
 from meshswarm.cluster.members.membership import Membership
 from meshswarm.cluster.members.outdated_data import note_outdated, set_outdated_aside
@@ -341,8 +340,6 @@ class ManagerNode:
                 parts.create_task(self._leadership.run(), name="leadership")
                 parts.create_task(self.encryption.run(), name="secret encryption")
                 parts.create_task(self._epochs.run(), name="epochs")
-                upgrade = lead_upgrade(self.driver, self.proposals, self._manager_ids)
-                parts.create_task(upgrade, name="upgrade")
                 parts.create_task(self._steer_leadership(), name="witnesses")
                 parts.create_task(self.protection.run(), name="data protection")
                 parts.create_task(self._follow_members(), name="members")

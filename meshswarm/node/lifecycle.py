@@ -61,6 +61,7 @@ from meshswarm.node.start import (
     addresses_of,
     note_first_start,
     refuse_lost_data,
+    refuse_old_managers,
     removed_node,
     start_of,
 )
@@ -183,7 +184,10 @@ async def _serve(
                 )
             agent = _agent(settings, endpoint, data_dir, start, keys, roles.take)
             works = _manager_parts(settings, manager, endpoint, agent, keys) if manager else {}
-            works["leaving"] = LeaveRequests(data_dir.path, agent.leave).run
+            works |= {
+                "leaving": LeaveRequests(data_dir.path, agent.leave).run,
+                "releases": partial(refuse_old_managers, endpoint, start.managers),
+            }
             works |= {"agent": agent.run, "role": roles.run, **MEMORY_PARTS}
             running = [parts.create_task(work(), name=name) for name, work in works.items()]
             parts.create_task(_stop_when_fenced(fenced), name="fence")

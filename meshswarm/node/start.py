@@ -5,22 +5,25 @@ since members come and go without anybody editing files. But an address that was
 since the last start counts: hosts may have moved while the whole cluster was down.
 """
 
+import asyncio
 import logging
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 
 from attrs import Factory, frozen
 
 from meshswarm.cluster.journal.check import LIVE
 from meshswarm.cluster.members import first_tokens
-from meshswarm.errors import Conflict, NotFound
+from meshswarm.errors import Conflict, MeshswarmError, NotFound
 from meshswarm.formats.durable_file import replace_file
 from meshswarm.ids import NodeId
-from meshswarm.mesh.peers import Peer, PeerRole
+from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.mesh.peers import Lane, Peer, PeerRole
 from meshswarm.model.access import Access
 from meshswarm.model.node import NodeRole
 from meshswarm.model.roster import Roster
 from meshswarm.settings import PeerRow, Settings
+from meshswarm.store.versions import too_old
 
 log = logging.getLogger("meshswarm.node")
 
@@ -34,6 +37,10 @@ class StoredRoster:
 
     roster: Roster
     addresses: Mapping[NodeId, str] = Factory(dict)
+
+
+STATUS_S = 3.0
+"""How long a starting node waits for the managers to name their releases."""
 
 
 @frozen(kw_only=True)
@@ -108,6 +115,32 @@ def refuse_lost_data(settings: Settings, stored: StoredRoster | None) -> None:
             hint=f"if other managers run: `meshswarm node rm {name}` there, then delete the "
             "settings and the key here, and join again; otherwise: `meshswarm cluster restore`",
         )
+
+
+async def refuse_old_managers(endpoint: Endpoint, managers: Iterable[Peer]) -> None:
+    """Raise `Conflict` if all other managers that answer are too old for this release.
+
+    The stored rows cannot say that, because all hosts may have been upgraded while they were down.
+    One old manager beside newer ones stops nobody: they refuse its registration.
+    """
+    reasons: list[str | None] = []
+
+    async def ask(manager: Peer) -> None:
+        try:
+            reply = await endpoint.link(manager).call(Lane.DATA, "status", timeout_s=STATUS_S)
+        except MeshswarmError as error:
+            log.debug("%s does not name its release: %s", manager.name, error.message)
+            return
+        match reply.body:
+            case {"version": str() as version}:
+                reasons.append(too_old(manager.name, version))
+
+    async with asyncio.TaskGroup() as group:
+        for manager in managers:
+            if manager.id != endpoint.id:
+                group.create_task(ask(manager), name=f"release of {manager.name}")
+    if reasons and all(reasons):
+        raise Conflict(f"{reasons[0]}. `sudo /opt/meshswarm/go-back` restores this host's release")
 
 
 def note_first_start(settings: Settings) -> None:

@@ -16,6 +16,7 @@ from collections.abc import Iterable
 
 from attrs import frozen
 
+from meshswarm import __version__
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Node, NodeRole
 from meshswarm.store.view import View
@@ -25,6 +26,12 @@ Version = tuple[int, int]
 
 RELEASE: Version = (0, 7)
 """This release, which is the last one in `news.releases`."""
+
+OLDEST: Version = (0, 6)
+"""The oldest release that can be in one cluster with this one."""
+
+UPGRADE_FIRST = "first install meshswarm 0.6.0, and run `meshswarm cluster upgrade` with it"
+"""How nodes before `OLDEST` get there."""
 
 WITH_NETWORKS = WITH_ENCRYPTION = WITH_RESTARTS = (0, 2)
 """The first release with networks across hosts, an encrypted log, and announced restarts."""
@@ -150,6 +157,14 @@ def is_earlier(node: Node, release: Version = RELEASE) -> bool:
     """Return whether the node is known to run a release before `release`."""
     version = node.description.meshswarm_version
     return bool(version) and release_of(version) < release
+
+
+def too_old(name: str, version: str) -> str | None:
+    """Return why a node of this version cannot work with this release. Return None if it can, or
+    if its version is not known."""
+    if not version or release_of(version) >= OLDEST:
+        return None
+    return f"{name} runs meshswarm {version}, which cannot work with {__version__}: {UPGRADE_FIRST}"
 
 
 def _oldest_first(node: Node) -> tuple[Version, str]:

@@ -4,13 +4,12 @@ from pathlib import Path
 
 from attrs import evolve
 
+from meshswarm.calls.known_tables import KnownTables
 from meshswarm.client import connected
 from meshswarm.cluster.clients import rpc_handlers
 from meshswarm.mesh import keys
 from meshswarm.mesh.limits import DEFAULT_LIMITS
 from meshswarm.mesh.peers import Lane, Peer, PeerRole
-from meshswarm.mesh.requests import whole_of
-from meshswarm.store import view_encoding
 from meshswarm.store.commands import PutConfig, PutService
 from meshswarm.store.handlers.configs import MAX_CONFIG_BYTES
 from meshswarm.store.view import Table
@@ -35,7 +34,7 @@ async def test_more_than_one_payload_holds_is_read_and_followed(tmp_path: Path) 
             await views.aclose()
 
 
-async def test_many_tasks_are_streamed_to_clients_that_can_take_a_stream(tmp_path, monkeypatch):
+async def test_many_tasks_are_streamed(tmp_path, monkeypatch):
     monkeypatch.setattr(rpc_handlers, "MAX_READ_TASKS", 5)
     async with managers(tmp_path, 1, clients=(OPS_PEER,)) as cluster:
         leader = await cluster.leads()
@@ -44,7 +43,5 @@ async def test_many_tasks_are_streamed_to_clients_that_can_take_a_stream(tmp_pat
         await until(lambda: len(feed.view.tasks) == 11)
         async with connected(OPS, name="ops", managers=cluster.peers()) as client:
             assert set((await client.read(Table.TASKS)).tasks) == set(feed.view.tasks)
-            new = await client.call(Lane.DATA, "read", {"tables": ["tasks"], "can_stream": True})
-            assert (new.body, new.payloads) == ({"stream": True}, ())
-            old = await client.call(Lane.DATA, "read", {"tables": ["tasks"]})
-            assert len(view_encoding.decode_view(whole_of(old)).tasks) == 11
+            reply = await client.call(Lane.DATA, "read", KnownTables().asked([Table.TASKS]))
+            assert (reply.body, reply.payloads) == ({"stream": True}, ())

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
+from meshswarm.calls.known_tables import MARKS
 from meshswarm.cluster.consensus import wire
 from meshswarm.errors import MeshswarmError
 from meshswarm.mesh.endpoint import Endpoint
@@ -66,9 +67,9 @@ NEARLY: dict[str, Body] = {
     "session.beat": lambda rng: [anything(rng, 9), anything(rng, 9)],
     "log": lambda rng: {"from": anything(rng, 9), "tail": anything(rng, 9), "follow": False},
     "files": lambda rng: {"kind": anything(rng)},
-    "rows": lambda rng: {"keys": [[rng.choice(TEXTS), anything(rng)]]},
-    "read": lambda rng: {"tables": [anything(rng)]},
-    "watch": lambda rng: {"tables": [anything(rng)]},
+    "rows": lambda rng: {"keys": [[rng.choice(TEXTS), anything(rng)]], **MARKS},
+    "read": lambda rng: {"tables": [anything(rng)], **MARKS},
+    "watch": lambda rng: {"tables": [anything(rng)], **MARKS},
     "propose": lambda rng: [rng.randbytes(9), [rng.choice(TEXTS), *_three(rng)]],
     "propose.forward": lambda rng: [[rng.choice(TEXTS), *_three(rng)], "by"],
 }

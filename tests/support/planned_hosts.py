@@ -8,8 +8,8 @@ from meshswarm.actions.hosts.layout import PROGRAM, RELEASES, example_text
 from meshswarm.actions.hosts.packages import PROGRAMS
 from meshswarm.actions.hosts.steps import Goal
 
-GOAL = Goal(build="0.4.0-new", unit=example_text("meshswarm.service"))
-OLD = f"{RELEASES}/0.4.0-old-py3.13"
+GOAL = Goal(build="0.6.0-new", unit=example_text("meshswarm.service"))
+OLD = f"{RELEASES}/0.6.0-old-py3.13"
 
 EMPTY = Facts(
     hostname="a",

@@ -6,11 +6,12 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from packaging.version import InvalidVersion, Version
 
 from meshswarm.actions.hosts.facts import Facts
-from meshswarm.actions.hosts.layout import DATA, PORT, UNIT
+from meshswarm.actions.hosts.layout import DATA, PORT, RELEASES, UNIT
 from meshswarm.actions.hosts.packages import AFTER_SNAP, SNAP, docker_package
 from meshswarm.actions.hosts.steps import Goal, missing_packages, restic_for, uses_docker
 from meshswarm.features.backup.restic import HOW_TO_INSTALL, OLDEST
 from meshswarm.network.host_routes import clash
+from meshswarm.store.versions import too_old
 
 MACHINES = ("x86_64", "aarch64")
 
@@ -39,12 +40,20 @@ def against_install(facts: Facts, goal: Goal) -> Iterator[str]:
         yield f"it needs a 64-bit system on {' or '.join(MACHINES)}"
     if not facts.glibc or not facts.has_systemd:
         yield "it needs systemd and glibc; `meshswarm help hosts` says how to install by hand"
+    if reason := too_old("its node", _running_version(facts)):
+        yield reason
     yield from _against_programs(facts, goal)
     kept = goal.unit.splitlines()
     own = [one for one in facts.unit.splitlines() if one.startswith(_OWN_LINES) and one not in kept]
     if own:
         names = ", ".join(dict.fromkeys(line.partition("=")[0] for line in own))
         yield f"{UNIT} would lose its {names}: move that to `systemctl edit meshswarm`"
+
+
+def _running_version(facts: Facts) -> str:
+    """Return the version in the name of the build that runs; "" if none of these builds runs."""
+    folder, _, build = facts.running.rpartition("/")
+    return build.partition("-")[0] if folder == RELEASES else ""
 
 
 def _against_programs(facts: Facts, goal: Goal) -> Iterator[str]:

@@ -17,6 +17,7 @@ from meshswarm.errors import Conflict, MeshswarmError
 from meshswarm.formats.wording import listed
 from meshswarm.model.member import Member, MemberRole
 from meshswarm.reports.overlay import AGAINST_REFUSAL
+from meshswarm.store.versions import too_old
 
 STEADY_S = 3.0
 """How long an upgraded node must work before the next one restarts."""
@@ -29,6 +30,9 @@ def plan_upgrade(hosts: Sequence[Host], goal: Goal, health: Health) -> Plan:
 
     :raises Conflict: with all obstacles.
     """
+    for member in sorted(health.members.values(), key=lambda member: member.name):
+        if reason := too_old(member.name, health.version_of(member.id)):
+            raise Conflict(reason, hint=f"if that host is gone: `meshswarm node rm {member.name}`")
     may_repair = any(not host.facts.is_active for host in hosts)
     refuse(
         (host, reason)

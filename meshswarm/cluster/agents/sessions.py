@@ -37,6 +37,7 @@ from meshswarm.model.file import FileKind, FileUse
 from meshswarm.store.assignments import AssignmentChange, Encoder, SentAssignments, SessionHello
 from meshswarm.store.commands import RegisterNode
 from meshswarm.store.handlers.files import is_for
+from meshswarm.store.versions import too_old
 
 log = logging.getLogger("meshswarm.sessions")
 
@@ -222,7 +223,7 @@ class AgentSessions:
         link = self.link_to(peer.id)
         if link is not None and not core.is_disconnected and not self._falls_behind:
             vouched = self._vouching.vouched(peer.id, core.leader)
-            # The time is a payload, since agents of earlier releases refuse a longer body.
+            # The time is a payload, since agents of release 0.6 refuse a longer body.
             agreed = self._clock.agreed
             time = codec.dumps(agreed.now_ms() if agreed.is_known else 0)
             link.notify(Lane.CONTROL, BEAT_ACK, [sequence, vouched], (time,))
@@ -261,6 +262,8 @@ class AgentSessions:
         registration, peer = hello.registration, request.peer
         if registration.node_id != peer.id:
             raise Denied(f"{peer.name} opens a session for node {registration.node_id}")
+        if reason := too_old(peer.name, registration.description.meshswarm_version):
+            raise Denied(reason)
         if self._falls_behind:
             raise Unavailable(f"it cannot follow the log: {self._driver.fitness.unfit_because}")
         await self._refuse_twin(peer, registration.incarnation)

@@ -10,13 +10,6 @@ from contextlib import aclosing
 
 from meshswarm.answers import FileRow
 from meshswarm.cluster.change_feed import ALL
-from meshswarm.cluster.clients.earlier_clients import (
-    earlier_alerts,
-    earlier_delta,
-    earlier_view,
-    is_earlier_client,
-    unknown_alerts,
-)
 from meshswarm.cluster.clients.history import History
 from meshswarm.cluster.clients.needs import NEEDS, check_keys, visible
 from meshswarm.cluster.consensus.driver import Driver
@@ -49,6 +42,7 @@ from meshswarm.store.topics.nodes import (
 )
 from meshswarm.store.topics.standby import SetReport
 from meshswarm.store.topics.volume_transfers import ClaimTransfer, ReportTransfer
+from meshswarm.store.versions import too_old
 from meshswarm.store.view import Key, Table, View
 from meshswarm.store.view_encoding import framed, view_slices
 
@@ -237,11 +231,11 @@ class RpcHandlers:
         return self._driver.feed.view
 
     async def _read(self, request: Request) -> Reply:
-        """Return a copy of the tables, or tell a client that can stream a large one to do so."""
+        """Return a copy of the tables, or tell the client to stream a large one."""
         tables = visible(request.peer, _tables(request.body))
-        view = _view_for(request, await self._current(tables), tables)
-        can_stream = isinstance(request.body, dict) and request.body.get("can_stream") is True
-        if can_stream and Table.TASKS in tables and len(view.tasks) > MAX_READ_TASKS:
+        _refuse_old_client(request)
+        view = readable_view(await self._current(tables), request.peer.access, tables)
+        if Table.TASKS in tables and len(view.tasks) > MAX_READ_TASKS:
             return Reply({"stream": True})
         parts = [part async for part in self._copied(view, tables)]
         return Reply(None, in_parts(b"".join(parts)))
@@ -258,6 +252,7 @@ class RpcHandlers:
     async def _rows(self, request: Request) -> Reply:
         keys = _keys(request.body)
         check_keys(request.peer, keys)
+        _refuse_old_client(request)
         rows = codec.unstructure(_delta_for(request, await self._proposals.read(), keys, ALL))
         return Reply(None, (codec.dumps_in_order(rows), *self._elsewhere()))
 
@@ -284,6 +279,7 @@ class RpcHandlers:
     async def _watch(self, request: Request) -> AsyncIterator[Chunk]:
         """Stream a copy of the tables, then deltas. A watcher that lags gets a new copy."""
         tables = visible(request.peer, _tables(request.body))
+        _refuse_old_client(request)
         await self._current(tables)
         with self._driver.feed.watching(tables) as watch:
             while True:
@@ -298,7 +294,8 @@ class RpcHandlers:
     ) -> AsyncGenerator[Chunk]:
         """Yield the pieces that bring a watcher's copy up to this view."""
         if keys is None:
-            async for part in self._copied(_view_for(request, view, tables), tables):
+            readable = readable_view(view, request.peer.access, tables)
+            async for part in self._copied(readable, tables):
                 yield Chunk(["copy", False], (part,))
             yield Chunk(["copy", True])
             return
@@ -348,21 +345,20 @@ class RpcHandlers:
                 yield Chunk(line)
 
 
-def _view_for(request: Request, view: View, tables: frozenset[Table]) -> View:
-    """Return the view as the peer may read it, and can."""
-    view = readable_view(view, request.peer.access, tables)
-    if is_earlier_client(request.body) and Table.TASKS in tables:
-        view = earlier_view(view)
-    return earlier_alerts(view, unknown) if (unknown := unknown_alerts(request.body)) else view
+def _refuse_old_client(request: Request) -> None:
+    """Raise `Denied` if the request lacks the mark that clients send from release 0.6 on.
+
+    Older clients cannot decode all rows, and their deploys would drop what they do not know.
+    """
+    if not (isinstance(request.body, dict) and "knows_problems" in request.body):
+        raise Denied("this client is too old for the cluster: upgrade meshswarm on this machine")
 
 
 def _delta_for(
     request: Request, view: View, keys: Iterable[Key], tables: frozenset[Table]
 ) -> Delta:
-    """Return the delta of these rows as the peer may read it, and can."""
-    access, unknown = request.peer.access, unknown_alerts(request.body)
-    delta = readable_delta(delta_of(view, keys, tables), view, access)
-    return earlier_delta(delta, unknown) if unknown else delta
+    """Return the delta of these rows as the peer may read it."""
+    return readable_delta(delta_of(view, keys, tables), view, request.peer.access)
 
 
 def _delta(delta: Delta, *, is_whole: bool) -> Chunk:
@@ -432,7 +428,7 @@ def _forwarded(request: Request) -> tuple[bytes, Name | None, str]:
 
 
 def _check_agent(peer: Peer, command: Command) -> None:
-    """Raise `Denied` if an agent proposes a command that is not about its own node."""
+    """Raise `Denied` if an agent proposes a command about another node, or is too old."""
     if isinstance(command, RemoveMember) and command.member_id == peer.id:
         return  # the node leaves the cluster
     if isinstance(command, RecordNodeEvent) and (command.node_id, command.event) == (
@@ -454,3 +450,7 @@ def _check_agent(peer: Peer, command: Command) -> None:
         raise Denied(f"agents may not propose `{type(command).__name__}`", where=peer.name)
     if command.node_id != peer.id:
         raise Denied(f"{peer.name} may only report about itself, not about node {command.node_id}")
+    if isinstance(command, RegisterNode) and (
+        reason := too_old(peer.name, command.description.meshswarm_version)
+    ):
+        raise Denied(reason)

@@ -126,7 +126,7 @@ def test_a_docker_that_is_stopped_is_an_obstacle_unless_it_may_be_started():
     assert [] == list(checks.against_entry(facts, DOCKER, None, ()))
 
 
-@pytest.mark.parametrize("version", ["", "0.3.9", "0.4.0.dev0", "0.4.0", "0.4.0+patched"])
+@pytest.mark.parametrize("version", ["", "0.5.9", "0.6.0.dev0", "0.6.0", "0.6.0+patched"])
 def test_a_build_may_replace_a_version_that_is_not_later(version):
     assert not checks.is_newer(version, GOAL)
 

@@ -7,8 +7,9 @@ import pytest
 from attrs import evolve
 
 from meshswarm.actions.events import ignore
-from meshswarm.actions.hosts import health, joining, steps, upgrade
+from meshswarm.actions.hosts import checks, health, joining, steps, upgrade
 from meshswarm.actions.hosts.host import Job, repeated
+from meshswarm.actions.hosts.layout import RELEASES
 from meshswarm.actions.hosts.lost_rights import lost_rights
 from meshswarm.actions.hosts.shell import Ssh
 from meshswarm.answers import Answer, ManagerStatus, PeerProgress
@@ -18,6 +19,7 @@ from meshswarm.model.network import Port
 from meshswarm.model.node import Node, NodeDescription, NodeRole, NodeState
 from meshswarm.model.service import RuntimeKind
 from meshswarm.store.persistent_map import Map
+from meshswarm.store.versions import UPGRADE_FIRST
 from meshswarm.store.view import View, build_view
 from tests.store.guards.test_granted_powers import before_upgrade
 from tests.support.builders import service
@@ -221,7 +223,7 @@ def test_a_host_of_another_cluster_is_not_upgraded():
         cluster.upgrade()
 
 
-@pytest.mark.parametrize("version", ["0.4.1", "0.10.0.dev0"])
+@pytest.mark.parametrize("version", ["0.6.1", "0.10.0.dev0"])
 def test_a_machine_with_an_earlier_version_neither_upgrades_nor_adds_hosts(version):
     cluster = Cluster()
     cluster.description = evolve(WITH_DOCKER, meshswarm_version=version)
@@ -229,6 +231,22 @@ def test_a_machine_with_an_earlier_version_neither_upgrades_nor_adds_hosts(versi
         cluster.upgrade()
     with pytest.raises(Conflict, match=f"the managers run {version}"):
         add(cluster, servers(hostname="new")[0])
+
+
+def test_a_cluster_before_0_6_is_refused_before_anything_stops():
+    cluster = Cluster()
+    cluster.description = evolve(WITH_DOCKER, meshswarm_version="0.5.13")
+    with pytest.raises(Conflict, match=r"a runs meshswarm 0\.5\.13.*install meshswarm 0\.6\.0"):
+        cluster.upgrade()
+    assert [] == cluster.restarted
+
+
+def test_an_install_does_not_replace_a_running_node_before_0_6():
+    facts = evolve(member_facts("a"), running=f"{RELEASES}/0.5.13-4bed88708f-py3.11")
+    (reason,) = checks.against_install(facts, GOAL)
+    assert reason.startswith("its node runs meshswarm 0.5.13")
+    assert reason.endswith(UPGRADE_FIRST)
+    assert [] == list(checks.against_install(evolve(facts, running="", is_active=False), GOAL))
 
 
 def add(cluster, host):

@@ -3,8 +3,6 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.calls.known_tables import KnownTables
-from meshswarm.cluster.clients.earlier_clients import earlier_delta, earlier_view, is_earlier_client
 from meshswarm.control.services.replica_counts import replicas_of
 from meshswarm.model.dependency import Dependency
 from meshswarm.model.network import Port
@@ -16,8 +14,6 @@ from meshswarm.model.task import DesiredState, Reason, TaskState
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.network.endpoints import chosen, endpoint_of
 from meshswarm.store.commands import PauseRollout, PutService, ResumeRollout, SetDesired, UpdateNode
-from meshswarm.store.feed import delta_of
-from meshswarm.store.view import Table
 from tests.support.builders import node, task_spec
 from tests.support.model_world import ModelWorld
 
@@ -231,19 +227,3 @@ def test_a_global_service_wants_one_task_a_node_during_a_handover():
     view = web.world.view
     assert len(web.live()) == 3
     assert replicas_of(view, view.services[web.id], view.tasks_of(web.id)) == (2, 2, 2)
-
-
-def test_a_client_of_release_0_3_sees_a_task_that_fetches_as_ready():
-    web = Web()
-    web.release()
-    view, key = web.world.view, web.new().id
-    assert view.tasks[key].desired is DesiredState.FETCHED
-    assert earlier_view(view).tasks[key].desired is DesiredState.READY
-    assert earlier_view(view).tasks[web.old.id] == web.old
-    delta = earlier_delta(delta_of(view, [(Table.TASKS, key)], frozenset(Table)))
-    assert [task.desired for task in delta.tasks] == [DesiredState.READY]
-
-
-def test_only_a_request_without_the_mark_is_from_release_0_3():
-    assert is_earlier_client({"tables": ["tasks"]})
-    assert not is_earlier_client(KnownTables().asked([Table.TASKS]))

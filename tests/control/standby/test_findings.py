@@ -6,7 +6,6 @@ import pytest
 from attrs import evolve
 
 from meshswarm.actions.doctor.gather_cluster import ClusterFacts
-from meshswarm.cluster.clients.earlier_clients import earlier_alerts
 from meshswarm.control.standby.standbys import PATIENCE_MS, SHORT_PATIENCE_MS
 from meshswarm.features.alerts.decide.firing import TABLES, alert_changes, firing
 from meshswarm.features.alerts.leader import documents
@@ -218,7 +217,6 @@ def test_an_obstacle_and_a_low_pool_are_alerts_that_release_0_3_never_gets():
     assert ["error", "warning"] == [level for level, _, _ in doctor(world)]
     assert "a cannot set up or copy data: data is gone" in said(world)
     assert ["volume_pool_low", "volume_blocked"] == list(alerts(world))
-    assert 0 == len(earlier_alerts(world.view).alerts)
     describe(world, A, meshswarm_version="0.3.0")
     old = evolve(world.view.nodes[A.id], role=NodeRole.MANAGER)
     view = evolve(world.view, nodes=world.view.nodes.set(A.id, old), alerts=Map())

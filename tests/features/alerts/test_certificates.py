@@ -4,16 +4,13 @@ import pytest
 from attrs import evolve
 
 from meshswarm.cli.alerts.rows import status
-from meshswarm.cluster.clients.earlier_clients import earlier_alerts, earlier_delta
 from meshswarm.features.alerts.decide.firing import TABLES, alert_changes, firing
 from meshswarm.features.alerts.leader.documents import notification_json
 from meshswarm.features.entry.decide.orders import DAY_MS
 from meshswarm.model.entry import ENTRY, Certificate, EntrySettings, HttpEntry, Issued, SealedKey
 from meshswarm.model.node import NodeDescription, NodeRole
 from meshswarm.store.commands import PutService
-from meshswarm.store.feed import delta_of
 from meshswarm.store.persistent_map import Map
-from meshswarm.store.view import Table
 from tests.features.alerts.test_decide import Cluster
 from tests.support.builders import NOW_MS, node, only, service, view
 from tests.support.fake_cluster import then
@@ -66,17 +63,12 @@ def test_a_certificate_that_no_route_needs_may_expire():
     assert [] == firing(state(-1, labels=ROUTE[:1]), NOW_MS)
 
 
-def test_managers_and_clients_of_release_0_3_never_get_the_new_kind():
+def test_managers_of_release_0_3_never_get_the_new_kind():
     assert [] == alert_changes(state(14, version="0.3.0"), NOW_MS)
     cluster = Cluster()
     cluster.look(state(14))
     (row,) = cluster.view.notifications.values()
     assert b"try `meshswarm entry ls`" in notification_json("prod", row)
-    keys = [(Table.ALERTS, KEY), (Table.NOTIFICATIONS, row.id)]
-    delta = earlier_delta(delta_of(cluster.view, keys, frozenset(Table)))
-    assert ((), ()) == (delta.alerts, delta.notifications[0].changes)
-    earlier = earlier_alerts(cluster.view)
-    assert (0, ()) == (len(earlier.alerts), earlier.notifications[row.id].changes)
 
 
 def test_an_alert_that_is_not_stored_claims_no_beginning():

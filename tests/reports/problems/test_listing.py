@@ -7,9 +7,7 @@ from meshswarm.actions.doctor.finding import findings_of
 from meshswarm.actions.waiting.wait import causes_in
 from meshswarm.cli.cluster.summary import summary
 from meshswarm.cli.doctor.command import in_words, row_of
-from meshswarm.cluster.clients.earlier_clients import unknown_alerts
 from meshswarm.features.alerts.decide.firing import firing
-from meshswarm.model.alert import AlertKind
 from meshswarm.model.backup import EXCLUDE
 from meshswarm.model.dependency import Dependency
 from meshswarm.model.node import Availability, NodeRole, NodeState
@@ -118,14 +116,11 @@ def test_all_is_not_well_until_the_first_copy_can_take_over():
     assert {"standby_copying/data": ""} == troubles(exempt(world).view, world.now_ms)
 
 
-def test_a_second_writer_is_an_alert_that_clients_of_release_0_5_do_not_get():
+def test_a_second_writer_is_an_alert():
     world = SetWorld.with_db()
     describe(world, A, second_writers={"shop-db-1": "db"})
     (alert,) = firing(world.view, world.now_ms)
     assert ("second_writer/db", True) == (alert.key, "docker rm -f shop-db-1" in alert.message)
-    marks = {"knows_fetched": True, "knows_vitals": True}
-    assert AlertKind.SECOND_WRITER in unknown_alerts(marks)
-    assert not unknown_alerts({**marks, "knows_problems": True})
 
 
 @pytest.mark.parametrize(("failures", "code"), [(4, "service_down"), (5, "crash_loop")])

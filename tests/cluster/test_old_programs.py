@@ -1,0 +1,105 @@
+"""Nodes and clients before release 0.6 are refused, with the way to upgrade them."""
+
+import pytest
+
+from meshswarm.client import connected
+from meshswarm.errors import Conflict, Denied
+from meshswarm.formats import codec
+from meshswarm.mesh import keys
+from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.mesh.peers import Lane, Peer, PeerRole
+from meshswarm.mesh.requests import Reply
+from meshswarm.model.node import NodeDescription, NodeRole
+from meshswarm.node.start import refuse_old_managers
+from meshswarm.store.assignments import SessionHello
+from meshswarm.store.commands import RegisterNode, encode_command
+from tests.support.managers import managers
+from tests.support.patience import PATIENCE_S
+
+WORKER_KEYS, CLIENT_KEYS = keys.generate(), keys.generate()
+WORKER = Peer(name="w1", role=PeerRole.WORKER, public_key=WORKER_KEYS.public)
+CLIENT = Peer(name="ops", role=PeerRole.CLIENT, public_key=CLIENT_KEYS.public)
+
+
+def registration(version):
+    return RegisterNode(
+        node_id=WORKER.id,
+        name="w1",
+        role=NodeRole.WORKER,
+        address="",
+        incarnation=1,
+        labels={},
+        description=NodeDescription(meshswarm_version=version),
+    )
+
+
+def worker_of(cluster):
+    return Endpoint(WORKER_KEYS, name="w1", incarnation=1, peers=cluster.peers()).opened()
+
+
+async def open_session(link, version):
+    hello = codec.unstructure(SessionHello(registration=registration(version)))
+    async with link.stream(Lane.DATA, "session.open", hello) as chunks:
+        await anext(chunks)
+
+
+async def test_a_node_registers_only_from_release_0_6_on(tmp_path):
+    refusal = r"w1 runs meshswarm 0\.5\.13.*`meshswarm cluster upgrade`"
+    async with managers(tmp_path, 1, clients=(WORKER,)) as cluster:
+        leader = await cluster.leads()
+        async with worker_of(cluster) as endpoint:
+            link = endpoint.link(leader.peer)
+            with pytest.raises(Denied, match=refusal):
+                await open_session(link, "0.5.13")
+            proposal = [encode_command(registration("0.5.13")), None]
+            with pytest.raises(Denied, match=refusal):
+                await link.call(Lane.DATA, "propose", proposal, timeout_s=PATIENCE_S)
+            assert WORKER.id not in (await leader.read()).nodes
+            await open_session(link, "0.6.0")
+            assert WORKER.id in (await leader.read()).nodes
+
+
+@pytest.mark.parametrize(
+    ("versions", "is_refused"),
+    [(["0.5.13", "0.4.0"], True), (["0.5.13", "0.6.0"], False), (["0.6.0", "0.6.0"], False)],
+)
+async def test_a_node_does_not_start_if_all_managers_are_too_old(
+    tmp_path, monkeypatch, versions, is_refused
+):
+    async with managers(tmp_path, 2, clients=(WORKER,)) as cluster:
+        await cluster.leads()
+        answers = iter(versions)
+
+        def with_version(body):
+            return body | {"version": next(answers)} if isinstance(body, dict) else body
+
+        monkeypatch.setattr(
+            "meshswarm.cluster.clients.rpc_handlers.Reply",
+            lambda body, *payloads: Reply(with_version(body), *payloads),
+        )
+        async with worker_of(cluster) as endpoint:
+            if is_refused:
+                with pytest.raises(Conflict, match=r"runs meshswarm 0\.[45].*go-back"):
+                    await refuse_old_managers(endpoint, cluster.peers())
+            else:
+                await refuse_old_managers(endpoint, cluster.peers())
+        assert [] == list(answers)
+
+
+async def test_a_node_starts_if_no_manager_answers(tmp_path, monkeypatch):
+    monkeypatch.setattr("meshswarm.node.start.STATUS_S", 0.01)
+    async with managers(tmp_path, 1, clients=(WORKER,)) as cluster:
+        await (await cluster.leads()).stop()
+        async with worker_of(cluster) as endpoint:
+            assert await refuse_old_managers(endpoint, cluster.peers()) is None
+
+
+@pytest.mark.parametrize(("call", "body"), [("read", {"tables": []}), ("rows", {"keys": []})])
+async def test_a_client_before_0_6_is_told_to_upgrade(tmp_path, call, body):
+    of_0_5 = body | {"knows_fetched": True, "knows_vitals": True}
+    async with managers(tmp_path, 1, clients=(CLIENT,)) as cluster:
+        await cluster.leads()
+        async with connected(CLIENT_KEYS, name="ops", managers=cluster.peers()) as client:
+            with pytest.raises(Denied, match="upgrade meshswarm on this machine"):
+                await client.call(Lane.DATA, call, of_0_5)
+            assert (await client.call(Lane.DATA, call, of_0_5 | {"knows_problems": True})).payloads
