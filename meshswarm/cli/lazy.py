@@ -16,12 +16,10 @@ from typing import Any, cast
 
 import typer
 from attrs import evolve
-from typer._coercion import resolve_type_descriptor
-from typer.core import TyperArgument, TyperCommand, TyperGroup, TyperOption
+from typer.core import TyperCommand, TyperGroup, TyperOption
 from typer.main import get_command, get_param_completion
-from typer.models import OptionInfo
 
-from meshswarm.cli.arguments import show_plainly
+from meshswarm.cli.arguments import Argument, Option, adapt_parameters
 from meshswarm.cli.help_groups import OTHER_NAMES, write_groups
 from meshswarm.cli.terminal import complete
 from meshswarm.contexts.files import file_named
@@ -32,8 +30,13 @@ type Command = TyperCommand | TyperGroup
 OUTLINE = Path(__file__).with_name("outline.json")
 """The summary and the parameters of each command, by its path such as `service ls`."""
 
-ANY_TEXT = resolve_type_descriptor(str, OptionInfo())
-"""The type of the parameters that are made here."""
+
+@cache
+def _any_text() -> Any:
+    """Return the type of the parameters that are made here."""
+    app = typer.Typer(add_completion=False)
+    app.command()(lambda text="": None)
+    return cast("TyperOption", get_command(app).params[0]).type_descriptor
 
 
 class Commands(MutableMapping[str, Command]):
@@ -59,6 +62,7 @@ class Commands(MutableMapping[str, Command]):
         return self._made[name]
 
     def __setitem__(self, name: str, command: Command) -> None:
+        adapt_parameters(command)
         self._places[name] = ""
         self._made[name] = command
 
@@ -85,6 +89,10 @@ def lazy_group(places: Mapping[str, str]) -> type[TyperGroup]:
             commands.update(options.pop("commands", None) or {})
             super().__init__(**options)
             self.commands = cast("MutableMapping[str, Any]", commands)
+
+        def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+            adapt_parameters(self)  # typer adds the options of completion after `__init__`
+            return super().parse_args(ctx, args)
 
         def list_commands(self, ctx: Any) -> list[str]:
             return list(self.commands)  # the inherited method would import the commands
@@ -135,11 +143,11 @@ def _load(name: str, place: str) -> Command:
     app = typer.Typer(add_completion=False, rich_markup_mode=None)
     if not isinstance(found, typer.Typer):
         app.command(name=name, cls=getattr(sys.modules[module], "COMMAND_CLASS", None))(found)
-        show_plainly(single := get_command(app))
+        adapt_parameters(single := get_command(app))
         return cast(Command, single)
     app.add_typer(found, name=name)
     group = cast("TyperGroup", cast("TyperGroup", get_command(app)).commands[name])
-    show_plainly(group)
+    adapt_parameters(group)
     made = cast("dict[str, Command]", group.commands)
 
     def make(key: str, its_place: str) -> Command:
@@ -188,15 +196,15 @@ def _stand_in(outline: Mapping[str, Any], name: str, path: str) -> Command:
     return group
 
 
-def _parameter(described: Mapping[str, Any]) -> TyperArgument | TyperOption:
+def _parameter(described: Mapping[str, Any]) -> Argument | Option:
     """Return a parameter that takes any text. Its `values` are words, or a function's name."""
     fields = dict(described)
     names, values = fields.pop("names"), fields.pop("values", ())
     find = getattr(complete, values) if isinstance(values, str) else lambda: values
-    kind = TyperOption if names[-1].startswith("-") else TyperArgument
+    kind = Option if names[-1].startswith("-") else Argument
     return kind(
         param_decls=names,
-        type_descriptor=ANY_TEXT,
+        type_descriptor=_any_text(),
         autocompletion=get_param_completion(find),
         **fields,
     )
@@ -205,9 +213,9 @@ def _parameter(described: Mapping[str, Any]) -> TyperArgument | TyperOption:
 def add_context_option(command: Any) -> None:
     """Give the option to this command, and to all commands below it."""
     if not any("--context" in one.opts for one in command.params):
-        option = TyperOption(
+        option = Option(
             param_decls=["late_context", "--context"],
-            type_descriptor=ANY_TEXT,
+            type_descriptor=_any_text(),
             metavar="NAME|PATH",
             help="The cluster to use, as `meshswarm context ls` names it.",
             expose_value=False,

@@ -18,6 +18,7 @@ from attrs import evolve
 from typer.main import get_command
 
 from meshswarm import __version__
+from meshswarm.cli.arguments import HELP_OPTIONS
 from meshswarm.cli.contexts import connection
 from meshswarm.cli.lazy import lazy_group
 from meshswarm.cli.terminal.messages import accept_any_text, say, say_error
@@ -93,7 +94,7 @@ app = typer.Typer(
     cls=lazy_group(COMMANDS),
     no_args_is_help=True,
     pretty_exceptions_enable=False,  # locals may hold keys
-    context_settings={"help_option_names": ["-h", "--help"]},
+    context_settings={"help_option_names": HELP_OPTIONS},
     rich_markup_mode=None,
 )
 

@@ -44,10 +44,7 @@ services:
 
 IMPORTS = [sys.executable, "-c", "import zmq, cbor2, typer"]
 
-FLOOR = (
-    "import gc; gc.disable(); "
-    "import asyncio, attrs, cattrs, cbor2, typer._adapters, zmq; gc.freeze()"
-)
+FLOOR = "import gc; gc.disable(); import asyncio, attrs, cattrs, cbor2, typer, zmq; gc.freeze()"
 
 Program = tuple[Sequence[str], Path]
 """A command line and its working directory, from which Python takes the package."""
