@@ -14,7 +14,6 @@ from meshswarm.mesh.peers import Lane
 from meshswarm.model.entry import DNS_PREVIEW, DNS_PROVIDERS, ENTRY, DnsReport, DnsSettings
 from meshswarm.store.lookups.backups import RESUME, is_held
 from meshswarm.store.topics.entry import ConfigureDns
-from meshswarm.store.versions import WITH_DNS, managers_know
 from meshswarm.store.view import Table
 
 WAIT_S = 150.0
@@ -22,11 +21,7 @@ WAIT_S = 150.0
 
 async def preview(client: Client, changes: dict[str, Any]) -> tuple[DnsSettings, DnsReport]:
     """Return the changed settings, and what the leader would do with them. Changes nothing."""
-    view = await client.read(Table.HTTP_ENTRIES, Table.SERVICES, Table.NODES, Table.BACKUP_PLANS)
-    if not managers_know(view, WITH_DNS):
-        raise Unavailable(
-            "a manager is too old for DNS providers", hint="meshswarm cluster upgrade"
-        )
+    view = await client.read(Table.HTTP_ENTRIES, Table.SERVICES, Table.BACKUP_PLANS)
     if ENTRY not in view.service_ids or ENTRY not in view.http_entries:
         raise Conflict("the entry is not enabled", hint="meshswarm entry enable")
     if is_held(view):

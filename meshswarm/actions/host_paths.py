@@ -8,7 +8,7 @@ from attrs import evolve, frozen
 from meshswarm.actions.checks.standby import volumes_changing
 from meshswarm.actions.checks.ties import groups_with, names_in
 from meshswarm.actions.events import Tell, note, warn, warning
-from meshswarm.actions.volumes.sights import can_be_asked, sights_of
+from meshswarm.actions.volumes.sights import sights_of
 from meshswarm.client import Client
 from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.control.standby.wanted import volumes_in
@@ -30,7 +30,6 @@ from meshswarm.store.lookups.standby import members_of, sets_by_volume
 from meshswarm.store.lookups.volume_backups import holders, is_lost
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.topics.volumes import BindPaths
-from meshswarm.store.versions import WITH_HOST_PATHS, is_earlier, managers_know
 from meshswarm.store.view import View
 
 ANSWER_S = 5.0
@@ -136,10 +135,8 @@ def _check_data_on_absent_nodes(
 
 
 def _is_absent(view: View, node_id: NodeId, silent: Collection[str]) -> bool:
-    """Return whether the node is lost, or was asked in vain. Nodes on 0.4 are never asked."""
-    if is_lost(view, node_id):
-        return True
-    return view.nodes[node_id].name in silent and can_be_asked(view, view.nodes[node_id])
+    """Return whether the node is lost, or was asked in vain."""
+    return is_lost(view, node_id) or view.nodes[node_id].name in silent
 
 
 def with_bindings(view: View, commands: Iterable[BindPaths]) -> View:
@@ -199,11 +196,10 @@ async def _looks(client: Client, view: View, paths: list[str], tell: Tell) -> Lo
     """Return the answers of the nodes with an engine, and warn of those that gave none."""
     looks: dict[NodeId, dict[str, PathLook]] = {}
     silent: list[str] = []
-    is_upgraded = managers_know(view, WITH_HOST_PATHS)
     turns = asyncio.Semaphore(MAX_TOGETHER)
 
     async def ask(node: Node) -> None:
-        if not is_upgraded or is_earlier(node, WITH_HOST_PATHS) or node.state is NodeState.DOWN:
+        if node.state is NodeState.DOWN:
             silent.append(node.name)
             return
         try:

@@ -4,7 +4,6 @@ from itertools import pairwise
 
 from meshswarm.store.log_times import event_times
 from meshswarm.store.topics.clock import SetClockBack
-from meshswarm.store.versions import WITH_AGREED_TIME, managers_know
 from meshswarm.store.view import View
 
 AHEAD_MS = 5_000
@@ -21,7 +20,7 @@ def correction(
     was wrong from its beginning, or the clock is wrong now. One clock alone cannot decide that.
     """
     ahead_ms = log_ms - agreed_ms
-    if ahead_ms <= AHEAD_MS or not managers_know(view, WITH_AGREED_TIME):
+    if ahead_ms <= AHEAD_MS:
         return None
     times = sorted({*(one for one in event_times(view) if one < log_ms), log_ms})
     jumps = [after for before, after in pairwise(times) if after - before >= ahead_ms]

@@ -42,7 +42,6 @@ from meshswarm.store.handlers.placements import place_tasks
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.jobs import DecideFire
 from meshswarm.store.transaction import Transaction
-from meshswarm.store.versions import WITH_PREFETCH, is_earlier
 from meshswarm.store.view import Key, Table, View
 
 MAX_COMMANDS = 500
@@ -135,11 +134,6 @@ class PassState:
     def changed(self) -> frozenset[Key]:
         """Return the rows that the commands have changed."""
         return frozenset(self._transaction.changed)
-
-    @cached_property
-    def all_nodes_fetch(self) -> bool:
-        """Return whether all nodes run a release that knows `DesiredState.FETCHED`."""
-        return not any(is_earlier(node, WITH_PREFETCH) for node in self.before.nodes.values())
 
     @property
     def volume_users(self) -> VolumeUsers:

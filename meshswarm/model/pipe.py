@@ -68,12 +68,6 @@ class PipeRequest:
         if not given and self.kind is not PipeKind.ONE_OFF:
             raise ValueError(f"a pipe to {self.kind.value} needs a {what}")
 
-    @property
-    def release(self) -> tuple[int, int]:
-        """Return the first release whose agents carry out all of this request."""
-        is_changed = self.user or self.working_dir or self.variables
-        return (0, 4) if is_changed or self.kind in (PipeKind.ONE_OFF, PipeKind.CONNECT) else (0, 0)
-
 
 PipeWish = PipeRequest
 """The name that programs for release 0.1 import."""

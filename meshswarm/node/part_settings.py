@@ -60,7 +60,6 @@ def cluster_settings_of(settings: Settings) -> ClusterSettings:
         liveness=LivenessPolicy(
             suspect_ms=liveness.suspect_ms,
             down_ms=liveness.down_ms,
-            restart_ms=liveness.restart_ms,
             storm_percent=liveness.storm_percent,
             storm_after_ms=liveness.storm_after_ms,
             storm_pause_ms=liveness.storm_pause_ms,

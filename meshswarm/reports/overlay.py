@@ -8,10 +8,9 @@ from enum import Enum
 from meshswarm.formats.wording import listed
 from meshswarm.model.addresses import MAX_WIRED_NODES, network_numbers
 from meshswarm.model.network import NetworkUse
-from meshswarm.model.node import Node, NodeRole, NodeState
+from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import Service
 from meshswarm.store.lookups.networks import Users, pool_of
-from meshswarm.store.versions import WITH_NETWORKS, Behind, behind, is_earlier
 from meshswarm.store.view import View
 
 MOST_NAMED = 10
@@ -53,7 +52,6 @@ class Overlay:
         self.encrypting = [node for node in self.wired if node.description.wire.public_key]
         self.is_on_one_host = bool(nodes) and all(one.description.wire.is_loopback for one in nodes)
         self._is_full = sum(node.number > 0 for node in nodes) >= MAX_WIRED_NODES
-        self._late = earlier_manager(view)
 
     @property
     def transport(self) -> Transport:
@@ -76,13 +74,6 @@ class Overlay:
         wire = node.description.wire
         if node.is_wired or wire.is_loopback or node.is_witness:
             return ""
-        if is_earlier(node, WITH_NETWORKS):
-            return (
-                f"meshswarm {node.description.meshswarm_version} has no networks across hosts: "
-                "upgrade it (`meshswarm help upgrade`)"
-            )
-        if self._late is not None:
-            return f"the overlay begins once all managers are upgraded, also {self._late.name}"
         if not wire.is_usable:
             return wire.obstacle
         if wire.pool != self.pool:
@@ -137,12 +128,6 @@ class Overlay:
         if len(self._view.networks) >= len(network_numbers(self.pool)):
             return f"the pool {self.pool} has no subnet left; remove a stack that has one"
         return ""
-
-
-def earlier_manager(view: View) -> Behind | None:
-    """Return a manager that runs an earlier release, if any."""
-    managers = (node.id for node in view.nodes.values() if node.role is NodeRole.MANAGER)
-    return behind(view, managers, WITH_NETWORKS)
 
 
 def users_by_network(view: View) -> dict[str, list[tuple[Service, NetworkUse]]]:

@@ -15,7 +15,6 @@ from meshswarm.store.lookups.standby import (
     sorted_sets,
     spare_epochs,
 )
-from meshswarm.store.versions import WITH_SPARE_DATA, is_earlier
 from meshswarm.store.view import View
 
 
@@ -35,10 +34,10 @@ class SetAssignment:
 
 def set_assignments_of(view: View, node_id: NodeId) -> tuple[SetAssignment, ...]:
     """Return the node's volume groups, by id."""
-    found, node = [], view.nodes.get(node_id)
+    found = []
     for row in sorted_sets(view):
         must_check = is_candidate(view, row, node_id)
-        spare = spare_epochs(row, node_id) if node and not is_earlier(node, WITH_SPARE_DATA) else ()
+        spare = spare_epochs(row, node_id) if node_id in view.nodes else ()
         if must_check or spare or row.concerns(node_id):
             members = members_of(view, row) if row.standby(node_id) else ()
             images = dict.fromkeys(one for spec in members for one in images_needed(spec.task))

@@ -40,7 +40,7 @@ def deploy(tmp_path, monkeypatch, capsys):
     def run(compose, option="--build", state=NodeState.READY, **architectures):
         view = cluster_of(*architectures)
         for name, arch in architectures.items():
-            node = with_engine(view, name, "0.5.0").find_node(name)
+            node = with_engine(view, name).find_node(name)
             description = evolve(node.description, os="linux", arch=arch)
             node = evolve(node, description=description, state=state)
             view = evolve(view, nodes=view.nodes.set(node.id, node))

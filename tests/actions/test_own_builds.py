@@ -17,9 +17,7 @@ from meshswarm.mesh.requests import Reply
 from meshswarm.model.image import Blob, Manifest
 from meshswarm.model.registry import EngineCopy
 from meshswarm.model.task import TaskState
-from meshswarm.store.news.releases import known_to
 from meshswarm.store.topics.images import NameImage, PutImage
-from meshswarm.store.versions import Behind
 from tests.actions.registries.engines import with_engine
 from tests.support.build_projects import write
 from tests.support.fake_cluster import FakeClient, cluster_of, then, with_task
@@ -47,7 +45,7 @@ class Cluster(FakeClient):
     """A build's image depends on the file `version`. `copy` is `myapp` on the node a."""
 
     def __init__(self, capsys):
-        super().__init__(with_engine(cluster_of("a"), "a", "0.4.0"))
+        super().__init__(with_engine(cluster_of("a"), "a"))
         self.copy, self.own, self._capsys = None, {}, capsys
 
     async def reach(self, node_id):
@@ -119,17 +117,12 @@ def edit(files):
     write(Path(), files)
 
 
-@pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
-def test_a_build_for_staging_does_not_reach_production(cluster, release):
-    cluster.view = with_engine(cluster.view, "a", release)
+def test_a_build_for_staging_does_not_reach_production(cluster):
     cluster.run("deploy -p prod --build")
     edit({"version": "2"})
     cluster.run("deploy -p stage --build")
     cluster.run("deploy -p prod")
     assert ("1", "2") == (cluster.version("prod"), cluster.version("stage"))
-    for command in cluster.proposed:
-        if isinstance(command, NameImage):
-            assert command == known_to(command, Behind(name="a", version=release))
 
 
 def test_a_name_for_all_stacks_stays_when_one_stack_builds(cluster):

@@ -36,7 +36,7 @@ async def register(manager, name, public_key, role, address=""):
         id=node_id, name=name, role=MemberRole(role.value), public_key=public_key, address=address
     )
     await manager.propose(ImportMembers(members=(member,)))
-    description = NodeDescription(addresses=("192.0.2.7",), meshswarm_version="0.3.0")
+    description = NodeDescription(addresses=("192.0.2.7",), meshswarm_version="0.6.0")
     fields = {"address": address, "incarnation": 1, "labels": {}, "description": description}
     await manager.propose(RegisterNode(node_id=node_id, name=name, role=role, **fields))
 

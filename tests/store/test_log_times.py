@@ -7,7 +7,7 @@ from attrs import evolve
 
 from meshswarm.control.clock import correction
 from meshswarm.model.backup import PLAN, BackupPlan
-from meshswarm.model.node import Availability, NodeDescription, NodeRole
+from meshswarm.model.node import Availability, NodeRole
 from meshswarm.store.commands import PutConfig, UpdateNode
 from meshswarm.store.feed import delta_of, follow
 from meshswarm.store.log_times import Kind, event_times, kind_of, rows_in
@@ -214,15 +214,6 @@ def test_one_clock_alone_cannot_set_the_time_back_to_before_the_cluster():
     cluster.ahead_ms = 3_000 * DAY
     assert cluster.due() is None
     assert START_MS == cluster.due(has_second_witness=True).since_ms
-
-
-def test_the_time_stays_while_a_manager_runs_an_earlier_release():
-    cluster = Shifted(job_spec())
-    cluster.jump(DAY)
-    assert cluster.due() is not None
-    old = NodeDescription(meshswarm_version="0.5.13")
-    cluster.change_node(role=NodeRole.MANAGER, description=old)
-    assert cluster.due() is None
 
 
 def test_a_watcher_follows_the_correction():

@@ -22,12 +22,10 @@ ROOTLESS = evolve(PLAIN, obstacle="the overlay needs root: start the node as roo
 LOOPBACK = evolve(PLAIN, address="127.0.0.1", obstacle="the cluster is on loopback")
 
 
-def rewired(
-    view: View, name: str, wire: Wire, version: str = "", role: NodeRole = NodeRole.MANAGER
-) -> View:
+def rewired(view: View, name: str, wire: Wire, role: NodeRole = NodeRole.MANAGER) -> View:
     """Return the view after the node has registered with this wire."""
     node_id = NodeId(f"id{name}")
-    description = NodeDescription(runtimes=tuple(RuntimeKind), wire=wire, meshswarm_version=version)
+    description = NodeDescription(runtimes=tuple(RuntimeKind), wire=wire)
     registration = RegisterNode(
         node_id=node_id,
         name=name,

@@ -9,7 +9,6 @@ from typing import Self
 
 from attrs import evolve
 
-from meshswarm.actions.images.push import putting
 from meshswarm.features.alerts.decide.firing import alert_changes
 from meshswarm.features.backup.decide.snapshots import Snapshot, tidying
 from meshswarm.features.entry.decide import orders
@@ -32,7 +31,7 @@ from meshswarm.store import commands
 from meshswarm.store.log_entry import Request
 from meshswarm.store.lookups.backups import backup_under_way, data_in
 from meshswarm.store.topics import backups, credentials, entry, git, members, standby, volumes
-from meshswarm.store.topics.images import NameImage
+from meshswarm.store.topics.images import NameImage, PutImage
 from meshswarm.store.topics.last_words import KeepLastWords
 from meshswarm.store.topics.volume_transfers import BeginTransfer, CancelTransfer
 from tests.support import pool_world
@@ -119,7 +118,8 @@ class Life(UncheckedWorld, pool_world.World):
     def _built(self, name):
         """Push a new build under this name, and return the fields of a task that runs it."""
         manifest = manifest_of(*BASE_LAYERS, b"%s %d" % (name.encode(), self.rounds))
-        self.do(putting(self.view, manifest, [one.id for one in SERVERS]))
+        nodes = tuple(server.id for server in SERVERS)
+        self.do(PutImage(manifest=manifest, nodes=nodes, limits_builds=True))
         self.do(NameImage(digest=manifest.digest, name=name, sources=manifest.digest))
         return {"runtime": RuntimeKind.DOCKER, "image": name, "image_digest": manifest.digest}
 

@@ -151,7 +151,7 @@ class Process:
         The tick length includes the error of the host's clock.
         """
         shape, tick_ms = self._shared.shape, self.host.tick_ms
-        nobody = LivenessPolicy(suspect_ms=NEVER_MS, down_ms=NEVER_MS, restart_ms=NEVER_MS)
+        nobody = LivenessPolicy(suspect_ms=NEVER_MS, down_ms=NEVER_MS)
         return ClusterSettings(
             heartbeat_ms=2 * tick_ms,
             election_timeout_ms=ELECTION_TICKS * tick_ms,

@@ -29,7 +29,6 @@ from meshswarm.model.volume_backup import KeptBackup
 from meshswarm.store.lookups.restored import awaits_restore
 from meshswarm.store.lookups.streams import has_pool
 from meshswarm.store.topics.standby import DropSnapshot
-from meshswarm.store.versions import WITH_COPIES, is_earlier
 from meshswarm.store.view import Table, View
 
 TABLES = (*restoring.TABLES, Table.STACKS, Table.OWNERS, Table.MEMBERS)
@@ -46,7 +45,6 @@ async def gathered(
     """
     nodes = [one for one in view.servers() if not awaits_restore(view, one.id)]
     engines = [one for one in nodes if one.description.runtimes != (RuntimeKind.PROCESS,)]
-    new = [one for one in engines if not is_earlier(one, WITH_COPIES)]
     pools = [one for one in engines if has_pool(one)]
     owners = {row.owner for row in view.volume_sets.values() if row.kept and with_sizes}
     async with asyncio.TaskGroup() as group:
@@ -54,12 +52,12 @@ async def gathered(
             ask_nodes(client, pools, ASIDES, list[Aside], ANSWER_S), name="asides"
         )
         replaced = group.create_task(
-            ask_nodes(client, new, LIST_REPLACED, list[Replaced], ANSWER_S), name="replaced"
+            ask_nodes(client, engines, LIST_REPLACED, list[Replaced], ANSWER_S), name="replaced"
         )
         files = group.create_task(
             ask_nodes(client, nodes, volume_backup.LIST, list[KeptBackup], ANSWER_S), name="files"
         )
-        measuring = (one for one in new if one.id in owners)
+        measuring = (node for node in engines if node.id in owners)
         sizes, _ = await ask_nodes(client, measuring, SNAPSHOT_SIZES, dict[str, dict[str, int]])
     silent = asides.result()[1] | replaced.result()[1] | files.result()[1]
     for name, why in sorted(silent.items()):

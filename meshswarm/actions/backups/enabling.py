@@ -18,7 +18,6 @@ from meshswarm.model.node import Node, NodeRole
 from meshswarm.store.lookups.backups import TABLES, find_plan, is_held, plan_of
 from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.topics.backups import EndHold, PutBackupPlan
-from meshswarm.store.versions import WITH_REPOSITORY, is_earlier
 from meshswarm.store.view import View
 
 CHECKS_AT_ONCE = 8
@@ -112,11 +111,6 @@ def _nodes(view: View, tell: Tell) -> list[Node]:
     for node in view.servers():
         if is_lost(view, node.id):
             tell(warning(f"{node.name} is down, so its access to the repository was not checked"))
-        elif is_earlier(node, WITH_REPOSITORY):
-            version = node.description.meshswarm_version
-            raise Conflict(
-                f"{node.name} runs meshswarm {version}", hint="meshswarm cluster upgrade"
-            )
         else:
             found.append(node)
     if all(node.role is not NodeRole.MANAGER for node in found):

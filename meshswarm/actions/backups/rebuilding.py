@@ -28,7 +28,6 @@ from meshswarm.store.commands import RetryService
 from meshswarm.store.lookups.backups import find_plan, restores_under_way
 from meshswarm.store.lookups.restored import former_name, old_nodes
 from meshswarm.store.topics.nodes import ForgetNode
-from meshswarm.store.versions import WITH_KEPT_RESULTS, managers_know
 from meshswarm.store.view import Table, View
 
 TABLES = (*restoring.TABLES, Table.IMAGES, Table.STACK_REVISIONS)
@@ -130,11 +129,11 @@ async def _carried_out(
 
 async def _remove_old_nodes(client: Client, tell: Tell) -> None:
     view = await client.read(*TABLES)
-    needless, keeps_results = needless_nodes(view), managers_know(view, WITH_KEPT_RESULTS)
+    needless = needless_nodes(view)
     for node in old_nodes(view):
         if node in needless:
             try:
-                await client.propose(ForgetNode(node_id=node.id, keeps_results=keeps_results))
+                await client.propose(ForgetNode(node_id=node.id, keeps_results=True))
             except Conflict as error:
                 tell(note(f"{node.name} stays in the list of nodes: {error.sentence}"))
         elif node.labels and not view.node_named(name := former_name(node)):

@@ -8,13 +8,12 @@ from meshswarm.client import Client
 from meshswarm.errors import Conflict, Denied, MeshswarmError
 from meshswarm.formats.wording import size
 from meshswarm.ids import Index
-from meshswarm.model.backup import Backup, Part, RestorePhase
+from meshswarm.model.backup import Backup, Part
 from meshswarm.store.commands import Command
 from meshswarm.store.handlers.backups import CANCELLED
 from meshswarm.store.lookups.backups import backup_under_way, restores_under_way
 from meshswarm.store.outcome import Outcome
-from meshswarm.store.topics.backups import AdvanceRestore, BeginBackup, CloseRestore, EndBackup
-from meshswarm.store.versions import WITH_COPIES, is_earlier
+from meshswarm.store.topics.backups import BeginBackup, CloseRestore, EndBackup
 from meshswarm.store.view import Table, View
 
 MAX_WAITS = 5
@@ -94,15 +93,12 @@ async def cancel(client: Client) -> Effects:
 
     Work that the client may not end goes on. Raises `Denied` if there is only such work.
     """
-    view = await client.read(Table.BACKUPS, Table.RESTORES, Table.NODES)
+    view = await client.read(Table.BACKUPS, Table.RESTORES)
     ends: list[tuple[str, Command]] = []
     if (backup := backup_under_way(view)) is not None:
         ends.append((backup.id, EndBackup(id=backup.id, failure=CANCELLED)))
-    is_mixed = any(is_earlier(node, WITH_COPIES) for node in view.nodes.values())
-    for row in reversed([one for one in restores_under_way(view) if one.phase.is_open]):
-        phase = RestorePhase.CLEANING
-        of_admin = AdvanceRestore(id=row.id, attempt=row.attempt, phase=phase, failure=CANCELLED)
-        ends.append((row.title, of_admin if is_mixed else CloseRestore(id=row.id)))
+    restores = [row for row in restores_under_way(view) if row.phase.is_open]
+    ends += ((row.title, CloseRestore(id=row.id)) for row in reversed(restores))
     ended, refusals = [], []
     for name, command in ends:
         try:

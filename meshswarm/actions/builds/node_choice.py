@@ -15,7 +15,6 @@ from meshswarm.model.build import OWN_NETWORKS
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.stack import StackSpec
 from meshswarm.store.lookups.images import engine_nodes
-from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
 from meshswarm.store.view import Table, View
 
 BUILDER_TABLES = (Table.NODES, Table.HELD_VOLUMES, Table.VOLUME_SETS)
@@ -52,8 +51,7 @@ def choose_builder(view: View, spec: StackSpec, builds: Sequence[Build]) -> Node
     able = [
         node
         for node in engine_nodes(view)
-        if node.state is NodeState.READY and not node.description.low_disk
-        if fitting(node) and not is_earlier(node, WITH_TRANSFERS)
+        if node.state is NodeState.READY and not node.description.low_disk and fitting(node)
     ]
     if not able:
         raise Unavailable(

@@ -11,7 +11,6 @@ from meshswarm.mesh.node_links import NodeLink
 from meshswarm.model.build import PUT, RUN, BuildRequest
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RuntimeKind
-from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
 from meshswarm.store.view import View
 
 PIECE_BYTES = 256 << 10
@@ -25,9 +24,6 @@ def builder_named(view: View, text: str) -> Node:
     node, hint = view.find_node(text, to_act=True), "choose another node from `meshswarm node ls`"
     if node.state is NodeState.DOWN:
         raise Unavailable(f"{node.name} cannot build: it is down", hint=hint)
-    if is_earlier(node, WITH_TRANSFERS):
-        version = node.description.meshswarm_version
-        raise Invalid(f"{node.name} cannot build: it runs meshswarm {version}", hint="upgrade it")
     if RuntimeKind.DOCKER not in node.description.runtimes:
         why = "it is a witness" if node.is_witness else "no Docker engine answers there"
         raise Invalid(f"{node.name} cannot build: {why}", hint=hint)

@@ -1,16 +1,11 @@
 """Fit the networks and ports of new specs to the cluster that gets them. Pure."""
 
-from collections.abc import Iterator, Sequence
-
 from attrs import evolve
 
-from meshswarm.control.scheduling.port_clashes import needs_forwarding
 from meshswarm.errors import NotFound
-from meshswarm.model.network import ENCRYPTED, EndpointMode, NetworkUse
+from meshswarm.model.network import ENCRYPTED, NetworkUse
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
-from meshswarm.reports.overlay import earlier_manager
-from meshswarm.store.versions import WITH_RECOVERY, managers_know
 from meshswarm.store.view import View
 
 MOST_TOLD = 20
@@ -31,34 +26,9 @@ def fitted(view: View, spec: ServiceSpec) -> ServiceSpec:
 
     An external network that is encrypted or internal is marked so, since placement and published
     ports follow from the spec alone.
-    While a manager runs release 0.1, ports and names work as they do there. While one runs a
-    release before 0.4, rollouts wait for `monitor` even after a health check has passed.
     """
     networks = tuple(_as_defined(view, use) for use in spec.task.networks)
-    spec = evolve(spec, task=evolve(spec.task, networks=networks))
-    if not managers_know(view, WITH_RECOVERY):
-        update, back = (evolve(one, trusts_health=False) for one in (spec.update, spec.rollback))
-        spec = evolve(spec, update=update, rollback=back)
-    return spec if earlier_manager(view) is None else _as_in_first_release(spec)
-
-
-def upgrade_notes(view: View, specs: Sequence[ServiceSpec]) -> Iterator[str]:
-    """Yield a note if `fitted` changes these specs for a manager of an earlier release."""
-    late = earlier_manager(view)
-    if late is not None and any(_as_in_first_release(spec) != spec for spec in specs):
-        yield (
-            f"{late.name} still runs meshswarm {late.version}, so ports are published with "
-            "`mode: host` and `endpoint_mode` has no effect; deploy again after the upgrade"
-        )
-
-
-def _as_in_first_release(spec: ServiceSpec) -> ServiceSpec:
-    """Return the spec with host ports. A process with mapped ports stays, and will be refused."""
-    task = spec.task
-    if needs_forwarding(task):
-        return spec
-    ports = tuple(evolve(port, is_ingress=False) for port in task.ports)
-    return evolve(spec, endpoint_mode=EndpointMode.VIP, task=evolve(task, ports=ports))
+    return evolve(spec, task=evolve(spec.task, networks=networks))
 
 
 def _as_defined(view: View, use: NetworkUse) -> NetworkUse:

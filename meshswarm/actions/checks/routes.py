@@ -38,7 +38,6 @@ from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import Health
 from meshswarm.network.endpoints import Standing, endpoint_of, standing_of
 from meshswarm.store.lookups.vitals import observation_of
-from meshswarm.store.versions import WITH_VITALS, behind
 from meshswarm.store.view import Table, View
 lazy from meshswarm.entry.own_certificates import checked_certificate
 
@@ -111,8 +110,6 @@ def check_certificates(
     ]
     for host, router in sorted(own.items()):
         names = router.secrets
-        if (names or router.uses_dns) and (late := behind(view, view.nodes, WITH_VITALS)):
-            faults.append(f"the `tls` of {host} needs release 0.5: upgrade {late.name}")
         if host not in foreign and host in names_of_others(foreign, view.certificates, names):
             faults.append(f"the certificate of another stack names {host}: use the same secrets")
         if not names or not contents.keys() >= set(names):

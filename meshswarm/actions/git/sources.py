@@ -28,13 +28,11 @@ from meshswarm.model.git_messages import (
     LoginChange,
     LoginRequest,
 )
-from meshswarm.model.node import NodeRole
 from meshswarm.reports.git import force_command, source_remarks
 from meshswarm.store.handlers.git.sources import check_source
 from meshswarm.store.lookups import git
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.topics.git import PauseSource, PutSource, RemoveSource, SyncSource
-from meshswarm.store.versions import WITH_GIT, behind
 from meshswarm.store.view import Table, View
 
 TABLES = (*git.TABLES, Table.NODES)
@@ -49,21 +47,9 @@ _OWN_AUTHORITY = (
 )
 
 
-def check_release(view: View) -> None:
-    """Raise `Unavailable` if a manager is too old for git sources."""
-    managers = (node.id for node in view.nodes.values() if node.role is NodeRole.MANAGER)
-    if late := behind(view, managers, WITH_GIT):
-        raise Unavailable(
-            f"{late.name} still runs meshswarm {late.version}, which cannot follow git",
-            hint="upgrade all managers; `meshswarm node ls -o wide` shows their versions",
-        )
-
-
 async def read_sources(client: Client, *tables: Table) -> View:
-    """Return the sources, their stacks, and these tables. Raises as `check_release` does."""
-    view = await client.read(*TABLES, *tables)
-    check_release(view)
-    return view
+    """Return the sources, their stacks, and these tables."""
+    return await client.read(*TABLES, *tables)
 
 
 def chosen_source(view: View, name: str | None) -> GitSource:

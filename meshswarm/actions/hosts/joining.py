@@ -23,7 +23,6 @@ from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeRole
 from meshswarm.settings import PeerRow
 from meshswarm.store.lookups.networks import pool_of
-from meshswarm.store.versions import WITH_WITNESSES, behind
 from meshswarm.store.view import Table
 
 TOKEN_S = 900.0
@@ -168,8 +167,6 @@ def plan_node(
     if not facts.is_active and all(checks.is_newer(one, job.goal) for one in versions):
         later = " and ".join(versions)
         reasons.append(f"the managers run {later}: upgrade meshswarm on this machine first")
-    if facts.becomes_witness and behind(health.view, (x.id for x in leading), WITH_WITNESSES):
-        reasons.append("not all managers know witnesses yet: run `meshswarm cluster upgrade` first")
     managers = [one.address for one in leading]
     reached = host.reached(managers)
     if not reached:

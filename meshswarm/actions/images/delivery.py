@@ -18,7 +18,6 @@ from meshswarm.model.image import Blob, Image, platform_of
 from meshswarm.model.image_messages import FETCH, PIECE_BYTES, PUT, Fetch, Progress, megabytes
 from meshswarm.model.node import Availability, Node
 from meshswarm.store.lookups.images import KEEPERS, engine_nodes
-from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
 from meshswarm.store.view import View
 
 ANSWER_S = 60.0
@@ -260,7 +259,5 @@ def _platform(node: Node) -> str:
 
 
 def _why(node: Node) -> str:
-    if is_earlier(node, WITH_TRANSFERS):
-        return f"it still runs meshswarm {node.description.meshswarm_version}"
     low = node.description.low_disk
     return low and f"{low} (`meshswarm prune --node {node.name}` frees space)"

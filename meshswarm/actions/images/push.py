@@ -5,11 +5,9 @@ The name moves to the image only when nodes have it. So a push that fails change
 
 import asyncio
 import difflib
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from contextlib import closing
 from functools import partial
-
-from attrs import evolve
 
 from meshswarm.actions.events import Tell, ignore, info, warn, warning
 from meshswarm.actions.images.delivery import Delivery, chain_of
@@ -28,7 +26,6 @@ from meshswarm.model.image_messages import EXPORT, PIECE_BYTES
 from meshswarm.store.handlers.images import check_name
 from meshswarm.store.lookups.images import KEEPERS
 from meshswarm.store.topics.images import NameImage, PutImage
-from meshswarm.store.versions import WITH_RETENTION, WITH_SOURCES, managers_know
 from meshswarm.store.view import Table, View
 
 TABLES = (Table.NODES, Table.IMAGES, Table.MEMBERS)
@@ -64,10 +61,11 @@ async def push_image(
         _refuse_id(name, found.id)
         chain = _chain(view, name, found.platform, nodes, tell)
         manifest = _pushed_before(view, found, scope) or await local.manifest()
-        naming = NameImage(digest=manifest.digest, name=name, stack=scope, source_id=found.id)
-        naming = _with_sources(view, naming, sources)
+        naming = NameImage(
+            digest=manifest.digest, name=name, stack=scope, source_id=found.id, sources=sources
+        )
         delivery = Delivery(client, view, chain, name, local, tell)
-        return await _deliver(client, view, delivery, manifest, naming, wait_for_all, tell)
+        return await _deliver(client, delivery, manifest, naming, wait_for_all, tell)
 
 
 async def push_from_node(
@@ -92,21 +90,11 @@ async def push_from_node(
     manifest, source_id = codec.structure(reply.body, tuple[Manifest, str], lenient=True)
     _refuse_id(name, source_id)
     chain = {node_id: False} | _chain(view, name, manifest.platform, nodes, tell)
-    naming = NameImage(digest=manifest.digest, name=name, stack=scope, source_id=source_id)
-    naming = _with_sources(view, naming, sources)
+    naming = NameImage(
+        digest=manifest.digest, name=name, stack=scope, source_id=source_id, sources=sources
+    )
     delivery = Delivery(client, view, chain, name, None, tell)
-    return await _deliver(client, view, delivery, manifest, naming, wait_for_all, tell)
-
-
-def _with_sources(view: View, naming: NameImage, sources: str) -> NameImage:
-    """Add the digest of the sources, unless a manager of an earlier release would refuse it."""
-    return evolve(naming, sources=sources) if managers_know(view, WITH_SOURCES) else naming
-
-
-def putting(view: View, manifest: Manifest, nodes: Iterable[NodeId]) -> PutImage:
-    """Return the command that begins a push, in a form that all managers know."""
-    is_known = managers_know(view, WITH_RETENTION)
-    return PutImage(manifest=manifest, nodes=tuple(nodes), limits_builds=is_known)
+    return await _deliver(client, delivery, manifest, naming, wait_for_all, tell)
 
 
 def _refuse_id(name: str, image_id: str) -> None:
@@ -136,7 +124,6 @@ def _pushed_before(view: View, found: EngineImage, scope: str) -> Manifest | Non
 
 async def _deliver(
     client: Client,
-    view: View,
     delivery: Delivery,
     manifest: Manifest,
     naming: NameImage,
@@ -144,7 +131,8 @@ async def _deliver(
     tell: Tell,
 ) -> Image:
     targets = delivery.targets
-    await client.propose(putting(view, manifest, (one.id for one in targets)))
+    nodes = tuple(target.id for target in targets)
+    await client.propose(PutImage(manifest=manifest, nodes=nodes, limits_builds=True))
     image = await _row(client, naming.digest)
     await delivery.begin(image)
     await delivery.wait(image, len(targets) if wait_for_all else KEEPERS)

@@ -29,7 +29,6 @@ from meshswarm.store.topics.members import (
     SetMemberRole,
 )
 from meshswarm.store.topics.nodes import ForgetNode
-from meshswarm.store.versions import WITH_EXPULSION, WITH_KEPT_RESULTS, managers_know
 from meshswarm.store.view import Table, View
 
 LOOK_S = 0.1
@@ -123,16 +122,15 @@ def lost_tolerance(view: View, going: Iterable[NodeId]) -> Iterator[str]:
 
 
 def removal_of(view: View, node_id: NodeId, *, force: bool, is_willing: bool = False) -> Command:
-    """Return the command that removes a node. Earlier releases keep no table of members."""
-    keeps_results = managers_know(view, WITH_KEPT_RESULTS)
+    """Return the command that removes a node. A node may have a row without being a member."""
     if node_id not in view.members:
-        return ForgetNode(node_id=node_id, keeps_results=keeps_results)
+        return ForgetNode(node_id=node_id, keeps_results=True)
     return RemoveMember(
         member_id=node_id,
         force=force,
         is_lost=is_one_of_the_lost(view, node_id),
-        expels=force and not is_willing and managers_know(view, WITH_EXPULSION),
-        keeps_results=keeps_results,
+        expels=force and not is_willing,
+        keeps_results=True,
     )
 
 

@@ -24,7 +24,6 @@ from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.store.commands import Command, PutService
 from meshswarm.store.lookups.images import naming_of
-from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
 from meshswarm.store.view import Table, View
 lazy from meshswarm.agent.runtimes.docker.engine.cli_settings import credentials_for, has_login
 
@@ -50,10 +49,7 @@ async def resolved_service(
 
 
 def tell_of_digests(before: View, specs: Sequence[ServiceSpec], tell: Tell) -> None:
-    """Report the tags that mean another image now, and the nodes that ignore digests."""
-    older = [node.name for node in before.sorted_nodes() if is_earlier(node, WITH_TRANSFERS)]
-    if older and any(spec.task.image_digest for spec in specs):
-        tell(warning(f"these nodes ignore digests until you upgrade them: {', '.join(older)}"))
+    """Report the tags that mean another image now."""
     for spec in specs:
         old, new = present_digest(before, spec), spec.task.image_digest
         if old and new and old != new:

@@ -18,7 +18,6 @@ from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import Reason
 from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.lookups.images import image_named
-from meshswarm.store.versions import WITH_TRANSFERS, managers_know
 from meshswarm.store.view import View
 
 Copies = Sequence[EngineCopy | None]
@@ -73,8 +72,6 @@ def known_digest(view: View, spec: ServiceSpec, resolve: Resolve) -> str | None:
     task = spec.task
     if task.image_digest or not task.image or task.runtime is not RuntimeKind.DOCKER:
         return task.image_digest
-    if not managers_know(view, WITH_TRANSFERS):
-        return present_digest(view, spec)
     if DIGEST.fullmatch(written := task.image.partition("@")[2]):
         return "" if runs_unpinned(view, spec) else written
     if (pushed := image_named(view, task.image, spec.stack or "")) is not None:

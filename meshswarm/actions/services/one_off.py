@@ -57,7 +57,6 @@ from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.lookups.standby import sets_by_volume
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.lookups.volumes import name_for, places_of
-from meshswarm.store.versions import WITH_COMPOSE_HABITS, behind
 from meshswarm.store.view import Table, View
 
 NO_NODE_S = 15.0
@@ -167,12 +166,6 @@ def one_off_spec(view: View, spec: ServiceSpec, request: PipeRequest) -> Service
 
 
 def _check(view: View, spec: ServiceSpec, request: PipeRequest) -> None:
-    if late := behind(view, view.nodes, WITH_COMPOSE_HABITS):
-        raise Conflict(
-            f"no task runs this version of {spec.name}, and {late.name} still has meshswarm "
-            f"{late.version}, which cannot start one for `run`",
-            hint="meshswarm cluster upgrade; or deploy it first: meshswarm up -d",
-        )
     if spec.task.anchor_service is not None:
         raise Conflict(
             f"{spec.name} shares the {spec.task.shared} of {spec.task.anchor_service}, so `run` "

@@ -17,7 +17,6 @@ from meshswarm.model.task import Reason
 from meshswarm.store.commands import Command, PutService, SetGrace
 from meshswarm.store.lookups.stopped import is_stopped, started, stopped
 from meshswarm.store.lookups.volumes import running_spec
-from meshswarm.store.versions import WITH_COMPOSE_HABITS, managers_know
 from meshswarm.store.view import Table, View
 
 
@@ -28,11 +27,6 @@ def unnamed_loss(view: View, names: Collection[str]) -> str:
     if not (losing := sorted({one.service_name for one in tasks}.intersection(names))):
         return ""
     return f"this deletes the unnamed volumes of {listed(losing)}; only named volumes outlive tasks"
-
-
-def loss_by_stop(view: View, names: Collection[str]) -> str:
-    """Return the `unnamed_loss` if a manager is older than 0.5: its `stop` removes containers."""
-    return "" if managers_know(view, WITH_COMPOSE_HABITS) else unnamed_loss(view, names)
 
 
 async def set_grace(client: Client, names: Iterable[str], grace_s: float, *, tell: Tell) -> None:
@@ -46,22 +40,12 @@ async def set_grace(client: Client, names: Iterable[str], grace_s: float, *, tel
 
 
 async def stop(
-    client: Client,
-    names: Iterable[str],
-    *,
-    with_unnamed: bool = False,
-    wait_s: float | None = WAIT_S,
-    tell: Tell = ignore,
+    client: Client, names: Iterable[str], *, wait_s: float | None = WAIT_S, tell: Tell = ignore
 ) -> Result:
-    """End all tasks of the services, and remember their replicas, mode and autoscaling.
-
-    :raises Conflict: if unnamed volumes would be deleted, unless `with_unnamed` allows that.
-    """
+    """End all tasks of the services, and remember their replicas, mode and autoscaling."""
 
     def make(name: str, view: View) -> Command:
         service = _lasting(view, name)
-        if not with_unnamed and (loss := loss_by_stop(view, [service.spec.name])):
-            raise Conflict(loss, hint=f"to accept that: meshswarm stop --yes {name}")
         return PutService(spec=stopped(service.spec), version=service.version)
 
     ordered = dependencies_first(await client.read(Table.SERVICES), names)

@@ -12,7 +12,7 @@ from attrs import evolve
 from meshswarm.actions.checks import before, empty_volumes
 from meshswarm.actions.checks.databases import upgraded_for_good
 from meshswarm.actions.checks.git import refuse_removal
-from meshswarm.actions.checks.network_specs import as_known, fitted, upgrade_notes
+from meshswarm.actions.checks.network_specs import as_known, fitted
 from meshswarm.actions.events import (
     Accepted,
     Event,
@@ -21,7 +21,6 @@ from meshswarm.actions.events import (
     Tell,
     ignore,
     info,
-    note,
     warning,
 )
 from meshswarm.actions.files import with_templates
@@ -58,8 +57,6 @@ from meshswarm.store.lookups.stack_revisions import (
 )
 from meshswarm.store.lookups.stopped import is_stopped, started
 from meshswarm.store.versions import (
-    WITH_ONE_COUNTER,
-    WITH_RECOVERY,
     WITH_SAFE_DEFAULTS,
     managers_know,
 )
@@ -108,7 +105,7 @@ async def update(
         return [put, *restart]
 
     makes: list[Make] = [
-        partial(edited, name, edit, record),
+        partial(edited, name, edit),
         *([partial(forced, name, edit)] if force else []),
     ]
     goal = Goal(is_step=True, is_restart=force)
@@ -124,12 +121,10 @@ async def update(
     return record.result
 
 
-def edited(name: str, edit: Edit, tell: Tell, view: View) -> Command:
+def edited(name: str, edit: Edit, view: View) -> Command:
     """Return the command for the edit. It is refused if somebody changes the service meanwhile."""
     service = view.find_service(name, to_act=True)
     spec = as_known(view, service.spec, edit(service.spec))
-    for text in upgrade_notes(view, [spec]):
-        tell(note(text))
     return PutService(spec=fitted(view, spec), version=service.version)
 
 
@@ -224,10 +219,9 @@ async def emptiness_of_rollback(client: Client, name: str, to: int | None) -> st
 
 
 def _going_back(name: str, to: int | None, view: View) -> RollBackService:
-    service, is_known = view.find_service(name, to_act=True), managers_know(view, WITH_RECOVERY)
+    service = view.find_service(name, to_act=True)
     name, kept = service.spec.name, view.revisions[service.id]
-    command = RollBackService(service_id=service.id, revision=to, is_stable=is_known)
-    command = evolve(command, with_names=managers_know(view, WITH_ONE_COUNTER))
+    command = RollBackService(service_id=service.id, revision=to, is_stable=True, with_names=True)
     if service.spec.mode.is_job or (to is not None and to not in kept):
         return command  # the cluster refuses it
     task = task_before(view, service) if to is None else kept[to].task
@@ -247,7 +241,7 @@ def _going_back(name: str, to: int | None, view: View) -> RollBackService:
     fitting = [row for row in rows if task is not None and task_in(row, name) == task]
     if to and task and not fitting:  # that version was made by hand; all later deploys are rejected
         fitting = [row for row in rows if row.created_at_ms <= kept[to].created_at_ms]
-    if fitting and fitting[-1] is not rows[-1] and managers_know(view, WITH_ONE_COUNTER):
+    if fitting and fitting[-1] is not rows[-1]:
         return evolve(command, revision=to, stack_revision=fitting[-1].number)
     if to is None:
         raise Conflict(
@@ -261,10 +255,7 @@ async def pause(client: Client, name: str, *, tell: Tell = ignore) -> Result:
     """Pause the service's rollout. There is nothing to wait for."""
 
     def make(view: View) -> Command:
-        is_known = managers_know(view, WITH_RECOVERY)
-        return PauseRollout(
-            service_id=view.find_service(name, to_act=True).id, after_failure=is_known
-        )
+        return PauseRollout(service_id=view.find_service(name, to_act=True).id, after_failure=True)
 
     return await change(client, make, wait_s=None, tell=tell)
 

@@ -6,7 +6,7 @@ from attrs import evolve
 
 from meshswarm.actions.checks.network_specs import fitted_stack
 from meshswarm.actions.checks.routes import with_entry
-from meshswarm.actions.stacks.folder_volumes import late_manager, with_kept_folders
+from meshswarm.actions.stacks.folder_volumes import with_kept_folders
 from meshswarm.actions.stacks.spec_changes import changes_of
 from meshswarm.compose.load import Loaded
 from meshswarm.control.services.slots import Slot, slots_of
@@ -50,17 +50,7 @@ def with_kept_replicas(view: View, loaded: Loaded) -> StackSpec:
 
     stack = with_kept_folders(view, loaded)
     stack = evolve(stack, services=tuple(map(kept, stack.services)))
-    if late_manager(view) is not None:
-        stack = evolve(stack, services=tuple(map(_stopping_first, stack.services)))
     return fitted_stack(view, with_entry(view, stack))
-
-
-def _stopping_first(spec: ServiceSpec) -> ServiceSpec:
-    """Return the spec without a preference for start-first, which release 0.3 does not know."""
-    update, rollback = (
-        evolve(policy, prefers_start_first=False) for policy in (spec.update, spec.rollback)
-    )
-    return evolve(spec, update=update, rollback=rollback)
 
 
 def replica_changes(view: View, spec: StackSpec) -> Iterator[str]:

@@ -26,7 +26,6 @@ from meshswarm.actions.events import (
 from meshswarm.actions.registries import data_images
 from meshswarm.actions.registries.deploying import resolved_stack, take_logins, tell_of_digests
 from meshswarm.actions.registries.pins import present_digest, with_digests
-from meshswarm.actions.services.stopping import dependencies_first
 from meshswarm.actions.stacks import revisions
 from meshswarm.actions.stacks.changes import (
     completed,
@@ -62,9 +61,8 @@ from meshswarm.model.registry import images_needed
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.model.stack_revision import StackRevision
-from meshswarm.store.commands import RestartService, ScaleService
+from meshswarm.store.commands import ScaleService
 from meshswarm.store.lookups.stopped import is_stopped
-from meshswarm.store.versions import WITH_COMPOSE_HABITS, managers_know
 from meshswarm.store.view import Table, View
 lazy from meshswarm.actions.backups.rehearsing import rehearse
 lazy from meshswarm.actions.builds.deploying import build_and_push
@@ -191,9 +189,8 @@ async def submit(
         await before_deploy(client, before, spec, versions, tell)
     for command in bindings:
         await client.propose(command)
-    if managers_know(before, WITH_COMPOSE_HABITS):
-        recreated = (one.name for one in part.services if one.name in choices.recreated)
-        put = evolve(put, recreated=tuple(recreated))
+    recreated = (service.name for service in part.services if service.name in choices.recreated)
+    put = evolve(put, recreated=tuple(recreated))
     warn(tell, sorted(set(left_behind(before, spec.name, versions))))
     await _foresee(client, before, spec, choices, tell)
     tell(Proposing())
@@ -214,8 +211,6 @@ async def submit(
             tell(info(line))
         unchanged = {name for name, effect in effects if effect == "unchanged"}
         same = with_same_tasks(before, part.services, unchanged)
-        for name in dependencies_first(after, same & ({*choices.recreated} - {*put.recreated})):
-            await client.propose(RestartService(service_id=after.find_service(name).id))
         same -= set(choices.recreated)
         await try_again(client, same, tell, starts_ended=choices.starts_ended)
     return Submitted(

@@ -22,7 +22,6 @@ from meshswarm.actions.stacks.folder_archive import FolderArchive
 from meshswarm.actions.stacks.folder_volumes import (
     folder_volumes,
     holders_of,
-    late_manager,
     mounts_in,
     new_volumes,
     warnings_of_parts,
@@ -68,12 +67,6 @@ async def check_folders(
         tell(note(f"the folders of {stack.name} are sent without {files}, {why}"))
     holders, volumes = holders_of(view), folder_volumes(loaded, stack)
     due = _due(view, loaded, stack)
-    if due and (late := late_manager(view)):
-        raise Conflict(
-            f"{next(iter(due.values())).name} is too large for meshswarm {late.version}, which "
-            f"{late.name} still runs",
-            hint=f"upgrade {late.name}, then deploy again",
-        )
     if not writers_stop and (new := new_volumes(view, loaded, stack)):
         await asyncio.to_thread(_refuse_written, loaded.directory, new.values())
     for (kind, _), archive in due.items():

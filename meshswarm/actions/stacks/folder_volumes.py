@@ -18,13 +18,11 @@ from meshswarm.compose.load import Loaded
 from meshswarm.formats.wording import listed
 from meshswarm.model.given_names import with_kept_names
 from meshswarm.model.image import ProjectPath
-from meshswarm.model.node import NodeRole
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.volume import UNSENT, Mount, MountKind
 from meshswarm.reports.wording import node_name
 from meshswarm.store.lookups.volumes import places_of
-from meshswarm.store.versions import WITH_FOLDERS, Behind, behind
 from meshswarm.store.view import View
 
 
@@ -118,12 +116,6 @@ def nodes_running_on(view: View, stack: str, volume: str) -> set[str]:
     }
 
 
-def late_manager(view: View) -> Behind | None:
-    """Return a manager whose release is too old for large files and parts of folders."""
-    managers = (node.id for node in view.nodes.values() if node.role is NodeRole.MANAGER)
-    return behind(view, managers, WITH_FOLDERS)
-
-
 def present_specs(view: View, stack: str) -> list[ServiceSpec]:
     """Return the specs of the stack's services and jobs in the cluster."""
     specs = (
@@ -138,8 +130,6 @@ def _known(view: View, loaded: Loaded) -> set[str]:
     tasks = [one.task for one in present_specs(view, loaded.spec.name)]
     known = {*holders_of(view), *(one.source for task in tasks for one in task.mounts)}
     known |= {use.source for task in tasks for use in task.files}
-    if late_manager(view):
-        known |= {name_of(loaded.spec.name, use.path) for use in loaded.folders}
     return {name for name in known if name}
 
 
@@ -176,11 +166,9 @@ def whereabouts(volume: str, folder: ProjectPath, nodes: Collection[str]) -> str
 
 def warnings_of_parts(view: View, loaded: Loaded) -> Iterator[str]:
     """Yield a sentence for each folder that does not share the files of the folder around it."""
-    why = "it was deployed by itself before"
-    if late := late_manager(view):
-        why = f"{late.name} still runs meshswarm {late.version}"
     for path, outer in kept_apart(loaded.spec.name, loaded.folders, _known(view, loaded)).items():
         yield (
-            f"`{path}` is kept apart from `{outer}`, since {why}: changes in one do not reach the "
-            f"other. To share them, mount `{outer}` in both places"
+            f"`{path}` is kept apart from `{outer}`, since it was deployed by itself before: "
+            f"changes in one do not reach the other. To share them, mount `{outer}` in both "
+            "places"
         )

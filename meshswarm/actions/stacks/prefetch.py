@@ -38,7 +38,6 @@ from meshswarm.store.lookups.images import users_of
 from meshswarm.store.lookups.registries import engine_nodes
 from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.topics.images import PutImage
-from meshswarm.store.versions import WITH_PREFETCH, is_earlier, managers_know
 from meshswarm.store.view import Table, View
 
 TABLES = (
@@ -220,9 +219,7 @@ async def refuse_missing_images(client: Client, view: View, specs: Sequence[Serv
 
 def searches_for(view: View, specs: Sequence[ServiceSpec]) -> list[Search]:
     """Return whom to ask for each image. Services with the same image and nodes share a search."""
-    if not managers_know(view, WITH_PREFETCH):
-        return []
-    able = {node.id: node for node in engine_nodes(view) if not is_earlier(node, WITH_PREFETCH)}
+    able = {node.id: node for node in engine_nodes(view)}
     found: dict[object, Search] = {}
     for spec in specs:
         service = view.service_named(spec.name)

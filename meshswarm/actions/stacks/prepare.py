@@ -11,7 +11,6 @@ from meshswarm.actions.checks import before
 from meshswarm.actions.checks.before import rights_first
 from meshswarm.actions.checks.databases import ANYWAY, check_databases
 from meshswarm.actions.checks.git import check_by_hand
-from meshswarm.actions.checks.network_specs import upgrade_notes
 from meshswarm.actions.checks.routes import check_certificates
 from meshswarm.actions.checks.standby import check_standby
 from meshswarm.actions.checks.ties import names_in
@@ -109,8 +108,6 @@ def checked_stack(view: View, loaded: Loaded, choices: Choices, tell: Tell) -> S
     :raises Conflict: if a volume or network cannot be as the file says, or if the stack would
         remove more than the user has chosen.
     """
-    for text in upgrade_notes(view, specs_of(loaded.spec)):
-        tell(note(text))
     stack = with_kept_replicas(view, protected(view, loaded, tell))
     before.check_stack(view, stack, tell)
     removed = removed_by(view, stack, replace=choices.replace, left_out=loaded.left_out)

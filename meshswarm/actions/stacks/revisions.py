@@ -30,7 +30,6 @@ from meshswarm.formats.text_codes import without_output
 from meshswarm.formats.wording import listed
 from meshswarm.ids import Version
 from meshswarm.model.file import FileKind
-from meshswarm.model.node import NodeRole
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.model.stack_revision import (
@@ -57,7 +56,6 @@ from meshswarm.store.lookups.stack_revisions import (
     revisions_of,
     way_back_for_data,
 )
-from meshswarm.store.versions import WITH_STACK_REVISIONS, behind
 from meshswarm.store.view import Table, View
 
 GIT_S = 5.0
@@ -80,22 +78,12 @@ async def with_base(client: Client, stack: str, choices: Choices) -> Choices:
 async def put_command(
     client: Client, before: View, loaded: Loaded, spec: StackSpec, choices: Choices, tell: Tell
 ) -> PutStack:
-    """Return the command for a deploy. It has a note once all managers know revisions.
+    """Return the command for a deploy, with the note for its revision.
 
     :raises Conflict: if another deploy came first, whose configs and secrets must stay.
     """
     goes_back = choices.rollback_on_failure
     goes_back = loaded.rollback_on_failure if goes_back is None else goes_back
-    managers = (node.id for node in before.nodes.values() if node.role is NodeRole.MANAGER)
-    if (late := behind(before, managers, WITH_STACK_REVISIONS)) is not None:
-        why = f"{late.name} still runs meshswarm {late.version}, so this deploy gets no revision"
-        if choices.git_attempt:
-            raise Unavailable(why, hint="meshswarm cluster upgrade")
-        if choices.rollback_on_failure:
-            tell(warning(f"{why}, and the stack is not rolled back if it fails"))
-        elif choices.message:
-            tell(note(why))
-        return PutStack(spec=spec)
     builds_on = number_of(before, spec.name) if choices.builds_on is None else choices.builds_on
     if not choices.git_attempt:  # the cluster itself records the state that a commit finds
         goes_back = goes_back and _has_parts(before, spec.name)

@@ -51,7 +51,6 @@ from meshswarm.store.lookups.stack_revisions import (
     secrets_brought_back,
 )
 from meshswarm.store.topics.stack_revisions import RollBackStack
-from meshswarm.store.versions import WITH_ONE_COUNTER, managers_know
 from meshswarm.store.view import Table, View
 
 SECRETS_HINT = (
@@ -129,8 +128,9 @@ async def plan_rollback(
     latest = number_of(view, stack)
     if with_data:  # the history shows nothing else of that
         message = "; ".join(filter(None, ("with its data", message)))
-    command = RollBackStack(name=stack, to=target.number, builds_on=latest, message=message)
-    command = evolve(command, with_names=managers_know(view, WITH_ONE_COUNTER))
+    command = RollBackStack(
+        name=stack, to=target.number, builds_on=latest, message=message, with_names=True
+    )
     spec = restored_spec(view, target, with_data=with_data)
     async with rights_first(client, command):
         data = snapshots_for(view, spec, target.number) if with_data else []

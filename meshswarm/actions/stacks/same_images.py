@@ -19,7 +19,6 @@ from meshswarm.model.registry import Prefetch, images_needed
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.store.lookups.registries import engine_nodes
-from meshswarm.store.versions import WITH_PREFETCH, is_earlier
 from meshswarm.store.view import View
 
 
@@ -35,7 +34,7 @@ class Comparer:
 
     async def content(self, node: Node, spec: ServiceSpec, digest: str, *, pulls: bool) -> str:
         """Return the hash of the service's image with this digest on the node; "" if unknown."""
-        if node not in engine_nodes(self.view) or is_earlier(node, WITH_PREFETCH):
+        if node not in engine_nodes(self.view):
             return ""
         policy = "missing" if pulls and self.may_pull else "never"
         needed = evolve(images_needed(spec.task)[0], digest=digest, pull_policy=policy)

@@ -12,15 +12,13 @@ from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.volume import MountKind
 from meshswarm.store.lookups.volumes import places_of, unnamed_home
-from meshswarm.store.versions import WITH_PROTECTION, is_earlier
 from meshswarm.store.view import View
 
 
-def can_get_names(view: View, spec: ServiceSpec) -> bool:
-    """Return whether the unnamed volumes outlast a task, and all nodes can copy their data."""
+def can_get_names(spec: ServiceSpec) -> bool:
+    """Return whether the service can have unnamed volumes that outlast a task."""
     is_lasting = not (spec.mode.is_job or spec.mode.is_global)
-    is_upgraded = not any(is_earlier(one, WITH_PROTECTION) for one in view.nodes.values())
-    return is_lasting and spec.task.runtime is RuntimeKind.DOCKER and is_upgraded
+    return is_lasting and spec.task.runtime is RuntimeKind.DOCKER
 
 
 def named(
@@ -31,7 +29,7 @@ def named(
     While `standby` is yet to be chosen, PostgreSQL's unused volume gets no name: as a second
     volume, it would rule a stream out.
     """
-    if not can_get_names(view, spec):
+    if not can_get_names(spec):
         return spec
     paths = [one.target for one in unnamed(spec.task, image.paths) if not one.read_only]
     if data := posixpath.normpath(spec.task.environment.get("PGDATA") or image.pgdata).strip("."):

@@ -42,7 +42,6 @@ from meshswarm.model.volume import LostNode
 from meshswarm.store.lookups.protection import protection_of, protects_by_default
 from meshswarm.store.lookups.standby import sets_by_volume
 from meshswarm.store.topics.cluster_defaults import SetDefaults
-from meshswarm.store.versions import WITH_PROTECTION, managers_know
 from meshswarm.store.view import View
 
 SNAPSHOTS, STREAM = StandbyPolicy(), StandbyPolicy(streams=True)
@@ -73,7 +72,7 @@ async def with_declared(
     if loaded.is_settled:
         return loaded
     view = await client.read(*before.TABLES)
-    names = {one.name for one in _to_protect(view, loaded) if can_get_names(view, one)}
+    names = {one.name for one in _to_protect(view, loaded) if can_get_names(one)}
     specs = [one for one in loaded.spec.services if one.name in names or left_by_down(view, one)]
     if not (specs := [one for one in specs if one.name in (only or [one.name])]):
         return loaded
@@ -108,10 +107,7 @@ async def settled(client: Client, loaded: Loaded, tell: Tell) -> Loaded:
 
 
 def protected(view: View, loaded: Loaded, tell: Tell, *, may_stream: bool = True) -> Loaded:
-    """Return the project with a standby for all data that can have one. Pure.
-
-    :raises Conflict: if the stack is to be protected, and a manager runs an earlier release.
-    """
+    """Return the project with a standby for all data that can have one. Pure."""
     if loaded.is_settled:
         return loaded
     images = defaultdict(Declared, loaded.declared)
@@ -164,11 +160,6 @@ def origin_of(view: View, loaded: Loaded) -> Protection | None:
     # A `run` before the first deploy leaves a stack without services, which is still new.
     own = [x for x in specs_in(view) if x.stack == loaded.spec.name and not x.task.is_one_off]
     was = protection_of(own)
-    if not managers_know(view, WITH_PROTECTION):
-        if loaded.standby or (loaded.standby is None and was is Protection.DEFAULT):
-            hint = "upgrade them first: meshswarm help upgrade"
-            raise Conflict("`standby: auto` needs release 0.6 on all managers", hint=hint)
-        return None
     if loaded.standby is not None:
         return Protection.AUTO if loaded.standby else None
     is_due = protects_by_default(view) and (was is not None or not own)

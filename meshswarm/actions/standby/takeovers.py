@@ -43,7 +43,6 @@ from meshswarm.store.lookups.standby_prospects import doubt_of_fence
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
 from meshswarm.store.lookups.volumes import refuse_slot
 from meshswarm.store.topics.standby import AcceptLoss, MoveSet, ReturnSet, SeizeSet
-from meshswarm.store.versions import WITH_AILMENTS, is_earlier
 from meshswarm.store.view import View
 
 Step = Callable[[View, VolumeSet], str]
@@ -241,11 +240,6 @@ async def plan_takeover(client: Client, volume: str) -> PlannedTakeover:
     if row.takeover is not None and row.is_lost:
         command = AcceptLoss(id=row.id, takeover=row.takeover.number)
     elif row.owner in view.nodes and view.nodes[row.owner].sickness:
-        if is_earlier(view.nodes[row.owner], WITH_AILMENTS):
-            raise Conflict(
-                f"{owner} runs an earlier release, which cannot give {row.title} up while it is up",
-                hint=f"switch {owner} off, or: meshswarm volume move {volume} --to NODE",
-            )
         command = SeizeSet(id=row.id, epoch=row.epoch)
     else:
         raise Conflict(

@@ -10,7 +10,6 @@ from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RuntimeKind
-from meshswarm.store.versions import WITH_COMPOSE_HABITS, is_earlier, managers_know
 from meshswarm.store.view import View
 
 MAX_TOGETHER = 16
@@ -28,7 +27,7 @@ async def sights_of(
     silent: list[str] = []
 
     async def ask(node: Node) -> None:
-        if not can_be_asked(view, node):
+        if node.state is NodeState.DOWN:
             silent.append(node.name)
             return
         try:
@@ -44,12 +43,6 @@ async def sights_of(
     nodes = view.servers()
     await on_each((one for one in nodes if one.description.runtimes != (RuntimeKind.PROCESS,)), ask)
     return sights, sorted(silent)
-
-
-def can_be_asked(view: View, node: Node) -> bool:
-    """Return whether the node is not down, and it and the managers know the question."""
-    knows = managers_know(view, WITH_COMPOSE_HABITS) and not is_earlier(node, WITH_COMPOSE_HABITS)
-    return knows and node.state is not NodeState.DOWN
 
 
 async def on_each(nodes: Iterable[Node], work: Callable[[Node], Awaitable[None]]) -> None:

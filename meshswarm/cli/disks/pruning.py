@@ -19,7 +19,6 @@ from meshswarm.formats.wording import count, listed, size
 from meshswarm.model.disk_use import BUILD_CACHE, BUILD_CACHE_METHOD, ItemKind
 from meshswarm.model.node import Node
 from meshswarm.store.lookups.disks import TABLES, Needs
-from meshswarm.store.versions import WITH_PROTECTION, is_earlier
 
 TIDY_METHOD = "image.tidy"
 
@@ -85,7 +84,7 @@ async def find(client: Client, scope: Scope) -> tuple[list[Finding], Survey]:
         if ItemKind.IMAGE not in scope.kinds:
             return
         caches = [Finding(node=node, item=None, size_bytes=0)]
-        if node.description.engine_version and not is_earlier(node, WITH_PROTECTION):
+        if node.description.engine_version:
             caches.append(evolve(caches[0], cache=BUILD_CACHE))
         for cache in caches:
             try:

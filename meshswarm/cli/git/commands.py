@@ -129,7 +129,6 @@ def ls(
     """
 
     async def make(_: Client, view: View) -> Listing:
-        sources.check_release(view)
         is_piped = options.format in (Format.TABLE, Format.WIDE) and not terminal_width(options)
         if is_piped and not (view.git_sources or watch):
             say(rows.NO_SOURCE)

@@ -24,7 +24,7 @@ from meshswarm.cli.stacks import revisions
 from meshswarm.cli.stacks.project import Message, WithData, Yes
 from meshswarm.cli.terminal.arguments import Service
 from meshswarm.cli.terminal.complete import complete_service
-from meshswarm.cli.terminal.messages import confirm, say
+from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import (
     WAIT_S,
     Detach,
@@ -53,9 +53,7 @@ def stop(
     project: Project = None,
     yes: Annotated[
         bool,
-        typer.Option(
-            "--yes", "-y", help="Do not ask if a manager on 0.4 would delete unnamed volumes."
-        ),
+        typer.Option("--yes", "-y", help="Has no effect, because `stop` asks nothing."),
     ] = False,
     detach: Detach = False,
     timeout: Timeout = WAIT_S,
@@ -72,10 +70,8 @@ def stop(
     options, wait_s = options_of(ctx, output), None if detach else timeout
     view = _read(options)
     chosen = _lasting(view, services, project)
-    if loss := stopping.loss_by_stop(view, chosen):
-        confirm(loss, "Stop?", yes=yes)
     give_grace(options, chosen, grace)
-    act(options, partial(stopping.stop, names=chosen, with_unnamed=bool(loss), wait_s=wait_s))
+    act(options, partial(stopping.stop, names=chosen, wait_s=wait_s))
     if not services and (jobs := jobs_of(view, folder_of(project).stack)):
         left = listed([job.spec.name for job in jobs])
         say(f"note: jobs are not stopped; `meshswarm job pause JOB` does that for {left}")

@@ -8,11 +8,9 @@ from meshswarm.actions.task_selector import label
 from meshswarm.calls.remote_pipe import RemotePipe
 from meshswarm.cli.terminal.messages import say
 from meshswarm.client import Client
-from meshswarm.errors import Conflict
 from meshswarm.model.pipe import PipeRequest
 from meshswarm.model.task import Task
 from meshswarm.store.view import View
-lazy from meshswarm.store.versions import is_earlier
 
 
 @asynccontextmanager
@@ -24,11 +22,6 @@ async def pipe_to(
     :raises Unavailable: if the task's node does not answer.
     """
     name = label(view, task)
-    node = view.nodes.get(task.node_id) if task.node_id else None
-    if any(request.release) and node and is_earlier(node, request.release):
-        release = node.description.meshswarm_version
-        message = f"node {node.name} runs release {release}, which cannot do this for {name}"
-        raise Conflict(message, hint="meshswarm cluster upgrade")
     async with AsyncExitStack() as stack:
         async with answer_of_node(client, task, name, cannot=f"{name} cannot be reached: "):
             pipe = await stack.enter_async_context(client.pipe(task.id, request))

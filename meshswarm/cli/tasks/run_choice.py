@@ -21,7 +21,6 @@ from meshswarm.errors import Conflict, MeshswarmError, NotFound
 from meshswarm.model.pipe import PipeRequest
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import Task
-from meshswarm.store.versions import WITH_COMPOSE_HABITS, behind
 from meshswarm.store.view import Table, View
 
 TABLES = (*names.TABLES, Table.TASKS, Table.NODES, Table.REVISIONS)
@@ -96,10 +95,4 @@ def _deployed(view: View, name: str) -> Task | None:
         service = view.service_named(name)
         if service is None or service.spec.task.runtime is not RuntimeKind.DOCKER:
             raise
-    if service.spec.task.files or not behind(view, view.nodes, WITH_COMPOSE_HABITS):
-        return None
-    # Nodes of release 0.4 can only copy a container, which may have ended.
-    tasks = (one for one in view.tasks_of(service.id) if one.revision == service.revision)
-    return max(
-        (x for x in tasks if x.status.runtime_id), key=lambda x: x.created_at_ms, default=None
-    )
+    return None

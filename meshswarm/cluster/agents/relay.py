@@ -26,7 +26,6 @@ from meshswarm.model.task import Task
 from meshswarm.store.command_access import Touched, check_stacks, stack_of
 from meshswarm.store.guards.powers import check_entering
 from meshswarm.store.guards.restores import stack_of_trial
-from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
 from meshswarm.store.view import View
 
 USERS = frozenset({PeerRole.CLIENT, PeerRole.MANAGER})
@@ -293,22 +292,13 @@ class NodeRelay:
         node = self._view().nodes.get(key)
         if node is None:
             raise NotFound(f"there is no node {node_id!r:.100}", hint="meshswarm node ls")
-        _check_release(node, node.name)
         return node
 
     def _server(self, node: Node) -> Peer:
         server = self._server_of(node.id)
         if server is None or server.id == self._endpoint.id:
             raise _no_session(node)
-        if (manager := self._view().nodes.get(server.id)) is not None:
-            _check_release(manager, f"{manager.name}, which has the session of {node.name},")
         return server
-
-
-def _check_release(node: Node, subject: str) -> None:
-    if is_earlier(node, WITH_TRANSFERS):
-        version = node.description.meshswarm_version
-        raise Unavailable(f"{subject} still runs meshswarm {version}: upgrade it")
 
 
 def _no_session(node: Node) -> Unavailable:

@@ -3,9 +3,6 @@
 A data key is replaced when it is old, and when the cluster is locked or gets another unlock key.
 The managers of a locked cluster keep the unlock key in memory and give it to each other, so that
 new managers can be locked too. It is on no disk and not in the log.
-
-A manager that was upgraded from a release without encryption begins to encrypt once all managers
-run the new release. Until then, its host can go back to the earlier one.
 """
 
 import asyncio
@@ -29,7 +26,6 @@ from meshswarm.pacing import wall_clock
 from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.commands import encode_command
 from meshswarm.store.topics.locks import LockCluster
-from meshswarm.store.versions import WITH_ENCRYPTION, behind
 from meshswarm.store.view import Table
 
 log = logging.getLogger("meshswarm.cluster")
@@ -189,11 +185,7 @@ class DataProtection:
             log.debug("whether the cluster is locked is not known yet: %s", error.message)
             return RETRY_S
         try:
-            ids = [peer.id for peer in self._membership.managers]
-            if (
-                self._driver.core.id not in view.nodes
-                or behind(view, ids, WITH_ENCRYPTION) is not None
-            ):
+            if self._driver.core.id not in view.nodes:
                 return RETRY_S
             self._membership.note_lock(is_locked=bool(view.cluster_locks))
             await self._follow_lock(next(iter(view.cluster_locks), None), keys)

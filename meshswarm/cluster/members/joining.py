@@ -23,7 +23,6 @@ from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeRole
 from meshswarm.model.roster import Roster
 from meshswarm.store.topics.members import JoinCluster, NewMember
-from meshswarm.store.versions import WITH_WITNESSES, managers_know
 from meshswarm.store.view import View
 
 log = logging.getLogger("meshswarm.cluster")
@@ -107,8 +106,6 @@ class Joining:
                 "a witness is a manager, and this token is for workers",
                 hint="`meshswarm cluster token create --manager` prints the right one",
             )
-        if asked.is_witness and not managers_know(view, WITH_WITNESSES):
-            raise Conflict("not all managers know witnesses yet", hint="meshswarm cluster upgrade")
         member = NewMember(
             id=request.peer.id,
             name=asked.name,

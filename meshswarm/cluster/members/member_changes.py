@@ -29,7 +29,6 @@ from meshswarm.store.lookups.volumes import running_spec
 from meshswarm.store.topics.cluster_defaults import SetDefaults
 from meshswarm.store.topics.members import FinishRemoval, ImportMembers, NewMember, SetMemberAddress
 from meshswarm.store.topics.nodes import ForgetNode
-from meshswarm.store.versions import WITH_EXPULSION, WITH_KEPT_RESULTS, managers_know
 from meshswarm.store.view import Table, View
 
 log = logging.getLogger("meshswarm.cluster")
@@ -102,10 +101,8 @@ def gone(view: View, conf: ConfState, policy: LivenessPolicy, now_ms: int = 0) -
 
 def _waits(view: View, member: Member, now_ms: int) -> bool:
     """Return whether a leaving node still stays for the sake of its standby copies."""
-    # Older managers do not record an expulsion, so with them each removal may be one.
-    is_expelled = member.is_expelled or not managers_know(view, WITH_EXPULSION)
     late_ms = now_ms - (member.leaves_by_ms or 0)
-    must_go = is_expelled and late_ms >= 0
+    must_go = member.is_expelled and late_ms >= 0
     return late_ms < COPIES_MS and awaits_copies(view, member.id, must_go=must_go)
 
 
@@ -228,12 +225,11 @@ class MemberChanges:
         for node_id, address in moves(view, self._membership.moved):
             await self._propose(SetMemberAddress(node_id=node_id, address=address))
         now_ms = self._proposals.log_time_ms()
-        keeps_results = managers_know(view, WITH_KEPT_RESULTS)
         for node_id in gone(view, conf, self._liveness, now_ms):
-            await self._propose(FinishRemoval(node_id=node_id, keeps_results=keeps_results))
+            await self._propose(FinishRemoval(node_id=node_id, keeps_results=True))
         for node in forgettable(view, self._forget_ms, now_ms):
             await self._propose(forgets(self._driver.core.id, node, self._forget_ms))
-            await self._propose(ForgetNode(node_id=node.id, keeps_results=keeps_results))
+            await self._propose(ForgetNode(node_id=node.id, keeps_results=True))
         wanted = list(changes(view.members, conf))
         for change in wanted:
             if await self._change(change):

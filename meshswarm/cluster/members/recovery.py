@@ -35,7 +35,6 @@ from meshswarm.store.lookups.standby import sorted_sets
 from meshswarm.store.topics.members import SetMemberAddress
 from meshswarm.store.topics.nodes import RecordNodeEvent
 from meshswarm.store.topics.standby import CancelTakeover, DoubtStreams
-from meshswarm.store.versions import WITH_AILMENTS, is_earlier
 from meshswarm.store.view import View
 
 TERM_STEP = 1_000_000
@@ -152,7 +151,7 @@ def leaving_out(view: View, lost: Sequence[NodeId]) -> Iterator[Command]:
     lost managers may also have decided that a standby is no longer synchronous.
     """
     owned = [row for row in sorted_sets(view) if [row.owner] == list(lost)]
-    if owned and lost[0] in view.nodes and not is_earlier(view.nodes[lost[0]], WITH_AILMENTS):
+    if owned and lost[0] in view.nodes:
         yield RecordNodeEvent(node_id=lost[0], event=LEFT_OUT, message="its tasks may still serve")
         for row in owned:
             if row.takeover is not None:

@@ -22,7 +22,6 @@ from meshswarm.model.ailment import Ailment, AilmentKind, Symptoms
 from meshswarm.model.node import Node, NodeRole, NodeState
 from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.store.topics.nodes import SetAilments
-from meshswarm.store.versions import WITH_AILMENTS, managers_know
 from meshswarm.store.view import View
 
 LEAST_OBSERVERS = 2
@@ -35,8 +34,6 @@ def judge_ailments(state: PassState) -> None:
     """Update the conditions of the nodes. A node that is down keeps its last ones."""
     nodes, nothing = state.view.nodes.values(), Symptoms()
     if state.is_quiet or not any(node.ailments or node.symptoms != nothing for node in nodes):
-        return
-    if not managers_know(state.view, WITH_AILMENTS):
         return
     up = [node for node in state.view.sorted_nodes() if node.state is not NodeState.DOWN]
     for node, found in zip(up, ailments_of(up), strict=True):

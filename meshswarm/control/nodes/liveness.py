@@ -41,8 +41,6 @@ class LivenessPolicy:
     down_ms: int = field(default=4_000, validator=gt(0))
     """After this much silence a node is down, and its tasks are replaced unless their service waits
     longer."""
-    restart_ms: int = field(default=60_000, validator=ge(0))
-    """How long a node of an earlier release may be silent, since it cannot announce a restart."""
     storm_percent: int = field(default=55, validator=and_(ge(1), le(100)))
     """If more than this percentage of the nodes is silent at once, the network has probably failed,
     not the nodes."""

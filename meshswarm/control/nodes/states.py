@@ -2,8 +2,7 @@
 
 A node that went down repeatedly is unstable for a while before it is ready. In a mass outage, nodes
 stay suspect that would otherwise be down (`mass_outage`). A node that announced a restart stays
-suspect for as long as it announced. A node of an earlier release cannot announce one; it is most
-likely being upgraded. `lost_tasks` decides about the tasks of dead nodes.
+suspect for as long as it announced. `lost_tasks` decides about the tasks of dead nodes.
 """
 
 from collections.abc import Iterator
@@ -19,7 +18,6 @@ from meshswarm.model.node import Node, NodeRole, NodeState
 from meshswarm.store.commands import SetNodeState
 from meshswarm.store.lookups.standby_prospects import sets_keeping
 from meshswarm.store.lookups.volumes import names_on
-from meshswarm.store.versions import WITH_RESTARTS, is_earlier
 from meshswarm.store.view import View
 
 
@@ -72,8 +70,7 @@ def silence_of(node: Node, liveness: Liveness, policy: LivenessPolicy, now_ms: i
     A node that has never reported counts as silent since its registration at most.
     """
     ms = liveness.silent_ms.get(node.id)
-    restart_ms = node.restart_ms or (policy.restart_ms if is_earlier(node, WITH_RESTARTS) else 0)
-    borne_ms = max(policy.down_ms, restart_ms)
+    borne_ms = max(policy.down_ms, node.restart_ms)
     if ms is None:
         ms = liveness.observing_ms
         if node.state is NodeState.UNKNOWN:

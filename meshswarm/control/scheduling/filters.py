@@ -14,7 +14,7 @@ from attrs import evolve, frozen
 
 from meshswarm.control.scheduling.loads import Load, shunned_by
 from meshswarm.control.scheduling.low_disks import cannot_get_image
-from meshswarm.control.scheduling.port_clashes import needs_forwarding, taken_port
+from meshswarm.control.scheduling.port_clashes import taken_port
 from meshswarm.formats.wording import size
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import ARCHITECTURES, Availability, Node, NodeState
@@ -22,7 +22,6 @@ from meshswarm.model.placement import Affinity, Placement
 from meshswarm.model.powers import forbidden_in, powers_of
 from meshswarm.model.resources import DeviceGrant, DeviceOffer, DeviceRequest
 from meshswarm.model.service import Comparison, Constraint, RuntimeKind, TaskSpec
-from meshswarm.store.versions import WITH_FOLDERS, WITH_NETWORKS, is_earlier
 
 MAX_REASONS = 6
 """How many different refusals an explanation lists; it counts the others."""
@@ -141,26 +140,6 @@ def _encrypted_network(spec: TaskSpec) -> str:
     return next((use.name for use in spec.networks if use.is_encrypted), "")
 
 
-def forwards_ports(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal | None:
-    """Refuse a node of release 0.1 for a process that does not listen on its published ports."""
-    if not needs_forwarding(spec) or not is_earlier(node, WITH_NETWORKS):
-        return None
-    return Refusal(
-        one="runs", many="run", rest="an earlier release, which maps no ports of processes"
-    )
-
-
-def mounts_project(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal | None:
-    """Refuse a node that would start the task without the project's files."""
-    if not (path := _project_path(spec)) or not is_earlier(node, WITH_FOLDERS):
-        return None
-    return Refusal(one="runs", many="run", rest=f"an earlier release, which cannot mount {path}")
-
-
-def _project_path(spec: TaskSpec) -> str:
-    return next((mount.project_path for mount in spec.mounts if mount.project_path), "")
-
-
 def gets_image(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal | None:
     """Refuse a node that lacks the task's image and is too low on disk space to get it."""
     if not cannot_get_image(node, spec):
@@ -186,7 +165,7 @@ def has_memory(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal | N
 
 def has_ports(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal | None:
     """Refuse a node where another task has one of the task's ports, and does not share it."""
-    port = taken_port(node, spec, load, name)
+    port = taken_port(spec, load, name)
     return None if port is None else _has(f"port {port.published}/{port.protocol.value} taken")
 
 
@@ -238,8 +217,6 @@ BY_NODE: tuple[tuple[Filter, Callable[[TaskSpec], object]], ...] = (
     (meets_constraints, lambda spec: spec.constraints),
     (allows_powers, powers_of),
     (encrypts, _encrypted_network),
-    (forwards_ports, needs_forwarding),
-    (mounts_project, _project_path),
 )
 """Filters that depend on the node and the task's spec, each with a test whether the spec needs
 it."""

@@ -5,38 +5,24 @@ The tasks of one service share its ingress ports. Every other use of a port excl
 
 from meshswarm.control.scheduling.loads import Load, fixed_ports
 from meshswarm.model.network import Port
-from meshswarm.model.node import Node
-from meshswarm.model.service import RuntimeKind, TaskSpec
-from meshswarm.store.versions import WITH_NETWORKS, is_earlier
+from meshswarm.model.service import TaskSpec
 
 ANY_ADDRESS = ("", "0.0.0.0", "::")
 
 
-def taken_port(node: Node, spec: TaskSpec, load: Load, name: str) -> Port | None:
-    """Return a port that a task of the named service needs and cannot have on the node, if any.
-
-    A node of release 0.1 publishes every port for one task alone.
-    """
+def taken_port(spec: TaskSpec, load: Load, name: str) -> Port | None:
+    """Return a port that the named service needs and cannot have beside the load, if any."""
     if not (load.ports or load.ingress):
         return None
     shared = {(number, protocol) for number, protocol, _ in load.ingress}
     foreign = {(number, protocol) for number, protocol, owner in load.ingress if owner != name}
     ingress = [port for port in spec.ports if port.is_ingress]
-    for wanted, closed in (
-        (fixed_ports(spec), shared),
-        (ingress, shared if is_earlier(node, WITH_NETWORKS) else foreign),
-    ):
+    for wanted, closed in ((fixed_ports(spec), shared), (ingress, foreign)):
         for port in wanted:
             is_closed = (port.published, port.protocol) in closed
             if is_closed or any(_clash(port, taken) for taken in load.ports):
                 return port
     return None
-
-
-def needs_forwarding(spec: TaskSpec) -> bool:
-    """Return whether the task is a plain process that listens on other than its published ports."""
-    is_process = spec.runtime is RuntimeKind.PROCESS
-    return is_process and any(spec.host_port(port) != port.published for port in spec.ports)
 
 
 def _clash(one: Port, other: Port) -> bool:

@@ -20,13 +20,11 @@ from meshswarm.store.view import View
 def waits_for_fetch(state: PassState, slot: Slot, spec: TaskSpec) -> Task | None:
     """Return the slot's task that runs on until a successor with this spec is fetched.
 
-    Return None if no task runs, if there is nothing to fetch, or if a node of an earlier release
-    would not understand the successor.
+    Return None if no task runs, or if there is nothing to fetch.
     """
     if spec.runtime is RuntimeKind.PROCESS and not spec.files:
         return None
-    running = _running(state, [task for task in slot.tasks if task.is_live])
-    return running if running is not None and state.all_nodes_fetch else None
+    return _running(state, [task for task in slot.tasks if task.is_live])
 
 
 def still_serving(

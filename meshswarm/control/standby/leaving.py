@@ -22,7 +22,6 @@ from meshswarm.model.task import TaskState
 from meshswarm.store.lookups.standby import why_cannot_start
 from meshswarm.store.lookups.streams import why_no_sets
 from meshswarm.store.topics.standby import CloseWayBack
-from meshswarm.store.versions import WITH_AILMENTS, managers_know
 from meshswarm.store.view import View
 
 FAILURES = 4
@@ -42,13 +41,13 @@ def cause_to_leave(view: View, row: VolumeSet, now_ms: int) -> str:
         return owner.sickness
     if owner.state is NodeState.UNSTABLE:
         return "it went down again and again"
-    if lack_on_owner(view, row) and managers_know(view, WITH_AILMENTS):
+    if lack_on_owner(view, row):
         return CROWDED
     if why_cannot_start(view, row, row.owner) and is_failing(view, row):
         return "it could not start the tasks"
     was_tried = any(one.cause == FAILING and now_ms < one.at_ms + TRIAL_MS for one in row.history)
     is_due = not was_tried and any(_fails_here(view, row, *one) for one in _slots(view, row))
-    return FAILING if is_due and managers_know(view, WITH_AILMENTS) else ""
+    return FAILING if is_due else ""
 
 
 def is_unsuited(view: View, row: VolumeSet) -> bool:
@@ -132,7 +131,7 @@ def awaits_copies(view: View, node_id: NodeId, *, must_go: bool) -> bool:
 def close_way_back(state: PassState, row: VolumeSet) -> None:
     """Stop offering a lost primary's data once the tasks have worked without it."""
     since_ms = working_since_ms(state.view, row, state.now_ms) if row.way_back else None
-    if since_ms is None or not managers_know(state.view, WITH_AILMENTS):
+    if since_ms is None:
         return
     if state.now_ms < since_ms + WORKED_MS:
         state.wake(since_ms + WORKED_MS)

@@ -64,7 +64,7 @@ from meshswarm.store.lookups.volume_transfers import (
     tasks_using,
 )
 from meshswarm.store.topics.standby import BeginTakeover, CancelTakeover, NoteStopped, SwitchOwner
-from meshswarm.store.versions import WITH_AILMENTS, WITH_SAFE_DEFAULTS, is_earlier, managers_know
+from meshswarm.store.versions import WITH_SAFE_DEFAULTS, managers_know
 from meshswarm.store.view import View
 
 SICK_MS, LOSSY_MS = 15_000, 60_000
@@ -273,8 +273,7 @@ def _may_seize(view: View, row: VolumeSet, now_ms: int) -> bool:
     is_ill = owner.is_sick_for_sets and not owner.suffers(AilmentKind.STOPPING)
     nodes = (view.nodes[one.node_id] for one in takers_of(view, row) if _is_new(row, one, now_ms))
     has_heir = any(_takes_set(view, row, x) and not x.description.low_volume_pool for x in nodes)
-    is_known = managers_know(view, WITH_AILMENTS) and not is_earlier(owner, WITH_AILMENTS)
-    return is_ill and has_heir and is_known and not _is_unused(view, row)
+    return is_ill and has_heir and not _is_unused(view, row)
 
 
 def _is_new(row: VolumeSet, standby: Standby, now_ms: int) -> bool:

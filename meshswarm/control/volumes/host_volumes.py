@@ -27,7 +27,7 @@ from meshswarm.store.lookups.volumes import (
     unnamed_of_removed,
 )
 from meshswarm.store.topics.volumes import HoldVolumes
-from meshswarm.store.versions import WITH_PROTECTION, WITH_SAFE_DEFAULTS, managers_know
+from meshswarm.store.versions import WITH_SAFE_DEFAULTS, managers_know
 from meshswarm.store.view import Key, Table, View
 
 MAX_REMOVED = 100
@@ -183,8 +183,6 @@ def _database(view: View, task: Task, known: DatabaseUse | None) -> DatabaseUse 
     if spec.is_one_off or task.service_id not in view.services:
         return known
     use = database_use(view, spec)
-    if use and not managers_know(view, WITH_PROTECTION):
-        return known
     if task.is_healthy:
         return use
     is_early = status.since_ms - (status.started_at_ms or 0) < REFUSAL_MS
@@ -203,8 +201,7 @@ def _unnamed_left(view: View, held: HeldVolumes, task: Task) -> dict[NodeId, Ser
     has_moved = held.node_id != task.node_id and (
         retains_unnamed(view, held) or _has_left_by_update(view, held, task)
     )
-    is_known = has_moved and managers_know(view, WITH_PROTECTION)
-    if is_known and held.node_id and held.unnamed_of == task.service_id:
+    if has_moved and held.node_id and held.unnamed_of == task.service_id:
         found[held.node_id] = task.service_id
     used = task.node_id if task.status.has_unnamed_volumes else None
     return {on: of for on, of in found.items() if on != used and on in view.nodes}

@@ -11,7 +11,6 @@ from meshswarm.mesh import keys
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.store.lookups.backups import is_held
-from meshswarm.store.versions import WITH_VITALS, managers_know
 from meshswarm.store.view import View
 
 log = logging.getLogger("meshswarm.image_updates")
@@ -43,6 +42,6 @@ async def keep_images_current(manager: ManagerNode, endpoint: Endpoint) -> None:
 
 
 def _has_work(view: View, at_ms: int) -> bool:
-    if is_held(view) or not managers_know(view, WITH_VITALS):
+    if is_held(view):
         return False
     return bool(due_checks(view, at_ms)) or any(due_releases(view, x, at_ms) for x in view.stacks)

@@ -21,7 +21,6 @@ from meshswarm.store.lookups.images import (
     pinned_digests,
 )
 from meshswarm.store.lookups.volume_transfers import specs_moving_to
-from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
 from meshswarm.store.view import View
 
 MAX_UPSTREAM = 3
@@ -133,7 +132,7 @@ def _needed(view: View) -> set[str]:
 
 
 def _able(view: View) -> dict[NodeId, Node]:
-    return {node.id: node for node in engine_nodes(view) if not is_earlier(node, WITH_TRANSFERS)}
+    return {node.id: node for node in engine_nodes(view)}
 
 
 def _keeps(

@@ -9,7 +9,6 @@ from meshswarm.model.last_words import MAX_BYTES, MAX_LINES, KeptLine, failure_o
 from meshswarm.model.node import NodeState
 from meshswarm.model.task import Task, TaskState
 from meshswarm.store.lookups.last_words import next_to_go, words_of
-from meshswarm.store.versions import WITH_LAST_WORDS, managers_know
 from meshswarm.store.view import View
 
 AT_ONCE = 4
@@ -33,8 +32,6 @@ def lacks_words(view: View, task: Task) -> bool:
 
 def due_tasks(view: View, tasks: Iterable[Task], now_ms: int) -> list[Task]:
     """Return those of `tasks` whose words are fetched now, the newest failure first."""
-    if not managers_know(view, WITH_LAST_WORDS):
-        return []
     newest: dict[ServiceId, Task] = {}
     for task in sorted(tasks, key=failure_order, reverse=True):
         node = view.nodes.get(task.node_id) if task.node_id else None

@@ -45,7 +45,6 @@ from meshswarm.store.guards.own_stacks import own_view
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.lookups.vitals import observation_of
 from meshswarm.store.topics.vitals import Observe
-from meshswarm.store.versions import WITH_VITALS, managers_know
 from meshswarm.store.view import View
 
 log = logging.getLogger("meshswarm.vitals")
@@ -105,7 +104,7 @@ class Vitals:
         if ENTRY not in view.service_ids and not view.observations:
             self._past = {}
             return
-        leads = self._manager.driver.core.leads and managers_know(view, WITH_VITALS)
+        leads = self._manager.driver.core.leads
         judged = [
             k for k, one in view.rollouts.items() if releases.is_judged(view.services[k], one)
         ]

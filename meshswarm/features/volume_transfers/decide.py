@@ -15,7 +15,6 @@ from meshswarm.model.node import Node, NodeState
 from meshswarm.model.volume_transfer import VolumeTransfer
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import places_of, refuse_path, refuse_slot
-from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
 from meshswarm.store.view import View
 
 
@@ -64,10 +63,6 @@ def holder_of(view: View, volume: str) -> NodeId:
 def plan_move(view: View, volume: str, source: NodeId, target: Node) -> MovePlan:
     """Return the plan, or raise why the volume's tasks could not run on the target."""
     refuse_path(volume)
-    for node in (view.nodes.get(source), target):
-        if node is not None and is_earlier(node, WITH_TRANSFERS):
-            version = node.description.meshswarm_version
-            raise Conflict(f"{node.name} still runs meshswarm {version}: upgrade it")
     going = residents_with(view, source, [volume])
     for one in going:
         if paths := sorted(filter(is_path, one.volumes)):

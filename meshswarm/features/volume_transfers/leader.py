@@ -25,7 +25,6 @@ from meshswarm.store.lookups.volume_transfers import (
     tasks_moved_by,
     unfinished,
 )
-from meshswarm.store.versions import WITH_START_CHECKS, is_earlier
 from meshswarm.store.view import Table
 
 log = logging.getLogger("meshswarm.transfers")
@@ -56,15 +55,14 @@ class TransferReminders:
         view = self._driver.feed.view
         specs = specs_moved_by(view, row)
         images = list(dict.fromkeys(one for spec in specs for one in images_needed(spec)))
-        payloads = [codec.encode(images)] if images else []
-        node = view.nodes.get(node_id)
-        if images and node is not None and not is_earlier(node, WITH_START_CHECKS):
+        payloads: tuple[bytes, ...] = ()
+        if images:
             named = {one.service_name: view.spec_of(one).task for one in tasks_moved_by(view, row)}
-            payloads.append(codec.encode(named, dict[str, TaskSpec]))
+            payloads = (codec.encode(images), codec.encode(named, dict[str, TaskSpec]))
         if row.phase is TransferPhase.CHECKING and may_keep_running(view, row.target, row.paths):
             row = evolve(row, keeps_running=row.paths.keys() == {*row.names})
         try:
             link = await self._reach(node_id)
-            await link.call(WORK, codec.unstructure(row), tuple(payloads), timeout_s=ANSWER_S)
+            await link.call(WORK, codec.unstructure(row), payloads, timeout_s=ANSWER_S)
         except MeshswarmError as error:  # the next round tries again
             log.debug("transfer=%s: %s", row.id, error.message)

@@ -230,10 +230,11 @@ def _check_new(view: View, row: Restore, others: list[Restore]) -> None:
 
 
 def _check_copy(view: View, row: Restore) -> None:
-    """Check the parts of a restore that an older agent would ignore."""
+    """Check the nodes, the goal and the paths of a restore."""
     for node_id in (row.node_id, (row.origin or row).node_id):
         if is_lost(view, node_id):
             raise Conflict(f"{name_of(view, node_id)} is down", hint="meshswarm node ls")
+        # Logs of earlier releases have this refusal, and must replay to the same state.
         if is_earlier(node := view.nodes[node_id], WITH_COPIES):
             raise Conflict(
                 f"{node.name} runs meshswarm {node.description.meshswarm_version}, which only "

@@ -5,7 +5,6 @@ from meshswarm.model.node import Node, NodeRole, NodeState
 from meshswarm.model.registry import registries_of
 from meshswarm.model.service import RuntimeKind
 from meshswarm.store.lookups.volume_transfers import specs_moving_to
-from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
 from meshswarm.store.view import View
 
 
@@ -17,7 +16,6 @@ def engine_nodes(view: View) -> list[Node]:
         if node.state is NodeState.READY
         and RuntimeKind.DOCKER in node.description.runtimes
         and node.description.engine_version
-        and not is_earlier(node, WITH_TRANSFERS)
     )
     return sorted(found, key=lambda node: node.role is not NodeRole.MANAGER)
 

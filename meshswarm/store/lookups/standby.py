@@ -130,6 +130,7 @@ def why_cannot_start(view: View, row: VolumeSet, node_id: NodeId) -> str:
     The result is "" unless the node has reported an obstacle. Only standbys begin to check.
     """
     obstacle, node = row.start_obstacles.get(node_id), view.nodes.get(node_id)
+    # Refusals in the log quote this result, so old logs need the check of the release to replay.
     if obstacle is None or node is None or is_earlier(node, WITH_START_CHECKS):
         return ""
     return f"{node.name} cannot start {obstacle}"

@@ -6,7 +6,6 @@ from meshswarm.model.backup import PLAN, Backup, Part
 from meshswarm.model.node import Node
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.standby import VolumeSet
-from meshswarm.store.versions import WITH_STREAMS, is_earlier
 from meshswarm.store.view import View
 
 ARCHIVING_MS = 60_000
@@ -21,9 +20,8 @@ def streamed(specs: Iterable[ServiceSpec]) -> list[ServiceSpec]:
 def why_no_sets(node: Node, *, streams: bool) -> str:
     """Return why the node cannot keep sets of this kind; "" if it can."""
     pool = node.description.volume_pool
-    if pool is None or (streams and is_earlier(node, WITH_STREAMS)):
-        release = "0.5" if streams else "0.4"
-        return f"{node.name} has no volume pool, which needs Docker and meshswarm {release}"
+    if pool is None:
+        return f"{node.name} has no volume pool, which needs Docker"
     obstacle = pool.stream_obstacle if streams else pool.obstacle
     return obstacle and f"{node.name} has no volume pool: {obstacle}"
 

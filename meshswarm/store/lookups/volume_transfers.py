@@ -20,7 +20,6 @@ from meshswarm.model.volume_transfer import (
 )
 from meshswarm.store.lookups.standby import specs_standing_by
 from meshswarm.store.lookups.volumes import name_for, slot_of
-from meshswarm.store.versions import WITH_FILES_IN_USE, is_earlier, managers_know
 from meshswarm.store.view import View
 
 
@@ -73,16 +72,14 @@ def may_keep_running(view: View, node_id: NodeId, paths: Mapping[str, Sequence[s
 
     A database's files belong together, and a mount of the file itself would keep the old content.
     """
-    node = view.nodes.get(node_id)
-    if not paths or node is None or is_earlier(node, WITH_FILES_IN_USE):
+    if not paths or node_id not in view.nodes:
         return False
     specs = [view.spec_of(task).task for task in tasks_using(view, node_id, paths)]
     all_specs = (view.spec_of(task).task for task in view.tasks_on(node_id) if task.is_live)
     mounted = [f"{x.source}/{x.subpath}" for spec in all_specs for x in spec.mounts]
     files = [f"{name}/{path}" for name, some in paths.items() for path in some]
     is_mounted = any(is_within(one, file) for one in mounted for file in files)
-    is_plain = not (is_mounted or any(map(program_of, specs)))
-    return is_plain and managers_know(view, WITH_FILES_IN_USE)
+    return not (is_mounted or any(map(program_of, specs)))
 
 
 def tasks_beside(

@@ -22,7 +22,6 @@ from meshswarm.store.lookups.stack_revisions import latest_revision
 from meshswarm.store.lookups.vitals import image_problem
 from meshswarm.store.topics.stack_revisions import SettleRevision
 from meshswarm.store.topics.volumes import HoldVolumes
-from tests.actions.registries.engines import with_engine
 from tests.actions.registries.test_resolving import NEW, OLD, has
 from tests.actions.stacks import test_same_images
 from tests.support.fake_cluster import SINCE_MS, then, with_task
@@ -233,12 +232,6 @@ def test_a_database_that_never_worked_can_be_corrected(cluster, after_ms, code):
     cluster.fail(after_ms)
     cluster.write()
     assert code == cluster.ask()
-
-
-def test_nothing_is_recorded_while_a_manager_could_not_read_it(cluster):
-    cluster.view = with_engine(cluster.view, "b", "0.5.13")
-    cluster.start()
-    assert cluster.view.held_volumes["t_db.1"].database is None
 
 
 @pytest.mark.parametrize(("major", "digest"), [("17", NEW), ("18", OLD)])

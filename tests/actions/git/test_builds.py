@@ -41,7 +41,7 @@ class Cluster(FakeClient):
     def __init__(self, root: Path):
         super().__init__(cluster_of(*"abc"))
         for name in "ab":
-            self.view = with_engine(self.view, name, "0.4.0")
+            self.view = with_engine(self.view, name)
             self.describe(name, os="linux", arch="amd64")
         self.root, self.built, self.places, self.holders, self.error = root, [], [], ["a"], None
 

@@ -5,7 +5,7 @@ from attrs import evolve
 
 from meshswarm.actions.hosts import checks, joining, steps
 from meshswarm.errors import Conflict, Invalid
-from tests.actions.hosts.test_whole_clusters import JOB, WITH_DOCKER, Cluster, FakeHost, add
+from tests.actions.hosts.test_whole_clusters import JOB, Cluster, FakeHost, add
 from tests.support.planned_hosts import EMPTY, GOAL, member_facts
 
 BARE = evolve(EMPTY, has_docker=False, docker_runs=False, programs=frozenset({"ip", "ssh", "tar"}))
@@ -61,13 +61,6 @@ def test_a_witness_is_not_added_while_the_second_server_is_down():
     cluster = Cluster("a")
     cluster.down = {"w"}
     with pytest.raises(Conflict, match="a witness needs two servers that are managers"):
-        add(cluster, witness())
-
-
-def test_managers_of_an_earlier_release_get_no_witness():
-    cluster = Cluster("ab")
-    cluster.description = evolve(WITH_DOCKER, meshswarm_version="0.3.0")
-    with pytest.raises(Conflict, match="`meshswarm cluster upgrade` first"):
         add(cluster, witness())
 
 

@@ -7,7 +7,7 @@ from meshswarm.model.service import RuntimeKind
 from meshswarm.store.view import View
 
 
-def with_engine(view: View, name: str, version: str = "0.3.0", is_worker: bool = False) -> View:
+def with_engine(view: View, name: str, version: str = "0.6.0", is_worker: bool = False) -> View:
     description = NodeDescription(
         arch="amd64", runtimes=(RuntimeKind.DOCKER,), engine_version="29", meshswarm_version=version
     )

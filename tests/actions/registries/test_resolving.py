@@ -166,10 +166,7 @@ def test_a_service_can_return_from_a_pushed_image_to_the_registry(cluster, capsy
 @pytest.mark.parametrize(("answer", "more"), [(has(NEW), ""), (has(OLD), "user: ada")])
 def test_an_upgrade_alone_replaces_no_task(cluster, answer, more):
     cluster.copies = {"ida": pulled(OLD), "idb": None}
-    cluster.view = with_engine(cluster.view, "b", version="0.2.0")
-    assert ("", 1) == cluster.deploy()
-    assert 7 == cluster.run("service update t_web --pull --detach")
-    cluster.view = with_engine(cluster.view, "b")
+    assert ("", 1) == cluster.deploy(options="--resolve-image never")  # as release 0.2 stored it
     assert ("", 1) == cluster.deploy()
     cluster.answer = DOWN
     assert ("", 1) == cluster.deploy()
@@ -197,12 +194,6 @@ def test_a_job_gets_its_first_digest_with_the_next_deploy(cluster):
     cluster.answer, cluster.copies = has(OLD), {"ida": pulled(OLD), "idb": None}
     cluster.deploy(below=job)
     assert OLD == cluster.view.job_named("t_report").spec.service.task.image_digest
-
-
-def test_a_deploy_names_older_workers_that_ignore_the_digest(cluster, capsys):
-    cluster.view = with_engine(cluster.view, "b", version="0.2.0", is_worker=True)
-    assert (OLD, 1) == cluster.deploy()
-    assert "until you upgrade them: b" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
@@ -271,8 +262,6 @@ def test_a_registry_that_limits_requests_is_asked_once(cluster, capsys, monkeypa
 
 
 def test_a_plan_foresees_an_image_that_the_registry_lacks(cluster, capsys):
-    for name in "ab":
-        cluster.view = with_engine(cluster.view, name, "0.4.0")
     cluster.deploy()
     Path("compose.yml").write_text("name: t\nservices: {web: {image: 'app:typo'}}")
     cluster.answer = DOWN

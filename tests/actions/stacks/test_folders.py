@@ -23,7 +23,6 @@ from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.settings import AgentSettings
 from meshswarm.api.docker.specs.changes import shown_spec, update
 from meshswarm.compose.convert.project_files import name_of
-from meshswarm.control.scheduling.filters import mounts_project
 from meshswarm.errors import Conflict, Denied
 from meshswarm.features.images.agent.service import ImageService
 from meshswarm.features.images.leader import duties_of, location_of
@@ -333,18 +332,6 @@ async def test_a_limited_key_gets_at_the_folders_of_its_own_stack_only(tmp_path)
             check(command, "bank")
 
 
-async def test_nodes_of_an_earlier_release_get_no_large_folder(tmp_path):
-    async with running(tmp_path) as cluster:
-        cluster.write("data/1")
-        old = node("a")
-        old = evolve(old, description=evolve(old.description, meshswarm_version="0.3.0"))
-        cluster.view = view([old])
-        with pytest.raises(Conflict, match=r"too large for meshswarm 0\.3\.0, which a still runs"):
-            await cluster.deploy()
-        task = load_stack(cluster.project).spec.services[0].task
-        assert "cannot mount data" in str(mounts_project(old, task, None, "shop_db"))
-
-
 async def test_low_disks_refuse_only_changed_files(tmp_path):
     async with running(tmp_path, db="./data:/data:ro") as cluster:
         cluster.write("data/1")
@@ -401,17 +388,14 @@ def test_a_limited_key_mounts_a_part_only_where_no_engine_follows_links(tmp_path
 
 @pytest.mark.parametrize("mode", ["rw", "ro"])
 async def test_folders_that_were_deployed_apart_stay_apart(tmp_path, mode):
-    async with running(tmp_path, db="./data:/data", web=f"./data/up:/up:{mode}, /x") as cluster:
+    async with running(tmp_path, web=f"./data/up:/up:{mode}, /x") as cluster:
         cluster.write("data/up/1", b"1")
-        new = cluster.view.nodes["id-a"]
-        old = evolve(new, description=evolve(new.description, meshswarm_version="0.3.0"))
-        cluster.view = evolve(cluster.view, nodes=cluster.view.nodes.set("id-a", old))
         await cluster.deploy()
         form = FileForm.SEED if mode == "rw" else FileForm.FOLDER
         assert [(name_of("shop", "data/up"), form)] == [
             (one.source.removesuffix(".seed"), one.form) for one in cluster.task("web").files
         ]
-        cluster.view = evolve(cluster.view, nodes=cluster.view.nodes.set("id-a", new))
+        cluster.mounting(db="./data:/data", web=f"./data/up:/up:{mode}, /x")
         before = cluster.task("web")
         await cluster.deploy()
         assert before == cluster.task("web")

@@ -46,7 +46,7 @@ class Cluster(FakeClient):
     def __init__(self):
         view = cluster_of("a", "b", "c")
         for name in "abc":
-            view = with_engine(view, name, "0.4.0", is_worker=name != "a")
+            view = with_engine(view, name, is_worker=name != "a")
         super().__init__(view)
         self.links, self.asked, self.answers, self.said = [self], [], {}, []
 
@@ -123,10 +123,8 @@ async def test_only_the_node_with_the_data_counts():
     assert ["b"] == cluster.asked
 
 
-@pytest.mark.parametrize("version", ["0.3.0", "0.4.0"])
-async def test_a_node_of_the_service_that_cannot_answer_blocks_nothing(version):
+async def test_a_node_of_the_service_that_cannot_answer_blocks_nothing():
     cluster = await Cluster().run_on_b()
-    cluster.view = with_engine(cluster.view, "b", version, is_worker=True)
     cluster.answers = {"a": "no such tag", "b": "away", "c": "no such tag"}
     await cluster.deploy(web=NEW)
     assert f"{HOST}/app:2" == cluster.view.service_named("t_web").spec.task.image

@@ -238,25 +238,11 @@ def test_a_mistyped_constraint_ends_no_standby():
         new_cluster().up("", web=WEB).up("", web=web)
 
 
-def test_a_manager_of_an_earlier_release_ends_no_standby():
-    shop = new_cluster().up("", db=DB, web=WEB)
-    describe(shop, A, meshswarm_version="0.5.13")
-    with pytest.raises(Conflict, match="on all managers"):
-        shop.up("", db=DB, web=WEB)
-
-
 def test_volumes_keep_their_kind_of_standby_after_down():
     shop = new_cluster().up("", db=DB, web=WEB)
     shop.do(RemoveStack(name="shop"))
     shop.wait(60_000)
     assert {"db": "true"} == shop.up("", db=DB).kinds()
-
-
-def test_the_line_needs_managers_that_know_it():
-    shop = Shop()
-    describe(shop, A, meshswarm_version="0.5.13")
-    with pytest.raises(Conflict, match="on all managers"):
-        shop.up(db=DB)
 
 
 def test_another_value_at_the_top_is_refused():

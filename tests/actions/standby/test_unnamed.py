@@ -37,7 +37,6 @@ from meshswarm.store.topics.standby import MoveSet
 from meshswarm.store.topics.volumes import BindPaths, ForgetVolumes
 from meshswarm.store.view import Table
 from tests.actions.standby.test_protection import AUTO, WEB, Shop, keyed, project
-from tests.control.standby.test_findings import describe
 from tests.support.set_world import A, B, C
 
 MARIA, ROWS = "image: mariadb", "shop_db_var-lib-mysql_1"
@@ -239,12 +238,6 @@ async def test_a_failed_inspection_after_down_does_not_start_the_service_empty(m
 def test_a_name_that_a_user_has_written_is_not_a_given_one():
     mount = Mount(kind=MountKind.VOLUME, source="shop_db_data_{{.Task.Slot}}", target="/data")
     assert not has_given_name("shop_db", mount)
-
-
-def test_no_name_is_given_while_a_node_could_not_carry_the_data_over():
-    shop = Images().up("", db=keyed(LOGGING, "true"), known={})
-    describe(shop, C, meshswarm_version="0.5.13")
-    assert ["shop_cache"] == shop.up("", db=keyed(LOGGING, "true")).sources()
 
 
 @pytest.mark.parametrize(

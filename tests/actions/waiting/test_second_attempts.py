@@ -8,7 +8,7 @@ from attrs import evolve
 from meshswarm.answers import TaskLines
 from meshswarm.cli.main import main
 from meshswarm.model.task import Health, TaskState
-from meshswarm.store.commands import ReportTasks, TaskReport
+from meshswarm.store.commands import PutService, ReportTasks, TaskReport
 from meshswarm.store.view import View
 from tests.support.fake_cluster import FakeClient, cluster_of, running, then
 
@@ -113,12 +113,12 @@ def test_a_deploy_waits_for_monitor_only_if_the_file_names_it_or_nothing_checks(
     assert took_ms("deploy: {update_config: {monitor: 5s}}", Health.HEALTHY) >= 5_000
 
 
-def test_an_upgrade_of_the_managers_replaces_no_task(tmp_path) -> None:
+def test_a_deploy_over_a_spec_of_release_0_3_replaces_no_task(tmp_path) -> None:
     cluster = Cluster(tmp_path, WEB)
-    [node] = cluster.view.nodes.values()
-    old = evolve(node, description=evolve(node.description, meshswarm_version="0.3.0"))
-    for row, trusts in ((old, False), (node, True)):
-        cluster.view = evolve(cluster.view, nodes=cluster.view.nodes.set(node.id, row))
-        assert cluster.deploy("a") == 0
-        web = cluster.view.find_service("shop_web")
-        assert (web.spec.update.trusts_health, len(cluster.view.tasks)) == (trusts, 1)
+    assert cluster.deploy("a") == 0
+    spec = cluster.view.find_service("shop_web").spec
+    stored = evolve(spec, update=evolve(spec.update, trusts_health=False))
+    cluster.view = then(cluster.view, PutService(spec=stored))
+    assert cluster.deploy("a") == 0
+    web = cluster.view.find_service("shop_web")
+    assert (web.spec.update.trusts_health, len(cluster.view.tasks)) == (True, 1)

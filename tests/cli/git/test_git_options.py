@@ -171,14 +171,6 @@ def test_a_stack_that_is_no_longer_followed_leaves_the_rights_of_the_source(git)
     assert json.loads(git("inspect -o json"))["allowed_stacks"] == ["b", "x"]
 
 
-@pytest.mark.parametrize("line", [f"add {URL}", "ls", "keys", "sync", "inspect", "pause", "rm x"])
-def test_an_older_manager_is_named(git, line):
-    (node,) = git.view.nodes.values()
-    node = evolve(node, description=evolve(node.description, meshswarm_version="0.3.0"))
-    git.view = evolve(git.view, nodes=git.view.nodes.set(node.id, node))
-    assert "n1 still runs meshswarm 0.3.0" in git(line, 7)
-
-
 @pytest.mark.parametrize(
     ("outcome", "code"),
     [("succeeded", 0), ("failed", 1), ("refused", 3), ("superseded", 6), ("rolled_back", 9)],

@@ -13,9 +13,7 @@ from meshswarm.model.network import Wire
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.reports.event_history import changes
 from meshswarm.reports.overlay import Overlay
-from meshswarm.store.commands import PutService, PutStack, SetNodeState
-from meshswarm.store.news.releases import known_to
-from meshswarm.store.versions import Behind
+from meshswarm.store.commands import SetNodeState
 from tests.support.doctor_checks import check_overlay
 from tests.support.fake_cluster import then
 from tests.support.wired import KEYED, LOOPBACK, PLAIN, ROOTLESS, WiredClient, rewired, wired
@@ -127,19 +125,18 @@ def test_node_ls_says_how_traffic_travels(
 
 
 @pytest.mark.parametrize(
-    ("wire", "version", "said", "level"),
+    ("wire", "said", "level"),
     [
-        (ROOTLESS, "", ROOTLESS.obstacle, "warning"),
-        (evolve(PLAIN, pool="10.8.0.0/16"), "", "its pool 10.8.0.0/16 is not the", "warning"),
-        (Wire(), "0.1.0", "meshswarm 0.1.0 has no networks across hosts", "warning"),
-        (evolve(PLAIN, problems=(CLOSED,)), "", CLOSED, "error"),
-        (evolve(LOOPBACK, problems=(CLOSED,)), "", CLOSED, "error"),
+        (ROOTLESS, ROOTLESS.obstacle, "warning"),
+        (evolve(PLAIN, pool="10.8.0.0/16"), "its pool 10.8.0.0/16 is not the", "warning"),
+        (evolve(PLAIN, problems=(CLOSED,)), CLOSED, "error"),
+        (evolve(LOOPBACK, problems=(CLOSED,)), CLOSED, "error"),
     ],
 )
 def test_the_trouble_of_a_node_is_told_everywhere(
-    wire: Wire, version: str, said: str, level: str, tmp_path: Path, capsys: Capture
+    wire: Wire, said: str, level: str, tmp_path: Path, capsys: Capture
 ) -> None:
-    client = WiredClient(rewired(wired(PLAIN), "n2", wire, version, NodeRole.WORKER))
+    client = WiredClient(rewired(wired(PLAIN), "n2", wire, role=NodeRole.WORKER))
     for words in (["--detach"], []):
         assert client.deploy(tmp_path, SHOP, *words) == 0
         assert warnings(capsys)[0].startswith(f"n2: {said}")
@@ -227,15 +224,6 @@ def test_a_network_across_hosts_changes_only_without_tasks(
     assert client.run("service", "scale", "shop_db=0", "shop_web=0") == 0
     assert client.deploy(tmp_path, shop(new)) == 0
     assert (new != SUBNET) == bool(client.view.addresses)
-
-
-def test_ports_stay_on_their_hosts_during_an_upgrade(tmp_path: Path, capsys: Capture) -> None:
-    client = WiredClient(rewired(wired(Wire()), "n2", Wire(), "0.1.0"))
-    assert client.deploy(tmp_path, SHOP, "--detach") == 0
-    assert client.run("service", "update", "shop_db", "--publish-add", "1:1", "--detach") == 0
-    assert capsys.readouterr().err.count("note: n2 still runs meshswarm 0.1.0, so ports") == 2
-    puts = [one for one in client.proposed if isinstance(one, PutStack | PutService)]
-    assert puts == [known_to(one, Behind(name="n2", version="0.1.0")) for one in puts]
 
 
 def test_flags_change_the_modes_of_names_and_ports(client: WiredClient) -> None:

@@ -366,18 +366,6 @@ def test_a_rollback_that_fails_too_is_the_last(shop):
     assert shop.outcomes == ["succeeded", "rolled_back", "failed"]
 
 
-def test_a_cluster_with_an_older_manager_deploys_without_revisions(shop):
-    view = shop.client.view
-    node = view.find_node("n1")
-    node = evolve(node, description=evolve(node.description, meshswarm_version="0.3.0"))
-    shop.client.view = evolve(view, nodes=view.nodes.set(node.id, node))
-    assert shop.deploy(1, "-d", GOES_BACK) == 0
-    assert "n1 still runs meshswarm 0.3.0" in shop.err
-    [put] = [one for one in shop.client.proposed if isinstance(one, PutStack)]
-    assert put == PutStack(spec=put.spec)
-    assert shop.outcomes == []
-
-
 @pytest.mark.parametrize("restarts", [0, 1, 14])
 def test_restarts_do_not_change_where_a_service_returns_to(shop, restarts):
     shop.released("1", "2")

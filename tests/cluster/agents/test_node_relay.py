@@ -60,16 +60,16 @@ async def count(_request):
 
 
 @asynccontextmanager
-async def cluster(version=__version__, earlier=(), *, has_restarted=False, has_leader=True):
+async def cluster(earlier=(), *, has_restarted=False, has_leader=True):
     """Yield the links of worker w1 to m1 and m2, and the id of worker w2, which m2 serves.
 
-    `version` is that of w2. The managers in `earlier` run release 0.2, which has no relay. A
+    The managers in `earlier` run release 0.2, which has no relay. A
     manager that `has_restarted` has not applied its log yet.
     """
     pairs = {name: keys.generate() for name in ("m1", "m2", "w1", "w2")}
     roles = {"m": PeerRole.MANAGER, "w": PeerRole.WORKER}
     peers = {name: peer_of(pair, name, roles[name[0]]) for name, pair in pairs.items()}
-    versions = {"w2": version} | dict.fromkeys(earlier, "0.2.0")
+    versions = {"w2": __version__} | dict.fromkeys(earlier, "0.2.0")
     nodes = [
         evolve(node(name), id=peers[name].id, description=NodeDescription(meshswarm_version=one))
         for name, one in versions.items()
@@ -191,16 +191,9 @@ async def test_a_manager_that_lags_finds_a_new_task_and_its_node(method):
                 assert [chunk.body async for chunk in chunks] == list(range(200))
 
 
-async def test_a_node_of_an_earlier_release_is_named():
-    async with cluster("0.2.0") as (managers, other):
-        with pytest.raises(Unavailable, match=r"w2 still runs meshswarm 0\.2\.0"):
-            await reach(managers, other)
-
-
 @pytest.mark.parametrize(
     ("earlier", "said"),
     [
-        (("m2",), "m2, which has the session of w2, still runs meshswarm 0.2.0: upgrade it"),
         (("m1", "m2"), "m1 still runs an earlier release: upgrade it"),
     ],
 )

@@ -87,7 +87,9 @@ def protection(journal: Journal, *versions: str) -> DataProtection:
     return DataProtection(driver, journal, proposals, endpoint, Membership.of(PEERS), WRAPPING)
 
 
-async def test_encryption_begins_once_all_managers_know_it(tmp_path: Path) -> None:
+async def test_a_log_without_encryption_is_encrypted_once_the_manager_has_registered(
+    tmp_path: Path,
+) -> None:
     journal, _ = Journal.open(tmp_path, cluster_id=CLUSTER, node_id=NODE, initial_conf=CONF)
     await written(
         journal, JournalWrite(token=1, entries=entries(1, 9), hard_state=hard_state(1, 9))
@@ -95,17 +97,17 @@ async def test_encryption_begins_once_all_managers_know_it(tmp_path: Path) -> No
     await journal.close()
     journal, _ = open_journal(tmp_path)
     assert journal.keys is not None
-    early = protection(journal, "0.2.0", "0.1.0")
+    early = protection(journal)
     assert RETRY_S == await early._tried(journal.keys)
     assert {b""} == used_keys(tmp_path)
-    assert LOOK_S == await protection(journal, "0.2.0", "0.2.1")._tried(journal.keys)
+    assert LOOK_S == await protection(journal, "0.6.0", "0.6.0")._tried(journal.keys)
     assert {journal.keys.newest.id} == used_keys(tmp_path)
     await journal.close()
 
 
 async def test_an_old_key_is_replaced(tmp_path: Path) -> None:
     journal, _ = open_journal(tmp_path)
-    held, own = journal.keys, protection(journal, "0.2.0", "0.2.0")
+    held, own = journal.keys, protection(journal, "0.6.0", "0.6.0")
     assert held is not None
     now_ms = time.time_ns() // 1_000_000
     old = held.renew(now_ms - MAX_AGE_MS - 1)
@@ -131,7 +133,7 @@ async def register(cluster: Managers) -> None:
             address=member.address or "",
             incarnation=1,
             labels={},
-            description=NodeDescription(meshswarm_version="0.2.0"),
+            description=NodeDescription(meshswarm_version="0.6.0"),
         )
         await leader.propose(command)
 

@@ -6,7 +6,7 @@ from attrs import evolve
 from meshswarm.control.nodes.drain import tell_leaving
 from meshswarm.control.nodes.events import node_events
 from meshswarm.control.nodes.kept_tasks import awaited_tasks
-from meshswarm.errors import Conflict, Unavailable
+from meshswarm.errors import Conflict
 from meshswarm.model.network import Port
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.rollout import UpdateOrder, UpdatePolicy
@@ -17,9 +17,7 @@ from meshswarm.reports.event_history import node_past
 from meshswarm.reports.explain.slots import while_silent
 from meshswarm.reports.wording import state_in_words
 from meshswarm.store.commands import CreateTask, RegisterNode, ReportTasks, SetDesired, TaskReport
-from meshswarm.store.news.releases import known_to
 from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown
-from meshswarm.store.versions import Behind
 from meshswarm.store.view import View
 from tests.control.volumes.test_homes import database, held
 from tests.support.builders import NOW_MS, commit, node, service, task, view
@@ -162,9 +160,3 @@ def test_a_task_from_before_the_reboot_gets_traffic_only_once_it_is_reported_aga
     assert {"n2"} == serving(back)
     report = ReportTasks(node_id=N1.id, reports=(TaskReport(task_id=old.id, status=old.status),))
     assert {"n1", "n2"} == serving(commit(back, report).view)
-
-
-def test_a_shutdown_is_not_recorded_while_a_manager_runs_the_release_before() -> None:
-    command = AnnounceShutdown(node_id=N1.id, incarnation=1)
-    with pytest.raises(Unavailable, match="n2 still runs"):
-        known_to(command, Behind(name="n2", version="0.3.0"))

@@ -46,13 +46,6 @@ def test_two_tasks_share_a_node_or_not_whichever_came_first(
         assert (taken and f"has port {taken}/tcp taken") == (found and str(found))
 
 
-def test_a_node_of_the_first_release_shares_and_maps_no_port() -> None:
-    old = evolve(N1, description=evolve(N1.description, meshswarm_version="0.1.0"))
-    assert refusal(old, INGRESS, Load(), "web") is None
-    assert refusal(old, INGRESS, Load().plus(more_of(INGRESS, "web")), "web") is not None
-    assert "earlier release" in str(refusal(old, PROCESS, Load(), "web"))
-
-
 def test_replicas_start_first_on_one_node_and_free_the_port_in_the_end() -> None:
     world, first = ModelWorld(N1), UpdatePolicy(order=UpdateOrder.START_FIRST)
     for name, replicas, user in (

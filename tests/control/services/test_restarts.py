@@ -77,13 +77,6 @@ def test_the_leader_comes_back_when_the_announced_time_is_over() -> None:
     assert NOW_MS + 50_000 == decided(before, silent={"n1": 10_000}).wake_at_ms
 
 
-def test_a_node_that_is_being_upgraded_cannot_announce_it_and_gets_the_time_all_the_same() -> None:
-    older = evolve(N[0], description=evolve(N[0].description, meshswarm_version="0.1.0"))
-    before = view([older, N[1]])
-    assert NodeState.SUSPECT is _states(before, n1=59_999)["n1"][0]
-    assert NodeState.DOWN is _states(before, n1=60_000)["n1"][0]
-
-
 def test_most_nodes_that_restart_in_order_are_no_storm() -> None:
     restarting = [evolve(one, restart_ms=60_000) for one in N[:4]]
     silent = {f"n{number}": 5_000 for number in range(1, 6)}

@@ -11,7 +11,6 @@ from meshswarm.features.backup.decide.snapshots import Snapshot, Tidying, achiev
 from meshswarm.features.backup.decide.trials import trial_spec
 from meshswarm.model.backup import EXCLUDE, BackupPlan, Keep, Part, PartKind, RestorePhase
 from meshswarm.model.network import NetworkMode, Port
-from meshswarm.model.node import NodeRole
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.model.volume_transfer import TransferPhase, aside_name, staged_name
 from meshswarm.reports.event_history import past
@@ -198,14 +197,6 @@ def test_a_restore_of_postgres_prefers_the_architecture_of_its_backup_and_warns_
     assert "wrote data on amd64, so its indexes may be wrong on arm64" in line
     of_release_0_5 = evolve(foreign, parts=(evolve(foreign.parts[0], arch=""),))
     assert [] == lines_about_arch(world, of_release_0_5)
-
-
-def test_no_architecture_is_recorded_while_a_manager_would_refuse_it():
-    described_as = evolve(A.description, arch="amd64", meshswarm_version="0.5.13")
-    old = evolve(A, role=NodeRole.MANAGER, description=described_as)
-    world = World(plain("postgres", "data"), nodes=[old])
-    name = world.back_up()
-    assert {""} == {one.arch for one in world.view.backups[name].parts}
 
 
 def test_the_architecture_does_not_concern_other_data():

@@ -54,13 +54,6 @@ def test_a_full_cluster_keeps_the_newest_and_does_not_fetch_the_others_again(mon
     assert after_round(view, 1_000)[1] == 0
 
 
-def test_nothing_is_proposed_while_a_manager_runs_an_earlier_release():
-    view = failed("web")
-    node = view.node_named("n1")
-    old = evolve(node, description=evolve(node.description, meshswarm_version="0.3.0"))
-    assert after_round(evolve(view, nodes=view.nodes.set(node.id, old)), 1)[1] == 0
-
-
 def test_the_words_go_with_their_service():
     view, _ = after_round(failed("web"), 1)
     (task_id,) = view.last_words

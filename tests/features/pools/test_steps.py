@@ -272,13 +272,9 @@ def test_a_pool_grows_for_tied_services_that_no_node_takes():
     assert 1 == Room(hosts.view, hosts.now_ms).demand(hosts.view.node_pools["p"]).nodes
 
 
-@pytest.mark.parametrize(("version", "kept"), [("0.6.0", 2), ("0.5.13", 4)])
-def test_only_the_latest_removed_nodes_stay_among_the_members(version, kept, monkeypatch):
+def test_only_the_latest_removed_nodes_stay_among_the_members(monkeypatch):
     monkeypatch.setattr(members, "KEPT_POOL_KEYS", 2)
     world, names = World(), []
-    manager = world.view.node_named("m")
-    manager = evolve(manager, description=evolve(manager.description, meshswarm_version=version))
-    world.view = evolve(world.view, nodes=world.view.nodes.set(manager.id, manager))
     world.do(PutClientKey(name="revoked", public_key=b"r" * 40))
     world.do(RemoveMember(member_id=next(iter(world.view.members))))
     for _ in range(4):
@@ -289,4 +285,4 @@ def test_only_the_latest_removed_nodes_stay_among_the_members(version, kept, mon
         world.look()
         world.look(after_ms=IDLE_MS)
         world.provide()
-    assert {"revoked", *names[-kept:]} == {one.name for one in world.view.members.values()}
+    assert {"revoked", *names[-2:]} == {one.name for one in world.view.members.values()}

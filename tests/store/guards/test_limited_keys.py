@@ -19,12 +19,10 @@ from meshswarm.model.stack import StackSpec
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store import commands
 from meshswarm.store.command_access import Touched, check_command, check_stacks
-from meshswarm.store.commands import Batch, PutService, PutStack, RemoveStack, RollBackService
-from meshswarm.store.news.releases import known_to
+from meshswarm.store.commands import PutService, PutStack, RemoveStack, RollBackService
 from meshswarm.store.topics.docker_objects import DeclareNetwork, PostService, RemoveNetwork
 from meshswarm.store.topics.owners import RecordOwners
 from meshswarm.store.topics.volumes import ForgetVolumes, HoldVolumes
-from meshswarm.store.versions import Behind
 from meshswarm.store.view import Table
 from tests.support.builders import service_spec
 from tests.support.deciding import decided, of_kind
@@ -231,12 +229,10 @@ def test_a_volume_without_a_recorded_owner_falls_to_a_stack_only_if_no_other_fit
     assert is_allowed is may_touch(then(cluster_of("n1"), held(service, volume)), volume)
 
 
-def test_a_running_stack_keeps_its_volumes_until_older_managers_are_upgraded():
+def test_a_running_stack_keeps_its_volumes_until_their_owners_are_recorded():
     again = put("shop", key="my_db", **mounts("shop_my_data"))
     view = then(cluster_of("n1"), again, held("shop_my_db", "shop_my_data"))
-    batch = Batch(commands=tuple(of_kind(decided(view), RecordOwners)))
-    assert batch.commands
-    assert known_to(batch, Behind(name="n2", version="0.3.0")) is None
+    assert of_kind(decided(view), RecordOwners)
     check_command(again, "ci", SHOP, view)
     assert may_touch(view, "shop_my_data")
     upgraded = recorded(view, frozenset({(Table.NODES, N1)}))

@@ -32,7 +32,6 @@ from meshswarm.model.rollout import UpdatePolicy
 from meshswarm.model.service import RuntimeKind, Service, ServiceSpec
 from meshswarm.model.volume import Mount
 from meshswarm.store.topics.docker_objects import PostService
-from meshswarm.store.versions import WITH_ONE_COUNTER, managers_know
 from meshswarm.store.view import View
 
 MOST_FAULTS = 20
@@ -225,7 +224,7 @@ def rollback(view: View, service: Service) -> PostService:
         version=service.version,
         wording=history.previous_wording,
         back_to=history.previous_revision,
-        with_names=managers_know(view, WITH_ONE_COUNTER),
+        with_names=True,
     )
 
 

@@ -7,13 +7,12 @@ from attrs import evolve
 from meshswarm.control.nodes.events import SHUT_DOWN
 from meshswarm.features.alerts.decide.conditions import troubles
 from meshswarm.features.alerts.decide.git import is_of_commit
-from meshswarm.model.alert import LATER_KINDS, LISTED_KINDS, Alert, AlertKind
+from meshswarm.model.alert import Alert, AlertKind
 from meshswarm.model.node import Node, NodeState
 from meshswarm.reports.problems import listing
 from meshswarm.reports.problems.services import DOWN_MS
 from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.topics.alerts import ChangeAlerts
-from meshswarm.store.versions import WITH_CERTIFICATE_ALERTS, WITH_PROBLEMS, managers_know
 from meshswarm.store.view import Table, View
 
 TABLES = (*listing.TABLES, Table.ALERTS)
@@ -70,9 +69,6 @@ def alert_changes(view: View, now_ms: int) -> list[ChangeAlerts]:
     if is_held(view):
         return []  # the troubles of a restore would be sent when the hold ends
     present = firing(view, now_ms)
-    for release, kinds in ((WITH_CERTIFICATE_ALERTS, LATER_KINDS), (WITH_PROBLEMS, LISTED_KINDS)):
-        if not managers_know(view, release):
-            present = [one for one in present if one.kind not in kinds]
     put = [one for one in present if _state(one) != _state(view.alerts.get(one.key))]
     ended = sorted(set(view.alerts) - {one.key for one in present})
     return [

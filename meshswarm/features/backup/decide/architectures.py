@@ -11,14 +11,11 @@ from meshswarm.model.backup import Part
 from meshswarm.model.databases import POSTGRES, database_of
 from meshswarm.model.node import Node
 from meshswarm.store.lookups.backups import dump_of, spec_named
-from meshswarm.store.versions import WITH_ARCHITECTURES, managers_know
 from meshswarm.store.view import View
 
 
 def with_arch(view: View, part: Part) -> Part:
     """Return a newly saved part, with its node's architecture if it has PostgreSQL's files."""
-    if not managers_know(view, WITH_ARCHITECTURES):
-        return part
     specs = filter(None, (spec_named(view, slot.rpartition(".")[0]) for slot in part.slots))
     is_mounted = any(database_of(one.task) == POSTGRES for one in specs)
     is_postgres = part.recovery or (is_mounted and not dump_of(view, part.name))

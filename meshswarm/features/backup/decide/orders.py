@@ -20,7 +20,6 @@ from meshswarm.store.lookups.standby import is_switching, set_among
 from meshswarm.store.lookups.streams import newest_base
 from meshswarm.store.lookups.volume_backups import is_lost, task_for
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using, title_of, transfer_using
-from meshswarm.store.versions import WITH_COPIES, is_earlier, managers_know
 from meshswarm.store.view import View
 
 RETURN_MS = 60_000
@@ -130,13 +129,13 @@ def with_unnamed(view: View) -> dict[str, HeldVolumes]:
     Only services with one replica count, which is how databases usually run.
     """
     found = {}
-    for held in view.held_volumes.values() if managers_know(view, WITH_COPIES) else ():
+    for held in view.held_volumes.values():
         service = view.services.get(held.unnamed_of) if held.unnamed_of else None
         if service is None or held.node_id is None or is_lost(view, held.node_id):
             continue
-        spec, is_able = service.spec, not is_earlier(view.nodes[held.node_id], WITH_COPIES)
+        spec = service.spec
         is_single = spec.mode is Mode.REPLICATED and spec.replicas <= 1 and held.slot == "1"
-        if is_single and is_able and TRIAL not in spec.labels and spec.name != ENTRY:
+        if is_single and TRIAL not in spec.labels and spec.name != ENTRY:
             found[spec.name] = held
     return found
 

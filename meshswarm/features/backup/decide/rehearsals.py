@@ -31,7 +31,6 @@ from meshswarm.model.volume_backup import VOLUME_NAME
 from meshswarm.store.lookups.backups import Data, data_name, newest_with, part_for, plan_of
 from meshswarm.store.lookups.standby import sorted_sets
 from meshswarm.store.topics.standby import DropSnapshot
-from meshswarm.store.versions import WITH_REHEARSALS, is_earlier
 from meshswarm.store.view import View
 
 MIGRATION_S = 1_800.0
@@ -169,9 +168,9 @@ def _placed(view: View, rows: Sequence[Restore], release: Rehearsal) -> Restore:
         )
         load = Occupancy(PassState(view, view.clock_ms), unit).of(node.id)
         refusal = misfit(unit, node, load, WITHOUT_COMPANY)
-        if refusal is None and not is_earlier(node, WITH_REHEARSALS):
+        if refusal is None:
             return row
-        reasons.append(f"{node.name} {refusal or 'runs an earlier release of meshswarm'}")
+        reasons.append(f"{node.name} {refusal}")
     raise Conflict("no node can run the copy", details=reasons[:10], hint="meshswarm node ls")
 
 

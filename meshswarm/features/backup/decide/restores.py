@@ -35,7 +35,6 @@ from meshswarm.store.lookups.backups import (
 from meshswarm.store.lookups.streams import can_keep
 from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.lookups.volumes import name_for
-from meshswarm.store.versions import WITH_COPIES, managers_know
 from meshswarm.store.view import View
 
 
@@ -289,7 +288,7 @@ def _drill(view: View, group: Sequence[Data], node_id: NodeId) -> Restore:
     wider = [*group, *(one for one in more if one not in group)]
     saved = [one for one in wider if not one.is_excluded]
     is_plain = len({one.name for one in wider}) == len(wider) and all(x.node_id for x in saved)
-    if not (is_plain and managers_know(view, WITH_COPIES) and newest_with(view, saved)):
+    if not (is_plain and newest_with(view, saved)):
         return alone
     joint = _with_empties(_content(view, wider, node_id, None), wider)
     return evolve(joint, title=row.title, trials=slots, is_drill=True, is_joint=True)

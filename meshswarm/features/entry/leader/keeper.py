@@ -41,7 +41,6 @@ from meshswarm.pacing.wall_clock import steady_ms
 from meshswarm.store.handlers.entry import MAX_CERTIFICATES
 from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.topics.entry import ForgetCertificate, PutAcmeAccount, PutCertificate
-from meshswarm.store.versions import WITH_VITALS, managers_know
 from meshswarm.store.view import View
 lazy from meshswarm.entry.own_certificates import checked_certificate
 
@@ -129,7 +128,7 @@ class CertificateKeeper:
         others = names_of_others(routers, view.certificates, names)
         period = self._now_ms() // 300_000 if row.error else 0  # it may have become valid
         source = digest_id("own", period, *names, *(one.digest for one in secrets), *sorted(others))
-        if row.source == source or not managers_know(view, WITH_VITALS):
+        if row.source == source:
             return
         row = evolve(row, source=source, error="", failures=0, next_try_ms=0)
         try:

@@ -6,7 +6,6 @@ from meshswarm.formats.wording import span
 from meshswarm.model.node import Node
 from meshswarm.model.node_pool import MAX_TEXT, NodePool, PoolEvent, PoolNode, PoolPhase
 from meshswarm.store.topics.pools import StepPool
-from meshswarm.store.versions import WITH_KEPT_RESULTS, WITH_RETENTION, managers_know
 from meshswarm.store.view import View
 
 RETRY_MS, MAX_RETRY_MS = 10_000, 600_000
@@ -73,6 +72,6 @@ class Draft:
             version=self.pool.version,
             state=state,
             events=events,
-            keeps_results=managers_know(self.view, WITH_KEPT_RESULTS),
-            limits_keys=managers_know(self.view, WITH_RETENTION),
+            keeps_results=True,
+            limits_keys=True,
         )
