@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 from meshswarm.errors import Conflict, Invalid
 from meshswarm.store.tables import Table
-lazy from meshswarm.store.news.releases import RELEASES
+lazy from meshswarm.store.news import NEWS
 lazy from meshswarm.store.versions import UPGRADE_FIRST
 
 MARKS = frozendict(knows_fetched=True, knows_vitals=True, knows_problems=True)
@@ -27,9 +27,9 @@ class KnownTables:
     def forgo_new(self, error: Invalid) -> None:
         """Request only the tables of the release before. Raises `error` again if new tables were
         not its cause, and `Conflict` if the managers lack a table of release 0.6."""
-        left = [release for release, news in RELEASES.items() if news.tables - self._unknown]
-        if not left and error.message.startswith("no table"):
+        if NEWS.tables - self._unknown:
+            self._unknown |= NEWS.tables
+        elif error.message.startswith("no table"):
             raise Conflict(f"the managers run a release before 0.6: {UPGRADE_FIRST}") from error
-        if not left:
+        else:
             raise error
-        self._unknown |= RELEASES[max(left)].tables

@@ -1,8 +1,6 @@
 """Record who owns what outlives a stack: its volumes, and its name.
 
-This step comes before any task is placed, so a volume has an owner before it has data. While a
-manager runs release 0.3, the command is left out of the log. Its upgrade changes a node's row, and
-the owners of everything that exists by then are recorded.
+This step comes before any task is placed, so a volume has an owner before it has data.
 """
 
 from meshswarm.control.pass_state import PassState

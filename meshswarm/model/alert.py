@@ -55,15 +55,6 @@ class AlertKind(Enum):
 
 _RANKS = {kind: rank for rank, kind in enumerate(AlertKind)}
 
-LATER_KINDS = frozenset(kind for kind in AlertKind if _RANKS[kind] > _RANKS[AlertKind.JOB_FAILED])
-"""The kinds that release 0.3 cannot decode."""
-
-OBSERVED_KINDS = frozenset({AlertKind.REQUESTS_FAILING, AlertKind.NEW_IMAGE})
-"""The kinds that release 0.4 cannot decode."""
-
-LISTED_KINDS = frozenset(kind for kind in AlertKind if _RANKS[kind] > _RANKS[AlertKind.NEW_IMAGE])
-"""The kinds that release 0.5 cannot decode."""
-
 FAILED = " failed"
 """Ends the occurrence of a `NEW_IMAGE` alert if the automatic update cannot go on."""
 

@@ -56,7 +56,7 @@ from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.raft.types import EntryKind
 from meshswarm.store.commands import decode_command
 from meshswarm.store.log_entry import LogEntry
-from meshswarm.store.news.releases import RELEASES, known_to
+from meshswarm.store.news import known_to
 from meshswarm.store.versions import RELEASE, Behind
 from meshswarm.store.view import View
 from meshswarm.store.view_encoding import encode_view, view_slices
@@ -69,6 +69,7 @@ from tests.support.released_data import (
     recovered,
     unpack_data_directory,
 )
+from tests.support.schema import RELEASED
 
 STATES = {
     "0.1": (119, "3c8c690466d13fbe020f6e7b2c18c205"),
@@ -105,9 +106,7 @@ OLD_NODES = {"0.3": ["old-n1"], **{key: ["old-n1", "old-n2"] for key in ("0.4", 
 
 
 def test_data_of_each_earlier_release_is_kept():
-    assert max(RELEASES) == RELEASE
-    earlier = {(0, 1), *RELEASES} - {RELEASE}
-    assert set(STATES) == {f"{major}.{minor}" for major, minor in earlier}
+    assert set(STATES) == set(RELEASED) == {f"0.{minor}" for minor in range(1, RELEASE[1])}
 
 
 @pytest.fixture(params=STATES)

@@ -1,13 +1,13 @@
 """Logs and snapshots of earlier releases are read as they were meant, and upgrades are gradual."""
 
 import json
-from pathlib import Path
 from textwrap import dedent
 from typing import Any
 
 import pytest
 from attrs import evolve
 
+from meshswarm.calls import known_tables
 from meshswarm.calls.known_tables import KnownTables
 from meshswarm.errors import Invalid, Unavailable
 from meshswarm.formats.codec import stored_name
@@ -26,16 +26,15 @@ from meshswarm.store.commands import (
     decode_command,
     encode_command,
 )
-from meshswarm.store.news.news import News
-from meshswarm.store.news.releases import known_to, news_since
+from meshswarm.store.news import NEWS, News, known_to
 from meshswarm.store.versions import Behind, behind, release_of
 from meshswarm.store.view import Table, View, build_view
 from tests.compose.loading import loaded
 from tests.support.builders import node
-from tests.support.schema import schema
+from tests.support.schema import RELEASED, schema, schema_of
 
 NOW = json.loads(json.dumps(schema()))
-LATE = Behind(name="n2", version="0.1.0")
+LATE = Behind(name="n2", version="0.6.0")
 SOME_NEWS = News(
     classes=frozenset({LoseTask}),
     attributes={TaskStatus: frozenset({"exit_code"}), ScaleService: frozenset({"replicas"})},
@@ -43,11 +42,7 @@ SOME_NEWS = News(
 )
 
 
-def schema_of(release: str) -> Any:
-    return json.loads(Path(__file__).with_name(f"schema-{release}.json").read_text())
-
-
-@pytest.mark.parametrize("release", ["0.1", "0.2", "0.3", "0.4", "0.5", "0.6"])
+@pytest.mark.parametrize("release", RELEASED)
 def test_what_a_release_stored_is_still_read_as_it_was_meant(release):
     released = schema_of(release)
     changed = {
@@ -61,9 +56,8 @@ def test_what_a_release_stored_is_still_read_as_it_was_meant(release):
     assert released["tables"] == NOW["tables"][: len(released["tables"])]
 
 
-@pytest.mark.parametrize("release", ["0.1", "0.2", "0.3", "0.4", "0.5", "0.6"])
-def test_news_lists_all_that_was_added_since(release):
-    released, news = schema_of(release), news_since(release_of(release))
+def test_news_lists_all_that_was_added_since_the_release_before():
+    released, news = schema_of(RELEASED[-1]), NEWS
     assert len(news.tables) == len(NOW["tables"]) - len(released["tables"])
     listed: dict[str, Any] = {stored_name(cls): "class" for cls in news.classes}
     for cls, names in [*news.attributes.items(), *news.members.items()]:
@@ -99,7 +93,7 @@ def test_an_older_manager_gets_decisions_without_new_commands():
 def test_a_user_is_told_who_must_be_upgraded_first():
     scale = ScaleService(service_id=ServiceId("s1"), replicas=3)
     assert known_to(scale, LATE, News()) == scale
-    with pytest.raises(Unavailable, match=r"n2 still runs meshswarm 0\.1\.0"):
+    with pytest.raises(Unavailable, match=r"n2 still runs meshswarm 0\.6\.0"):
         known_to(scale, LATE, SOME_NEWS)
 
 
@@ -108,20 +102,20 @@ def test_the_members_that_run_an_earlier_release_are_behind():
         row = node(name)
         return evolve(row, description=evolve(row.description, meshswarm_version=version))
 
-    rows = (at("n1", "0.2.0.dev0"), at("n2", "0.1.0"), at("n3", "0.1.0"))
+    rows = (at("n1", "0.6.0.dev0"), at("n2", "0.5.13"), at("n3", "0.5.13"))
     view = build_view(View(), nodes=rows)
     ids = {row.name: row.id for row in rows}
-    assert behind(view, ids.values()) == Behind(name="n2", version="0.1.0")
-    assert behind(view, [ids["n1"], NodeId("unheard of")], (0, 2)) is None
-    assert behind(view, [ids["n1"]]) == Behind(name="n1", version="0.2.0.dev0")
+    assert behind(view, ids.values()) == Behind(name="n2", version="0.5.13")
+    assert behind(view, [ids["n1"], NodeId("unheard of")], (0, 6)) is None
+    assert behind(view, [ids["n1"]]) == Behind(name="n1", version="0.6.0.dev0")
 
 
-def test_a_client_asks_for_the_tables_of_one_earlier_release_after_the_other():
+def test_a_client_asks_for_the_tables_of_the_release_before_if_it_is_refused(monkeypatch):
+    monkeypatch.setattr(known_tables, "NEWS", News(tables=frozenset({Table.JOBS})))
     tables, refusal = KnownTables(), Invalid("no such table")
     assert len(tables.asked(())["tables"]) == len(Table)
-    for last in ("observations", "git_stacks", "node_pools", "certificates", "jobs"):
-        tables.forgo_new(refusal)
-        assert tables.asked(())["tables"][-1] == last
+    tables.forgo_new(refusal)
+    assert tables.asked(())["tables"] == [table.value for table in Table if table is not Table.JOBS]
     with pytest.raises(Invalid):
         tables.forgo_new(refusal)
 
@@ -136,7 +130,8 @@ def test_a_release_is_the_first_two_numbers(version, release):
 
 def test_a_new_first_member_of_an_enumeration_becomes_one_that_the_older_manager_knows():
     from_the_leader = Batch(commands=(SetDesired(task_id="t1", desired=DesiredState.FETCHED),))
-    [known] = known_to(from_the_leader, Behind(name="n2", version="0.3.0")).commands
+    news = News(members={DesiredState: frozenset({"FETCHED"})})
+    [known] = known_to(from_the_leader, LATE, news).commands
     assert known.desired is DesiredState.READY
 
 
@@ -146,5 +141,5 @@ def test_a_stack_with_lists_in_its_ipam_needs_no_new_release():
         networks: {default: {ipam: {config: [{subnet: 10.9.0.0/24}]}}}
     """
     command = decode_command(encode_command(PutStack(spec=loaded(dedent(text)).spec)))
-    known = known_to(command, Behind(name="n2", version="0.4.0"))
+    known = known_to(command, LATE)
     assert encode_command(known) == encode_command(command)

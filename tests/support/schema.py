@@ -1,15 +1,25 @@
 """List the classes and enumerations that logs and snapshots may hold, as plain values."""
 
+import json
 from collections.abc import Iterator
 from enum import Enum
+from functools import cache
+from pathlib import Path
 from typing import Any, get_args
 
 import attrs
 
 from meshswarm.formats.codec import stored_name
 from meshswarm.store.commands import Command
-from meshswarm.store.news.releases import NEWS
 from meshswarm.store.rows import Row
+
+RELEASED = ("0.1", "0.2", "0.3", "0.4", "0.5", "0.6")
+
+
+@cache
+def schema_of(release: str) -> Any:
+    """Return the `schema()` that was saved of a release."""
+    return json.loads((Path(__file__).parents[1] / "store" / f"schema-{release}.json").read_text())
 
 
 def schema() -> dict[str, Any]:
@@ -58,11 +68,16 @@ def _default(default: Any) -> str:
 
 
 def _described(value: object) -> str:
-    """The value as `repr` has it, but for attributes that are news: they have defaults."""
+    """The value as `repr` has it, with only the attributes that its class had at first."""
     if not attrs.has(type(value)):
         return repr(value)
     kind = type(value)
-    news = NEWS.attributes.get(kind, frozenset())
-    names = [field.name for field in attrs.fields(kind) if field.name not in news]
-    described = (f"{stored_name(kind, name)}={_described(getattr(value, name))}" for name in names)
+    saved = (schema_of(release)["classes"].get(type(value).__name__) for release in RELEASED)
+    names = [field.name for field in attrs.fields(type(value))]
+    first = next(filter(None, saved), names)
+    described = (
+        f"{stored_name(kind, name)}={_described(getattr(value, name))}"
+        for name in names
+        if name in first
+    )
     return f"{stored_name(kind)}({', '.join(described)})"

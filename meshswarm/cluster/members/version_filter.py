@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable
 
 from meshswarm.ids import NodeId
 from meshswarm.store.commands import Command, decode_command, encode_command
-from meshswarm.store.news.releases import known_to
+from meshswarm.store.news import known_to
 from meshswarm.store.versions import Behind, behind
 from meshswarm.store.view import View
 

@@ -114,8 +114,8 @@ def _tasks_with_volumes(view: View, dirty: frozenset[Key] | None) -> list[Task]:
 def _has_manager(view: View, dirty: frozenset[Key]) -> bool:
     """Return whether a manager's row has changed.
 
-    The manager may have been the last one of an earlier release. Until all were upgraded no volumes
-    were recorded, so all tasks must be looked at.
+    The manager may have been the last one of an earlier release. Until all were upgraded, new
+    attributes were not recorded, so all tasks must be looked at.
     """
     rows = (view.nodes.get(NodeId(key)) for table, key in dirty if table is Table.NODES)
     return any(row is not None and row.role is NodeRole.MANAGER for row in rows)

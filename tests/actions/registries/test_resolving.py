@@ -1,6 +1,7 @@
 """Which digest a deploy stores, with nodes and a registry in memory."""
 
 import asyncio
+from contextlib import asynccontextmanager
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -13,9 +14,15 @@ from meshswarm.agent.runtimes.docker.images.registry_calls import copy_of
 from meshswarm.cli.main import main
 from meshswarm.errors import Unavailable
 from meshswarm.formats import codec
-from meshswarm.mesh.requests import Reply
+from meshswarm.mesh.requests import Chunk, Reply
 from meshswarm.model.image import Blob, Image, ImageName, Manifest
-from meshswarm.model.registry import MAX_QUESTIONS, EngineCopy, RegistryAnswer, Verdict
+from meshswarm.model.registry import (
+    MAX_QUESTIONS,
+    EngineCopy,
+    PrefetchReport,
+    RegistryAnswer,
+    Verdict,
+)
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason, TaskState
 from tests.actions.registries.engines import with_engine
@@ -47,6 +54,13 @@ class Cluster(FakeClient):
         if self.answer is None:
             await asyncio.Event().wait()
         return Reply(codec.unstructure(self.answer))
+
+    @asynccontextmanager
+    async def stream(self, lane, method, body):
+        async def reports():
+            yield Chunk(codec.unstructure(PrefetchReport(is_done=True)))
+
+        yield reports()
 
     async def reach(self, node_id):
         if node_id not in self.copies:

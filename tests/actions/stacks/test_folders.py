@@ -387,15 +387,17 @@ def test_a_limited_key_mounts_a_part_only_where_no_engine_follows_links(tmp_path
 
 
 @pytest.mark.parametrize("mode", ["rw", "ro"])
-async def test_folders_that_were_deployed_apart_stay_apart(tmp_path, mode):
-    async with running(tmp_path, web=f"./data/up:/up:{mode}, /x") as cluster:
+async def test_folders_that_were_deployed_apart_stay_apart(tmp_path, mode, monkeypatch):
+    async with running(tmp_path, db="./data:/data", web=f"./data/up:/up:{mode}, /x") as cluster:
         cluster.write("data/up/1", b"1")
-        await cluster.deploy()
+        with monkeypatch.context() as patch:  # release 0.3 deployed each folder by itself
+            names = {name_of("shop", path) for path in ("data", "data/up")}
+            patch.setattr("meshswarm.actions.stacks.folder_volumes._known", lambda *_: names)
+            await cluster.deploy()
         form = FileForm.SEED if mode == "rw" else FileForm.FOLDER
         assert [(name_of("shop", "data/up"), form)] == [
             (one.source.removesuffix(".seed"), one.form) for one in cluster.task("web").files
         ]
-        cluster.mounting(db="./data:/data", web=f"./data/up:/up:{mode}, /x")
         before = cluster.task("web")
         await cluster.deploy()
         assert before == cluster.task("web")

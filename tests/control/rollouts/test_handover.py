@@ -125,13 +125,6 @@ def test_a_successor_on_a_lost_node_is_replaced_by_one_that_takes_the_old_port()
     assert [(task.revision, task.node_id) for task in web.live()] == [(2, web.old.node_id)]
 
 
-def test_beside_a_node_of_release_0_3_the_old_task_stops_at_once():
-    late = evolve(N2, description=evolve(N2.description, meshswarm_version="0.3.0"))
-    web = Web(N1, late)
-    web.release()
-    assert (web.new().desired, web.serving()) == (DesiredState.READY, [])
-
-
 def test_without_a_health_check_the_only_old_task_has_the_traffic_during_monitor():
     web = Web(update=PREFERRING, task={"ports": (Port(target=80, published=80, is_ingress=True),)})
 

@@ -10,7 +10,6 @@ from meshswarm.control.standby.standbys import PATIENCE_MS, SHORT_PATIENCE_MS
 from meshswarm.features.alerts.decide.firing import TABLES, alert_changes, firing
 from meshswarm.features.alerts.leader import documents
 from meshswarm.model.alert import AlertChange, AlertKind
-from meshswarm.model.node import NodeRole
 from meshswarm.model.standby import CopyState, PoolFacts
 from meshswarm.model.standby_messages import CopyStatus
 from meshswarm.reports.event_history import changes, concerns, past
@@ -209,7 +208,7 @@ def test_volumes_that_cannot_form_a_set_lack_their_standby():
     assert [("warning", text, HELP)] == doctor(world)
 
 
-def test_an_obstacle_and_a_low_pool_are_alerts_that_release_0_3_never_gets():
+def test_an_obstacle_and_a_low_pool_are_alerts():
     world = pair()
     world.do(owner_report(world.row, obstacle="data is gone"))
     describe(world, B, volume_pool=PoolFacts(low_space="the volume pool has only 1 MiB free"))
@@ -217,10 +216,6 @@ def test_an_obstacle_and_a_low_pool_are_alerts_that_release_0_3_never_gets():
     assert ["error", "warning"] == [level for level, _, _ in doctor(world)]
     assert "a cannot set up or copy data: data is gone" in said(world)
     assert ["volume_pool_low", "volume_blocked"] == list(alerts(world))
-    describe(world, A, meshswarm_version="0.3.0")
-    old = evolve(world.view.nodes[A.id], role=NodeRole.MANAGER)
-    view = evolve(world.view, nodes=world.view.nodes.set(A.id, old), alerts=Map())
-    assert [] == alert_changes(view, world.now_ms)
 
 
 def test_an_alert_about_lost_writes_names_one_command():

@@ -4,11 +4,11 @@ import pytest
 from attrs import evolve
 
 from meshswarm.cli.alerts.rows import status
-from meshswarm.features.alerts.decide.firing import TABLES, alert_changes, firing
+from meshswarm.features.alerts.decide.firing import TABLES, firing
 from meshswarm.features.alerts.leader.documents import notification_json
 from meshswarm.features.entry.decide.orders import DAY_MS
 from meshswarm.model.entry import ENTRY, Certificate, EntrySettings, HttpEntry, Issued, SealedKey
-from meshswarm.model.node import NodeDescription, NodeRole
+from meshswarm.model.node import NodeRole
 from meshswarm.store.commands import PutService
 from meshswarm.store.persistent_map import Map
 from tests.features.alerts.test_decide import Cluster
@@ -20,7 +20,7 @@ NAME, KEY = "a.test", "certificate/a.test"
 ROUTE = (f"routers.r.rule=Host(`{NAME}`)", "routers.r.tls.certresolver=le")
 
 
-def state(days_left, failures=0, labels=ROUTE, version="0.4.0"):
+def state(days_left, failures=0, labels=ROUTE):
     """A cluster with an entry, and a certificate for 90 days."""
     end_ms = NOW_MS + (days_left or 0) * DAY_MS
     times = {"not_before_ms": end_ms - 90 * DAY_MS, "not_after_ms": end_ms}
@@ -29,8 +29,7 @@ def state(days_left, failures=0, labels=ROUTE, version="0.4.0"):
     row = Certificate(
         name=NAME, issued=issued if days_left else None, failures=failures, error=error
     )
-    described = NodeDescription(meshswarm_version=version)
-    manager = evolve(node("a", role=NodeRole.MANAGER), description=described)
+    manager = node("a", role=NodeRole.MANAGER)
     made = then(view([manager], [service(ENTRY)]), PutService(spec=spec("web", *labels)))
     entries = Map({ENTRY: HttpEntry(settings=EntrySettings())})
     return evolve(made, http_entries=entries, certificates=Map({NAME: row}))
@@ -63,8 +62,7 @@ def test_a_certificate_that_no_route_needs_may_expire():
     assert [] == firing(state(-1, labels=ROUTE[:1]), NOW_MS)
 
 
-def test_managers_of_release_0_3_never_get_the_new_kind():
-    assert [] == alert_changes(state(14, version="0.3.0"), NOW_MS)
+def test_the_notification_names_the_command_that_helps():
     cluster = Cluster()
     cluster.look(state(14))
     (row,) = cluster.view.notifications.values()

@@ -1,0 +1,152 @@
+"""List what this release adds to logs and snapshots, and keep that from older managers."""
+
+from collections.abc import Mapping, Sequence
+from enum import Enum
+from typing import Any
+
+import attrs
+from attrs import Factory, evolve, frozen
+
+from meshswarm.errors import Unavailable
+from meshswarm.model.access import Access
+from meshswarm.model.git import SourceSpec
+from meshswarm.model.network import Wire
+from meshswarm.model.rollout import Rollout
+from meshswarm.model.stack import Stack
+from meshswarm.model.standby import KeptSnapshot, VolumeSet
+from meshswarm.model.task import TaskStatus
+from meshswarm.model.volume import HeldVolumes
+from meshswarm.store.commands import (
+    Batch,
+    Command,
+    Group,
+    PutService,
+    RegisterNode,
+    RemoveService,
+    RemoveStack,
+    ReportTasks,
+)
+from meshswarm.store.topics.jobs import RemoveJob
+from meshswarm.store.topics.standby import KeepSnapshot, ShapeSet, SwitchOwner
+from meshswarm.store.topics.volume_transfers import BeginTransfer
+from meshswarm.store.topics.volumes import HoldVolumes
+from meshswarm.store.versions import Behind
+from meshswarm.store.view import Table
+
+
+@frozen(kw_only=True)
+class News:
+    """The additions of one release to the content of logs and snapshots."""
+
+    classes: frozenset[type] = frozenset()
+    """Commands, rows, and classes that occur only in new attributes."""
+    attributes: Mapping[type, frozenset[str]] = Factory(dict)
+    members: Mapping[type[Enum], frozenset[str]] = Factory(dict)
+    """New members by name. For older managers, the enumeration's first member takes their place."""
+    tables: frozenset[Table] = frozenset()
+
+    def __or__(self, other: News) -> News:
+        return News(
+            classes=self.classes | other.classes,
+            attributes=_merged(self.attributes, other.attributes),
+            members=_merged(self.members, other.members),
+            tables=self.tables | other.tables,
+        )
+
+
+def _merged(*names: Mapping[Any, frozenset[str]]) -> dict[Any, frozenset[str]]:
+    merged: dict[Any, frozenset[str]] = {}
+    for some in names:
+        for kind, added in some.items():
+            merged[kind] = merged.get(kind, frozenset()) | added
+    return merged
+
+
+NEWS = News()
+"""The additions of this release, topic by topic."""
+
+# Each route is ready by its own port.
+NEWS |= News(attributes={TaskStatus: frozenset({"closed_ports"})})
+
+# Nodes refuse plain traffic between public addresses.
+NEWS |= News(attributes={Wire: frozenset({"lacks_wireguard"})})
+
+# The powers over hosts that an admin grants a key or a git source.
+NEWS |= News(attributes={Access: frozenset({"powers"})})
+
+# The undoing of a failed update, and the revisions that outlast services and stacks.
+NEWS |= News(attributes=dict.fromkeys((PutService, Rollout), frozenset({"rolls_back"})))
+NEWS |= News(attributes=dict.fromkeys((RemoveService, RemoveJob), frozenset({"keeps_stack"})))
+NEWS |= News(
+    attributes={RemoveStack: frozenset({"keeps_revisions"}), Stack: frozenset({"outlives_parts"})}
+)
+
+# Nodes retain the unnamed volumes of removed services, and what `volume restore` replaces.
+NEWS |= News(attributes=dict.fromkeys((HeldVolumes, HoldVolumes), frozenset({"unnamed_removed"})))
+NEWS |= News(attributes={BeginTransfer: frozenset({"keeps_aside"})})
+
+# Daily snapshots.
+NEWS |= News(attributes=dict.fromkeys((KeptSnapshot, KeepSnapshot), frozenset({"is_daily"})))
+
+# A git source's own key for SOPS.
+NEWS |= News(attributes={SourceSpec: frozenset({"has_own_key"})})
+
+# Nodes retain the snapshots that a new primary lacks, or whose volume group ends.
+NEWS |= News(
+    attributes={
+        ShapeSet: frozenset({"notes_stranded"}),
+        SwitchOwner: frozenset({"notes_stranded"}),
+        VolumeSet: frozenset({"notes_stranded", "stranded"}),
+    }
+)
+
+
+def known_to(command: Command, late: Behind, news: News = NEWS) -> Command | None:
+    """Return the command without the parts that the older manager does not know; None if nothing is
+    left.
+
+    :raises Unavailable: if a user's command needs such a part.
+    """
+    if isinstance(command, Batch):
+        known = tuple(one for one in command.commands if type(one) not in news.classes)
+        return evolve(command, commands=_without(known, news)) if known else None
+    if isinstance(command, Group):
+        parts = (known_to(one, late, news) for one in command.commands)
+        kept = tuple(part for part in parts if part is not None and not isinstance(part, Group))
+        return evolve(command, commands=kept)
+    known_part = None if type(command) in news.classes else _without(command, news)
+    if known_part != command and not isinstance(command, RegisterNode | ReportTasks):
+        raise Unavailable(
+            f"{late.name} still runs meshswarm {late.version}, which does not know this",
+            hint=f"upgrade {late.name}, then repeat the command; `meshswarm node ls -o wide` "
+            "shows all versions",
+        )
+    return known_part
+
+
+def _without(value: Any, news: News) -> Any:
+    """Return the value with defaults in place of new attributes, at every depth."""
+    if isinstance(value, Enum):
+        unknown = news.members.get(type(value), ())
+        known = (one for one in type(value) if one.name not in unknown)
+        return next(known) if value.name in unknown else value
+    if isinstance(value, Mapping):
+        return {key: _without(one, news) for key, one in value.items()}
+    if isinstance(value, Sequence) and not isinstance(value, str | bytes):
+        kind = list if isinstance(value, list) else tuple  # a list never equals a tuple
+        return kind(_without(one, news) for one in value)
+    if not attrs.has(type(value)):
+        return value
+    added = news.attributes.get(type(value), frozenset())
+    changes: dict[str, Any] = {}
+    for field in attrs.fields(type(value)):
+        old = getattr(value, field.name)
+        new = _default(field.default) if field.name in added else _without(old, news)
+        if new != old:
+            changes[field.alias] = new
+    return evolve(value, **changes) if changes else value
+
+
+def _default(default: Any) -> Any:
+    # The stubs of attrs declare the class `Factory` as a function.
+    return default.factory() if isinstance(default, Factory) else default  # type: ignore[arg-type]

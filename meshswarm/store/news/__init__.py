@@ -1,1 +1,0 @@
-"""List the additions of each release to logs and snapshots, for `releases`."""
