@@ -89,7 +89,7 @@ class ManagerStatus:
     It is part of no majority until it has the log again.
     """
     voters: Mapping[NodeId, str] = Factory(dict)
-    """The names of the managers whose votes count, by id. Empty if an older manager answers."""
+    """The names of the managers whose votes count, by id."""
     differing: Mapping[str, Index] = Factory(dict)
     """The managers whose state differs from this one's, and up to which entry."""
     metrics: ManagerMetrics = ManagerMetrics()
@@ -97,7 +97,7 @@ class ManagerStatus:
     """The id of the unlock key that this manager needs after a restart, or None if it needs none.
     """
     clock_ms: int | None = None
-    """The time of this manager's clock when it answered, or None if an older manager answers."""
+    """The time of this manager's clock when it answered."""
     unreached: Mapping[str, str] = Factory(dict)
     """The other managers to which this one has no connection, with the reasons."""
     git_programs: Mapping[str, bool] = Factory(dict)
@@ -201,12 +201,11 @@ class NodeStats:
     memory_used_bytes: int
     """The memory in use. Caches that could be freed do not count."""
     clock_ms: int | None = None
-    """The time of the node's clock, or None if an older agent answers."""
+    """The time of the node's clock."""
     free_bytes: int | None = None
-    """The free space on the disk of the data directory, or None if an older agent answers."""
+    """The free space on the disk of the data directory."""
     runtimes: tuple[str, ...] | None = None
-    """The runtimes in the node's settings, whether they answer or not. None if an older agent
-    answers."""
+    """The runtimes in the node's settings, whether they answer or not."""
     tasks: Mapping[str, TaskStats] = Factory(dict)
     """The tasks by id, without those that ended meanwhile or do not answer."""
 

@@ -9,9 +9,8 @@ from attrs import evolve, frozen
 from meshswarm.client import Client
 from meshswarm.cluster.clients.http_access import END, PUT, SIGN
 from meshswarm.compose.stack_name import STACK_NAME, STACK_NAME_RULE
-from meshswarm.errors import Conflict, Invalid, NotFound, Unavailable
+from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.formats import codec
-from meshswarm.formats.text_codes import UNKNOWN_METHOD
 from meshswarm.ids import NodeId
 from meshswarm.mesh.peers import Lane
 from meshswarm.model.access import Access, AccessRole
@@ -82,15 +81,7 @@ async def _put(
 
 
 async def _ask(client: Client, method: str, body: object, *payloads: bytes) -> object:
-    try:
-        return (await client.call(Lane.DATA, method, body, payloads=payloads)).body
-    except NotFound as error:
-        if UNKNOWN_METHOD.format(name=method) not in error.message:
-            raise
-        raise Unavailable(
-            "a manager runs a release without logins over HTTP",
-            hint="upgrade all managers; `meshswarm node ls -o wide` shows their versions",
-        ) from error
+    return (await client.call(Lane.DATA, method, body, payloads=payloads)).body
 
 
 @frozen

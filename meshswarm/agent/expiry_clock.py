@@ -17,9 +17,7 @@ class ExpiryClock:
 
     def hear(self, payloads: Sequence[bytes]) -> None:
         """Note the time that came with the acknowledgement of a heartbeat. Raises `Undecodable`."""
-        if not payloads:  # a manager before release 0.6, so only this host's clock counts
-            self._offset_ms = math.inf
-        elif agreed_ms := codec.decode(payloads[0], int):  # 0 until the manager knows the time
+        if agreed_ms := codec.decode(b"".join(payloads), int):  # 0 until the manager knows the time
             self._offset_ms = agreed_ms - self._boot_ms()
 
     def now_ms(self) -> int:

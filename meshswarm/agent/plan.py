@@ -401,6 +401,3 @@ def _after_failure(record: TaskRecord, step: Step, failure: Failure, now_ms: int
         status=status,
         trouble=evolve(trouble, count=min(trouble.count + 1, 16), retry_at_ms=now_ms + delay_ms),
     )
-
-
-told = assigned  # the name up to release 0.3

@@ -145,7 +145,7 @@ class Session:
             async with link.stream(Lane.DATA, "session.roster", None) as chunks:
                 async for chunk in chunks:
                     self._take_roster(codec.decode(whole_of(chunk), Roster, lenient=True))
-        except MeshswarmError as error:  # such as a manager of an earlier release
+        except MeshswarmError as error:
             log.debug("%s names no managers: %s", link.peer.name, error.message)
 
     def _take_roster(self, roster: Roster) -> None:
@@ -218,7 +218,7 @@ class Session:
         try:  # first, because a manager that leaves starts again as a worker
             reply = await self.link.call(Lane.DATA, "session.kept", timeout_s=KEPT_TIMEOUT_S)
             kept = codec.structure(reply.body, list[str])
-        except MeshswarmError as error:  # as from a manager of an earlier release
+        except MeshswarmError as error:
             log.info("no manager says which tasks keep this node: %s", error.message)
         await self.propose(RemoveMember(member_id=self._identity.node_id, force=True))
         return kept

@@ -478,8 +478,6 @@ class Supervisor:
         except OSError as error:
             log.warning("cannot save my assignments: %s", error)
 
-    told = assign  # the name up to release 0.3
-
 
 def _is_over(record: TaskRecord) -> bool:
     """Return whether the task has ended for good, and its container or process does not run."""

@@ -83,13 +83,6 @@ PARTS = {
 }
 """The pages of each part, in the order of reading. All parts after the guide are reference."""
 
-FORMER_NAMES = {
-    "configs": "secrets",
-    "entry": "domains",
-    "http": "logins",
-    "volume-backups": "backup-files",
-}
-"""The present name of each renamed page. Hints of older nodes still use the former names."""
 
 SECTIONS = {
     "backup-files": ("copies", "Backup files"),
@@ -164,7 +157,6 @@ def help_(
         print(_contents(pages))
         return
     name = topic.lower().removesuffix(".md")
-    name = FORMER_NAMES.get(name, name)
     if name in pages or name in SECTIONS:
         _print_page(options_of(ctx), text_of(name, pages))
         return

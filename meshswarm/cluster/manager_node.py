@@ -441,8 +441,6 @@ class ManagerNode:
             raise codec.Undecodable(f"{peer.name} sent a message from {message.from_}")
         self._heard.note(peer.id, self._awake.now())
 
-    vault = property(lambda self: self.encryption)  # the name up to release 0.3
-
 
 def _position(view: View) -> tuple[int, int]:
     """Return the term and index of a state."""

@@ -44,7 +44,6 @@ GRACE_MS = 30_000
 """For this time after a deploy, two kinds of failure do not count: one from before the deploy,
 which may be tried again, and the crashes of a new service, which may wait for another one."""
 
-MOST_FAILURES = LOOP_FAILURES  # the name up to release 0.5
 
 WATCHED_SLOTS = 100
 """The slots of a new service that decide whether it works. The limit keeps a pass short."""

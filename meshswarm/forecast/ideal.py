@@ -200,8 +200,6 @@ class IdealManagers:
         for watch in self.feed._watches:
             watch.wake()
 
-    hub = property(lambda self: self.feed)  # the name up to release 0.3
-
 
 class _Heard(LastHeard):
     """The table of heartbeats. Nodes with an open session count as heard at any time."""

@@ -20,10 +20,10 @@ from meshswarm.reports.explain.standby_losses import switched
 from meshswarm.reports.problems.standby import under_way
 from meshswarm.reports.standby_events import set_changes
 from meshswarm.store.apply import Applied
-from meshswarm.store.assignments import SetAssignment
 from meshswarm.store.commands import Command
 from meshswarm.store.lookups.standby import sets_of, sorted_sets, why_cannot_start
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
+from meshswarm.store.set_assignments import SetAssignment
 from meshswarm.store.topics.standby import (
     ReportDropped,
     ReportFenced,

@@ -89,10 +89,7 @@ class RegistryAnswer:
 
     @property
     def is_limited(self) -> bool:
-        """Return whether the registry's limit of requests is used up for more than a minute.
-
-        This is not a `Verdict`, since clients of release 0.3 could not read a new one.
-        """
+        """Return whether the registry's limit of requests is used up for more than a minute."""
         is_lasting = is_rate_limit(self.message) and retry_after_s(self.message) > 60
         return self.verdict is Verdict.NO_ANSWER and is_lasting
 
@@ -123,7 +120,7 @@ class EngineCopy:
     """Whether it surely is from the registry. A containerd store gives any image a digest."""
     created_ms: int = 0
     id: str = ""
-    """Its id in the engine; empty from agents before release 0.4."""
+    """Its id in the engine."""
     containers: tuple[str, ...] = ()
     """The short ids of its running containers, unless it `is_pulled`."""
 
@@ -154,7 +151,7 @@ class Prefetch:
     from_nodes: bool = True
     """Whether the node may ask other nodes for the image. Managers refuse some workers that."""
     pulls: bool = True
-    """False to ask only about an image that the engine has. Agents before 0.6 ignore that."""
+    """False to ask only about an image that the engine has."""
 
 
 @frozen(kw_only=True)

@@ -17,6 +17,6 @@ class Tried:
     answered: tuple[NodeId, ...] = ()
     """The nodes that have answered a ping over the overlay during the call."""
     in_full: tuple[NodeId, ...] | None = None
-    """The nodes that have also answered a ping of the overlay's MTU. Release 0.5 sends none."""
+    """The nodes that have also answered a ping of the overlay's MTU."""
     problems: tuple[str, ...] = ()
     """Sentences about what does not work on the node's own host."""

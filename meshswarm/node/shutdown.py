@@ -84,8 +84,7 @@ async def hand_sets_over_if_stop(settings: Settings, agent: Agent, roles: RoleWa
 async def _empty_host(agent: Agent, limit_s: float) -> bool:
     """Announce the shutdown, and wait up to `limit_s` until traffic and tasks have left.
 
-    Returns False if the cluster did not record the shutdown: it has no majority, or a manager of an
-    earlier release.
+    Returns False if the cluster did not record the shutdown, as when it has no majority.
     """
     try:
         async with asyncio.timeout(min(limit_s, ANSWER_S)):

@@ -5,12 +5,9 @@ from typing import Self
 
 from attrs import Factory, frozen
 
-from meshswarm.answers import LEADER as LEADER
-from meshswarm.answers import LOCKED, Answer, ManagerStatus
-from meshswarm.answers import leader_of as leader_of
+from meshswarm.answers import LOCKED, Answer, ManagerStatus, leader_of
 from meshswarm.errors import NO_QUORUM
 from meshswarm.formats.wording import listed
-from meshswarm.formats.wording import size as size
 from meshswarm.ids import NodeId
 
 LAG_MAX = 100

@@ -21,8 +21,7 @@ from meshswarm.store.lookups.volumes import (
     running_spec,
     unnamed_of_removed,
 )
-from meshswarm.store.set_assignments import SetAssignment as SetAssignment
-from meshswarm.store.set_assignments import set_assignments_of
+from meshswarm.store.set_assignments import SetAssignment, set_assignments_of
 from meshswarm.store.versions import WITH_SAFE_DEFAULTS, is_earlier
 from meshswarm.store.view import Key, Table, View, task_order
 
@@ -302,6 +301,3 @@ def _sent_of(view: View, task: Task, before: _Sent | None) -> _Sent:
     is_starting = task.status.state < TaskState.RUNNING or task.status.health is Health.STARTING
     ports = route_ports_of(view, task) if is_starting or before is None else before[5]
     return task.desired, task.revision, spec.stop_after_s, kept, _set_id(view, task), ports
-
-
-Told = SentAssignments  # the name up to release 0.3

@@ -42,8 +42,9 @@ from meshswarm.model.vitals import Observation
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_transfer import VolumeTransfer
 from meshswarm.store.persistent_map import Map
+from meshswarm.store.tables import PLAIN_TABLES
 from meshswarm.store.transaction import Transaction
-from meshswarm.store.view import PLAIN_TABLES, Key, Table, View
+from meshswarm.store.view import Key, Table, View
 from meshswarm.store.view_encoding import decode_view
 
 

@@ -26,8 +26,7 @@ from meshswarm.model.task import Task
 from meshswarm.store.lookups.names import by_prefix, is_node_name, meant
 from meshswarm.store.outcome import ClientSession
 from meshswarm.store.persistent_map import Map
-from meshswarm.store.tables import PLAIN_TABLES as PLAIN_TABLES
-from meshswarm.store.tables import PlainTable as PlainTable
+from meshswarm.store.tables import PLAIN_TABLES
 from meshswarm.store.tables import Table as Table
 lazy from meshswarm.model.alert import Alert, Notification, Receiver
 lazy from meshswarm.model.autoscale import Scaling

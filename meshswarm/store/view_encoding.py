@@ -18,7 +18,8 @@ from meshswarm.model.stack import Stack
 from meshswarm.model.task import Task
 from meshswarm.store.outcome import ClientSession
 from meshswarm.store.persistent_map import Map
-from meshswarm.store.view import PLAIN_TABLES, Table, View, ViewBuilder
+from meshswarm.store.tables import PLAIN_TABLES
+from meshswarm.store.view import Table, View, ViewBuilder
 
 _KINDS: dict[Table | None, type] = {
     Table.NODES: Node,

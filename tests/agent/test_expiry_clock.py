@@ -16,9 +16,8 @@ OWN_MS = 5_000_000
         ([codec.dumps(0)], 0),
         ([codec.dumps(1_000_000)], 1_000_250),
         ([codec.dumps(9_000_000)], OWN_MS),
-        ([], OWN_MS),
     ],
-    ids=["no answer", "time unknown", "own clock ahead", "managers ahead", "earlier release"],
+    ids=["no answer", "time unknown", "own clock ahead", "managers ahead"],
 )
 def test_the_earlier_clock_counts(monkeypatch, payloads, expected_ms):
     monkeypatch.setattr(wall_clock, "now_ms", lambda: OWN_MS)

@@ -96,7 +96,7 @@ class Manager:
         self.heartbeats += 1
         link = self.endpoint.accepted(peer.id)
         if self.answers_heartbeats and link is not None:
-            link.notify(Lane.CONTROL, "session.beat_ack", [body[1], body[1]])
+            link.notify(Lane.CONTROL, "session.beat_ack", [body[1], body[1]], (codec.dumps(0),))
 
     async def _propose(self, request: Request) -> Reply:
         assert isinstance(request.body, list)

@@ -9,7 +9,8 @@ from meshswarm.agent import plan
 from meshswarm.agent.task_record import Fetch, Held, Prepare, Report, Start, TaskRecord, Wait
 from meshswarm.agent.volumes.standby import task_lease_age_ms, why_held_back
 from meshswarm.model.task import Reason
-from meshswarm.store.assignments import AssignmentChange, SetAssignment, assignments_of
+from meshswarm.store.assignments import AssignmentChange, assignments_of
+from meshswarm.store.set_assignments import SetAssignment
 from tests.support.set_world import A, SetWorld, stateful
 
 

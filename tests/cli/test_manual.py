@@ -17,7 +17,6 @@ import meshswarm
 from meshswarm.cli.contexts.connection import connect
 from meshswarm.cli.main import app, main
 from meshswarm.cli.manual import (
-    FORMER_NAMES,
     KEYWORDS,
     PARTS,
     SECTIONS,
@@ -218,14 +217,14 @@ def test_the_guide_runs_neither_docker_nor_restic(topic: str) -> None:
     assert [] == [one for one in blocks if re.search(r"(?<![\w-])(docker|restic) ", one.text)]
 
 
-@pytest.mark.parametrize("former", [*FORMER_NAMES, *SECTIONS])
+@pytest.mark.parametrize("former", SECTIONS)
 def test_the_former_name_of_a_page_shows_it(
     former: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert former not in PAGES
     assert main(["help", former]) == 0
     title, *lines = capsys.readouterr().out.splitlines()
-    assert text_of(FORMER_NAMES.get(former, former), PAGES).startswith(f"# {title.strip()}\n")
+    assert text_of(former, PAGES).startswith(f"# {title.strip()}\n")
     assert len(lines) > 30
 
 

@@ -7,9 +7,10 @@ from attrs import evolve
 
 from meshswarm.agent.runtimes.docker import cleanup
 from meshswarm.agent.runtimes.docker import runtime as docker
-from meshswarm.agent.runtimes.docker.volumes.task_volumes import differences_of, unnamed
+from meshswarm.agent.runtimes.docker.volumes.task_volumes import differences_of
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.ids import ServiceId, TaskId
+from meshswarm.model.given_names import unnamed
 from meshswarm.model.task import DesiredState, Reason, TaskState
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.assignments import Assignment

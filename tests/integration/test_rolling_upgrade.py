@@ -1,6 +1,5 @@
 """A cluster of the last release is upgraded node by node, while it works."""
 
-import signal
 import sys
 import threading
 from collections.abc import Iterator
@@ -83,7 +82,7 @@ def test_no_write_is_lost_and_no_task_restarts(tmp_path: Path) -> None:
         eventually(lambda: "meshswarm node join" in dev.run("cluster", "token", "create"))
 
 
-def test_beside_managers_of_the_last_release_root_has_access_and_a_shutdown_is_a_restart(
+def test_beside_managers_of_the_last_release_commands_work_and_root_has_access(
     tmp_path: Path,
 ) -> None:
     old = released(tmp_path / "old", LAST_RELEASE)
@@ -102,9 +101,4 @@ def test_beside_managers_of_the_last_release_root_has_access_and_a_shutdown_is_a
         eventually(partial(is_back, dev, name))
         as_root = ("--context", str(hosts.directory / f"{name}.toml"), "node", "ls")
         eventually(lambda: dev.try_(*as_root).returncode == 0)
-        upgraded = hosts.processes.pop(name)
-        upgraded.send_signal(signal.SIGPWR)
-        assert upgraded.wait(timeout=30) == 0
-        assert "the host shuts down, and its tasks stay" in hosts.log(name).read_text()
-        assert "restarting" in dev.run("node", "ls")
         assert pids == {task["runtime_id"] for task in dev.tasks("t_web")}

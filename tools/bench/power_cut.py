@@ -15,7 +15,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from meshswarm.cli.cluster.status_tables import LEADER
+from meshswarm.answers import LEADER
 from meshswarm.cli.contexts.connection import connect
 from meshswarm.client import Client
 from meshswarm.errors import MeshswarmError

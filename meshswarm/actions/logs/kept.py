@@ -59,13 +59,9 @@ async def find_kept_logs(
     async def ask(node: Node) -> None:
         with suppress(MeshswarmError, TimeoutError):  # the node stays among the silent
             async with turns, asyncio.timeout(ANSWER_S):
-                with suppress(NotFound):  # release 0.4 keeps no logs
-                    reply = await (await client.reach(node.id)).call(
-                        LIST_KEPT, body, timeout_s=ANSWER_S
-                    )
-                    found.extend(
-                        codec.decode(b"".join(reply.payloads), list[KeptLog], lenient=True)
-                    )
+                link = await client.reach(node.id)
+                reply = await link.call(LIST_KEPT, body, timeout_s=ANSWER_S)
+                found.extend(codec.decode(b"".join(reply.payloads), list[KeptLog], lenient=True))
             silent.discard(node.name)
 
     away = (NodeState.DOWN, NodeState.SUSPECT)

@@ -15,7 +15,7 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.rollouts.turns import began_ms, standing_of
 from meshswarm.control.scheduling.beside import next_beside
 from meshswarm.control.scheduling.followers import with_anchors
-from meshswarm.control.services.crash_loops import LOOP_FAILURES, History, history_of, is_stable
+from meshswarm.control.services.crash_loops import History, history_of, is_stable
 from meshswarm.control.services.dependencies import Unmet, runs_to_its_end, unmet
 from meshswarm.control.services.restart import restart_of, stays_down
 from meshswarm.control.services.slot_steps import belongs_on, slots_wanted
@@ -33,8 +33,6 @@ from meshswarm.reports.wording import node_name
 from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.view import View
-
-MOST_FAILURES = LOOP_FAILURES  # the name up to release 0.5
 
 READY_MS = 20_000
 """The time that a service such as a database may need to answer after its start.

@@ -118,11 +118,3 @@ def _row(row: Mapping[str, Any], outcome: Outcome, end_ms: float) -> Row:
         ),
         outage=outage,
     )
-
-
-lasting = span  # the name up to release 0.3
-
-
-def joined(parts: Sequence[str], last: str = " and ") -> str:
-    """Return `a, b and c`. This is `listed` under its name up to release 0.3."""
-    return listed(parts, last)

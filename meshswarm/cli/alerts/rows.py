@@ -3,10 +3,10 @@
 from attrs import evolve
 
 from meshswarm.cli.terminal.output import Column, Listing, Row
-from meshswarm.cli.terminal.rows import instant
 from meshswarm.features.alerts.decide.firing import firing
 from meshswarm.formats.wording import age, first_few
 from meshswarm.model.alert import ON_HOLD, Alert, Notification, Receiver
+from meshswarm.reports.wording import instant
 from meshswarm.store.lookups.alerts import queue_of
 from meshswarm.store.lookups.backups import RESUME, is_held
 from meshswarm.store.view import View

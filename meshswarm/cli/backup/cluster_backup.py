@@ -12,7 +12,6 @@ from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of
 from meshswarm.cli.terminal.output import show_document
-from meshswarm.cli.terminal.rows import instant
 from meshswarm.cli.terminal.whole_file import check_target, written
 from meshswarm.errors import Corrupt, Denied, Invalid, NotFound
 from meshswarm.formats import codec
@@ -20,6 +19,7 @@ from meshswarm.formats.codec import Undecodable
 from meshswarm.formats.wording import size
 from meshswarm.mesh.peers import Lane
 from meshswarm.mesh.requests import whole_of
+from meshswarm.reports.wording import instant
 from meshswarm.store.view import View
 from meshswarm.store.view_encoding import view_of_slices
 lazy from meshswarm.client import Client

@@ -6,11 +6,11 @@ from attrs import asdict
 
 from meshswarm.actions.backups.opening import state_of
 from meshswarm.cli.terminal.output import Column, Listing, Row
-from meshswarm.cli.terminal.rows import instant
 from meshswarm.features.backup.decide.copies import REPLACED, Copy
 from meshswarm.features.backup.decide.orders import never_saved, next_backup_ms, next_drill_ms
 from meshswarm.formats.wording import age, first_few, listed, size, utc_time
 from meshswarm.model.backup import Backup, Part, Restore
+from meshswarm.reports.wording import instant
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View

@@ -14,7 +14,7 @@ from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Output, options_of
 from meshswarm.cli.terminal.output import Column, Listing, Row, show, show_result
-from meshswarm.cli.terminal.rows import effects, instant
+from meshswarm.cli.terminal.rows import effects
 from meshswarm.client import Client
 from meshswarm.contexts.line import PortableContext, line_of
 from meshswarm.contexts.text import context_text
@@ -24,6 +24,7 @@ from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.member import Member
 from meshswarm.model.powers import GRANTS
 from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.reports.wording import instant
 from meshswarm.settings import ClientRow
 from meshswarm.store.view import Table, View
 

@@ -12,7 +12,7 @@ from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Output, options_of
 from meshswarm.cli.terminal.output import Column, Listing, Row, show, show_result
-from meshswarm.cli.terminal.rows import effects, instant
+from meshswarm.cli.terminal.rows import effects
 from meshswarm.client import Client
 from meshswarm.cluster.clients.needs import TABLE_NEEDS
 from meshswarm.compose.attributes import parse_text
@@ -23,6 +23,7 @@ from meshswarm.model.access import check_role
 from meshswarm.model.credential import Credential
 from meshswarm.model.member import MemberRole
 from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.reports.wording import instant
 from meshswarm.store.handlers.credentials import holder_of
 from meshswarm.store.view import Table, View
 lazy from meshswarm.actions.clients import end, id_of, new_certificate, new_token

@@ -5,10 +5,10 @@ from collections.abc import Iterable, Sequence
 from attrs import frozen
 
 from meshswarm.answers import Answer, ManagerStatus
-from meshswarm.cli.terminal.rows import instant
 from meshswarm.cluster.members.recovery import Survivor
 from meshswarm.errors import Conflict
 from meshswarm.formats.wording import age, count, listed
+from meshswarm.reports.wording import instant
 
 
 @frozen(kw_only=True)

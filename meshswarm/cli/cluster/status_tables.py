@@ -33,11 +33,9 @@ from collections.abc import Sequence
 
 import attrs
 
-from meshswarm.answers import LEADER as LEADER
-from meshswarm.answers import LOCKED, Answer, ManagerStatus
-from meshswarm.answers import leader_of as leader_of
+from meshswarm.answers import LOCKED, Answer, ManagerStatus, leader_of
 from meshswarm.cli.terminal.output import Column, Listing, Row
-from meshswarm.formats.wording import size as size
+from meshswarm.formats.wording import size
 from meshswarm.ids import NodeId
 from meshswarm.reports.managers import Votes, differences, votes_of
 from meshswarm.reports.plain import plain

@@ -36,7 +36,6 @@ from meshswarm.cli.terminal.options import (
 from meshswarm.cli.terminal.output import Column, Listing, Row, show, show_document
 from meshswarm.cli.terminal.progress import act
 from meshswarm.cli.terminal.rows import effects as listed
-from meshswarm.cli.terminal.rows import instant
 from meshswarm.client import Client
 from meshswarm.compose.convert.files import MAX_BYTES, full_name
 from meshswarm.compose.diagnostics import Unfit
@@ -46,6 +45,7 @@ from meshswarm.formats.wording import age
 from meshswarm.model.config import Config
 from meshswarm.model.file import FileKind, Secret
 from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.reports.wording import instant
 
 Name = Annotated[str, typer.Argument(help="The name of the new config or secret.", metavar="NAME")]
 Known = Annotated[

@@ -17,11 +17,11 @@ from meshswarm.cli.terminal.complete import complete_node
 from meshswarm.cli.terminal.messages import say, say_notice
 from meshswarm.cli.terminal.options import Format, Output, options_of
 from meshswarm.cli.terminal.output import Listing, Row, show, show_document
-from meshswarm.cli.terminal.rows import node_name
 from meshswarm.client import Client
 from meshswarm.errors import Invalid, NotFound, Unavailable
 from meshswarm.formats.wording import listed
 from meshswarm.model.disk_use import Item, ItemKind
+from meshswarm.reports.wording import node_name
 from meshswarm.store.lookups.disks import TABLES, Needs
 from meshswarm.store.lookups.names import meant
 from meshswarm.store.lookups.volumes import refuse_path

@@ -8,7 +8,6 @@ from attrs import Factory, define
 
 from meshswarm.cli.disks.prune_plan import size_cell
 from meshswarm.cli.terminal.output import Column, Listing, Row
-from meshswarm.cli.terminal.rows import instant, node_name
 from meshswarm.control.ties.groups import specs_in
 from meshswarm.ids import NodeId
 from meshswarm.model.disk_use import Item
@@ -20,6 +19,7 @@ from meshswarm.model.task import Task
 from meshswarm.model.volume import FILES_VOLUME, HeldVolumes
 from meshswarm.reports.explain.standby import copies_in_lines
 from meshswarm.reports.problems.standby import under_way
+from meshswarm.reports.wording import instant, node_name
 from meshswarm.store.lookups.disks import Needs, claims, engine_name, tasks_with
 from meshswarm.store.lookups.standby import set_among, why_cannot_start
 from meshswarm.store.lookups.volumes import RESTORED, names_on, places_of, slot_of

@@ -11,8 +11,7 @@ from meshswarm.actions.entry_state import certificate_row, route_problems, with_
 from meshswarm.cli.terminal.listing import Filter
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.entry.labels import Router
-from meshswarm.entry.routing import Routed, route, sources_of
-from meshswarm.features.entry.decide import orders
+from meshswarm.entry.routing import Routed, route, sources_of, wanted_names
 from meshswarm.features.entry.decide.address import can_hold, nodes_for, obstacle_of
 from meshswarm.formats.wording import count
 from meshswarm.ids import NodeId
@@ -77,7 +76,7 @@ def document(view: View, statuses: Statuses, at_ms: int) -> dict[str, Any]:
     parts = sorted(route(sources_of(view.services.values())), key=lambda part: part.source.name)
     nodes = [node_row(node, statuses, settings) for node in view.servers() if is_enabled]
     is_floating = settings.address or settings.address_command
-    wanted = orders.wanted_names(parts if is_enabled else (), settings)
+    wanted = wanted_names(parts if is_enabled else (), settings)
     certificates = (
         certificate_row(view, name, settings, at_ms, is_wanted=name in wanted)
         for name in sorted({*wanted, *view.certificates})

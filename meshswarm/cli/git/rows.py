@@ -3,12 +3,12 @@
 from collections.abc import Iterable, Sequence
 
 from meshswarm.cli.terminal.output import Column, Listing, Row
-from meshswarm.cli.terminal.rows import instant
 from meshswarm.formats.wording import age, listed
 from meshswarm.model.git import Folder, GitSource, SyncOutcome
 from meshswarm.model.git_messages import HOOKS, Keys
 from meshswarm.reports import git as words
 from meshswarm.reports.explain.slots import is_down
+from meshswarm.reports.wording import instant
 from meshswarm.store.lookups.git import folders_of
 from meshswarm.store.view import View
 

@@ -6,10 +6,11 @@ Both have more keys. No key is ever renamed or removed.
 """
 
 from meshswarm.cli.terminal.output import Column, Listing, Row
-from meshswarm.cli.terminal.rows import instant, run_row
+from meshswarm.cli.terminal.rows import run_row
 from meshswarm.formats.wording import age
 from meshswarm.model.job import Job, Run
 from meshswarm.reports.plain import plain
+from meshswarm.reports.wording import instant
 from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.view import View
 

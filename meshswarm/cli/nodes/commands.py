@@ -15,6 +15,7 @@ from meshswarm.cli.lazy import defer
 from meshswarm.cli.nodes.node_home import settings_file
 from meshswarm.cli.project.choice import note_guess
 from meshswarm.cli.tasks.ps import Every, show_tasks
+from meshswarm.cli.tasks.task_list import task_row
 from meshswarm.cli.terminal import rows
 from meshswarm.cli.terminal.arguments import LabelAdd, LabelRm, Node, Nodes, ThisNode
 from meshswarm.cli.terminal.listing import Filters, Watch, list_command
@@ -164,7 +165,7 @@ def inspect(
         **row,
         "description": plain(found.description),
         "incarnation": found.incarnation,
-        "running": [dict(rows.task_row(view, task)) for task in live],
+        "running": [dict(task_row(view, task)) for task in live],
     }
     show_document(options, document)
 

@@ -19,7 +19,6 @@ SYSTEMD = Path("/run/systemd/system")
 
 UNIT = Path("/etc/systemd/system/meshswarm.service")
 
-EXEC_START = "ExecStart="
 
 START_S = 120.0
 
@@ -94,9 +93,3 @@ def start_service(config: Path, unit: Path) -> None:
         ) from error
     except OSError as error:
         raise MeshswarmError(f"cannot write: {error.strerror}", where=str(unit)) from error
-
-
-def unit_for(example: str, config: Path, program: Path) -> str:
-    """Return the example unit for this program and these settings, without the example's own
-    instructions."""
-    return unit_text(example, str(config.absolute()), [str(program)])

@@ -10,11 +10,12 @@ from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.listing import list_command
 from meshswarm.cli.terminal.options import Output, options_of
 from meshswarm.cli.terminal.output import Column, Listing, Row, show
-from meshswarm.cli.terminal.rows import effects, instant
+from meshswarm.cli.terminal.rows import effects
 from meshswarm.client import Client
 from meshswarm.formats.wording import age
 from meshswarm.model.registry import Credentials, RegistryLogin, host_of
 from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.reports.wording import instant
 from meshswarm.store.handlers.registries import MAX_LOGIN_BYTES
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.view import Table, View

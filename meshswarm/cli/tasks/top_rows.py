@@ -11,13 +11,14 @@ from attrs import frozen
 from meshswarm.actions.vitals import requests_row
 from meshswarm.answers import NodeStats
 from meshswarm.cli.terminal.output import Column, Listing, Row
-from meshswarm.cli.terminal.rows import node_name, running_text, service_row
+from meshswarm.cli.terminal.rows import running_text, service_row
 from meshswarm.formats.wording import size
 from meshswarm.ids import NodeId, ServiceId
 from meshswarm.model.service import Mode
 from meshswarm.model.task import Task
 from meshswarm.model.vitals import Requests
 from meshswarm.reports.tasks import busy_cores, task_cores
+from meshswarm.reports.wording import node_name
 from meshswarm.store.view import View
 
 Measures = Mapping[NodeId, NodeStats]

@@ -72,14 +72,6 @@ ThisNode = Annotated[
     ),
 ]
 
-ServiceOrJob = Annotated[
-    str,
-    typer.Argument(
-        help="The full name of the service or job, or the beginning of a service's id.",
-        metavar="SERVICE|JOB",
-        autocompletion=complete_service_or_job,
-    ),
-]
 
 JobNames = Annotated[
     list[str],

@@ -8,8 +8,7 @@ name, role, state, availability, runtimes and leader. The keys of `cluster statu
 
 from collections.abc import Sequence
 
-from meshswarm.cli.tasks.task_list import as_int
-from meshswarm.cli.tasks.task_list import task_row as task_row
+from meshswarm.cli.tasks.task_list import as_int, task_row
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.control.scheduling.filters import addresses_of
 from meshswarm.control.services.replica_counts import replicas_of
@@ -24,10 +23,7 @@ from meshswarm.network.traffic_report import endpoint_reports, virtual_addresses
 from meshswarm.reports.managers import Votes
 from meshswarm.reports.overlay import Overlay
 from meshswarm.reports.plain import plain
-from meshswarm.reports.wording import instant as instant
-from meshswarm.reports.wording import is_restarting as is_restarting
-from meshswarm.reports.wording import node_name as node_name
-from meshswarm.reports.wording import state_in_words
+from meshswarm.reports.wording import instant, is_restarting, state_in_words
 from meshswarm.store.view import View
 
 UNDER_WAY = frozenset(one.value for one in RolloutPhase if one.is_active or one.is_paused)

@@ -17,7 +17,6 @@ from meshswarm.actions.services.names import volume_name
 from meshswarm.actions.volumes.transfers import begin_restore, follow, target_of
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.cli.terminal.messages import say, say_notice
-from meshswarm.cli.terminal.rows import instant
 from meshswarm.cli.volume_backups.kept import ANSWER_S, keepers, streamed
 from meshswarm.cli.volume_backups.saving import TABLES, progress
 from meshswarm.client import Client
@@ -36,6 +35,7 @@ from meshswarm.ids import NodeId
 from meshswarm.mesh.node_links import NodeLink
 from meshswarm.model import volume_backup as backups
 from meshswarm.model.volume_backup import Upload
+from meshswarm.reports.wording import instant
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import names_on
 from meshswarm.store.view import View

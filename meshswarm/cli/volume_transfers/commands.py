@@ -11,11 +11,11 @@ from meshswarm.cli.terminal.listing import list_command
 from meshswarm.cli.terminal.options import Detach, Output, options_of, seconds_of
 from meshswarm.cli.terminal.output import Column, Listing
 from meshswarm.cli.terminal.progress import act
-from meshswarm.cli.terminal.rows import instant
 from meshswarm.client import Client
 from meshswarm.control.volumes.transfer_locks import state_of
 from meshswarm.model.standby import TakeoverKind, VolumeSet
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
+from meshswarm.reports.wording import instant
 from meshswarm.store.lookups.standby import sorted_sets
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import Table, View

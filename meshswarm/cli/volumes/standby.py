@@ -15,11 +15,12 @@ from meshswarm.cli.terminal.messages import confirm, say
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Format, Output, Timeout, options_of
 from meshswarm.cli.terminal.output import Column, Listing, Row, show
 from meshswarm.cli.terminal.progress import act
-from meshswarm.cli.terminal.rows import effects, instant
+from meshswarm.cli.terminal.rows import effects
 from meshswarm.cli.volume_transfers.commands import Volume
 from meshswarm.client import Client
 from meshswarm.features.backup.decide.copies import snapshot_name
 from meshswarm.model.standby import KeptSnapshot, VolumeSet
+from meshswarm.reports.wording import instant
 from meshswarm.store.handlers.standby.volume_sets import find_kept
 from meshswarm.store.lookups.standby import sorted_sets
 from meshswarm.store.topics.standby import KeepSnapshot

@@ -14,7 +14,7 @@ from meshswarm.cli.terminal.listing import Filters, Watch, show_listings
 from meshswarm.cli.terminal.messages import confirm, say
 from meshswarm.cli.terminal.options import Output, options_of
 from meshswarm.cli.terminal.output import Column, Listing, Row, show
-from meshswarm.cli.terminal.rows import effects, instant
+from meshswarm.cli.terminal.rows import effects
 from meshswarm.cli.terminal.whole_file import STDOUT, check_target, written
 from meshswarm.cli.volume_backups.saving import progress
 from meshswarm.cli.volumes.standby import Yes
@@ -23,6 +23,7 @@ from meshswarm.errors import Invalid, NotFound
 from meshswarm.formats.wording import listed, size
 from meshswarm.model.node import Node
 from meshswarm.model.standby_messages import Aside
+from meshswarm.reports.wording import instant
 from meshswarm.store.view import Table, View
 
 app = typer.Typer(

@@ -87,7 +87,5 @@ class Twins:
         match request.body:
             case [str() as node_id, int() as incarnation]:
                 return Reply(await self._endpoint.lives(NodeId(node_id), LIVES_S, incarnation))
-            case str() as node_id:  # a manager of an earlier release asks
-                return Reply(await self._endpoint.lives(NodeId(node_id), LIVES_S))
             case _:
                 raise Invalid("the request must name a node")

@@ -464,9 +464,6 @@ class Driver:
         log.info("installed a snapshot index=%d term=%d", snapshot.meta.index, snapshot.meta.term)
         return stored
 
-    hub = property(lambda self: self.feed)  # the name up to release 0.3
-    abdication = property(lambda self: self.fitness)  # the name up to release 0.3
-
 
 def unconfirmed() -> OutcomeUnknown:
     """Return the error for a command that was not confirmed in time."""

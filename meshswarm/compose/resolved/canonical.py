@@ -13,7 +13,7 @@ from meshswarm.compose.attributes.located_value import Session
 from meshswarm.compose.attributes.table import TABLE
 from meshswarm.compose.convert.mounts import is_bound_path
 from meshswarm.compose.diagnostics import NotRunnable
-from meshswarm.compose.resolved import values as values
+from meshswarm.compose.resolved import values
 from meshswarm.compose.resolved.attributes import BUILD, HOOK, OBJECT, SERVICE, context, volume
 from meshswarm.compose.source import dotenv, merging, yaml_source
 from meshswarm.compose.source.assembly import Read

@@ -469,6 +469,3 @@ def _is_history(task: Task, is_job: bool) -> bool:
     is_failure = state in (TaskState.FAILED, TaskState.REJECTED)
     is_needed = is_failure or (is_job and state is TaskState.COMPLETE)
     return state.is_terminal and not is_needed and task.desired is not DesiredState.REMOVE
-
-
-Told = WaitKey  # the name up to release 0.3

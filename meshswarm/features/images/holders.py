@@ -33,7 +33,7 @@ class Holders:
     names: Mapping[str, list[str]]
     """The names of the nodes that have the whole image, by its digest."""
     is_complete: bool
-    """False if a node that is ready gave no answer, as those before release 0.4 do."""
+    """False if a node that is ready gave no answer."""
 
 
 async def find_holders(view: View, reach: Reach) -> Holders:

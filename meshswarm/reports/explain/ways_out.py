@@ -26,8 +26,6 @@ from meshswarm.store.lookups.standby_prospects import doubt_of_fence, prospect_o
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 
-Way = Remedy  # the name up to release 0.5
-
 
 def ways_out(view: View, outage: Outage) -> list[Remedy]:
     """Return the steps that the cluster would accept now, the most harmless first."""
@@ -90,17 +88,6 @@ def _new_start(view: View, outage: Outage) -> str:
         if any(one.content or one.target in seeded for one in lost):
             return "start without the data; a copied folder may get its deployed files again"
     return "start empty"
-
-
-def tell_outage(view: View, outage: Outage | None) -> list[str]:
-    """Return the outage as a sentence, and each way out with a number and its command."""
-    if outage is None:
-        return []
-    lines = [str(outage)]
-    for number, way in enumerate(ways_out(view, outage), 1):
-        lines.append(f"  {number}. {way.text}")
-        lines += [f"     {way.command}"] if way.command else []
-    return lines
 
 
 def without_ways(message: str, commands: Iterable[str]) -> str:

@@ -105,11 +105,6 @@ def findings_of(view: View, service: Service, now_ms: int) -> list[SetFinding]:
     return list(findings(view, now_ms, owner_of(view, service)))
 
 
-def tell_sets(view: View, service: Service, now_ms: int) -> list[str]:
-    """Return the problems of a service's volume groups as sentences."""
-    return [str(one) for one in findings_of(view, service, now_ms)]
-
-
 def _divided(view: View, volume: str, text: str, is_trouble: bool) -> SetFinding:
     code = Code.STANDBY_WEAK if is_trouble else Code.VOLUME_CHANGING
     # Groups fail over one by one, so the loss of their host parts them for a while.
@@ -288,13 +283,6 @@ def _of_full_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:
             more=(step,),
             remedies=(Remedy("repair", step, command=f"meshswarm node ps {owner}"),),
         )
-
-
-def weaknesses(view: View, row: VolumeSet) -> Iterator[str]:
-    """Yield the ways in which the loss of one host would stop the volume group's tasks for long."""
-    yield from _crowding(view, row)
-    yield from _weak_policy(row)
-    yield from _weak_votes(view, row, row.title)
 
 
 def _crowding(view: View, row: VolumeSet) -> Iterator[str]:

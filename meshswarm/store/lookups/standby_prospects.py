@@ -208,6 +208,3 @@ def _forget(view: View, row: VolumeSet) -> str:
 
 def _names(view: View, node_ids: list[NodeId], last: str = " or ") -> str:
     return listed(sorted(name_of(view, one) for one in node_ids), last)
-
-
-prospect_of = prospect_if_room  # the name up to release 0.4

@@ -11,10 +11,11 @@ from attrs import evolve
 from meshswarm.actions.events import Event, ignore
 from meshswarm.actions.stacks.waiting_tasks import try_again, waiting
 from meshswarm.actions.waiting import wait as log_clock
-from meshswarm.actions.waiting.slots import MOST_FAILURES, READY_MS, Goal, crash_loops, progress
+from meshswarm.actions.waiting.slots import READY_MS, Goal, crash_loops, progress
 from meshswarm.answers import TaskLines
 from meshswarm.cli.main import main
 from meshswarm.client import Client
+from meshswarm.control.services.crash_loops import LOOP_FAILURES
 from meshswarm.errors import NotFound, Unavailable
 from meshswarm.model.task import TaskState
 from meshswarm.store.commands import Command
@@ -172,7 +173,7 @@ def test_a_failure_counts_only_once_all_others_are_ready(client: FakeClient, com
     assert web.failed is not None
     [db] = (task for task in view.tasks.values() if task.service_name == "shop_db")
     assert web.failed.not_before_ms - db.status.since_ms >= READY_MS
-    assert max(failures) > MOST_FAILURES, "which would have been enough of a service alone"
+    assert max(failures) > LOOP_FAILURES, "which would have been enough of a service alone"
 
 
 def test_why_tells_a_crash_once_with_its_last_lines_and_how_often(

@@ -6,6 +6,7 @@ from meshswarm.api.dashboard import chart
 from meshswarm.children.forecasts import outcome
 from meshswarm.forecast.forecast import Managers, Question, forecast
 from meshswarm.forecast.serving_chart import slot_rows
+from meshswarm.formats.wording import span
 from meshswarm.model.node import Availability
 from meshswarm.store.commands import RemoveService, ScaleService, UpdateNode
 from tests.support.builders import NOW_MS, node, service, task, view
@@ -33,7 +34,7 @@ def test_a_bar_is_solid_for_as_long_as_the_service_is_out():
     } == drawn(reported)
     outage_ms = found.services[0].longest_outage_ms
     assert [[0, "nobody"], [outage_ms, "serves"]] == reported["rows"][0]["spans"]
-    assert f"one is away for {chart.lasting(outage_ms)}." == chart.harm(reported)
+    assert f"one is away for {span(outage_ms)}." == chart.harm(reported)
 
 
 def test_tasks_without_a_place_stay_down_with_their_reason():

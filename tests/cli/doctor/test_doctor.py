@@ -54,7 +54,6 @@ def _own_host(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(
         "meshswarm.actions.doctor.gather_engine.USUAL", engine
     )  # without a variable
-    monkeypatch.setattr("meshswarm.agent.runtimes.docker.engine.clients.USUAL_SOCKET", engine)
     monkeypatch.setenv("MESHSWARM_NODE_DATA_DIR", str(tmp_path / "data"))
     monkeypatch.delenv("MESHSWARM_CONTEXT", raising=False)
     monkeypatch.setattr("meshswarm.contexts.files.SYSTEM_CONTEXT", tmp_path / "client.toml")

@@ -9,7 +9,7 @@ from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.standby import CopyState
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.reports.explain.outages import outage_of
-from meshswarm.reports.explain.ways_out import tell_outage
+from meshswarm.reports.explain.ways_out import ways_out
 from meshswarm.store.topics.standby import (
     AcceptLoss,
     KeepSnapshot,
@@ -69,7 +69,8 @@ def assert_waits_for_consent(world, primary, standby, event):
     world.wait(600_000)
     assert primary.id == world.row.owner
     lack, view = f"all writes since the last {event}", world.view
-    why = tell_outage(view, outage_of(view, view.find_service("db")))
+    outage = outage_of(view, view.find_service("db"))
+    why = [str(outage), *((way.text, way.command) for way in ways_out(view, outage))]
     for said in (why, status.summary(view, (), world.now_ms), prospect_of(view, world.row)):
         assert (lack in str(said), TAKEOVER in str(said)) == (True, True), said
         assert "max_loss" not in str(said)

@@ -3,7 +3,7 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.entry.routing import route
+from meshswarm.entry.routing import route, wanted_names
 from meshswarm.errors import Conflict
 from meshswarm.features.entry.decide import orders
 from meshswarm.features.entry.decide.orders import DAY_MS
@@ -63,8 +63,8 @@ def test_a_wrong_clock_does_not_cause_one_order_after_the_other() -> None:
 def test_a_wildcard_stands_in_for_its_hosts_if_it_can_be_ordered() -> None:
     auto, domain = "routers.r.tls.certresolver=le", "routers.r.tls.domains[0].main=*.test"
     parts = route([source("a", host("a.test"), auto), source("b", host("b.test"), auto, domain)])
-    assert {"*.test"} == orders.wanted_names(parts, evolve(SETTINGS, dns_command="/x"))
-    assert [NEW] == orders.due(orders.wanted_names(parts, SETTINGS), {}, SETTINGS, 0)
+    assert {"*.test"} == wanted_names(parts, evolve(SETTINGS, dns_command="/x"))
+    assert [NEW] == orders.due(wanted_names(parts, SETTINGS), {}, SETTINGS, 0)
 
 
 def test_an_unused_certificate_is_kept_until_it_expires() -> None:

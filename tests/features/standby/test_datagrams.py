@@ -10,7 +10,7 @@ from meshswarm.features.standby.agent.datagrams import OverlayDatagrams
 from meshswarm.ids import NodeId
 from meshswarm.mesh.keys import KeyPair, generate
 from meshswarm.model.standby import SetPeer, VolumeSet
-from meshswarm.store.assignments import SetAssignment
+from meshswarm.store.set_assignments import SetAssignment
 from tests.support.patience import PATIENCE_S
 
 A, B, STRANGER = generate(), generate(), generate()

@@ -14,7 +14,6 @@ from meshswarm.api.dashboard.models.words import (
     Link,
     Part,
     Sentence,
-    Tone,
     counted,
     host_link,
     service_link,
@@ -23,6 +22,7 @@ from meshswarm.api.dashboard.models.words import (
 from meshswarm.model.file import FileKind
 from meshswarm.model.member import MemberRole
 from meshswarm.reports.event_history import past
+from meshswarm.reports.wording import Tone
 from meshswarm.store.handlers.services import is_of_job
 
 

@@ -5,9 +5,10 @@ from collections.abc import Iterator, Sequence
 from meshswarm.api.dashboard.buttons import Button
 from meshswarm.api.dashboard.lists.page import ListPage, Reading, Row, Section, ago, worst_first
 from meshswarm.api.dashboard.models.overview import about_git
-from meshswarm.api.dashboard.models.words import Part, Quote, Sentence, Tone, counted, stack_link
+from meshswarm.api.dashboard.models.words import Part, Quote, Sentence, counted, stack_link
 from meshswarm.model.git import GitSource, GitStack
 from meshswarm.reports import git as words
+from meshswarm.reports.wording import Tone
 from meshswarm.store.lookups.git import is_followed
 
 

@@ -6,20 +6,13 @@ from attrs import Factory, evolve, frozen
 
 from meshswarm.api.dashboard.buttons import Button
 from meshswarm.api.dashboard.models.survey import Survey
-from meshswarm.api.dashboard.models.words import (
-    Age,
-    Link,
-    Part,
-    Sentence,
-    Tone,
-    job_link,
-    service_link,
-)
+from meshswarm.api.dashboard.models.words import Age, Link, Part, Sentence, job_link, service_link
 from meshswarm.ids import ServiceId
 from meshswarm.model.access import Access
 from meshswarm.model.vitals import Requests
 from meshswarm.reports.problems.problem import Problem
 from meshswarm.reports.verdict import Verdicts
+from meshswarm.reports.wording import Tone
 from meshswarm.store.view import View
 
 MAX_ROWS = 200

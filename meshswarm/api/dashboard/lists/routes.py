@@ -19,13 +19,13 @@ from meshswarm.api.dashboard.models.words import (
     Part,
     Sentence,
     Stress,
-    Tone,
     counted,
     in_words,
     service_link,
 )
 from meshswarm.entry.routing import route, sources_of, wanted_names
 from meshswarm.model.entry import ENTRY, EntrySettings
+from meshswarm.reports.wording import Tone
 
 _HOST = re.compile(r"^(\w+://)?(\[.*?\]|[^:/]*)")
 _TONES = {"expired": Tone.DOWN, "failed": Tone.DOWN, "ordering": Tone.MOVE, "unused": Tone.OFF}

@@ -31,7 +31,6 @@ from meshswarm.api.dashboard.models.words import (
     Link,
     Sentence,
     Stress,
-    Tone,
     counted,
     in_words,
     job_link,
@@ -48,6 +47,7 @@ from meshswarm.model.stack import specs_of
 from meshswarm.model.stack_revision import RevisionOutcome, StackRevision
 from meshswarm.reports.plain import without_defaults
 from meshswarm.reports.verdict import Outcome, Verdict
+from meshswarm.reports.wording import Tone
 from meshswarm.store.guards.variables import HIDDEN
 from meshswarm.store.handlers.jobs import jobs_of
 from meshswarm.store.handlers.services import is_of_job

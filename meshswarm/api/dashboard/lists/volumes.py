@@ -18,19 +18,13 @@ from meshswarm.api.dashboard.lists.page import (
     worst_first,
 )
 from meshswarm.api.dashboard.models.data import about_data
-from meshswarm.api.dashboard.models.words import (
-    Stress,
-    Tone,
-    as_sentence,
-    counted,
-    host_link,
-    in_words,
-)
+from meshswarm.api.dashboard.models.words import Stress, as_sentence, counted, host_link, in_words
 from meshswarm.formats.wording import size
 from meshswarm.ids import NodeId
 from meshswarm.model.backup import Backup, Restore
 from meshswarm.model.standby import CopyState, Switch, VolumeSet
 from meshswarm.reports.explain.standby_losses import lost_ms_of, switched
+from meshswarm.reports.wording import Tone
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.standby import set_among, sorted_sets
 from meshswarm.store.lookups.volume_backups import is_lost

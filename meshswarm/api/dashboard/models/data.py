@@ -6,15 +6,8 @@ from attrs import evolve
 
 from meshswarm.api.dashboard.models import problems
 from meshswarm.api.dashboard.models.problems import about_problem
-from meshswarm.api.dashboard.models.words import (
-    Age,
-    Sentence,
-    Stress,
-    Tone,
-    in_words,
-)
+from meshswarm.api.dashboard.models.words import Age, Sentence, Stress, in_words
 from meshswarm.features.backup.decide.orders import never_saved
-from meshswarm.model.standby import VolumeSet
 from meshswarm.reports.explain.standby_losses import (
     LOSS_ALERT_MS,
 )
@@ -23,6 +16,7 @@ from meshswarm.reports.problems.listing import problems_in
 from meshswarm.reports.problems.problem import Problem
 from meshswarm.reports.problems.standby import findings
 from meshswarm.reports.verdict import COSTS_DATA, Verdict, Verdicts
+from meshswarm.reports.wording import Tone
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.standby import sets_by_volume
 from meshswarm.store.lookups.volume_backups import is_lost
@@ -31,16 +25,6 @@ from meshswarm.store.view import View
 DATA_PAGE = problems.DATA_PAGE
 
 MAX_RISKS = 20
-
-
-def about_losses(
-    view: View, sets: Sequence[VolumeSet], now_ms: int, within_ms: int = LOSS_ALERT_MS
-) -> Iterator[Sentence]:
-    """Yield a sentence for each volume group whose takeover has lost writes within this time."""
-    volumes = {name for row in sets for name in row.volumes}
-    for one in findings(view, now_ms):
-        if one.is_loss and one.subject in volumes and now_ms < one.since_ms + within_ms:
-            yield about_problem(view, one)
 
 
 def about_takeovers(view: View, now_ms: int) -> Iterator[Sentence]:

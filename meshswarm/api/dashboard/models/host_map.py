@@ -13,7 +13,8 @@ from meshswarm.api.dashboard.models.hosts import (
 )
 from meshswarm.api.dashboard.models.services import Tile
 from meshswarm.api.dashboard.models.survey import Scene
-from meshswarm.api.dashboard.models.words import Sentence, Tone, counted
+from meshswarm.api.dashboard.models.words import Sentence, counted
+from meshswarm.reports.wording import Tone
 
 MAX_ROOMY_HOSTS = 12
 MAX_ROOMY_TILES = 40

@@ -24,7 +24,6 @@ from meshswarm.api.dashboard.models.usage import Curve, spark
 from meshswarm.api.dashboard.models.week import Week
 from meshswarm.api.dashboard.models.words import (
     Sentence,
-    Tone,
     as_sentence,
     counted,
     in_words,
@@ -36,6 +35,7 @@ from meshswarm.control.volumes.host_volumes import held_by
 from meshswarm.formats.wording import size
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.reports.event_history import Event
+from meshswarm.reports.wording import Tone
 from meshswarm.store.view import View
 
 MAX_TASKS = 100

@@ -10,7 +10,6 @@ from meshswarm.api.dashboard.models.survey import Quorum, Scene
 from meshswarm.api.dashboard.models.words import (
     Sentence,
     Stress,
-    Tone,
     as_sentence,
     counted,
     host_link,
@@ -20,7 +19,7 @@ from meshswarm.errors import NO_QUORUM
 from meshswarm.model.node import UNHEALTHY, Availability, Node, NodeRole, NodeState
 from meshswarm.reports.problems.folding import Fold
 from meshswarm.reports.problems.listing import rank_of
-from meshswarm.reports.wording import state_in_words
+from meshswarm.reports.wording import Tone, state_in_words
 from meshswarm.store.view import View, build_view
 
 MAX_IN_RAIL = 8

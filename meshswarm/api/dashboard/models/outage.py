@@ -3,21 +3,22 @@
 from collections.abc import Iterator, Sequence
 
 from meshswarm.api.dashboard.buttons import Button
-from meshswarm.api.dashboard.models.words import Sentence, Tone, as_sentence
+from meshswarm.api.dashboard.models.words import Sentence, as_sentence
 from meshswarm.reports.explain.outages import Outage
-from meshswarm.reports.explain.ways_out import Way
+from meshswarm.reports.problems.problem import Remedy
+from meshswarm.reports.wording import Tone
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 
 
-def about_ways(ways: Sequence[Way]) -> Iterator[Sentence]:
+def about_ways(ways: Sequence[Remedy]) -> Iterator[Sentence]:
     """Yield a numbered sentence for each way out."""
     for number, way in enumerate(ways, 1):
         command = way.command and f"`{way.command}`"
         yield Sentence(Tone.OK, (f"{number}. {as_sentence(way.text)}",), command)
 
 
-def way_buttons(view: View, outage: Outage, ways: Sequence[Way]) -> Iterator[Button]:
+def way_buttons(view: View, outage: Outage, ways: Sequence[Remedy]) -> Iterator[Button]:
     """Yield the buttons of the ways out. Each loses data, so each asks, and none is advised."""
     stack = view.find_service(outage.service).spec.stack
     for way in ways:

@@ -31,7 +31,6 @@ from meshswarm.api.dashboard.models.words import (
     Part,
     Sentence,
     Stress,
-    Tone,
     counted,
     listed,
     service_link,
@@ -44,6 +43,7 @@ from meshswarm.reports.event_history import Event
 from meshswarm.reports.problems.codes import Code
 from meshswarm.reports.problems.folding import folded
 from meshswarm.reports.problems.git import of_git
+from meshswarm.reports.wording import Tone
 from meshswarm.store.view import View
 
 MANY = 40
@@ -74,11 +74,6 @@ class IdleJob:
     buttons: Sequence[Button]
     last: ServiceState | None = None
     """The last run, if it is kept."""
-
-
-def idle_jobs(survey: Survey) -> list[Job]:
-    """Return the jobs of which the survey lists no run, by name."""
-    return [job for job in all_jobs(survey) if job.id not in survey.last_runs]
 
 
 def all_jobs(survey: Survey) -> list[Job]:

@@ -9,7 +9,6 @@ from meshswarm.api.dashboard.models.words import (
     Link,
     Sentence,
     Stress,
-    Tone,
     as_sentence,
     counted,
     host_link,
@@ -21,6 +20,7 @@ from meshswarm.formats.plain_text import plain_line
 from meshswarm.reports.problems.codes import ERROR, Code
 from meshswarm.reports.problems.folding import Fold
 from meshswarm.reports.problems.problem import Problem
+from meshswarm.reports.wording import Tone
 from meshswarm.store.view import View
 
 DATA_PAGE = "/ui/volumes"

@@ -34,7 +34,6 @@ from meshswarm.api.dashboard.models.week import Week
 from meshswarm.api.dashboard.models.words import (
     Part,
     Sentence,
-    Tone,
     as_sentence,
     in_words,
     job_link,
@@ -58,7 +57,7 @@ from meshswarm.reports.explain.warnings import warnings_of
 from meshswarm.reports.problems.folding import Fold
 from meshswarm.reports.problems.problem import Problem
 from meshswarm.reports.why import concerning, summary_of
-from meshswarm.reports.wording import node_name
+from meshswarm.reports.wording import Tone, node_name
 from meshswarm.store.commands import RemoveService
 from meshswarm.store.lookups.stack_revisions import revision_in_words
 from meshswarm.store.lookups.standby import sets_by_volume, sets_of

@@ -16,7 +16,6 @@ from meshswarm.api.dashboard.buttons import (
     service_button,
 )
 from meshswarm.api.dashboard.models.problems import WAITING, tone_of
-from meshswarm.api.dashboard.models.words import Tone
 from meshswarm.api.dashboard.state_buttons import forget_button, job_buttons
 from meshswarm.control.rollouts.turns import with_order
 from meshswarm.control.services.slot_steps import slots_wanted
@@ -33,7 +32,7 @@ from meshswarm.reports.problems.codes import Code
 from meshswarm.reports.problems.listing import problems_of
 from meshswarm.reports.problems.problem import Problem
 from meshswarm.reports.problems.services import is_failed
-from meshswarm.reports.wording import node_name
+from meshswarm.reports.wording import Tone, node_name
 from meshswarm.store.lookups.jobs import has_failed
 from meshswarm.store.lookups.stack_revisions import task_before
 from meshswarm.store.view import View

@@ -8,7 +8,7 @@ from attrs import frozen
 from meshswarm.formats.wording import utc_time
 from meshswarm.model.job import Job
 from meshswarm.reports.problems.problem import Problem
-from meshswarm.reports.wording import Tone as Tone
+from meshswarm.reports.wording import Tone
 
 MAX_NAMED = 3
 """How many names a sentence lists. It counts the others."""

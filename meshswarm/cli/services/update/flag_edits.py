@@ -10,8 +10,9 @@ from typing import Any
 import typer
 from attrs import evolve
 
+from meshswarm.actions.services.verbs import Edit
 from meshswarm.cli.services.update import list_edits, spec_edits
-from meshswarm.cli.services.update.spec_edits import Edit, parsed
+from meshswarm.cli.services.update.spec_edits import parsed
 from meshswarm.cli.terminal.key_value_options import fields
 from meshswarm.compose.attributes import parse_text
 from meshswarm.compose.convert import placements, ports

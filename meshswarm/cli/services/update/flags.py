@@ -9,8 +9,8 @@ from typing import Annotated, Any
 
 import typer
 
+lazy from meshswarm.actions.services.verbs import Edit
 lazy from meshswarm.cli.services.update.flag_edits import EDITS
-lazy from meshswarm.cli.services.update.spec_edits import Edit
 
 
 def _option(kind: Any, help_: str, metavar: str | None = None, *names: str, **more: Any) -> Any:

@@ -8,7 +8,8 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 import typer
 from attrs import evolve
 
-from meshswarm.cli.services.update.spec_edits import Edit, parsed
+from meshswarm.actions.services.verbs import Edit
+from meshswarm.cli.services.update.spec_edits import parsed
 from meshswarm.cli.terminal.key_value_options import fields, split_count
 from meshswarm.compose.attributes.parse_text import size
 from meshswarm.compose.convert import files, mounts, placements

@@ -8,7 +8,7 @@ from typing import Any
 import typer
 from attrs import evolve
 
-from meshswarm.actions.services.verbs import Edit as Edit
+from meshswarm.actions.services.verbs import Edit
 from meshswarm.cli.terminal.key_value_options import split_pair
 from meshswarm.compose.attributes import parse_text
 from meshswarm.compose.convert import ports

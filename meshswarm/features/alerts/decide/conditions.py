@@ -20,7 +20,6 @@ from meshswarm.model.task import DesiredState, Task
 from meshswarm.reports.explain.slots import needs_nothing
 from meshswarm.reports.problems.codes import Code
 from meshswarm.reports.problems.folding import causes_of
-from meshswarm.reports.problems.git import of_git
 from meshswarm.reports.problems.listing import problems_in
 from meshswarm.reports.problems.problem import Problem
 from meshswarm.store.handlers.alerts import MAX_TEXT
@@ -46,11 +45,6 @@ def troubles(view: View, now_ms: int) -> Iterator[Alert]:
             causes = causes_of(one, by_key) if one.code in _SILENCED else ()
             cause = next(filter(None, (_alert_of(view, x, now_ms) for x in causes)), None)
             yield evolve(alert, cause=cause.key) if cause else alert
-
-
-def git_troubles(view: View, now_ms: int) -> Iterator[Alert]:
-    """Yield the alerts of git sources and their stacks."""
-    return filter(None, (_alert_of(view, one, now_ms) for one in of_git(view, now_ms)))
 
 
 def _alert_of(view: View, problem: Problem, now_ms: int) -> Alert | None:

@@ -211,9 +211,7 @@ class EntryFeed:
             counts = await asyncio.to_thread(counts_in, page, services)
             waiting: Mapping[ServiceId, int] = {} if entries else self._holds.waiting
             entries[f"{task_id} {started_at(page)}"] = {
-                # A leader of release 0.4 cannot decode `errors`, nor one of 0.5 `unknown`.
-                key: evolve(one, held=waiting.get(key, 0), errors=0.0, unknown=0.0)
-                for key, one in counts.items()
+                key: evolve(one, held=waiting.get(key, 0)) for key, one in counts.items()
             }
         if not entries:
             raise failure

@@ -4,7 +4,6 @@ from collections.abc import Collection, Iterable, Mapping
 
 from attrs import evolve
 
-from meshswarm.entry.routing import wanted_names as wanted_names
 from meshswarm.entry.rules import is_wildcard
 from meshswarm.model.entry import Certificate, EntrySettings, Issued
 

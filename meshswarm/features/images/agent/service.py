@@ -70,7 +70,7 @@ class Upkeep:
             self.due.clear()
             try:
                 await self.round()
-            except (Unavailable, NotFound) as error:  # no manager, or one of an earlier release
+            except Unavailable as error:  # no manager serves this node
                 log.debug("no upkeep of images: %s", error.message)
             except (MeshswarmError, OSError) as error:
                 log.warning("the upkeep of images failed: %s", error)

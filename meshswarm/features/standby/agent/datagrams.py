@@ -19,7 +19,7 @@ from meshswarm.ids import NodeId, node_id_of
 from meshswarm.mesh.keys import KeyPair, raw
 from meshswarm.model.standby import SetPeer
 from meshswarm.pacing.waiting import wait_at_most
-from meshswarm.store.assignments import SetAssignment
+from meshswarm.store.set_assignments import SetAssignment
 
 log = logging.getLogger(__name__)
 

@@ -95,7 +95,7 @@ def appoint(data_dir: Path, charge: Charge, keys: KeyPair, permits: Path) -> Non
         log.warning("tasks with a standby stop unless this node returns soon: %s", error)
 
 
-async def _serve(data_dir: Path, charge: Charge, keys: KeyPair, permits: Path | None) -> None:
+async def _serve(data_dir: Path, charge: Charge, keys: KeyPair, permits: Path) -> None:
     folder, fence = data_dir / "standby", HostFence(data_dir, "", permits)
     datagrams = OverlayDatagrams(keys, folder / "peers", lambda is_needed: None)
     async with asyncio.TaskGroup() as group:
@@ -108,7 +108,7 @@ def main() -> None:
     """Start a deputy in a session of its own, print its process id, and end.
 
     The arguments are the agent's data directory, the descriptor of the charge, the node's pid, and
-    the folder of the start permits. The node of an earlier release does not pass that folder.
+    the folder of the start permits.
     """
     node = procfs.mark_of(int(sys.argv[3]))
     with open(int(sys.argv[2]), "rb") as file:
@@ -117,8 +117,7 @@ def main() -> None:
     detach()
     while node is not None and node.is_alive:
         procfs.await_end([node], ROUND_S)
-    permits = Path(sys.argv[4]) if sys.argv[4:] else None
-    asyncio.run(_serve(Path(sys.argv[1]), charge, keys, permits))
+    asyncio.run(_serve(Path(sys.argv[1]), charge, keys, Path(sys.argv[4])))
 
 
 if __name__ == "__main__":

@@ -43,7 +43,7 @@ from meshswarm.model.service import RuntimeKind
 from meshswarm.model.standby import VolumeSet
 from meshswarm.model.standby_messages import POLL, SEND, STATUS, CopyStatus
 from meshswarm.pacing.waiting import wait_at_most
-from meshswarm.store.assignments import SetAssignment
+from meshswarm.store.set_assignments import SetAssignment
 from meshswarm.store.topics.standby import (
     ReportDropped,
     ReportFenced,

@@ -12,7 +12,6 @@ from docker.transport import UnixHTTPAdapter
 from docker.utils import kwargs_from_env, version_lt
 from docker.utils.config import find_config_file, load_general_config
 
-from meshswarm.agent.runtimes.docker.engine.address import USUAL_SOCKET as USUAL_SOCKET
 from meshswarm.agent.runtimes.docker.engine.address import default_address
 
 START_INTERVAL_SINCE = "1.44"

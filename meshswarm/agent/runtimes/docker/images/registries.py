@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.docker.engine.cli_settings import Login
 from meshswarm.agent.runtimes.docker.images.registry_calls import RegistryCalls
-from meshswarm.errors import Invalid, MeshswarmError, NotFound
+from meshswarm.errors import Invalid, MeshswarmError
 from meshswarm.formats import codec
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.links import Link
@@ -74,8 +74,6 @@ class Registries:
         try:
             reply = await self._manager().call(Lane.DATA, LOGIN, host, timeout_s=FETCH_TIMEOUT_S)
             return _login_in(reply.payloads, host)
-        except NotFound:  # a manager of an earlier release keeps no logins
-            return Login()
         except MeshswarmError as error:
             return Login(problem=f"the cluster could not be asked for a login: {error.message}")
 

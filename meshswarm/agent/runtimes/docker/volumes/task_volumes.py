@@ -45,8 +45,7 @@ from meshswarm.agent.runtimes.interface import Board, Place, RuntimeFailure
 from meshswarm.agent.task_record import Held, HeldState
 from meshswarm.agent.volumes import folders
 from meshswarm.ids import ClusterId, NodeId, ServiceId, TaskId
-from meshswarm.model.given_names import given_name
-from meshswarm.model.given_names import unnamed as unnamed
+from meshswarm.model.given_names import given_name, unnamed
 from meshswarm.model.host_data import is_of_host, is_path, outlasts_reboot, path_of
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason, Task
