@@ -6,6 +6,7 @@ Hosts `a` and `b` have engines whose containers outlive the daemon (`live-restor
 import http.client
 import json
 import os
+import platform
 import signal
 import socket
 import sys
@@ -15,6 +16,7 @@ from contextlib import contextmanager, suppress
 
 import pytest
 
+from meshswarm.actions.hosts.bundles import pinned
 from tests.support.dev import PATIENTLY, Dev, eventually
 from tests.support.docker_engine import IMAGE
 from tools.rig.engine import SUITE_VARIABLE
@@ -95,7 +97,7 @@ def test_hosts_run_the_engine_store_and_python_that_were_asked_for(hosts: Fleet,
         assert suite in engine["OperatingSystem"]
         assert int(engine["ServerVersion"].partition(".")[0]) >= 28
         assert "io.containerd.snapshotter.v1" == store
-        assert int(python.removeprefix("/usr/bin/python3.")) >= 14
+        assert python.startswith(pinned()["python", platform.machine()].folder)
         assert "buildx" in hosts.engines[host].docker("buildx", "version")
     else:
         assert ("overlay2", os.path.realpath(sys.executable)) == (store, python)

@@ -8,25 +8,29 @@ A base has what the manual asks of a host. A layer adds packages to it, as an ov
 from the mirror of this machine's apt, with that apt's settings for downloads. Takes root.
 """
 
-import ctypes
 import fcntl
 import hashlib
+import io
 import os
+import platform
 import resource
 import shutil
 import subprocess
 import sys
+import tarfile
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
+from meshswarm.actions.hosts import bundles
+from meshswarm.actions.hosts.build import PYTHON
+
 SUITE = "sid"
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "meshswarm-rig" / SUITE
 PINS = Path(__file__).parents[1] / "requirements.txt"
 PATH = "/usr/local/bin:/usr/sbin:/usr/bin"
-CLONE_NEWNS = 0x00020000
 
 ENGINE = ("docker.io", "docker-cli", "docker-buildx", "ca-certificates")
 MANUAL = (
@@ -75,14 +79,16 @@ def require(programs: Mapping[str, str]) -> None:
 
 def own_mounts() -> None:
     """Give this process a mount namespace of its own. Call it before any thread starts."""
-    unshare(CLONE_NEWNS)
+    unshare(os.CLONE_NEWNS)
     call("mount", "--make-rprivate", "/")
 
 
 def unshare(namespaces: int) -> None:
     """Move this process into new namespaces, given as flags of unshare(2)."""
-    if ctypes.CDLL(None, use_errno=True).unshare(namespaces) != 0:
-        raise CannotRun(f"cannot make a namespace: {os.strerror(ctypes.get_errno())}")
+    try:
+        os.unshare(namespaces)
+    except OSError as error:
+        raise CannotRun(f"cannot make a namespace: {error.strerror}") from error
 
 
 # --- building -------------------------------------------------------------------------------------
@@ -125,20 +131,32 @@ def layer(name: str, packages: Sequence[str]) -> Path:
     return cached(name, (stamp_of(base()), *packages), build)
 
 
-def wheels(name: str, *requirements: str | Path) -> Path:
-    """Return a folder with the wheels for the suite's Python. The arguments are for pip."""
+def python_layer(name: str, venv: str, *requirements: str | Path) -> Path:
+    """Return a layer with the Python that hosts get, and a virtual environment at the path `venv`.
+
+    The requirements are arguments for pip.
+    """
+    bundle = bundles.pinned()["python", platform.machine()]
 
     def build(folder: Path) -> None:
-        fitting = ("--python-version", python_version(), "--only-binary", ":all:")
-        call(sys.executable, "-m", "pip", "download", *fitting, "--dest", folder, *requirements)
+        with mounted(changes=folder) as root:
+            with tarfile.open(fileobj=io.BytesIO(bundles.archive_of(bundle, None))) as archive:
+                archive.extractall(f"{root}{bundle.folder}")
+            inside(root, f"{bundle.folder}/bin/python3", "-m", "venv", "--without-pip", venv)
+            wheels = root / "wheels"
+            call(sys.executable, "-m", "pip", "download", "--dest", wheels, *requirements)
+            files = [f"/wheels/{wheel.name}" for wheel in wheels.iterdir()]
+            pip = next(file for file in files if file.startswith("/wheels/pip-")) + "/pip"
+            inside(root, f"{venv}/bin/python", pip, "install", "--no-index", "--no-deps", *files)
+            shutil.rmtree(wheels)
 
-    texts = (one.read_text() if isinstance(one, Path) else one for one in requirements)
-    return cached(name, (python_version(), *texts), build)
+    texts = (item.read_text() if isinstance(item, Path) else item for item in requirements)
+    return cached(name, (stamp_of(base()), bundle.folder, venv, *texts), build)
 
 
-def python_version() -> str:
-    """Return the version of the suite's Python, such as `3.14`."""
-    return (base() / "usr/bin/python3").readlink().name.removeprefix("python")
+def site_packages(venv: str) -> str:
+    """Return the folder with the packages of a virtual environment of `python_layer`."""
+    return f"{venv}/lib/python{PYTHON}/site-packages"
 
 
 def cached(

@@ -1,8 +1,8 @@
 """Run the rig's tests in Debian's newest suite: `python3 tools/run.py test --hosts [ARG ...]`.
 
 pytest itself runs with the suite's files as its root, so each host that a test raises has the
-suite's Docker, nft, iproute2 and Python. Only the kernel, this source tree and the temporary folder
-are the machine's. The run has a network namespace of its own, without a way out.
+suite's Docker, nft and iproute2, and the Python that hosts get. Only the kernel, this source tree
+and the temporary folder are the machine's. The run's network namespace has no way out.
 """
 
 import os
@@ -17,7 +17,6 @@ from tools import with_engine
 from tools.rig import debian, postgres
 from tools.rig.debian import PINS, CannotRun, call
 from tools.rig.engine import SUITE_VARIABLE
-from tools.rig.rig import CLONE_NEWNET
 
 ROOT = Path(__file__).resolve().parents[2]
 DEV_PINS = PINS.with_name("dev-requirements.txt")
@@ -35,7 +34,7 @@ def main(arguments: Sequence[str]) -> int:
     debian.require({"ip": "iproute2", "pivot_root": "util-linux"})
     debian.own_mounts()
     programs = debian.layer("test-programs", TEST_PROGRAMS)
-    python = _python_layer(programs)
+    python = debian.python_layer("test-python", VENV, "-r", PINS, "-c", DEV_PINS, *TEST_PACKAGES)
     with_engine.install_traefik()
     postgres.install()
     with debian.mounted(programs, python) as root:
@@ -47,30 +46,15 @@ def main(arguments: Sequence[str]) -> int:
     return done.returncode
 
 
-def _python_layer(programs: Path) -> Path:
-    """Return a layer with a virtual environment that has the pinned packages and this tree."""
-    wheels = debian.wheels("test-wheels", "-r", PINS, "-c", DEV_PINS, *TEST_PACKAGES)
-
-    def build(folder: Path) -> None:
-        with debian.mounted(programs, changes=folder) as root:
-            _bind(wheels, root)
-            debian.inside(root, "python3", "-m", "venv", VENV)
-            pip = (f"{VENV}/bin/pip", "install", "--no-index", "--no-deps")
-            debian.inside(root, *pip, *sorted(wheels.iterdir()))
-
-    return debian.cached("test-python", [debian.stamp_of(one) for one in (programs, wheels)], build)
-
-
 def _move_into(root: Path) -> None:
     """Make the tree this process's root. An engine needs a real root: `chroot` is not enough."""
     debian.own_mounts()
-    debian.unshare(CLONE_NEWNET)
+    debian.unshare(os.CLONE_NEWNET)
     call("ip", "link", "set", "lo", "up")
     for shared in ("/proc", "/sys", "/dev", tempfile.gettempdir(), ROOT):
         _bind(Path(shared), root)
     call("mount", "-t", "tmpfs", "-o", "mode=0755", "tmpfs", root / "run")
-    packages = root / VENV.lstrip("/") / "lib" / f"python{debian.python_version()}/site-packages"
-    (packages / "meshswarm.pth").write_text(f"{ROOT}\n")
+    Path(f"{root}{debian.site_packages(VENV)}/meshswarm.pth").write_text(f"{ROOT}\n")
     command = root / VENV.lstrip("/") / "bin/meshswarm"
     command.write_text(f'#!/bin/sh\nexec {VENV}/bin/python -P -m meshswarm "$@"\n')
     command.chmod(0o755)

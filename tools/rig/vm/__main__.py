@@ -24,6 +24,7 @@ def main(arguments: Sequence[str]) -> None:
         return
     files = image.built()
     disks.wheels()  # the machines' network has no way out
+    image.python_layer()
     if obstacle := postgres.install() or with_engine.install_packages():
         raise CannotRun(obstacle)
     mirror.stock()

@@ -74,12 +74,12 @@ def with_meshswarm(disk: Path, files: Mapping[str, bytes]) -> None:
     machine would take minutes under emulation.
     """
     public_key = (built() / f"{KEY}.pub").read_text()
-    with debian.mounted(_system(), _dependencies()) as root:
+    with debian.mounted(_system(), python_layer()) as root:
         _configure(root, public_key)
-        package = f"{_site_packages()}/meshswarm"
+        package = f"{debian.site_packages(VENV)}/meshswarm"
         source, compiled = Path(meshswarm.__file__).parent, shutil.ignore_patterns("__pycache__")
         shutil.copytree(source, f"{root}{package}", ignore=compiled)
-        debian.inside(root, "python3", "-m", "compileall", "-q", package)
+        debian.inside(root, f"{VENV}/bin/python", "-m", "compileall", "-q", package)
         for name, content in files.items():
             path = root / name.lstrip("/")
             path.parent.mkdir(parents=True, exist_ok=True)
@@ -89,9 +89,9 @@ def with_meshswarm(disk: Path, files: Mapping[str, bytes]) -> None:
         call("mkfs.ext4", "-qF", "-d", root, disk, DISK_SIZE)
 
 
-def wheels() -> Path:
-    """Return the folder with the wheels that the hosts need. The first call downloads them."""
-    return debian.wheels("vm-wheels", "-r", PINS)
+def python_layer() -> Path:
+    """Return a layer with `VENV`, which has the pinned packages. The first call downloads them."""
+    return debian.python_layer("vm-python", VENV, "-r", PINS)
 
 
 def _write_initrd(root: Path, file: Path) -> None:
@@ -106,25 +106,6 @@ def _write_initrd(root: Path, file: Path) -> None:
 
 def _system() -> Path:
     return debian.layer("vm-system", PACKAGES)
-
-
-def _dependencies() -> Path:
-    """Return a layer with `VENV`, which has the pinned packages."""
-
-    def build(folder: Path) -> None:
-        with debian.mounted(changes=folder) as root:
-            debian.inside(root, "python3", "-m", "venv", "--without-pip", VENV)
-            for wheel in wheels().iterdir():
-                shutil.unpack_archive(wheel, f"{root}{_site_packages()}", "zip")
-            debian.inside(root, "python3", "-m", "compileall", "-q", _site_packages())
-
-    return debian.cached(
-        "vm-python", [debian.stamp_of(one) for one in (_system(), wheels())], build
-    )
-
-
-def _site_packages() -> str:
-    return f"{VENV}/lib/python{debian.python_version()}/site-packages"
 
 
 def _configure(root: Path, public_key: str) -> None:
