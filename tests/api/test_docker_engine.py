@@ -38,7 +38,7 @@ class FakeEngine:
         self.open += 1
         try:
             await self._answer(reader, writer)
-        except ConnectionError:
+        except ConnectionError, h11.RemoteProtocolError:
             pass  # the manager has hung up, which `open` shows
         finally:
             self.open -= 1
@@ -53,6 +53,11 @@ class FakeEngine:
                 target, headers = event.target.decode(), dict(event.headers)
             else:
                 size += len(event.data)
+                if target.endswith("/refused"):
+                    break
+        await self._reply(reader, writer, target, headers, size)
+
+    async def _reply(self, reader, writer, target, headers, size):
         chunked = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nhi\r\n"
         match target.rpartition("/")[2]:
             case "attach":
@@ -76,7 +81,7 @@ class FakeEngine:
             case last:
                 seen = {"target": target, "bytes": size, "token": b"authorization" in headers}
                 body = json.dumps(VERSIONS if last == "version" else seen).encode()
-                status = b"404 Not Found" if last == "missing" else b"200 OK"
+                status = b"404 Not Found" if last in ("missing", "refused") else b"200 OK"
                 writer.write(b"HTTP/1.1 %s\r\nContent-Length: %d\r\n\r\n" % (status, len(body)))
                 writer.write(body)
 
@@ -126,6 +131,21 @@ async def test_bodies_are_streamed_and_a_client_that_leaves_ends_the_call(tmp_pa
             assert engine.sent_bytes < 4 << 20
         with pytest.raises(httpx2.RemoteProtocolError):
             await http.get("/containers/a/broken")
+
+
+async def test_a_refusal_in_the_middle_of_a_body_reaches_the_client(tmp_path):
+    async with with_engine(tmp_path) as (_, backend, _), on_socket(backend) as http:
+        answer = await http.post("/images/refused", content=bytes(8 << 20))
+        assert (404, "/images/refused") == (answer.status_code, answer.json()["target"])
+
+
+async def test_a_client_that_leaves_in_the_middle_of_a_body_ends_the_call(tmp_path):
+    async with with_engine(tmp_path) as (_, backend, engine):
+        _, writer = await asyncio.open_unix_connection(backend.settings.http_socket)
+        writer.write(b"POST /build HTTP/1.1\r\nHost: docker\r\nContent-Length: 9\r\n\r\nhalf")
+        await until(lambda: engine.open == 1)
+        writer.close()
+        await until(lambda: engine.open == 0)
 
 
 @pytest.mark.parametrize("upgrade", [UPGRADE, b""])

@@ -47,7 +47,7 @@ sys.exit(code)
 """
 
 UNNEEDED = {
-    *("cryptography", "docker", "httpx2", "nacl", "packaging", "rich"),
+    *("cryptography", "docker", "httpcore2", "nacl", "packaging", "rich"),
     *("meshswarm.api", "meshswarm.cluster", "meshswarm.forecast"),
 }
 
@@ -123,4 +123,4 @@ def test_a_node_loads_no_library_that_only_rare_work_needs() -> None:
         "import sys, meshswarm.cli.nodes.commands, meshswarm.node.lifecycle; print(*sys.modules)"
     )
     modules = subprocess.check_output([sys.executable, "-c", program], text=True).split()
-    assert not {"cryptography", "docker", "httpx2", "packaging", "rich", "yaml"} & set(modules)
+    assert not {"cryptography", "docker", "httpcore2", "packaging", "rich", "yaml"} & set(modules)

@@ -5,14 +5,12 @@ import json
 import os
 import ssl
 import time
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterable, AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-import h11
-from attrs import frozen
 from starlette.requests import HTTPConnection
 
 from meshswarm.agent.runtimes.docker.engine.address import default_address
@@ -23,6 +21,7 @@ from meshswarm.errors import MeshswarmError
 from meshswarm.model.access import AccessRole, Need
 from meshswarm.model.service import RuntimeKind
 from meshswarm.settings import AgentSection
+lazy from meshswarm.cluster.outbound import http_client
 
 USING_THE_ENGINE = Need(AccessRole.ADMIN, "using the engine of a manager's host")
 """A caller that can start containers is root on the host."""
@@ -36,49 +35,12 @@ ASK_S = 5.0
 MAX_ANSWER_BYTES = 16 << 20
 """The largest answer of the engine that the manager reads for itself."""
 
-PIECE_BYTES = 64 << 10
-
 FRESH_S = 30.0
 """How long the engine's version counts. A silent engine is not asked again for this time."""
 
 
 class NoEngine(MeshswarmError):
     """The engine does not answer. The status is 500, since clients read 503 as "not a swarm"."""
-
-
-@frozen
-class Exchange:
-    """One request to the engine, on a connection of its own."""
-
-    reader: asyncio.StreamReader
-    writer: asyncio.StreamWriter
-    http: h11.Connection
-
-    async def send(self, event: h11.Event) -> None:
-        """Send a part of the request, and wait while the engine reads too slowly."""
-        if isinstance(event, h11.Data) and not event.data:
-            return  # an empty chunk would end the body
-        self.writer.write(self.http.send(event) or b"")
-        await self.writer.drain()
-
-    async def head(self) -> h11.Response | h11.InformationalResponse:
-        """Return the head of the final answer, or of the answer that switches protocols."""
-        while True:
-            event = await self._next()
-            if isinstance(event, h11.Response):
-                return event
-            if isinstance(event, h11.InformationalResponse) and event.status_code == 101:
-                return event
-
-    async def body(self) -> AsyncIterator[bytes]:
-        """Yield the answer's body as it arrives."""
-        while isinstance(event := await self._next(), h11.Data):
-            yield bytes(event.data)
-
-    async def _next(self) -> object:
-        while (event := self.http.next_event()) is h11.NEED_DATA:
-            self.http.receive_data(await self.reader.read(PIECE_BYTES))
-        return event
 
 
 class Engine:
@@ -95,36 +57,44 @@ class Engine:
 
     @asynccontextmanager
     async def exchange(
-        self, method: str, target: bytes, headers: Iterable[tuple[bytes, bytes]] = ()
-    ) -> AsyncIterator[Exchange]:
-        """Send the head of a request. Raises `NoEngine` if the connection fails, also later."""
+        self,
+        method: str,
+        target: bytes,
+        headers: Iterable[tuple[bytes, bytes]] = (),
+        body: bytes | AsyncIterable[bytes] = b"",
+        *,
+        head_s: float | None = None,
+    ) -> AsyncIterator[http_client.Answer]:
+        """Send a request, and yield the answer once its head is there, within `head_s` seconds.
+
+        Raises `NoEngine` if the connection fails, also later.
+        """
+        own = [(b"host", b"docker"), (MARK.encode(), b"1"), *headers]
         try:
             async with asyncio.timeout(ASK_S):
-                reader, writer = await self._connect()
-            try:
-                exchange = Exchange(reader, writer, h11.Connection(h11.CLIENT))
-                own = [(b"host", b"docker"), (MARK.encode(), b"1"), *headers]
-                await exchange.send(h11.Request(method=method, target=target, headers=own))
-                yield exchange
-            finally:
-                writer.transport.abort()
+                connection = http_client.Connection(*await self._connect())
+            async with (
+                asyncio.timeout(head_s) as limit,
+                http_client.exchange(connection, method, target, own, body) as answer,
+            ):
+                limit.reschedule(None)
+                yield answer
         except OSError as error:
             self._fresh_until = 0.0
             raise self._failed(error.strerror or "it does not answer") from error
-        except h11.RemoteProtocolError as error:
+        except http_client.ProtocolError as error:
             raise self._failed("its answer broke off or is not HTTP") from error
 
     async def ask(self, target: str) -> Any:
         """Return the JSON at this path. Raises `NoEngine`, also if the status is not 200."""
         body = bytearray()
-        async with self.exchange("GET", target.encode()) as exchange, asyncio.timeout(ASK_S):
-            await exchange.send(h11.EndOfMessage())
-            status = (await exchange.head()).status_code
-            async for piece in exchange.body():
+        asking = self.exchange("GET", target.encode(), head_s=ASK_S)
+        async with asking as answer, asyncio.timeout(ASK_S):
+            async for piece in answer.body:
                 body += piece
                 if len(body) > MAX_ANSWER_BYTES:
                     raise self._failed(f"its answer has more than {MAX_ANSWER_BYTES:,} bytes")
-        if status != 200:
+        if (status := answer.status) != 200:
             raise self._failed(f"it answers {status}: {body[:300].decode(errors='replace')}")
         try:
             return json.loads(body)
@@ -144,9 +114,8 @@ class Engine:
         return self._version
 
     async def _pinged(self) -> str:
-        async with self.exchange("GET", b"/_ping") as exchange, asyncio.timeout(ASK_S):
-            await exchange.send(h11.EndOfMessage())
-            return dict((await exchange.head()).headers).get(b"builder-version", b"").decode()
+        async with self.exchange("GET", b"/_ping", head_s=ASK_S) as answer:
+            return (answer.header(b"builder-version") or b"").decode()
 
     async def nearest(self, asked: str) -> str:
         """Return the version of the API that the engine speaks and that is nearest to this one."""

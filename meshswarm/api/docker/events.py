@@ -6,7 +6,6 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import AsyncExitStack, suppress
 
-import h11
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
@@ -21,7 +20,6 @@ from meshswarm.api.docker.engine import (
     MAX_ANSWER_BYTES,
     USING_THE_ENGINE,
     Engine,
-    Exchange,
     NoEngine,
     engine_of,
 )
@@ -35,6 +33,7 @@ from meshswarm.errors import Invalid
 from meshswarm.model.access import Access
 from meshswarm.store.guards.own_stacks import own_view
 from meshswarm.store.view import Table, View
+lazy from meshswarm.cluster.outbound.http_client import Answer
 
 FILTERS = (
     *("container", "daemon", "event", "image", "label", "plugin", "scope", "type", "volume"),
@@ -166,7 +165,7 @@ class _Events(Response):
                 return
         await send({"type": "http.response.body"})
 
-    async def _tell(self, local: Exchange | None, write: Write) -> None:
+    async def _tell(self, local: Answer | None, write: Write) -> None:
         await self._swarm.tell_past(write)
         if local is None:
             await self._swarm.follow(write)
@@ -179,21 +178,18 @@ class _Events(Response):
         await asyncio.Event().wait()
 
 
-async def _subscribed(stack: AsyncExitStack, engine: Engine, target: bytes) -> Exchange:
+async def _subscribed(stack: AsyncExitStack, engine: Engine, target: bytes) -> Answer:
     """Return the engine's stream once it has begun, so that the client misses no later event."""
-    exchange = await stack.enter_async_context(engine.exchange("GET", target))
-    async with asyncio.timeout(ASK_S):
-        await exchange.send(h11.EndOfMessage())
-        status = (await exchange.head()).status_code
-    if status != 200:
+    answer = await stack.enter_async_context(engine.exchange("GET", target, head_s=ASK_S))
+    if (status := answer.status) != 200:
         raise NoEngine(f"the engine at {engine.address} refuses its events with status {status}")
-    return exchange
+    return answer
 
 
-async def _pass_lines(local: Exchange, write: Write) -> None:
+async def _pass_lines(local: Answer, write: Write) -> None:
     """Pass on whole lines, but no events of a swarm that the engine itself is part of."""
     rest = b""
-    async for piece in local.body():
+    async for piece in local.body:
         *lines, rest = (rest + piece).split(b"\n")
         if len(rest) > MAX_ANSWER_BYTES:
             raise NoEngine("an event of the engine is too long")

@@ -2,28 +2,21 @@
 
 import asyncio
 import re
-from collections.abc import Coroutine, Iterable, Iterator
+from collections.abc import AsyncIterator, Coroutine, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, cast
 
-import h11
-from starlette.requests import Request
+from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 from starlette.routing import Route
 from starlette.types import Receive, Scope, Send
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from meshswarm.api.access import caller_of
-from meshswarm.api.docker.engine import (
-    PIECE_BYTES,
-    USING_THE_ENGINE,
-    Engine,
-    Exchange,
-    NoEngine,
-    engine_of,
-)
+from meshswarm.api.docker.engine import USING_THE_ENGINE, Engine, NoEngine, engine_of
 from meshswarm.api.exchange import refusal
 from meshswarm.errors import NotFound
+lazy from meshswarm.cluster.outbound.http_client import PIECE_BYTES, Answer
 
 SWARM_ROOTS = "swarm|nodes|services|tasks|secrets|configs"
 """The engine never gets these paths: it may be part of a swarm of its own."""
@@ -54,22 +47,20 @@ async def target_of(request: Request, engine: Engine) -> bytes:
 
 
 class _Relay(Response):
-    """Sends the request to the engine while it sends the answer to the client."""
+    """Streams the request to the engine, and then its answer to the client."""
 
     def __init__(self, engine: Engine, target: bytes, body: bytes | None) -> None:
         super().__init__()
         self._engine = engine
         self._target = target
         self._read_body = body
+        self._has_asked = asyncio.Event()
         self._has_begun = False
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        headers = [row for row in scope["headers"] if row[0] not in _FOR_THE_MANAGER]
         try:
-            async with self._engine.exchange(scope["method"], self._target, headers) as exchange:
-                await until_first_ends(
-                    self._ask(exchange, receive), self._answer(exchange, scope, send)
-                )
+            with suppress(ClientDisconnect):
+                await until_first_ends(self._pass(scope, receive, send), self._until_gone(receive))
         except NoEngine as error:
             if not self._has_begun:
                 await refusal(error)(scope, receive, send)
@@ -77,32 +68,34 @@ class _Relay(Response):
             scope["state"]["transport"].abort()  # the client must see that the answer is cut off
             await until_gone(receive)
 
-    async def _ask(self, exchange: Exchange, receive: Receive) -> None:
-        """Send the request's body, and return when the client has gone."""
-        # An engine that stops reading has an answer, or `_answer` reports that it has none.
-        with suppress(ConnectionError):
-            await exchange.send(h11.Data(data=self._read_body or b""))
-            has_more = self._read_body is None
-            while has_more:
-                message = await receive()
-                if message["type"] != "http.request":
-                    return
-                await exchange.send(h11.Data(data=message["body"]))
-                has_more = message["more_body"]
-            await exchange.send(h11.EndOfMessage())
-        await until_gone(receive)
+    async def _pass(self, scope: Scope, receive: Receive, send: Send) -> None:
+        method, body = scope["method"], self._body(Request(scope, receive))
+        asked = [row for row in scope["headers"] if row[0] not in _FOR_THE_MANAGER]
+        async with self._engine.exchange(method, self._target, asked, body) as answer:
+            self._has_begun = True
+            self._has_asked.set()  # the engine may have answered before it had the whole body
+            if _is_raw(answer, method):
+                await join(scope["state"]["transport"], answer)
+                return
+            headers = _end_to_end(answer.headers)
+            await send({"type": "http.response.start", "status": answer.status, "headers": headers})
+            async for piece in answer.body:
+                await send({"type": "http.response.body", "body": piece, "more_body": True})
+            await send({"type": "http.response.body"})
 
-    async def _answer(self, exchange: Exchange, scope: Scope, send: Send) -> None:
-        head = await exchange.head()
-        self._has_begun = True
-        if _is_raw(head, scope["method"]):
-            await join(scope["state"]["transport"], exchange, head)
-            return
-        headers = _end_to_end(head.headers.raw_items())
-        await send({"type": "http.response.start", "status": head.status_code, "headers": headers})
-        async for piece in exchange.body():
-            await send({"type": "http.response.body", "body": piece, "more_body": True})
-        await send({"type": "http.response.body"})
+    async def _body(self, request: Request) -> AsyncIterator[bytes]:
+        """Yield the request's body, but no empty piece, which would end a chunked body."""
+        if self._read_body is None:
+            async for piece in request.stream():
+                if piece:
+                    yield piece
+        elif self._read_body:
+            yield self._read_body
+        self._has_asked.set()
+
+    async def _until_gone(self, receive: Receive) -> None:
+        await self._has_asked.wait()
+        await until_gone(receive)
 
 
 async def until_first_ends(*works: Coroutine[Any, Any, None]) -> None:
@@ -123,10 +116,10 @@ async def until_gone(receive: Receive) -> None:
         pass
 
 
-def _is_raw(head: h11.Response | h11.InformationalResponse, method: str) -> bool:
+def _is_raw(answer: Answer, method: str) -> bool:
     """Return whether HTTP ends here. The engine also attaches clients that ask for no upgrade."""
-    has_end = any(name in (b"content-length", b"transfer-encoding") for name, _ in head.headers)
-    return head.status_code == 101 or (head.status_code == 200 and method == "POST" and not has_end)
+    has_end = answer.header(b"content-length") or answer.header(b"transfer-encoding")
+    return answer.status == 101 or (answer.status == 200 and method == "POST" and not has_end)
 
 
 def _end_to_end(headers: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
@@ -157,9 +150,7 @@ def _unknown() -> Route:
 ROUTES = (_catch_all(), _unknown())
 
 
-async def join(
-    transport: asyncio.Transport, engine: Exchange, head: h11.Response | h11.InformationalResponse
-) -> None:
+async def join(transport: asyncio.Transport, engine: Answer) -> None:
     """Send the engine's head, then copy bytes both ways until the engine ends the stream.
 
     The end of the client's input is passed on, and the engine's output goes on after it.
@@ -178,9 +169,9 @@ async def join(
     try:
         with _writable_after_eof(transport):
             async with asyncio.TaskGroup() as group:
-                writer.write(_head_bytes(head) + engine.http.trailing_data[0])
+                writer.write(_head_bytes(engine))
                 inward = group.create_task(_pass_input(reader, engine.writer), name="raw input")
-                await _copy(engine.reader, writer)
+                await _copy(engine.body, writer)
                 inward.cancel()
     finally:
         http.connection_lost(None)  # closes the transport, and ends the request for the server
@@ -195,16 +186,21 @@ class _HalfClosing(asyncio.StreamReaderProtocol):
 
 
 async def _pass_input(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    await _copy(reader, writer)
+    await _copy(_pieces(reader), writer)
     if writer.can_write_eof():
         with suppress(OSError):  # the engine has closed its side
             writer.write_eof()
 
 
-async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _pieces(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
+    while piece := await reader.read(PIECE_BYTES):
+        yield piece
+
+
+async def _copy(pieces: AsyncIterator[bytes], writer: asyncio.StreamWriter) -> None:
     """Copy until one side has gone. A raw stream has no way to report an error."""
     with suppress(OSError):
-        while piece := await reader.read(PIECE_BYTES):
+        async for piece in pieces:
             if writer.is_closing():
                 return
             writer.write(piece)
@@ -229,7 +225,7 @@ def _writable_after_eof(transport: asyncio.Transport) -> Iterator[None]:
         del tls._start_shutdown
 
 
-def _head_bytes(head: h11.Response | h11.InformationalResponse) -> bytes:
-    lines = [b"HTTP/1.1 %d %s" % (head.status_code, head.reason)]
-    lines += (name + b": " + value for name, value in head.headers.raw_items())
+def _head_bytes(answer: Answer) -> bytes:
+    lines = [b"HTTP/1.1 %d %s" % (answer.status, answer.reason)]
+    lines += (name + b": " + value for name, value in answer.headers)
     return b"\r\n".join((*lines, b"", b""))

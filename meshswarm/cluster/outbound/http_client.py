@@ -1,22 +1,135 @@
-"""Send one HTTP request on a connection of its own, without redirects or proxies."""
+"""Send an HTTP request on a connection of its own, without redirects or proxies.
+
+httpcore2 speaks HTTP over a stream of asyncio. Its own streams would hide the system's errors, and
+could neither limit the bytes that they read nor close only their output. Import this module lazily,
+because the library takes 8 MiB.
+"""
 
 import asyncio
+import logging
 import os
 import ssl
-from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+import sys
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Mapping, Sequence
+from contextlib import aclosing, asynccontextmanager
 
-import h11
+import httpcore2
+from attrs import frozen
 
 from meshswarm import __version__
 from meshswarm.model.alert_target import Webhook
 
-FAILURES = (OSError, h11.ProtocolError)
+logging.getLogger("httpcore2").setLevel(logging.INFO)  # its debug lines quote the answers' headers
+
+PIECE_BYTES = 64 << 10
+
+ProtocolError = httpcore2.ProtocolError
+
+FAILURES = (OSError, ProtocolError)
 """The errors of a request that `failure_of` puts into words."""
 
 
-class TooLarge(h11.ProtocolError):
+class TooLarge(httpcore2.ProtocolError):
     """The answer has more bytes than the caller allows."""
+
+
+class Connection(httpcore2.AsyncNetworkStream):
+    """A connection for one request. `most_bytes` limits the answer including its head."""
+
+    def __init__(
+        self,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+        most_bytes: int = sys.maxsize,
+    ) -> None:
+        self._reader, self.writer, self._left = reader, writer, most_bytes
+        self._hung_up: ConnectionError | None = None
+
+    async def read(self, max_bytes: int, timeout: float | None = None) -> bytes:  # noqa: ASYNC109
+        """Return the next bytes. Raises `TooLarge` beyond the limit."""
+        # At the limit, one more read shows whether the answer ends with the connection.
+        data = await self._reader.read(min(max_bytes, max(self._left, 1)))
+        if not data and self._hung_up:
+            raise self._hung_up
+        self._left -= len(data)
+        if self._left < 0:
+            raise TooLarge("the answer is too large")
+        return data
+
+    async def write(self, buffer: bytes, timeout: float | None = None) -> None:  # noqa: ASYNC109
+        """Send the bytes, and wait while the server reads too slowly."""
+        self.writer.write(buffer)
+        try:
+            await self.writer.drain()
+        except ConnectionError as error:
+            # The server may have answered early. asyncio would raise the error before those bytes.
+            self._hung_up = error
+            self._reader.set_exception(None)  # type: ignore[arg-type]
+            self._reader.feed_eof()
+            raise httpcore2.WriteError from error
+
+    async def aclose(self) -> None:
+        """Close the connection at once."""
+        self.writer.transport.abort()
+
+
+@frozen
+class Answer:
+    """The head of an answer, and the bytes that follow it."""
+
+    status: int
+    reason: bytes
+    headers: Sequence[tuple[bytes, bytes]]
+    body: AsyncIterator[bytes]
+    """The body as it arrives. After a switch of protocols, all that the server sends."""
+    writer: asyncio.StreamWriter
+    """The way to the server after a switch of protocols."""
+
+    def header(self, name: bytes) -> bytes | None:
+        """Return the value of the header with this lower-case name, or None if it is missing."""
+        return next((value for key, value in self.headers if key.lower() == name), None)
+
+
+@asynccontextmanager
+async def exchange(
+    connection: Connection,
+    method: str,
+    target: bytes,
+    headers: Sequence[tuple[bytes, bytes]],
+    body: bytes | AsyncIterable[bytes] = b"",
+) -> AsyncIterator[Answer]:
+    """Send a request with exactly these headers, yield its answer, and close the connection.
+
+    The caller sets the time limit. Raises one of `FAILURES`, also while the body is read.
+    """
+    url = httpcore2.URL(scheme=b"http", host=b"", target=target)
+    async with httpcore2.AsyncHTTP11Connection(url.origin, connection) as http:
+        asked = httpcore2.Request(method, url, headers=headers, content=body)
+        response = await http.handle_async_request(asked)
+        async with aclosing(_pieces(response)) as pieces:
+            reason = response.extensions["reason_phrase"]
+            yield Answer(response.status, reason, response.headers, pieces, connection.writer)
+
+
+async def _pieces(response: httpcore2.Response) -> AsyncGenerator[bytes]:
+    if response.status == 101:
+        while piece := await response.extensions["network_stream"].read(PIECE_BYTES):
+            yield piece
+    else:
+        async with aclosing(response.aiter_stream()) as pieces:
+            async for piece in pieces:
+                yield piece
+
+
+async def get(
+    address: tuple[str, int], path: str, headers: Mapping[str, str], *, most_bytes: int
+) -> tuple[int, bytes]:
+    """Return the status and the body of a page at a plain port, as `request` does."""
+    host, port = address
+    server = Webhook(
+        is_secure=False, host=host, port=port, authority=host, path=path, authorization=""
+    )
+    return await request(server, headers, most_bytes=most_bytes)
 
 
 async def request(
@@ -38,51 +151,16 @@ async def request(
         fields["Content-Length"] = str(len(body))
     if server.authorization:
         fields["Authorization"] = server.authorization
-    http, method = h11.Connection(h11.CLIENT), "GET" if body is None else "POST"
-    head = h11.Request(method=method, target=server.path, headers=list(fields.items()))
-    message = http.send(head) + http.send(h11.Data(body or b"")) + http.send(h11.EndOfMessage())
-    async with connected(server) as (reader, writer):
-        writer.write(message)
-        return await _answer(http, reader, most_bytes, status_only)
-
-
-async def _answer(
-    http: h11.Connection, reader: asyncio.StreamReader, left: int, status_only: bool
-) -> tuple[int, bytes]:
-    status, body = 0, b""
-    while not isinstance(event := http.next_event(), h11.EndOfMessage):
-        if event is h11.NEED_DATA:
-            # At the limit, one more read shows whether the answer ends with the connection.
-            data = await reader.read(max(left, 1))
-            left -= len(data)
-            if left < 0:
-                raise TooLarge("the answer is too large")
-            http.receive_data(data)
-        elif isinstance(event, h11.Response):
-            status = event.status_code
-            if status_only:
-                break
-        elif isinstance(event, h11.Data):
-            body += event.data
-        elif not isinstance(event, h11.InformationalResponse):
-            raise h11.RemoteProtocolError("the connection ended without an answer")
-    return status, body
-
-
-@asynccontextmanager
-async def connected(
-    server: Webhook,
-) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
-    """Yield a connection to the server, with verified TLS for HTTPS. Raises `OSError`."""
+    head = [(name.encode(), value.encode()) for name, value in fields.items()]
     context = await asyncio.to_thread(ssl.create_default_context) if server.is_secure else None
-    reader, writer = await asyncio.open_connection(server.host, server.port, ssl=context)
-    try:
-        yield reader, writer
-    finally:
-        writer.transport.abort()
+    streams = await asyncio.open_connection(server.host, server.port, ssl=context)
+    connection, method = Connection(*streams, most_bytes), "GET" if body is None else "POST"
+    async with exchange(connection, method, server.path.encode(), head, body or b"") as answer:
+        pieces = [] if status_only else [piece async for piece in answer.body]
+        return answer.status, b"".join(pieces)
 
 
-def failure_of(error: OSError | h11.ProtocolError, server: str) -> str:
+def failure_of(error: OSError | ProtocolError, server: str) -> str:
     """Return why a request failed. `server` is the name of the server in that sentence."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"{server}'s certificate is not trusted: {error.verify_message}"

@@ -5,7 +5,7 @@ import logging
 import math
 import time
 from collections.abc import Callable, Collection
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 
 from attrs import evolve
@@ -28,6 +28,7 @@ from meshswarm.model.entry import AddressFacts
 from meshswarm.model.node import NodeDescription
 from meshswarm.network.routes import Routes
 from meshswarm.pacing.waiting import wait_at_most
+lazy from meshswarm.cluster.outbound import http_client
 
 log = logging.getLogger(__name__)
 
@@ -201,9 +202,7 @@ async def _entry_answers(address: str, port: int) -> bool:
     """Return whether a client of this node would reach a Traefik that has its routes."""
     try:
         async with asyncio.timeout(ANSWER_S):
-            reader, writer = await asyncio.open_connection(address, port)
-            with closing(writer):
-                writer.write(f"GET {PING} HTTP/1.0\r\nHost: {address}\r\n\r\n".encode())
-                return (await reader.readexactly(12)).endswith(b" 200")
-    except OSError, asyncio.IncompleteReadError:
+            status, _ = await http_client.get((address, port), PING, {}, most_bytes=64 << 10)
+    except http_client.FAILURES:
         return False
+    return status == 200

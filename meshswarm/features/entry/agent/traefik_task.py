@@ -1,12 +1,11 @@
 """Talk with one running Traefik: write its files, signal it, and read its answer."""
 
 import asyncio
-import http.client
 import json
 import re
 import secrets
 from collections.abc import Collection, Mapping
-from contextlib import closing
+from http import HTTPStatus
 from pathlib import Path
 
 from attrs import Factory, frozen
@@ -17,6 +16,7 @@ from meshswarm.errors import Unavailable
 from meshswarm.features.entry.agent.document import TOKEN_HEADER, metrics_file, version_file
 from meshswarm.features.entry.decide.traefik import AGENT_HOST, START_FILE, STARTED
 from meshswarm.ids import TaskId
+lazy from meshswarm.cluster.outbound import http_client
 
 LOAD_S = 20.0
 """How long Traefik has to accept or refuse a document."""
@@ -60,20 +60,20 @@ class TraefikTask:
 
     async def has_started(self) -> bool:
         """Return whether Traefik has read its files once, and can be signalled."""
-        status, _ = await asyncio.to_thread(self._ask, "")
+        status, _ = await self._ask("")
         return status == STARTED
 
     async def has_lost_document(self) -> bool:
         """Return whether Traefik answers, but not from the last document that it accepted."""
-        status, _ = await asyncio.to_thread(self._ask, self._token)
+        status, _ = await self._ask(self._token)
         return status == STARTED
 
     async def metrics(self) -> str:
         """Return the page of metrics. Raises `Unavailable`."""
-        status, body = await asyncio.to_thread(self._ask, self._metrics_token, "/metrics")
+        status, body = await self._ask(self._metrics_token, "/metrics")
         if status == STARTED:
             raise Unavailable("its Traefik has no metrics; `meshswarm entry enable` adds them")
-        if status != http.HTTPStatus.OK or len(body) >= MAX_ANSWER_BYTES:
+        if status != HTTPStatus.OK:
             raise Unavailable("its Traefik does not answer with metrics")
         return body.decode(errors="replace")
 
@@ -96,8 +96,8 @@ class TraefikTask:
         pause_s, lines = 0.01, LOG_LINES[0]
         while True:
             await asyncio.sleep(pause_s)
-            status, body = await asyncio.to_thread(self._ask, token)
-            if status == http.HTTPStatus.OK:
+            status, body = await self._ask(token)
+            if status == HTTPStatus.OK:
                 return Verdict(disabled=_disabled(body))
             if not status:
                 raise Unavailable("Traefik does not answer")
@@ -117,16 +117,16 @@ class TraefikTask:
                 path.unlink()
         replace_file(self.folder / f"version-{secrets.token_hex(4)}.yml", version_file(token))
 
-    def _ask(self, token: str, path: str = _DISABLED) -> tuple[int, bytes]:
+    async def _ask(self, token: str, path: str = _DISABLED) -> tuple[int, bytes]:
         """Ask for a page, by default of the routers that do not work. The status is 0 if there is
         no answer."""
+        headers = {"Host": AGENT_HOST, TOKEN_HEADER: token}
         try:
-            with closing(http.client.HTTPConnection(*self.address, timeout=ASK_S)) as connection:
-                headers = {"Host": AGENT_HOST, TOKEN_HEADER: token}
-                connection.request("GET", path, headers=headers)
-                with connection.getresponse() as response:
-                    return response.status, response.read(MAX_ANSWER_BYTES)
-        except OSError, http.client.HTTPException:
+            async with asyncio.timeout(ASK_S):
+                return await http_client.get(
+                    self.address, path, headers, most_bytes=MAX_ANSWER_BYTES
+                )
+        except http_client.FAILURES:
             return 0, b""
 
     async def _refusals(self, names: Collection[str], lines: int) -> dict[str, str]:
