@@ -6,7 +6,6 @@ import inspect
 import os
 import sys
 from collections.abc import Generator, Iterator
-from contextlib import contextmanager
 from typing import Any
 
 import hypothesis
@@ -116,8 +115,7 @@ def pytest_runtest_makereport(
     item: pytest.Item,
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Add leaks and the logs of hosts, and escape bytes that are no text: workers send UTF-8."""
-    with _without_collector():
-        report = yield
+    report = yield
     if report.failed and (origins := leaks.origins(report.longreprtext)):
         report.sections.append(("Leaks", "\n".join(origins)))
     if report.failed:
@@ -128,17 +126,6 @@ def pytest_runtest_makereport(
     if report.longrepr is not None and _sendable(str(report.longrepr)) != str(report.longrepr):
         report.longrepr = _sendable(str(report.longrepr))
     return report
-
-
-@contextmanager
-def _without_collector() -> Iterator[None]:
-    """A report parses the source of a failure. If a finalizer formats a traceback meanwhile,
-    Python 3.11 raises SystemError (gh-106905), and that ends the whole run."""
-    gc.disable()
-    try:
-        yield
-    finally:
-        gc.enable()
 
 
 def _sendable(text: str) -> str:

@@ -36,11 +36,7 @@ async def keep_up(
     while True:
         began_s = loop.time()
         try:
-            # Before Python 3.13, a failing task group can mark its task as cancelled. So the work
-            # gets a task of its own, to which `await` passes on a real cancellation.
-            attempt = asyncio.ensure_future(work())  # noqa: TID251
-            attempt.set_name(name)
-            return await attempt
+            return await work()
         except Exception as error:
             if _holds(error, fatal):
                 raise

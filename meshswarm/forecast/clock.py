@@ -27,8 +27,6 @@ THREAD_MS = 1
 MAX_FINAL_CALLBACKS = 100_000
 """The number of callbacks that run at most while the tasks of a dead process are cancelled."""
 
-_ONE_CURRENT_TASK = sys.version_info >= (3, 14)
-
 
 class Died(SystemExit):
     """Raised by `EventLoop.begin_io` to end a process in the middle of its work.
@@ -175,10 +173,10 @@ class Clock:
 def _leave_running_loop(successor: EventLoop | None) -> Work:
     """Let the tasks of another loop run in this thread, and return the function that comes back.
 
-    From Python 3.14 on, a thread has one current task for all its loops.
+    A thread has one current task for all its loops.
     """
     outer: Any = events._get_running_loop()
-    task = asyncio.current_task() if _ONE_CURRENT_TASK and outer not in (None, successor) else None
+    task = asyncio.current_task() if outer not in (None, successor) else None
     if task is not None:
         asyncio._leave_task(outer, task)
 

@@ -31,26 +31,15 @@ def extract(archive: tarfile.TarFile, member: tarfile.TarInfo, folder: Path) -> 
         os.link(other, path)
     elif member.isfifo():
         os.mkfifo(path, member.mode & 0o666)
-    else:
-        _write(archive, member, path)
-    return True
-
-
-def _write(archive: tarfile.TarFile, member: tarfile.TarInfo, path: Path) -> None:
-    """Write a folder, or a file with the modes of tarfile's filter `data`.
-
-    That filter came with Python 3.11.4, and Debian 12 has 3.11.2.
-    """
-    if member.isdir():
+    elif member.isdir():
         path.mkdir(member.mode & 0o777 | 0o700, exist_ok=True)
+        with suppress(PermissionError):  # another user owns it
+            os.utime(path, (member.mtime, member.mtime))
     elif member.isreg():
-        archive.makefile(member, str(path))
+        archive.extract(member, folder, filter="data")
     else:
         raise tarfile.TarError(f"{member.name!r} is of an unknown kind")
-    with suppress(PermissionError):  # another user owns it, or the file system has no modes
-        if member.isreg():
-            path.chmod(member.mode & (0o755 if member.mode & 0o100 else 0o644) | 0o600)
-        os.utime(path, (member.mtime, member.mtime))
+    return True
 
 
 def _below(folder: Path, name: str) -> Path:

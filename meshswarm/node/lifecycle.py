@@ -39,7 +39,7 @@ from meshswarm.model.node import NodeRole
 from meshswarm.model.roster import Roster
 from meshswarm.node import heap, systemd
 from meshswarm.node.agent_features import add_agent_features
-from meshswarm.node.collector import IS_INCREMENTAL, collect_by_hand, collect_frozen
+from meshswarm.node.collector import collect_frozen
 from meshswarm.node.datadir import DataDir
 from meshswarm.node.leader_features import leader_parts, serve_features
 from meshswarm.node.leave_request import LeaveRequests
@@ -105,11 +105,7 @@ SPARE_S = 5.0
 """The time that systemd leaves a removed node beyond `STOP_TASKS_S` and `HAND_OVER_S`. If systemd
 killed the node first, tasks would stay behind that nobody stops."""
 
-MEMORY_PARTS = {
-    "collector": collect_by_hand,
-    "thaw": collect_frozen,
-    "heap": heap.return_free_pages,
-}
+MEMORY_PARTS = {"thaw": collect_frozen, "heap": heap.return_free_pages}
 
 
 def run(settings: Settings) -> int:
@@ -219,14 +215,13 @@ def _fence_of(endpoint: Endpoint) -> asyncio.Future[Conflict]:
 
 
 def _start_collector() -> None:
-    """Turn the garbage collector on, unless `collect_by_hand` runs it.
+    """Turn the garbage collector on.
 
     It never checks the objects that exist now, because they live as long as the node.
     """
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLD)
-    if not IS_INCREMENTAL:
-        gc.enable()
+    gc.enable()
 
 
 def _stop_on_signals(roles: RoleWatch) -> None:

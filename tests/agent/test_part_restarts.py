@@ -167,7 +167,7 @@ async def test_a_check_that_the_agent_fails_at_ends_nothing_that_runs(tmp_path: 
 
 
 async def test_a_part_begins_again_if_a_task_fails_while_its_group_waits() -> None:
-    """Before Python 3.13, such a group leaves its task marked as cancelled."""
+    """Such a group cancels its task to wake it, which is no request to end the part."""
     work, left = failing(KeyError("t1"), KeyError("t2"))
 
     async def in_group() -> None:

@@ -61,9 +61,7 @@ def test_a_file_replaces_a_link_and_not_its_target(tmp_path: Path):
 
 
 @pytest.mark.parametrize(("sent", "kept"), [(0o6777, 0o755), (0o477, 0o644), (0o100, 0o700)])
-def test_a_file_keeps_its_time_and_a_safe_mode_without_filters(tmp_path, monkeypatch, sent, kept):
-    monkeypatch.delattr(tarfile.TarFile, "extract")  # it takes no filter before Python 3.11.4
-    monkeypatch.delattr(tarfile.TarInfo, "replace", raising=False)
+def test_a_file_keeps_its_time_and_a_safe_mode(tmp_path, sent, kept):
     packed, member = io.BytesIO(), tarfile.TarInfo("new/file")
     member.mode, member.mtime, member.size, member.uid = sent, 1_000, 3, 4_321
     with tarfile.open(fileobj=packed, mode="w") as archive:

@@ -12,8 +12,7 @@ import subprocess
 
 import pytest
 
-from meshswarm.agent.network import nftables, programs
-from meshswarm.agent.network.netserver import sockets
+from meshswarm.agent.network import nftables
 from meshswarm.agent.runtimes.process import output
 from meshswarm.agent.volumes import folders
 from meshswarm.features.standby.agent import datagrams
@@ -36,9 +35,7 @@ NUMBERS = {
     "sizeof(struct timex) <= 512": 1,
     "AT_FDCWD": folders._AT_FDCWD,
     "RENAME_EXCHANGE": folders._RENAME_EXCHANGE,
-    "CLONE_NEWNET": programs._CLONE_NEWNET,
     "NETLINK_NETFILTER": nftables._NETLINK_NETFILTER,
-    "IP_PKTINFO": sockets.IP_PKTINFO,
     "IP_FREEBIND": datagrams._IP_FREEBIND,
     "FALLOC_FL_KEEP_SIZE": output.FALLOC_FL_KEEP_SIZE,
     "FALLOC_FL_PUNCH_HOLE": output.FALLOC_FL_PUNCH_HOLE,

@@ -19,8 +19,6 @@ from contextlib import suppress
 from multiprocessing import connection, forkserver
 from pathlib import Path
 
-from tools.rig.rig import set_namespace
-
 _FORKS = multiprocessing.get_context("forkserver")
 _FORKS.set_forkserver_preload(["tests.support.preloaded"])
 _LOCK = threading.Lock()
@@ -118,7 +116,7 @@ def _run(
             os.close(descriptor)
     if not network.samefile("/proc/self/ns/net"):
         with network.open("rb") as namespace:
-            set_namespace(namespace.fileno())
+            os.setns(namespace, os.CLONE_NEWNET)
     if prepare is not None:
         prepare()
     os.chdir(folder)

@@ -139,12 +139,8 @@ class Watch:
         """Note now and then what the threads do in a long turn."""
         while True:
             time.sleep(SEEN_AFTER_S / 2)
-            if time.monotonic() - self._began_at > SEEN_AFTER_S and gc.isenabled():
-                # Python 3.11 may collect garbage while it makes an object for another thread's
-                # frame. That thread can then run on and free the frame, which crashes the process.
-                gc.disable()
+            if time.monotonic() - self._began_at > SEEN_AFTER_S:
                 self._seen += _stacks_of_others()
-                gc.enable()
 
     def _note_collection(self, phase: str, _: dict[str, int]) -> None:
         """Note how long the garbage collector takes in this turn."""

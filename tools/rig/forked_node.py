@@ -1,6 +1,5 @@
 """Start a node on a host of the rig by a fork, which saves two seconds of processor time."""
 
-import ctypes
 import multiprocessing
 import os
 import signal
@@ -13,9 +12,6 @@ from functools import partial
 from pathlib import Path
 
 from tests.support.forked import Forked
-from tools.rig.rig import set_namespace
-
-CLONE_NEWNS = 0x20000
 
 
 def fork_node(
@@ -36,10 +32,9 @@ def fork_node(
 
 def _arrive(network: Path, *, has_own_mounts: bool) -> None:
     with network.open("rb") as namespace:
-        set_namespace(namespace.fileno())
+        os.setns(namespace, os.CLONE_NEWNET)
     if has_own_mounts:
-        if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNS):
-            raise OSError(ctypes.get_errno(), "cannot create a mount namespace")
+        os.unshare(os.CLONE_NEWNS)
         subprocess.run(["mount", "--make-rprivate", "/"], check=True)
     os.setsid()
     threading.Thread(target=_end_with_driver, name="driver", daemon=True).start()

@@ -12,7 +12,6 @@ Takes root. A host is entered with `nsenter --net`: `ip netns exec` would hide t
 container engines look for.
 """
 
-import ctypes
 import fcntl
 import itertools
 import json
@@ -35,7 +34,6 @@ NAMESPACES = Path("/run/netns")
 PROGRAMS = ("ip", "iptables", "nsenter", "setpriv", "mount", "umount")
 SWITCH = "switch"
 SUBNET = "10.99.0"
-CLONE_NEWNET = 0x40000000
 CONTROL_GROUPS = Path("/sys/fs/cgroup")
 GONE_S = 10.0
 """How long killed processes may take to be gone."""
@@ -226,11 +224,11 @@ class Rig:
         """This thread, and the threads that it starts meanwhile, are on that host's network."""
         with Path("/proc/thread-self/ns/net").open("rb") as home:
             with (NAMESPACES / self.namespace(host)).open("rb") as there:
-                set_namespace(there.fileno())
+                os.setns(there, os.CLONE_NEWNET)
             try:
                 yield
             finally:
-                set_namespace(home.fileno())
+                os.setns(home, os.CLONE_NEWNET)
 
     # --- the network ------------------------------------------------------------------------------
 
@@ -439,13 +437,6 @@ def _started_at(pid: int) -> str:
         return ""
     state, *rest = stat.rsplit(")", 1)[1].split()
     return "" if state == "Z" else rest[18]
-
-
-def set_namespace(descriptor: int) -> None:
-    """Move this thread into the network namespace that the descriptor names."""
-    libc = ctypes.CDLL(None, use_errno=True)
-    if libc.setns(descriptor, CLONE_NEWNET) != 0:
-        raise OSError(ctypes.get_errno(), "cannot change the network namespace")
 
 
 def _run(*command: str) -> str:

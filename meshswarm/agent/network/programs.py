@@ -1,6 +1,5 @@
 """Run the host's network programs, also in other network namespaces. All calls block."""
 
-import ctypes
 import json
 import os
 import shutil
@@ -12,7 +11,6 @@ from typing import Any
 from meshswarm.network.served import OpenNamespace
 
 TIMEOUT_S = 20.0
-_CLONE_NEWNET = 0x40000000
 
 
 def find(program: str) -> str | None:
@@ -71,10 +69,10 @@ def inside[T](namespace: int | None, work: Callable[[], T]) -> T:
     """
 
     def enter() -> T:
-        libc = ctypes.CDLL(None, use_errno=True)
-        is_new = namespace is None
-        if libc.unshare(_CLONE_NEWNET) if is_new else libc.setns(namespace, _CLONE_NEWNET):
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        if namespace is None:
+            os.unshare(os.CLONE_NEWNET)
+        else:
+            os.setns(namespace, os.CLONE_NEWNET)
         return work()
 
     with ThreadPoolExecutor(1, "namespace") as thread:

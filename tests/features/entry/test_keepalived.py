@@ -1,6 +1,5 @@
 """The real keepalived in a network namespace. Put another version first in PATH to test that."""
 
-import ctypes
 import fcntl
 import os
 import re
@@ -26,7 +25,6 @@ pytestmark = [
     ),
 ]
 
-CLONE_NEWNS = 0x20000
 DUTY = Duty(address="192.0.2.100", source="192.0.2.1")
 
 
@@ -83,7 +81,7 @@ def test_the_priority_follows_whether_the_node_serves(keepalived: Keepalived) ->
 
 def test_it_starts_beside_a_keepalived_of_the_host_that_runs_bfd(keepalived: Keepalived) -> None:
     def work() -> None:
-        assert 0 == ctypes.CDLL(None).unshare(CLONE_NEWNS)
+        os.unshare(os.CLONE_NEWNS)
         programs.run("mount", "--make-rprivate", "/")
         programs.run("mount", "-t", "tmpfs", "none", "/run")
         with Path("/run/bfd.pid").open("w") as file:

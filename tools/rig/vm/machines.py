@@ -22,7 +22,6 @@ from attrs import frozen
 
 from tools.rig import debian
 from tools.rig.debian import CannotRun, call
-from tools.rig.rig import CLONE_NEWNET, set_namespace
 from tools.rig.vm import slow_time
 from tools.rig.vm.image import DISK, INITRD, KERNEL, KEY
 
@@ -158,7 +157,7 @@ def connect(image: Path) -> None:
     """Move this process into the network of the machines that run, or into a new one."""
     if pid := A.pid() or B.pid() or MANAGER.pid():
         with Path(f"/proc/{pid}/ns/net").open("rb") as network:
-            set_namespace(network.fileno())
+            os.setns(network, os.CLONE_NEWNET)
         return
     remove()
     FOLDER.mkdir(mode=0o700)
@@ -168,7 +167,7 @@ def connect(image: Path) -> None:
         shutil.copy(image / name, FOLDER)
     for machine in MACHINES:
         machine.new_disk(image / DISK)
-    debian.unshare(CLONE_NEWNET)
+    debian.unshare(os.CLONE_NEWNET)
     call("ip", "link", "set", "lo", "up")
     call("ip", "link", "add", "bridge", "up", "address", "52:54:00:77:00:01", "type", "bridge")
     call("ip", "address", "add", f"{LAPTOP}/24", "dev", "bridge")

@@ -16,9 +16,6 @@ from meshswarm.model.network import Protocol
 
 log = logging.getLogger(__name__)
 
-IP_PKTINFO = 8
-"""From <linux/in.h>; Python has the name since 3.12."""
-
 BACKLOG = 4_096
 DATAGRAM_BYTES = 65_535
 
@@ -85,7 +82,7 @@ def _listen(
         elif family == socket.AF_INET6:
             listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, True)
         else:
-            listener.setsockopt(socket.IPPROTO_IP, IP_PKTINFO, True)
+            listener.setsockopt(socket.IPPROTO_IP, socket.IP_PKTINFO, True)
         listener.bind((address, port))
         if is_tcp:
             listener.listen(BACKLOG)

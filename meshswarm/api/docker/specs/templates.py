@@ -16,10 +16,9 @@ MAX_TEMPLATE_ACTIONS = 100
 """The most actions in one value of a service."""
 
 _STRING = r'"(?:[^"\\\n]|\\.)*+"|`[^`]*+`'
-# Before Python 3.11.5, `(?:...)*+` keeps what a failed repetition has read; `(?>...)` does not.
 _ACTION = re.compile(
     rf"\{{\{{(?P<before>-\s)?(?:/\*(?s:.*?)\*/\s?|"
-    rf"(?P<body>(?>(?:{_STRING}|(?!\s-\}}\}})[^\"`}}])*)))"
+    rf"(?P<body>(?:{_STRING}|(?!\s-\}}\}})[^\"`}}])*+))"
     r"(?P<after>\s?-)?\}\}"
 )
 _WORD = re.compile(rf"{_STRING}|\||[^\s|]+")
