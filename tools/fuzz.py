@@ -11,7 +11,7 @@ from pathlib import Path
 
 import atheris
 
-with atheris.instrument_imports(include=["meshswarm", "cbor2", "cattrs", "dns", "ruamel", "yaml"]):
+with atheris.instrument_imports(include=["meshswarm", "cbor2", "cattrs", "dns", "yaml"]):
     from tests.fuzz.seeds import seeds
     from tests.fuzz.targets import TARGETS
 

@@ -27,7 +27,7 @@ from meshswarm.model.task import TaskState
 from tests.support.fake_cluster import FakeClient, cluster_of, stack, with_stack, with_task
 
 CONFIG = Path(__file__).parents[2] / "config"
-HEAVY = ("asyncio", "zmq", "docker", "cattrs", "ruamel", "yaml", "rich")
+HEAVY = ("asyncio", "zmq", "docker", "cattrs", "yaml", "rich")
 
 
 ROOT_COMMAND = get_command(app)

@@ -14,8 +14,6 @@ from typing import Any
 
 import yaml
 from attrs import evolve, field, frozen
-lazy from ruamel.yaml import YAML
-lazy from ruamel.yaml.error import MarkedYAMLError, YAMLError
 
 from meshswarm.compose.diagnostics import FileReport, Report
 from meshswarm.compose.source import scalars
@@ -223,6 +221,9 @@ def decode(data: bytes, report: FileReport) -> str | None:
 
 _UNUSABLE = re.compile("[\0\ud800-\udfff]")
 
+_SPACES = "\0 \t\r\n\x85\u2028\u2029"
+"""The characters that end a word. The scanner sees NUL at the end of the text."""
+
 _LOADER = getattr(yaml, "CLoader", yaml.Loader)
 """The loader of libyaml if it is available, because it is ten times as fast."""
 
@@ -230,8 +231,8 @@ _LOADER = getattr(yaml, "CLoader", yaml.Loader)
 def _events(text: str) -> Iterator[Any]:
     """Yield the parser's events for the text.
 
-    If the fast parser fails, the thorough one continues: it reads some forms that the other
-    refuses, and its errors explain more. Their events have the same names and attributes.
+    If libyaml fails, the library's own Python code continues: it reads some forms that libyaml
+    refuses, and its errors explain more.
     """
     count = 0
     try:
@@ -243,15 +244,53 @@ def _events(text: str) -> Iterator[Any]:
 
 def _thorough_events(text: str) -> Iterator[Any]:
     try:
-        yield from YAML(typ="safe", pure=True).parse(text)
-    except MarkedYAMLError as error:
+        yield from yaml.parse(text, Loader=_ThoroughLoader)
+    except yaml.MarkedYAMLError as error:
         mark = error.problem_mark or error.context_mark
         context = f"{error.context}: " if error.context else ""
         line = 0 if mark is None else mark.line + 1
         advice = "; indent with spaces, not with tabs" if "'\\t'" in str(error.problem) else ""
         raise _Broken(line, f"{context}{error.problem}{advice}") from error
-    except YAMLError as error:
+    except yaml.YAMLError as error:
         raise _Broken(0, " ".join(str(error).split())) from error
+
+
+class _ThoroughLoader(yaml.BaseLoader):
+    """Also reads three forms of YAML 1.2 that Compose accepts: `&a.b`, `[::1]` and `[a?b]`."""
+
+    _letters = ""
+    """The characters that the scanner takes for letters at present."""
+
+    def peek(self, index: int = 0) -> str:
+        character: str = super().peek(index)
+        return "x" if character in self._letters else character
+
+    def scan_anchor(self, token_class: type) -> Any:
+        start, length = self.get_mark(), 1
+        while self.peek(length) not in f"{_SPACES},[]{{}}:":
+            length += 1
+        if length == 1:
+            return super().scan_anchor(token_class)  # raises the error
+        name = self.prefix(length)[1:]
+        self.forward(length)
+        return token_class(name, start, self.get_mark())
+
+    def check_value(self) -> bool:
+        return super().check_value() and not self._is_colon_of_text()
+
+    def check_plain(self) -> bool:
+        return super().check_plain() or self._is_colon_of_text()
+
+    def _is_colon_of_text(self) -> bool:
+        """Return whether a text begins with a colon here, which then follows no key."""
+        follows_key = self.flow_level in self.possible_simple_keys
+        return self.peek() == ":" and not follows_key and self.peek(1) not in f"{_SPACES},[]{{}}"
+
+    def scan_plain(self) -> Any:
+        self._letters = "?"
+        token = super().scan_plain()
+        self._letters = ""
+        return token
 
 
 class _Composer:

@@ -53,6 +53,9 @@ def faults(text: str | bytes) -> tuple[str, ...]:
         ("x: &x {a: 1, b: 2}\ny: {<<: *x, b: 3}", {"x": {"a": 1, "b": 2}, "y": {"a": 1, "b": 3}}),
         ("y: {<<: [{a: 1}, {a: 2, b: 2}]}", {"y": {"a": 1, "b": 2}}),
         ("a: &a 1\nb: &a 2\nc: *a", {"a": 1, "b": 2, "c": 2}),
+        ("a: &x.y/z 1\nb: [*x.y/z]", {"a": 1, "b": [1]}),
+        ('a: [::1, x?y, {ip: ::1, "b":2}]', {"a": ["::1", "x?y", {"ip": "::1", "b": 2}]}),
+        ("a: [http://x/?y, z:]", {"a": ["http://x/?y", {"z": None}]}),
         ("yes: 1\n<<: {on: 2}", {"on": 2, "yes": 1}),
     ],
 )
@@ -83,6 +86,7 @@ def test_what_texts_mean(text: str, value: object) -> None:
             "c.yml:2: not YAML: found character '\\t' that cannot start any token; "
             "indent with spaces, not with tabs",
         ),
+        ("a: 1\nb: c: d", "c.yml:2: not YAML: mapping values are not allowed here"),
         (b"a: 1\nb: \xff\n", "c.yml:2: not valid UTF-8: byte 0xff cannot be read"),
     ],
 )

@@ -25,6 +25,9 @@ SUITES = {12: "bookworm", 13: "trixie"}
 PYTHONS = ("3.11", "3.13")
 """The versions of Python in these suites, on which release 0.6 runs."""
 
+EARLIER = ("ruamel.yaml==0.19.1",)
+"""The libraries that release 0.6 needs, and this tree does not."""
+
 TOOLS = {
     "debootstrap": "debootstrap",
     "nft": "nftables",
@@ -107,9 +110,9 @@ def wheels() -> Path:
         bundles.download(folder, [platform.machine()])
         for version in PYTHONS:
             fitting = ("--python-version", version, "--only-binary", ":all:", "--dest", folder)
-            call(sys.executable, "-m", "pip", "download", *fitting, "--requirement", PINS)
+            call(sys.executable, "-m", "pip", "download", *fitting, "--requirement", PINS, *EARLIER)
 
-    return cached("wheels", (*PYTHONS, PINS.read_text(), repr(pinned())), build)
+    return cached("wheels", (*PYTHONS, *EARLIER, PINS.read_text(), repr(pinned())), build)
 
 
 def fresh(release: int) -> Disk:
