@@ -4,6 +4,10 @@ import re
 
 from attrs import evolve, frozen
 
+from meshswarm.control.scheduling.filters import Filter, has_cpus, has_memory
+from meshswarm.control.scheduling.fit import fits
+from meshswarm.control.scheduling.loads import UNOCCUPIED
+from meshswarm.control.scheduling.units import Unit
 from meshswarm.control.services.crash_loops import LOOP_FAILURES, History, history_of
 from meshswarm.control.services.dependencies import unmet
 from meshswarm.control.services.slots import Slot
@@ -151,10 +155,15 @@ def plainly(message: str) -> str:
 
 def _too_large(view: View, spec: TaskSpec) -> str:
     """Return what the task reserves beyond the size of every node; "" if nothing."""
-    wanted, sizes = spec.reservations, [one.description.resources for one in view.servers()]
-    if 0 < (most := max((one.memory_bytes for one in sizes), default=0)) < wanted.memory_bytes:
+    wanted, unit, nodes = spec.reservations, Unit(tasks=(("", spec),)), list(view.servers())
+    sizes = [node.description.resources for node in nodes]
+
+    def refuse_all(check: Filter) -> bool:
+        return not any(fits(unit, node, UNOCCUPIED, [check]) for node in nodes)
+
+    if (most := max((has.memory_bytes for has in sizes), default=0)) and refuse_all(has_memory):
         return f"it needs {size(wanted.memory_bytes)} of memory; the largest node has {size(most)}"
-    if 0 < (most := max((one.nano_cpus for one in sizes), default=0)) < wanted.nano_cpus:
+    if (most := max((has.nano_cpus for has in sizes), default=0)) and refuse_all(has_cpus):
         return f"it needs {wanted.nano_cpus / 1e9:g} cores; the largest node has {most / 1e9:g}"
     return ""
 
