@@ -12,7 +12,7 @@ from meshswarm.control.nodes.drain import tell_leaving
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.beside import next_beside
 from meshswarm.control.scheduling.fit import WITHOUT_COMPANY, fit, fits
-from meshswarm.control.scheduling.followers import tasks_beside, with_followers
+from meshswarm.control.scheduling.followers import sidecar_tasks, with_followers
 from meshswarm.control.scheduling.loads import UNOCCUPIED, part_of
 from meshswarm.control.scheduling.low_disks import cannot_get_image
 from meshswarm.control.scheduling.max_skew import Skew, skew_of
@@ -323,7 +323,7 @@ def _refusals(state: PassState, service: Service, slot: Slot) -> dict[str, tuple
         node = view.nodes[slot.node_id]
         return {node.name: _against(state, service, slot, spec, node, None)}
     home = home_of(state, service, slot.number, spec)
-    spec = spec_to_place(state, spec, name, tasks_beside(view, name, slot.number), home)
+    spec = spec_to_place(state, spec, name, sidecar_tasks(view, name, slot.number), home)
     if home is not None and home.transfer:
         return {}
     if home is not None and home.is_firm:
@@ -370,7 +370,7 @@ def _against(
 ) -> tuple[str, ...]:
     """Return every reason why the node may not take the slot's task."""
     view, name = state.view, service.spec.name
-    own = {*(task.id for task in slot.tasks), *tasks_beside(view, name, slot.number)}
+    own = {*(task.id for task in slot.tasks), *sidecar_tasks(view, name, slot.number)}
     own -= {task.id for task in slot.stopping if task.ending is Reason.PREEMPTED}
     unit, others = single(view, name, spec, [slot.key]), dict[str, list[TaskId]]()
     for task in (one for one in view.tasks_on(node.id) if one.id not in own):

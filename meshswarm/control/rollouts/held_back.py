@@ -2,7 +2,7 @@
 
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.beside import place_beside
-from meshswarm.control.scheduling.followers import anchor_of, tasks_beside
+from meshswarm.control.scheduling.followers import anchor_of, sidecar_tasks
 from meshswarm.control.scheduling.nowhere import why_nowhere
 from meshswarm.control.scheduling.preempt import can_make_room
 from meshswarm.control.services.dependencies import runs_to_its_end
@@ -28,7 +28,7 @@ def why_held_back(state: PassState, service: Service, slot: Slot) -> str:
     if only is None and view.node_pools:
         return ""  # a pool adds a node only for a task that waits
     is_moving = home is not None and bool(home.transfer)
-    own = [*(task.id for task in slot.tasks), *tasks_beside(view, service.spec.name, slot.number)]
+    own = [*(task.id for task in slot.tasks), *sidecar_tasks(view, service.spec.name, slot.number)]
     if not is_moving and can_make_room(state, service, only, without=own):
         return ""
     has_chance = needs_more(new, old) or not why_no_node(state, service, slot, old)
@@ -45,6 +45,6 @@ def why_no_node(
     without, name = frozenset(x.id for x in slot.tasks if x is not beside), service.spec.name
     if spec.anchor_service is not None:
         return place_beside(state, service, slot, spec, without).against
-    without |= frozenset(tasks_beside(state.view, name, slot.number))
+    without |= frozenset(sidecar_tasks(state.view, name, slot.number))
     home = home_of(state, service, slot.number, spec)
     return why_nowhere(state, spec, name, without, only=slot.node_id, home=home, slot=slot.key)

@@ -40,7 +40,7 @@ def followers_of(view: View, name: str) -> Sequence[Service]:
     return tuple(found.values())
 
 
-def tasks_beside(view: View, name: str, slot: int) -> list[TaskId]:
+def sidecar_tasks(view: View, name: str, slot: int) -> list[TaskId]:
     """Return the sidecars' tasks in this slot of the service that have not ended.
 
     The resources that they hold on a node are free for their successors once the slot's next task

@@ -24,7 +24,7 @@ from meshswarm.control.scheduling.filters import (
     suits,
 )
 from meshswarm.control.scheduling.fit import fits
-from meshswarm.control.scheduling.followers import followers_of, tasks_beside
+from meshswarm.control.scheduling.followers import followers_of, sidecar_tasks
 from meshswarm.control.scheduling.loads import Load, Occupied, more_of, with_task
 from meshswarm.control.scheduling.max_skew import skew_of
 from meshswarm.control.scheduling.nowhere import spec_to_place, why_nowhere
@@ -207,7 +207,7 @@ def _groups(
     everyone: list[Waiting] = [*_by_claim(state, waiting), *drafts]
     if followers := followers_of(state.view, service.spec.name):
         for one in everyone:
-            beside = tasks_beside(state.view, service.spec.name, one.slot)
+            beside = sidecar_tasks(state.view, service.spec.name, one.slot)
             stopping.setdefault(one.slot, []).extend(beside)
     may_have_home = bool(
         state.view.held_volumes or followers or group_of(state.view, service)

@@ -1,8 +1,7 @@
 """Find the tasks that must share a node.
 
-A main container starts only with its sidecars. Beyond that, slots share a node if they share a
-volume or belong to one co-located group. `control.ties.finding` defines that relation for specs,
-and a volume group stores it as its services.
+`ties.finding.bonds_of` defines which slots move together, and a volume group stores the result as
+its services. This module finds the tasks that these slots are meant to have.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Set
@@ -15,7 +14,7 @@ from meshswarm.control.services.fallback_spec import fallback_spec
 from meshswarm.control.services.restart import stays_down
 from meshswarm.control.services.slots import Slot, is_halted, slots_of
 from meshswarm.control.standby.wanted import company_of, volumes_in
-from meshswarm.control.ties.finding import bonds_of, partners_of
+from meshswarm.control.ties.finding import bonded, bonds_of, partners_of
 from meshswarm.control.ties.groups import groups_in
 from meshswarm.control.volumes.host_volumes import data_for
 from meshswarm.ids import NodeId
@@ -159,15 +158,12 @@ class Resident:
 
 def residents_with(view: View, node_id: NodeId, volumes: Collection[str]) -> list[Resident]:
     """Return the node's slots that use these volumes, and all that must share a node with them."""
-    residents, groups = list(_residents(view, node_id)), groups_in(view)
-
-    def bonds(one: Resident) -> set[str]:
-        return {*one.volumes, *bonds_of(one.spec, one.slot, groups)}
-
-    going = [one for one in residents if not one.volumes.isdisjoint(volumes)]
-    for known in going:  # the list grows until nothing is joined to it any more
-        going += [one for one in residents if bonds(one) & bonds(known) and one not in going]
-    return going
+    residents = {(x.spec.name, x.slot): x for x in _residents(view, node_id)}
+    groups = groups_in(view)
+    bonds = {slot: bonds_of(x.spec, x.slot, x.volumes, groups) for slot, x in residents.items()}
+    users = [slot for slot, x in residents.items() if not x.volumes.isdisjoint(volumes)]
+    (going,) = bonded(bonds, [users])
+    return [residents[slot] for slot in going]
 
 
 def _residents(view: View, node_id: NodeId) -> Iterator[Resident]:

@@ -148,7 +148,7 @@ def sets_with(view: View, wanted: Wanted) -> list[VolumeSet]:
 
 
 def company_of(view: View, row: VolumeSet) -> tuple[tuple[ServiceSpec, ...], list[VolumeSet]]:
-    """Return the services and groups that must share this group's node, the leading one first."""
+    """Return the services of the group's unit in `units_of`, and its groups, the leader first."""
     unit = next((one for one in wishes_in(view).units if not one.names.isdisjoint(row.names)), None)
     return ((), [row]) if unit is None else (unit.company, sets_with(view, unit))
 

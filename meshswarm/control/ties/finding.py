@@ -1,7 +1,8 @@
 """Define which services must share a node.
 
 The scheduler follows volumes, namespaces and affinities by rules of its own. It places a `Group` as
-one. `units_of` gives the result of both, slot by slot.
+one. `bonds_of` states the result of both, slot by slot: slots with a common bond move together.
+Volume groups (`units_of`) and moves of volumes (`scheduling.units`) are both derived from it.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -106,26 +107,56 @@ def _follows_takeovers(specs: Sequence[ServiceSpec]) -> bool:
     return is_pulled and bool(askers) and all(map(_is_single, askers))
 
 
+def bonds_of(
+    spec: ServiceSpec, slot: str, volumes: Iterable[str], groups: Mapping[str, Group]
+) -> set[str]:
+    """Return the slot's bonds: its volumes, itself, its main container and its co-located group."""
+    bonds = {f"volume:{name}" for name in volumes}
+    bonds |= {f"{name} {slot}" for name in (spec.name, spec.task.anchor_service) if name}
+    if spec.name in groups and groups[spec.name].is_of_host:
+        bonds.add(f"group:{groups[spec.name].names[0]}")
+    return bonds
+
+
+def bonded[Slot: (tuple[str, int], tuple[str, str])](
+    bonds: Mapping[Slot, set[str]], starts: Iterable[Sequence[Slot]]
+) -> Iterator[list[Slot]]:
+    """Yield each start with all slots that share its bonds, directly or through other slots.
+
+    Nearer slots come first. No slot is yielded twice, so a later start may give an empty list.
+    """
+    holders: dict[str, list[Slot]] = {}
+    for slot, own in bonds.items():
+        for bond in own:
+            holders.setdefault(bond, []).append(slot)
+    seen: set[Slot] = set()
+    for start in starts:
+        unit = [slot for slot in start if slot not in seen]
+        seen.update(unit)
+        for slot in unit:  # the list grows until nothing is joined to it any more
+            reached = {other for bond in bonds[slot] for other in holders.pop(bond, ())} - seen
+            unit += sorted(reached)
+            seen |= reached
+        yield unit
+
+
 def units_of(
     specs: Sequence[ServiceSpec], groups: Mapping[str, Group], *, by_affinity: bool = True
 ) -> list[list[tuple[ServiceSpec, int]]]:
-    """Return each list of slots that must share a node. `groups` has the co-located groups."""
-    slots = {f"{spec.name} {slot:05}": (spec, slot) for spec in specs for slot in slots_in(spec)}
-    single = {(_stack_of(one), one.name) for one in specs if by_affinity and _is_single(one)}
-    ties = []
-    for key, (spec, slot) in slots.items():
-        met = [f"volume:{name_for(one, spec.name, str(slot))}" for one in _local_volumes(spec)]
-        met += (f"{one} {1:05}" for one in partners_of(spec) if (_stack_of(spec), one) in single)
-        ties.append(Tie(services=(key, *met, *bonds_of(spec, f"{slot:05}", groups)), reason=""))
-    units = sorted(sorted(one for one in keys if one in slots) for keys, _ in _connected(ties))
-    return [[slots[key] for key in keys] for keys in units]
+    """Return each list of slots that must share a node. `groups` has the co-located groups.
 
-
-def bonds_of(spec: ServiceSpec, slot: str, groups: Mapping[str, Group]) -> Iterator[str]:
-    """Yield keys that the slot shares with its sidecars, its main container and its group."""
-    yield from (f"{name} {slot}" for name in (spec.name, spec.task.anchor_service) if name)
-    if spec.name in groups and groups[spec.name].is_of_host:
-        yield f"group:{groups[spec.name].names[0]}"
+    With `by_affinity`, a required affinity for a single replica of the same stack is a bond too.
+    """
+    named = {spec.name: spec for spec in specs}
+    single = {(_stack_of(x), x.name) for x in specs if by_affinity and _is_single(x)}
+    bonds: dict[tuple[str, int], set[str]] = {}
+    for name, spec in named.items():
+        partners = {f"{x} 1" for x in partners_of(spec) if (_stack_of(spec), x) in single}
+        for slot in slots_in(spec):
+            volumes = (name_for(source, name, str(slot)) for source in _local_volumes(spec))
+            bonds[name, slot] = bonds_of(spec, str(slot), volumes, groups) | partners
+    units = filter(None, bonded(bonds, ([slot] for slot in sorted(bonds))))
+    return [[(named[name], slot) for name, slot in sorted(unit)] for unit in units]
 
 
 def slots_in(spec: ServiceSpec) -> range:
