@@ -11,7 +11,6 @@ from meshswarm.model.task import Reason, Task, TaskState, TaskStatus
 from meshswarm.store.commands import RegisterNode, ReportTasks
 from meshswarm.store.lookups.restored import inherited_labels
 from meshswarm.store.outcome import Effects
-from meshswarm.store.task_rows import altered
 from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown, ReportSymptoms
 from meshswarm.store.transaction import Transaction
 
@@ -87,7 +86,7 @@ def _doubt_tasks(transaction: Transaction, node: Node) -> None:
     for task in transaction.view.tasks_on(node.id):
         if task.status.state is TaskState.RUNNING:
             status = evolve(task.status, reason=Reason.RUNTIME_UNAVAILABLE, message=message)
-            transaction.put_task(altered(task, status=status, version=version))
+            transaction.put_task(evolve(task, status=status, version=version))
 
 
 def _events_after(node: Node, low_disk: str, now_ms: int) -> tuple[NodeEvent, ...]:
@@ -153,7 +152,7 @@ def report_tasks(transaction: Transaction, command: ReportTasks) -> Effects:
             continue
         status = _forward(task, report.status)
         if status != task.status:
-            rows[task.id] = altered(task, status=status, version=version)
+            rows[task.id] = evolve(task, status=status, version=version)
     if len(rows) < MANY:
         for row in rows.values():
             transaction.put_task(row)

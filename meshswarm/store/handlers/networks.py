@@ -13,7 +13,6 @@ from meshswarm.model.network import Network
 from meshswarm.model.task import Task
 from meshswarm.store.lookups.standby import follower_addresses
 from meshswarm.store.outcome import Effects
-from meshswarm.store.task_rows import altered
 from meshswarm.store.topics.networks import ForgetNetwork, NumberNode, PutNetwork
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
@@ -74,7 +73,7 @@ class Addressing:
         has_key = bool(view.nodes[task.node_id].description.wire.public_key)
         rows = (row for row in named if row and (has_key or not row.encrypted))
         found = {row.name: address for row in rows if (address := self._take(row, task))}
-        return altered(task, addresses=found) if found else task
+        return evolve(task, addresses=found) if found else task
 
     def _take(self, network: Network, task: Task) -> str | None:
         given = self._given.setdefault(network.name, {})

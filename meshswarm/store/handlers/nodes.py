@@ -16,7 +16,6 @@ from meshswarm.store.handlers.volumes import forget_node_volumes
 from meshswarm.store.lookups.last_words import next_to_go
 from meshswarm.store.lookups.standby_prospects import sets_keeping
 from meshswarm.store.outcome import Effects
-from meshswarm.store.task_rows import altered
 from meshswarm.store.topics.last_words import KeepLastWords
 from meshswarm.store.topics.nodes import ForgetNode, RecordNodeEvent, SetAilments
 from meshswarm.store.transaction import Transaction
@@ -57,7 +56,7 @@ def move_tasks(transaction: Transaction, command: MoveTasks) -> Effects:
     view, version = transaction.view, Version(transaction.view.index)
     rows = (view.tasks.get(task_id) for task_id in dict.fromkeys(command.task_ids))
     moved = [
-        altered(task, leaves=command.leaves, version=version)
+        evolve(task, leaves=command.leaves, version=version)
         for task in rows
         if task is not None
         and task.is_live

@@ -21,7 +21,6 @@ from meshswarm.store.commands import (
 )
 from meshswarm.store.handlers.networks import Addressing
 from meshswarm.store.outcome import Effects
-from meshswarm.store.task_rows import altered
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import View
 
@@ -218,7 +217,7 @@ def _desired(view: View, command: SetDesired) -> Task:
     if command.desired <= task.desired:
         raise Conflict(f"task {task.id} is desired {task.desired.label} already")
     if task.grace_s is not None and view.clock_ms > task.grace_until_ms:
-        task = altered(task, grace_s=None)
+        task = evolve(task, grace_s=None)
     ending = task.ending if command.reason is Reason.NONE else command.reason
     status, is_live = task.status, command.desired <= DesiredState.RUNNING
     is_unplaced = task.node_id is None and status.started_at_ms is None
@@ -230,7 +229,7 @@ def _desired(view: View, command: SetDesired) -> Task:
             since_ms=view.clock_ms,
         )
     version = Version(view.index)
-    return altered(task, desired=command.desired, ending=ending, status=status, version=version)
+    return evolve(task, desired=command.desired, ending=ending, status=status, version=version)
 
 
 def lose_task(transaction: Transaction, command: LoseTask) -> Effects:

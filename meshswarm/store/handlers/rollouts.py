@@ -32,7 +32,6 @@ from meshswarm.store.lookups.vitals import observation_of
 from meshswarm.store.outcome import Effects
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.revisions import put_revision
-from meshswarm.store.task_rows import altered
 from meshswarm.store.topics.vitals import JudgeRollout, Observe
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table
@@ -110,7 +109,7 @@ def _give_tasks(
     version = Version(view.index)
     rows = (view.tasks[task_id] for task_id in view.tasks_by_service.get(service.id, ()))
     given = [
-        altered(task, revision=number, version=version)
+        evolve(task, revision=number, version=version)
         for task in rows
         if task.revision == service.revision and not task.status.state.is_terminal
     ]
