@@ -15,7 +15,6 @@ from meshswarm.cluster.change_feed import Watch
 from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.control.decide import DECISIVE, Decision, decide
 from meshswarm.control.nodes.events import leads, node_events
-from meshswarm.control.pacing import Pacing, is_light
 from meshswarm.control.pass_cache import Kept
 from meshswarm.control.scheduling.rebalance import Rounds
 from meshswarm.errors import Unavailable
@@ -51,8 +50,16 @@ REST_MAX_S = 2.0
 COMPLAIN_S = 10.0
 """The time between two log lines about batches that were not committed."""
 
+MAX_LIGHT = 2_000
+"""How many tasks a cluster may have for passes on the event loop."""
+
 
 Decide = Callable[..., Decision]
+
+
+def is_light(view: View) -> bool:
+    """Return whether a pass is short enough for the event loop. A longer one runs in a thread."""
+    return len(view.tasks) <= MAX_LIGHT
 
 
 class ControlLoop:
@@ -86,7 +93,6 @@ class ControlLoop:
         self._decide: Decide = decide
         self._look_again_s = LOOK_AGAIN_S
         self._kept = Kept()
-        self._pacing = Pacing()
         self._complained_at = -COMPLAIN_S
         self._took_s = 0.0
         self._settings = settings
@@ -205,7 +211,6 @@ class ControlLoop:
                 self._complain(len(batch.commands), error)
                 return None, RETRY_S
             self._recorded_in = term
-            self._pacing.note(decision.commands)
         pause_s = self._look_again_s
         if decision.wake_at_ms is not None and (decision.commands or decision.wake_at_ms > now_ms):
             pause_s = min(pause_s, max(0.0, (decision.wake_at_ms - now_ms) / 1_000))
@@ -246,11 +251,10 @@ class ControlLoop:
     async def _rest(self) -> None:
         """Rest after a long pass for as long as the pass took.
 
-        The rest continues until the event loop has finished the resulting work, and most tasks that
-        were just placed have been reported. A manager that places tasks faster than it can serve
-        the agents would fall silent itself.
+        The rest continues until the event loop has finished the resulting work. A manager that
+        places tasks faster than it can serve the agents would fall silent itself.
         """
-        if self._took_s < LONG_S and not self._is_ahead():
+        if self._took_s < LONG_S:
             return
         now = asyncio.get_running_loop().time
         began = now()
@@ -259,13 +263,9 @@ class ControlLoop:
             asleep = now()
             await asyncio.sleep(wait_s)
             late_s = now() - asleep - wait_s
-            is_busy = late_s >= LATE_S or self._is_ahead()
-            if not is_busy or now() - began >= REST_MAX_S:
+            if late_s < LATE_S or now() - began >= REST_MAX_S:
                 return
             wait_s = LATE_S
-
-    def _is_ahead(self) -> bool:
-        return self._pacing.is_ahead(self._driver.feed.view, self._proposals.log_time_ms())
 
     async def _sleep(self, watch: Watch, pause_s: float) -> None:
         try:

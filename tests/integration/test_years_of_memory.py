@@ -37,7 +37,6 @@ BOUNDED = {
     "LogKeeper._kept": "KEPT_TASKS",
     "MemoryWatch._listed": "the processes of the host",
     "MemoryWatch._settled": "the processes of the host",
-    "Pacing._given": "MAX_UNHEARD",
     "ProcessHost._sessions": "the processes of the host",
     "RaftLog._entries": "trailing_entries",
     "Watch._keys": "MAX_KEYS",
