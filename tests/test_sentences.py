@@ -176,6 +176,7 @@ def test_text_codes_keep_the_values_that_releases_have_stored():
         "FIELDS_CHANGED": "changed ",
         "ENGINE_SILENT": "its Docker engine does not answer",
         "ENGINE_STOPPED": "the Docker engine stopped ",
+        "UNKNOWN_TABLE": "no table ",
         "UNKNOWN_METHOD": "`{name:.100}`",
         "WEBHOOK_ANSWERED": "the webhook answered {status}",
         "NO_CONNECTION": "no connection to {name}: ",

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 
 from meshswarm.errors import Conflict, Invalid
+from meshswarm.formats.text_codes import UNKNOWN_TABLE
 from meshswarm.store.tables import Table
 lazy from meshswarm.store.news import NEWS
 lazy from meshswarm.store.versions import UPGRADE_FIRST
@@ -29,7 +30,7 @@ class KnownTables:
         not its cause, and `Conflict` if the managers lack a table of release 0.6."""
         if NEWS.tables - self._unknown:
             self._unknown |= NEWS.tables
-        elif error.message.startswith("no table"):
+        elif error.message.startswith(UNKNOWN_TABLE):
             raise Conflict(f"the managers run a release before 0.6: {UPGRADE_FIRST}") from error
         else:
             raise error

@@ -46,6 +46,9 @@ FIELDS_CHANGED = "changed "
 # Parts of the errors of a build, a mesh call, a webhook and a pool's provider.
 ENGINE_SILENT = "its Docker engine does not answer"
 ENGINE_STOPPED = "the Docker engine stopped "
+UNKNOWN_TABLE = "no table "
+"""Begins a manager's refusal of a table that its release lacks."""
+
 UNKNOWN_METHOD = "`{name:.100}`"
 WEBHOOK_ANSWERED = "the webhook answered {status}"
 NO_CONNECTION = "no connection to {name}: "

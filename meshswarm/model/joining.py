@@ -22,6 +22,8 @@ class JoinRequest:
     name: str
     address: str = ""
     is_witness: bool = False
+    version: str = ""
+    """The host's version of meshswarm. Releases before 0.7 do not send it."""
 
 
 @frozen(kw_only=True)

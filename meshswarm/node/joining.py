@@ -6,6 +6,7 @@ import math
 import time
 from pathlib import Path
 
+from meshswarm import __version__
 from meshswarm.cluster.members.join_token import JoinToken
 from meshswarm.errors import NO_QUORUM, Denied, KeyRefused, MeshswarmError, Unavailable
 from meshswarm.formats import codec
@@ -64,7 +65,12 @@ def ask_to_join(
     :raises MeshswarmError: the refusal, or `Unavailable` if no manager answers in time.
     """
     request = JoinRequest(
-        token_id=token.id, secret=token.secret, name=name, address=address, is_witness=is_witness
+        token_id=token.id,
+        secret=token.secret,
+        name=name,
+        address=address,
+        is_witness=is_witness,
+        version=__version__,
     )
     return asyncio.run(_ask(token, pair, request, patience_s))
 

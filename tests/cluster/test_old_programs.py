@@ -3,13 +3,16 @@
 import pytest
 
 from meshswarm.client import connected
+from meshswarm.cluster.members.join_token import JoinToken
 from meshswarm.errors import Conflict, Denied
 from meshswarm.formats import codec
 from meshswarm.mesh import keys
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import Lane, Peer, PeerRole
 from meshswarm.mesh.requests import Reply
+from meshswarm.model.joining import JoinRequest
 from meshswarm.model.node import NodeDescription, NodeRole
+from meshswarm.node import joining
 from meshswarm.node.start import refuse_old_managers
 from meshswarm.store.assignments import SessionHello
 from meshswarm.store.commands import RegisterNode, encode_command
@@ -103,3 +106,20 @@ async def test_a_client_before_0_6_is_told_to_upgrade(tmp_path, call, body):
             with pytest.raises(Denied, match="upgrade meshswarm on this machine"):
                 await client.call(Lane.DATA, call, of_0_5)
             assert (await client.call(Lane.DATA, call, of_0_5 | {"knows_problems": True})).payloads
+
+
+async def test_a_host_of_an_earlier_release_joins_only_as_a_worker(tmp_path):
+    async with managers(tmp_path, 1) as cluster:
+        leader = await cluster.leads()
+
+        async def join(role):
+            token = JoinToken.new([leader.peer])
+            await leader.propose(token.command(role))
+            request = JoinRequest(
+                token_id=token.id, secret=token.secret, name="new", address="127.0.0.1:1"
+            )
+            return await joining._ask(token, keys.generate(), request, PATIENCE_S)
+
+        with pytest.raises(Denied, match="new runs an earlier release"):
+            await join(NodeRole.MANAGER)
+        assert (await join(NodeRole.WORKER)).roster.role is NodeRole.WORKER

@@ -10,6 +10,7 @@ from typing import Any, get_args
 import pytest
 from attrs import evolve, frozen
 
+from meshswarm import __version__
 from meshswarm.cli.contexts.old_state import OldState
 from meshswarm.client import Client, connected
 from meshswarm.cluster.agents.sessions import HEARD, REMOVAL
@@ -375,7 +376,9 @@ async def test_a_client_asks_another_manager_if_one_does_not_know_it_yet(tmp_pat
 
 async def join(token: JoinToken) -> None:
     """Ask to join, as `meshswarm node join` does."""
-    request = JoinRequest(token_id=token.id, secret=token.secret, name="late", address="late:1")
+    request = JoinRequest(
+        token_id=token.id, secret=token.secret, name="late", address="late:1", version=__version__
+    )
     await joining._ask(token, keys.generate(), request, PATIENCE_S)
 
 

@@ -9,7 +9,7 @@ from attrs import evolve
 
 from meshswarm.calls import known_tables
 from meshswarm.calls.known_tables import KnownTables
-from meshswarm.errors import Invalid, Unavailable
+from meshswarm.errors import Conflict, Invalid, Unavailable
 from meshswarm.formats.codec import stored_name
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.task import DesiredState, Reason, TaskState, TaskStatus
@@ -118,6 +118,8 @@ def test_a_client_asks_for_the_tables_of_the_release_before_if_it_is_refused(mon
     assert tables.asked(())["tables"] == [table.value for table in Table if table is not Table.JOBS]
     with pytest.raises(Invalid):
         tables.forgo_new(refusal)
+    with pytest.raises(Conflict, match=r"before 0\.6: first install meshswarm 0\.6\.0"):
+        tables.forgo_new(Invalid("no table 'cluster_defaults'; there are nodes"))
 
 
 @pytest.mark.parametrize(

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 import pytest
 from attrs import evolve, frozen
 
+from meshswarm import __version__
 from meshswarm import settings as settings_file
 from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.cluster.members.join_token import JoinToken
@@ -295,7 +296,11 @@ class JoiningWorld(World):
     async def join(self, name: str, token: JoinToken) -> None:
         """Let a host join as `meshswarm node join` does, and start its node."""
         request = JoinRequest(
-            token_id=token.id, secret=token.secret, name=name, address=f"{name}:1"
+            version=__version__,
+            token_id=token.id,
+            secret=token.secret,
+            name=name,
+            address=f"{name}:1",
         )
         answer = await self._ask(name, token.managers, request)
         self.trace.log("join", f"{name} is a {answer.roster.role.value}")

@@ -23,6 +23,7 @@ from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeRole
 from meshswarm.settings import PeerRow
 from meshswarm.store.lookups.networks import pool_of
+from meshswarm.store.versions import too_old
 from meshswarm.store.view import Table
 
 TOKEN_S = 900.0
@@ -167,6 +168,7 @@ def plan_node(
     if not facts.is_active and all(checks.is_newer(one, job.goal) for one in versions):
         later = " and ".join(versions)
         reasons.append(f"the managers run {later}: upgrade meshswarm on this machine first")
+    reasons += filter(None, (too_old("a manager", version) for version in versions))
     managers = [one.address for one in leading]
     reached = host.reached(managers)
     if not reached:

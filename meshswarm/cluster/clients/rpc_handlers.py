@@ -17,6 +17,7 @@ from meshswarm.cluster.consensus.proposals import FORWARD, HAND_OVER, READ_INDEX
 from meshswarm.cluster.keys.secret_encryption import SecretEncryption
 from meshswarm.errors import Denied, Invalid, Unavailable
 from meshswarm.formats import codec
+from meshswarm.formats.text_codes import UNKNOWN_TABLE
 from meshswarm.ids import NodeId
 from meshswarm.mesh.batching import Batching
 from meshswarm.mesh.endpoint import Endpoint
@@ -402,7 +403,7 @@ def _keys(body: object) -> set[Key]:
 def _table(name: object) -> Table:
     table = _TABLES.get(name) if isinstance(name, str) else None
     if table is None:
-        raise Invalid(f"no table {name!r:.100}; there are {', '.join(sorted(_TABLES))}")
+        raise Invalid(f"{UNKNOWN_TABLE}{name!r:.100}; there are {', '.join(sorted(_TABLES))}")
     return table
 
 

@@ -23,6 +23,7 @@ from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeRole
 from meshswarm.model.roster import Roster
 from meshswarm.store.topics.members import JoinCluster, NewMember
+from meshswarm.store.versions import managers_know
 from meshswarm.store.view import View
 
 log = logging.getLogger("meshswarm.cluster")
@@ -105,6 +106,12 @@ class Joining:
             raise Invalid(
                 "a witness is a manager, and this token is for workers",
                 hint="`meshswarm cluster token create --manager` prints the right one",
+            )
+        if token.role is NodeRole.MANAGER and not asked.version and managers_know(view, (0, 7)):
+            # It would vote before it registers. An old worker is refused when it registers.
+            raise Denied(
+                f"{asked.name} runs an earlier release, which cannot read the managers' log",
+                hint="upgrade meshswarm on this host, and join again",
             )
         member = NewMember(
             id=request.peer.id,

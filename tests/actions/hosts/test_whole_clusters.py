@@ -239,6 +239,8 @@ def test_a_cluster_before_0_6_is_refused_before_anything_stops():
     with pytest.raises(Conflict, match=r"a runs meshswarm 0\.5\.13.*install meshswarm 0\.6\.0"):
         cluster.upgrade()
     assert [] == cluster.restarted
+    with pytest.raises(Conflict, match=r"a manager runs meshswarm 0\.5\.13"):
+        add(cluster, servers(hostname="new")[0])
 
 
 def test_an_install_does_not_replace_a_running_node_before_0_6():
