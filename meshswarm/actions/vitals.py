@@ -1,9 +1,6 @@
 """Ask a manager for the requests of services."""
 
-from contextlib import suppress
-
 from meshswarm.client import Client
-from meshswarm.errors import Denied, NotFound
 from meshswarm.formats import codec
 from meshswarm.ids import ServiceId
 from meshswarm.mesh.peers import Lane
@@ -14,11 +11,10 @@ from meshswarm.store.view import View
 
 async def requests_now(client: Client, view: View) -> dict[ServiceId, Requests]:
     """Return the requests of each service for which they are known."""
-    if ENTRY in view.service_ids:
-        with suppress(NotFound, Denied):  # a manager of release 0.4 counts nothing
-            reply = await client.call(Lane.DATA, NOW, None)
-            return codec.decode(b"".join(reply.payloads), dict[ServiceId, Requests], lenient=True)
-    return {}
+    if ENTRY not in view.service_ids:
+        return {}
+    reply = await client.call(Lane.DATA, NOW, None)
+    return codec.decode(b"".join(reply.payloads), dict[ServiceId, Requests], lenient=True)
 
 
 def requests_row(requests: Requests | None) -> dict[str, object]:

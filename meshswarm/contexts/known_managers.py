@@ -14,11 +14,10 @@ from pathlib import Path
 from attrs import evolve, frozen
 
 from meshswarm.actions.user_folders import state_home
-from meshswarm.client import Client, connected, manager_peers
+from meshswarm.client import Client, manager_peers
 from meshswarm.errors import MeshswarmError
 from meshswarm.formats import codec
 from meshswarm.ids import ClusterId
-from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.links import Link
 from meshswarm.mesh.peers import Lane, Peer
 from meshswarm.model.roster import KnownManager, Roster
@@ -61,19 +60,10 @@ class _Clients:
 async def connected_to_present(
     cluster_id: ClusterId, connect: Connect, managers: Sequence[Peer], route: Route = str
 ) -> AsyncIterator[Client]:
-    """Yield a client of the managers that `present_managers` returns."""
+    """Yield a client of the cluster's present managers. Those of the context come first."""
     async with AsyncExitStack() as stack:
         clients = _Clients(connect, stack)
         yield await clients.of(await _present(cluster_id, clients, managers, route))
-
-
-async def present_managers(
-    cluster_id: ClusterId, pair: KeyPair, name: str, managers: Sequence[Peer], route: Route = str
-) -> list[Peer]:
-    """Return the present managers of the cluster. Those that the context names come first."""
-    async with AsyncExitStack() as stack:
-        clients = _Clients(lambda peers: connected(pair, name=name, managers=peers), stack)
-        return await _present(cluster_id, clients, managers, route)
 
 
 async def _present(

@@ -7,9 +7,9 @@ resources, or other commands may fill the pass.
 from collections.abc import Callable, Set
 
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.services.dependencies import dependents_of
 from meshswarm.control.visits import services_promised
 from meshswarm.ids import ServiceId, TaskId
+from meshswarm.store.lookups.replacements import dependents_of
 from meshswarm.store.view import Key, Table
 
 Attempt = Callable[[Set[TaskId] | None, Set[ServiceId], bool], PassState]

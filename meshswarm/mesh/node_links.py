@@ -9,8 +9,7 @@ from contextlib import AbstractAsyncContextManager, suppress
 
 from attrs import frozen
 
-from meshswarm.errors import NotFound, Unavailable
-from meshswarm.formats.text_codes import UNKNOWN_METHOD
+from meshswarm.errors import Unavailable
 from meshswarm.ids import NodeId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.links import Link
@@ -63,11 +62,6 @@ async def reach(managers: Sequence[Link], node_id: NodeId) -> NodeLink:
             reply = await link.call(Lane.CONTROL, WAY, node_id, timeout_s=WAY_TIMEOUT_S)
         except Unavailable as error:
             failure = error.message
-            continue
-        except NotFound as error:
-            if UNKNOWN_METHOD.format(name=WAY) not in error.message:  # release 0.2 lacks it
-                raise
-            failure = failure or f"{link.peer.name} still runs an earlier release: upgrade it"
             continue
         server = next((one for one in managers if one.peer.id == reply.body), link)
         with suppress(Unavailable):

@@ -30,7 +30,7 @@ _USUAL_URLS = {
 """The hosts and paths by which chats are recognised. The first match decides."""
 
 _PAYLOAD = "#payload="
-"""Names the payload at the end of a stored URL. Release 0.3 ignores it, as any fragment."""
+"""Names the payload at the end of a stored URL."""
 
 
 @frozen(kw_only=True)

@@ -156,7 +156,7 @@ class Wire:
     """How other nodes send traffic to a node's tasks, as its agent reports it."""
 
     address: str = ""
-    """The host's IPv4 address; empty if it has none, or runs an earlier release."""
+    """The host's IPv4 address; empty if it has none."""
     pool: str = ""
     """The node's setting `network.pool`."""
     mtu: int = field(default=0, validator=and_(ge(0), le(65_535)))

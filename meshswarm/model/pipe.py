@@ -67,7 +67,3 @@ class PipeRequest:
         what, given = needs.get(self.kind, ("path", self.path))
         if not given and self.kind is not PipeKind.ONE_OFF:
             raise ValueError(f"a pipe to {self.kind.value} needs a {what}")
-
-
-PipeWish = PipeRequest
-"""The name that programs for release 0.1 import."""

@@ -1,6 +1,6 @@
 """Keep a client `root@NAME` for each manager, and revoke those of former managers.
 
-These are ordinary clients, so managers of earlier releases accept them too.
+These are ordinary clients.
 """
 
 import asyncio

@@ -213,8 +213,6 @@ def test_a_pushed_image_that_was_built_again_is_announced(cluster, copy, warns):
     [
         (EngineCopy(id=id_of(2)), True),
         (EngineCopy(id=id_of(2), containers=("abc",)), False),
-        (EngineCopy(created_ms=LATER_MS), True),
-        (EngineCopy(created_ms=1), False),
     ],
 )
 def test_an_image_that_was_built_again_on_a_tasks_node_is_announced(cluster, copy, warns):

@@ -48,8 +48,8 @@ def check_cluster(facts: ClusterFacts) -> Iterator[Finding]:
 def _passes(facts: ClusterFacts, view: View) -> Iterator[Finding]:
     """Yield what holds if a check has found no problem."""
     if (leader := leader_of(facts.answers)) is not None:
-        managers = len(leader.voters)  # 0 if an older manager leads
-        margin = f"; {(managers - 1) // 2} of {managers} managers may fail" if managers else ""
+        managers = len(leader.voters)
+        margin = f"; {(managers - 1) // 2} of {managers} managers may fail"
         yield ok("quorum", f"{leader.name} leads{margin}")
     yield ok("clock", f"the clocks of {count(len(clocks_of(facts)), 'host')} agree")
     if facts.nodes is not None:

@@ -110,7 +110,8 @@ def _outdated_tasks(view: View, spec: ServiceSpec, engines: Engines) -> Iterator
     nodes = {
         view.nodes[task.node_id].name
         for task in running_tasks(view, spec)
-        if task.node_id in copies and not _runs(task, copies[task.node_id])
+        if task.node_id in copies
+        and not task.status.runtime_id.startswith(copies[task.node_id].containers)
     }
     if nodes:
         yield (
@@ -118,12 +119,6 @@ def _outdated_tasks(view: View, spec: ServiceSpec, engines: Engines) -> Iterator
             "have the earlier image, and each new task there gets the new one; to replace all: "
             f"`meshswarm image push {name} --from {min(nodes)}`, then deploy again"
         )
-
-
-def _runs(task: Task, copy: EngineCopy) -> bool:
-    if not copy.id:  # the agent is of release 0.3
-        return copy.created_ms <= (task.status.started_at_ms or task.status.since_ms)
-    return task.status.runtime_id.startswith(copy.containers)
 
 
 def _shared_build(view: View, spec: ServiceSpec, image: Image) -> Iterator[str]:

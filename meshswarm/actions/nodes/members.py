@@ -191,7 +191,7 @@ async def refuse_unreached(client: Client, view: View, nodes: Mapping[str, NodeI
 async def _unreached(client: Client, node_id: NodeId) -> list[tuple[str, str]]:
     """Return the managers that do not reach a node at its address, with their reasons.
 
-    Managers that do not answer, or are of an earlier release, are left out.
+    Managers that do not answer are left out.
     """
 
     async def ask(link: Link) -> tuple[str, str] | None:

@@ -9,12 +9,12 @@ from meshswarm.actions.stacks.waiting_tasks import start_ended
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S
 from meshswarm.client import Client
-from meshswarm.control.services.dependencies import dependents_of
 from meshswarm.errors import Conflict
 from meshswarm.formats.wording import listed
 from meshswarm.model.service import Service
 from meshswarm.model.task import Reason
 from meshswarm.store.commands import Command, PutService, SetGrace
+from meshswarm.store.lookups.replacements import dependents_of
 from meshswarm.store.lookups.stopped import is_stopped, started, stopped
 from meshswarm.store.lookups.volumes import running_spec
 from meshswarm.store.view import Table, View

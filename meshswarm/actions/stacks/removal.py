@@ -9,7 +9,6 @@ from meshswarm.actions.services import verbs
 from meshswarm.actions.volumes.sights import sights_of
 from meshswarm.actions.volumes.survey import remove, survey
 from meshswarm.client import Client
-from meshswarm.control.services.dependencies import dependents_of
 from meshswarm.control.ties.groups import specs_in
 from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.errors import Conflict, Unavailable
@@ -20,6 +19,7 @@ from meshswarm.model.volume_transfer import ASIDE, staged_name
 from meshswarm.store.lookups.backups import is_trial, restores_under_way
 from meshswarm.store.lookups.disks import TABLES, Needs, can_mean, held_on
 from meshswarm.store.lookups.owners import VOLUME, Owners
+from meshswarm.store.lookups.replacements import dependents_of
 from meshswarm.store.lookups.stack_revisions import revisions_of
 from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.view import Table, View

@@ -94,6 +94,3 @@ def better_leaders(view: View, leader: NodeId) -> list[NodeId]:
         return []
     managers = (node for node in view.servers() if node.role is NodeRole.MANAGER)
     return [node.id for node in managers if node.state is NodeState.READY and not node.ailments]
-
-
-LEAST_WITNESSES = LEAST_OBSERVERS  # the name up to release 0.5

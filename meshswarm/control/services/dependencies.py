@@ -19,7 +19,7 @@ from meshswarm.model.job import RunPhase
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import RestartCondition, Service
 from meshswarm.model.task import Health, Reason, TaskState
-from meshswarm.store.lookups.replacements import dependents_of as dependents_of
+from meshswarm.store.lookups.replacements import dependents_of
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.view import View
 

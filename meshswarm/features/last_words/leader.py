@@ -1,7 +1,6 @@
 """Read the end of each failed task's log from its agent, and propose it.
 
-The leader asks, as a client would. So agents of earlier releases take part, and one place limits
-how much a crash loop adds to the Raft log.
+The leader asks, as a client would. So one place limits how much a crash loop adds to the Raft log.
 """
 
 import asyncio

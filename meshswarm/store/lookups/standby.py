@@ -76,11 +76,6 @@ def is_switching(row: VolumeSet) -> bool:
     return row.takeover is not None or (bool(row.base) and row.started_epoch < row.epoch)
 
 
-def just_arrived(view: View) -> list[VolumeSet]:
-    """Return the groups whose takeover has ended, and whose primary has yet to set up the data."""
-    return [row for row in sorted_sets(view) if row.takeover is None and is_switching(row)]
-
-
 def copied_ms(row: VolumeSet, snapshot: str) -> int:
     """Return when the present primary took this snapshot, by its wall clock; 0 if another did."""
     revision, _, taken_ms = order_of(snapshot)

@@ -1,9 +1,10 @@
 """Commands learn of new managers, whichever of the old ones are gone."""
 
 import socket
+from contextlib import AsyncExitStack
 
+from meshswarm.client import connected
 from meshswarm.contexts import known_managers
-from meshswarm.contexts.known_managers import present_managers
 from meshswarm.mesh import keys
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.roster import KnownManager
@@ -40,6 +41,15 @@ async def test_the_context_is_asked_again_if_no_remembered_manager_answers(monke
 
     monkeypatch.setattr(known_managers, "_ask", ask)
     for expected in ("old", "new"):
-        found = await known_managers.present_managers("restored", None, "me", context)
+        found = await present_managers("restored", None, "me", context)
         assert [peer.name for peer in found] == [expected]
         known_managers.doubt_managers()
+
+
+async def present_managers(cluster_id, pair, name, context):
+    """Return the managers of which `connected_to_present` would make its client."""
+    async with AsyncExitStack() as stack:
+        clients = known_managers._Clients(
+            lambda peers: connected(pair, name=name, managers=peers), stack
+        )
+        return await known_managers._present(cluster_id, clients, context, str)

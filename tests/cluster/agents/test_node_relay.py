@@ -7,7 +7,6 @@ from types import SimpleNamespace
 import pytest
 from attrs import evolve
 
-from meshswarm import __version__
 from meshswarm.cluster.agents.node_method import NodeMethod
 from meshswarm.cluster.agents.relay import NodeRelay, Relay
 from meshswarm.errors import Conflict, Denied, NotFound, Unavailable
@@ -19,7 +18,6 @@ from meshswarm.mesh.peers import Lane, PeerRole
 from meshswarm.mesh.requests import Chunk, Reply
 from meshswarm.model.access import AccessRole, Need
 from meshswarm.model.disk_use import REMOVE_METHOD
-from meshswarm.model.node import NodeDescription
 from meshswarm.store.view import View, build_view
 from tests.mesh.meeting import accepted_in_full, peer_of
 from tests.support.builders import node, service, task
@@ -60,21 +58,15 @@ async def count(_request):
 
 
 @asynccontextmanager
-async def cluster(earlier=(), *, has_restarted=False, has_leader=True):
+async def cluster(*, has_restarted=False, has_leader=True):
     """Yield the links of worker w1 to m1 and m2, and the id of worker w2, which m2 serves.
 
-    The managers in `earlier` run release 0.2, which has no relay. A
-    manager that `has_restarted` has not applied its log yet.
+    A manager that `has_restarted` has not applied its log yet.
     """
     pairs = {name: keys.generate() for name in ("m1", "m2", "w1", "w2")}
     roles = {"m": PeerRole.MANAGER, "w": PeerRole.WORKER}
     peers = {name: peer_of(pair, name, roles[name[0]]) for name, pair in pairs.items()}
-    versions = {"w2": __version__} | dict.fromkeys(earlier, "0.2.0")
-    nodes = [
-        evolve(node(name), id=peers[name].id, description=NodeDescription(meshswarm_version=one))
-        for name, one in versions.items()
-    ]
-    view = build_view(View(), nodes=nodes)
+    view = build_view(View(), nodes=[evolve(node("w2"), id=peers["w2"].id)])
     views = dict.fromkeys(("m1", "m2"), View() if has_restarted else view)
 
     async def catch_up(name):
@@ -92,15 +84,14 @@ async def cluster(earlier=(), *, has_restarted=False, has_leader=True):
         first = evolve(peers["m1"], address=m1.address)
         second = evolve(peers["m2"], address=m2.address)
         for name, manager in (("m1", m1), ("m2", m2)):
-            if name not in earlier:
-                relay = NodeRelay(
-                    manager,
-                    partial(views.get, name),
-                    manager.accepted,
-                    lambda _: second,
-                    partial(catch_up, name),
-                )
-                relay.methods.update(METHODS)
+            relay = NodeRelay(
+                manager,
+                partial(views.get, name),
+                manager.accepted,
+                lambda _: second,
+                partial(catch_up, name),
+            )
+            relay.methods.update(METHODS)
         serve_call(w2, "echo", echo)
         serve_call(w2, "ordered", echo)
         serve_stream(w2, "echo", count)
@@ -191,21 +182,7 @@ async def test_a_manager_that_lags_finds_a_new_task_and_its_node(method):
                 assert [chunk.body async for chunk in chunks] == list(range(200))
 
 
-@pytest.mark.parametrize(
-    ("earlier", "said"),
-    [
-        (("m1", "m2"), "m1 still runs an earlier release: upgrade it"),
-    ],
-)
-async def test_a_manager_of_an_earlier_release_is_named(earlier, said):
-    async with cluster(earlier=earlier) as (managers, other):
-        with pytest.raises(Unavailable) as raised:
-            await reach(managers, other)
-        assert raised.value.message == said
-
-
-async def test_a_manager_of_an_earlier_release_is_passed_over():
-    async with cluster(earlier=("m1",)) as (managers, other):
-        assert (await reach(managers, other)).manager.peer.name == "m2"
+async def test_an_unknown_node_is_not_found():
+    async with cluster() as (managers, _):
         with pytest.raises(NotFound, match="there is no node"):
             await reach(managers, "unknown")

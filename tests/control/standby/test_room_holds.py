@@ -15,7 +15,7 @@ from meshswarm.model.standby import CopyState, StandbyPolicy
 from meshswarm.model.task import Health, TaskState
 from meshswarm.reports.why import why
 from meshswarm.store.commands import RegisterNode, RollBackService, UpdateNode
-from meshswarm.store.lookups.standby import just_arrived
+from meshswarm.store.lookups.standby import is_switching, sorted_sets
 from meshswarm.store.lookups.volume_transfers import tasks_using
 from meshswarm.store.topics.nodes import AnnounceShutdown
 from meshswarm.store.topics.standby import KeepSnapshot, MoveSet, ReportSync, RestoreSnapshot
@@ -424,3 +424,8 @@ def test_a_stream_whose_standby_is_drained_makes_way():
     world.do(UpdateNode(node_id=B.id, availability=Availability.DRAIN))
     world.wait(60_000)
     assert {"app.1": "a"} == world.running()
+
+
+def just_arrived(view):
+    """Return the groups whose takeover has ended, and whose primary has yet to set up the data."""
+    return [row for row in sorted_sets(view) if row.takeover is None and is_switching(row)]

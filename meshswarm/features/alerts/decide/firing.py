@@ -37,17 +37,6 @@ _STEPS = (SHUT_DOWN, NodeState.READY.value, NodeState.DOWN.value)
 """The events that tell a reboot from an outage."""
 
 
-class Causes:
-    """The causes among the alerts of one view, as release 0.5 offered them."""
-
-    def __init__(self, view: View, alerts: Container[str], now_ms: int) -> None:
-        self._causes = {x.key: x.cause for x in troubles(view, now_ms) if x.cause in alerts}
-
-    def cause_of(self, alert: Alert) -> str:
-        """Return the key of the alert that explains this one; empty if there is none."""
-        return self._causes.get(alert.key, "")
-
-
 def firing(view: View, now_ms: int) -> list[Alert]:
     """Return the present alerts, each with its cause, in order. This looks at every task."""
     rebooting = _rebooting_apps(view, now_ms)

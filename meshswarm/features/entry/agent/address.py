@@ -74,9 +74,6 @@ class AddressKeeper:
         if routes is self._routes or self._has_left:
             return
         me = routes.nodes.get(self._me.node_id)
-        # The state lacks the node's report while managers of an earlier release run.
-        if me and self._devices and not me.interfaces and routes.nodes != self._routes.nodes:
-            self._on_news()
         self._routes, self._boot_id = routes, procfs.boot_id()
         if me is not None:  # otherwise the node was removed, and `leave` follows
             self._duty = decide.duty_of(routes, me.id)

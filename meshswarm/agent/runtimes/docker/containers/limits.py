@@ -94,7 +94,7 @@ def check_powers(spec: TaskSpec, forbidden: Collection[str]) -> None:
     """Raise `RuntimeFailure` if the task asks for a power over the host that the node's settings
     forbid.
 
-    The scheduler avoids such nodes, but a manager of an earlier release does not know the setting.
+    The scheduler avoids such nodes, but the setting may have changed since it placed the task.
     """
     # The node itself has chosen the bridges of the networks across hosts.
     asked = tuple(use for use in spec.networks if SPANS not in use.endpoint)
