@@ -47,8 +47,6 @@ FIELDS_CHANGED = "changed "
 ENGINE_SILENT = "its Docker engine does not answer"
 ENGINE_STOPPED = "the Docker engine stopped "
 UNKNOWN_TABLE = "no table "
-"""Begins a manager's refusal of a table that its release lacks."""
-
 UNKNOWN_METHOD = "`{name:.100}`"
 WEBHOOK_ANSWERED = "the webhook answered {status}"
 NO_CONNECTION = "no connection to {name}: "

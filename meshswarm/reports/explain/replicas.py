@@ -1,17 +1,14 @@
 """Judge one replica: whether it serves, waits or is in trouble, and why, in the words of `why`."""
 
-import re
-
 from attrs import evolve, frozen
 
 from meshswarm.control.scheduling.filters import Filter, has_cpus, has_memory
 from meshswarm.control.scheduling.fit import fits
 from meshswarm.control.scheduling.loads import UNOCCUPIED
 from meshswarm.control.scheduling.units import Unit
-from meshswarm.control.services.crash_loops import LOOP_FAILURES, History, history_of
+from meshswarm.control.services.crash_loops import History, history_of
 from meshswarm.control.services.dependencies import unmet
 from meshswarm.control.services.slots import Slot
-from meshswarm.formats.plain_text import plain_line
 from meshswarm.formats.wording import size
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import Service, TaskSpec
@@ -25,8 +22,6 @@ from meshswarm.reports.explain.slots import (
 )
 from meshswarm.reports.wording import Tone, is_restarting, node_name
 from meshswarm.store.view import View
-
-CRASH_LOOP = LOOP_FAILURES  # the name up to release 0.5
 
 WAITS = {
     Reason.NONE: "Starts",
@@ -143,14 +138,6 @@ def _on_silent_node(replica: Replica, node: Node) -> Replica:
         since_ms=node.since_ms,
         blamed=node.name,
     )
-
-
-SILENCE = re.compile(r"nothing was heard from it for ([\d.]+ s)")  # a name of release 0.5
-
-
-def plainly(message: str) -> str:
-    """Return a failure as one line without control characters."""
-    return plain_line(message)
 
 
 def _too_large(view: View, spec: TaskSpec) -> str:
