@@ -270,7 +270,7 @@ class _ThoroughLoader(yaml.BaseLoader):
         while self.peek(length) not in f"{_SPACES},[]{{}}:":
             length += 1
         if length == 1:
-            return super().scan_anchor(token_class)  # raises the error
+            return super().scan_anchor(token_class)  # type: ignore[no-untyped-call]  # it raises
         name = self.prefix(length)[1:]
         self.forward(length)
         return token_class(name, start, self.get_mark())
