@@ -19,6 +19,7 @@ from meshswarm.store.commands import (
     Group,
     LoseTask,
     PutStack,
+    RemoveStack,
     ReportTasks,
     ScaleService,
     SetDesired,
@@ -95,6 +96,13 @@ def test_a_user_is_told_who_must_be_upgraded_first():
     assert known_to(scale, LATE, News()) == scale
     with pytest.raises(Unavailable, match=r"n2 still runs meshswarm 0\.6\.0"):
         known_to(scale, LATE, SOME_NEWS)
+
+
+def test_the_additions_of_this_release_are_kept_from_a_manager_of_the_release_before():
+    old = TaskStatus(state=TaskState.RUNNING)
+    assert known_to(_report(evolve(old, closed_ports=(80,))), LATE) == _report(old)
+    with pytest.raises(Unavailable, match=r"n2 still runs meshswarm 0\.6\.0"):
+        known_to(RemoveStack(name="shop", keeps_revisions=True), LATE)
 
 
 def test_the_members_that_run_an_earlier_release_are_behind():
