@@ -2,8 +2,6 @@
 
 import struct
 from collections.abc import Iterable, Iterator, Mapping
-from heapq import merge
-from itertools import islice
 from typing import Any
 
 from meshswarm.formats import codec
@@ -53,10 +51,6 @@ _Labels = Mapping[str, str]
 
 SLICE_BYTES = 64 << 10
 """A slice of an encoded view ends with the row that exceeds this size."""
-
-_SORTED_AT_ONCE = 4_096
-"""How many keys are sorted in one step. A sort stops all threads, for 0.2 s with 100,000 keys, and
-all managers compute the fingerprint of their state at the same moment."""
 
 _LENGTH = struct.Struct(">I")
 _ARRAY = struct.Struct(">BI")
@@ -110,7 +104,7 @@ def _config_slices(table: int, configs: Map[str, Config]) -> Iterator[bytes]:
     names: list[str] = []
     rows: list[bytes] = []
     size = 0
-    for number, name in enumerate(_sorted_keys(configs), start=1):
+    for number, name in enumerate(sorted(configs), start=1):
         names.append(name)
         rows.append(packed_config(configs[name]))
         size += len(rows[-1])
@@ -159,7 +153,7 @@ def _sorted_rows(view: View, table: Table | None) -> Iterator[Any]:
         owners = map(view.revisions.__getitem__, sorted(view.revisions))
         return (numbered[number] for numbered in owners for number in sorted(numbered))
     rows = _map_of(view, table)
-    return map(rows.__getitem__, _sorted_keys(rows))
+    return map(rows.__getitem__, sorted(rows))
 
 
 def _map_of(view: View, table: Table | None) -> Mapping[Any, Any]:
@@ -168,14 +162,6 @@ def _map_of(view: View, table: Table | None) -> Mapping[Any, Any]:
 
 def _kind_of(table: Table | None) -> Any:
     return _KINDS[table] if table is None or table in _KINDS else PLAIN_TABLES[table].kind
-
-
-def _sorted_keys[Id: str](table: Mapping[Id, Any]) -> Iterator[Id]:
-    """Return the keys in order. Other threads can run between the steps of the sort."""
-    keys, runs = iter(table), list[list[Id]]()
-    while run := sorted(islice(keys, _SORTED_AT_ONCE)):
-        runs.append(run)
-    return merge(*runs)
 
 
 def encode_view(view: View) -> bytes:

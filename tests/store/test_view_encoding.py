@@ -98,13 +98,5 @@ def test_numbers_that_no_row_has_are_refused() -> None:
         packed_config(wrong)
 
 
-def test_a_table_that_is_sorted_in_steps_has_the_same_bytes(monkeypatch) -> None:
-    web, n1 = builders.service("web"), builders.node("n1")
-    view = builders.view([n1], [web], [builders.task(web, slot, n1) for slot in range(1, 31)])
-    at_once = encode_view(view)
-    monkeypatch.setattr("meshswarm.store.view_encoding._SORTED_AT_ONCE", 4)
-    assert at_once == encode_view(view)
-
-
 def test_the_plain_tables_name_the_classes_of_their_rows_in_the_order_of_snapshots():
     assert get_args(PlainRow) == tuple(table.kind for table in PLAIN_TABLES.values())
