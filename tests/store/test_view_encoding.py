@@ -24,7 +24,6 @@ from meshswarm.store.view_encoding import (
     view_of_slices,
     view_slices,
 )
-from tests.support import builders
 
 numbers = st.integers(0, 2**63)
 config = st.builds(
