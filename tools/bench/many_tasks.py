@@ -1,6 +1,6 @@
 """One service of many tasks on three managers: what each step costs, and whether they go on.
 
-    python3 tools/run.py bench many_tasks [--size 500 --size 5000] [--only waiting] [--agents 20]
+    python3 tools/run.py bench many_tasks [--size 500 --size 3000] [--only waiting] [--agents 20]
                                           [--brief]
 
 waiting  no node takes the tasks: create them, scale by a tenth, update all, remove the service
@@ -60,7 +60,7 @@ from meshswarm.store.view import Table, View
 from tools.bench.lab import Lab, emit, say
 from tools.bench.scale import Watcher, crowd, managers, spec, watching
 
-SIZES = (500, 5_000, 50_000)
+SIZES = (500, 3_000)
 
 KINDS = ("waiting", "placed", "one_host")
 

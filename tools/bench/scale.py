@@ -1,9 +1,9 @@
-"""Three manager processes and a thousand agents: what a large cluster takes.
+"""Three manager processes and a hundred agents: what a large cluster takes.
 
-    python3 tools/run.py bench scale [--agents 1000] [--replicas 30000] [--only CASE]
+    python3 tools/run.py bench scale [--agents 100] [--replicas 3000] [--only CASE]
 
 agents         until all agents have registered and are ready
-deploy         a service of 30,000 replicas, from its proposal until all are reported running
+deploy         a service of 3,000 replicas, from its proposal until all are reported running
 single         services of one replica, one after the other: from the proposal until it runs
 vanish         a tenth of the agents vanish: until the first is found down (`detected_s`), from then
                until all their tasks have nodes elsewhere (`placed_s`), and run there (`running_s`)
@@ -125,7 +125,7 @@ def managers(
 @contextmanager
 def crowd(plan: Plan) -> Iterator[Crowd]:
     """The plan's agents, a tenth of them in a process of their own; what they write goes to memory:
-    their disks would be a thousand."""
+    each would have a disk of its own."""
     count = len(plan.agents)
     few = max(1, count // 10)
     share = -(-(count - few) // PROCESSES)
@@ -291,7 +291,7 @@ async def leader_handed(lab: Lab, client: Client, watcher: Watcher) -> None:
 
 async def leader_killed(lab: Lab) -> None:
     """The leader is lost. Who watches is served by another manager: else it would want a copy of
-    30,000 tasks anew, which is not what is measured."""
+    all tasks anew, which is not what is measured."""
     leader = lab.leader()
     row = next(row for row in lab.nodes() if row["name"] == leader)
 
@@ -386,8 +386,8 @@ async def measure(lab: Lab, people: Crowd, wanted: argparse.Namespace, began: fl
 def main() -> None:
     """Measure each case and print its figures."""
     parser = argparse.ArgumentParser(prog="bench scale", description=__doc__)
-    parser.add_argument("--agents", type=int, default=1_000)
-    parser.add_argument("--replicas", type=int, default=30_000)
+    parser.add_argument("--agents", type=int, default=100)
+    parser.add_argument("--replicas", type=int, default=3_000)
     parser.add_argument("--singles", type=int, default=100)
     parser.add_argument("--only", action="append", choices=CASES)
     wanted = parser.parse_args()

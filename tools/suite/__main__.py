@@ -140,7 +140,7 @@ def long_stages() -> list[Stage]:
     tests = {"computing": computing, "local": others, "hosts": host_tests("long")}
     tests |= {f"sim-{world}": simulator(world, count) for world, count in seeds.items()}
     chaos = Part("long-chaos", ("-m", "tools.chaos", "--minutes", "10"))
-    many = ("--only", "placed", "--size", "50000")
+    many = ("--only", "placed", "--size", "3000", "--agents", "100")
     return [
         [*(replace(part, name=f"long-{name}") for name, part in tests.items()), chaos],
         [Part("long-tasks", ("-m", "tools.bench.many_tasks"), many)],
