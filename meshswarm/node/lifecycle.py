@@ -8,6 +8,7 @@ a part that fails ends the whole node with an error.
 
 import asyncio
 import gc
+import linecache
 import logging
 import resource
 import signal
@@ -140,6 +141,7 @@ def _prepare_process() -> None:
     oom_killer.protect_self(oom_scores.NODE)
     systemd.supply_home()
     heap.share_one_heap()
+    linecache.clearcache()  # attrs leaves 2 MiB of generated source there, for debuggers
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # `process.launch_steps` resets this for tasks
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = OPEN_FILES if hard == resource.RLIM_INFINITY else min(OPEN_FILES, hard)

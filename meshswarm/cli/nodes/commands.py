@@ -1,7 +1,6 @@
 """`meshswarm node`: run the node of this host, and manage all nodes."""
 
 import asyncio
-import gc
 import os
 from collections.abc import Mapping
 from functools import cache, partial
@@ -67,7 +66,6 @@ def start(
 
     Example: `meshswarm node start --config /etc/meshswarm/node.toml`
     """
-    gc.disable()  # objects made now live as long as the node, which enables it again
     if die_with is not None:
         die_with_parent(die_with)
     raise typer.Exit(node.run(load_settings(settings_file(config), os.environ)))
