@@ -9,6 +9,6 @@ Reading order: `main`, `lazy`, `terminal.options`, `contexts.connection` (which 
 events of actions), then one folder for each group of commands. Deliberately absent: the rules and
 steps of a change (`actions`), and reading Compose files (`compose`).
 
-Imports stand at the top of a module. An import is inside a function only if it is slow to load,
-and `main`, `ps` or the other commands of the module do not need it.
+An import is `lazy` if it is slow to load, and `main`, `ps` or the other commands of the module do
+not need it. attrs and typer read annotations, which loads the names in fields and parameters.
 """

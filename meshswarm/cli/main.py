@@ -5,7 +5,12 @@ Exit codes: 0 ok, 1 failed, 2 usage, 3 the spec is invalid, 4 not authorised, 5 
 10 `plan --exit-code` found changes, 130 interrupted.
 """
 
+# ruff: noqa: E402
 import gc
+
+# What a command loads stays, so Python's own threshold would waste a tenth of its time.
+gc.set_threshold(50_000, 20, 100)
+
 import os
 import re
 import sys
@@ -85,9 +90,6 @@ COMMANDS = {
     "import": "meshswarm.cli.swarm_import.commands:app",
     "dev": "meshswarm.cli.dev.commands:app",
 }
-
-_GC_THRESHOLD = (50_000, 20, 100)
-"""Python's own threshold of 700 costs a command a tenth of its time, since what it loads stays."""
 
 app = typer.Typer(
     name="meshswarm",
@@ -171,7 +173,6 @@ def main(arguments: Sequence[str] | None = None, connect: Connect = connection.c
         say("error: python -O drops the assertions that keep data safe; run without it")
         return 2
     accept_any_text()
-    gc.set_threshold(*_GC_THRESHOLD)
     try:
         with plain_streams(), cached_methods():
             result = app(

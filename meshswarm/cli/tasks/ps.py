@@ -9,9 +9,6 @@ from typing import Annotated, Literal
 
 import typer
 
-from meshswarm.actions.services.names import full_name
-from meshswarm.actions.stacks.folder import find_folder
-from meshswarm.cli.project.choice import folder_of, note_guess, stack_of
 from meshswarm.cli.tasks import task_list
 from meshswarm.cli.terminal.complete import complete_place
 from meshswarm.cli.terminal.listing import Filters, Watch, parse_filters, show_list
@@ -29,6 +26,9 @@ from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.lookups.names import no_stack
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.view import Table, View
+lazy from meshswarm.actions.services.names import full_name
+lazy from meshswarm.actions.stacks.folder import find_folder
+lazy from meshswarm.cli.project.choice import folder_of, note_guess, stack_of
 lazy from meshswarm.cli.tasks.waiting_sidecars import lack_tasks, placeholders
 
 Every = Annotated[
