@@ -2,6 +2,7 @@
 
 `meshswarm --help` and the shell's completion import none. They work on stand-ins, which are made
 from `outline.json`. `python3 tools/run.py references` writes that file from the real commands.
+Without it, the help would take six times as long, and each completion at least twice as long.
 """
 
 import gc

@@ -1,8 +1,9 @@
 """Keep the bytecode of the methods that attrs generates, as Python does for modules.
 
-The library writes source code for each class and compiles it in every process, which takes a third
-of a command's time. The cache lies beside the package's own bytecode, so the same users can write
-it. Entries are found by the hash of their source, so they cannot be out of date.
+The library writes source code for each class and compiles it in every process, which makes each
+command a third slower. That is the reason for reaching into its private module. The cache lies
+beside the package's own bytecode, so the same users can write it. Entries are found by the hash of
+their source, so they cannot be out of date.
 """
 
 import marshal
