@@ -66,7 +66,8 @@ class _Conversion:
         if all(getattr(info, name) == getattr(_UNSET, name) for name in _CHECKS_OF_TYPER):
             with suppress(ValueError):
                 return _converted(value, kind, info)
-        return super(type(param), param).get_runtime_param().coerce(value, param, ctx)
+        original = TyperOption if isinstance(param, TyperOption) else TyperArgument
+        return original.get_runtime_param(param).coerce(value, param, ctx)
 
 
 class Option(TyperOption):
