@@ -41,6 +41,8 @@ class ClusterSettings:
     """Disk space that the journal reserves when it opens, so that commits need not extend files."""
     max_pending_proposals: int = 10_000
     """How many proposals may wait for their commit. Further ones are refused."""
+    max_tasks_on_loop: int = 300
+    """With more tasks than this, entries are applied in a thread. One entry may write them all."""
 
     clock_step_ms: int = 300_000
     """How long a jump of the managers' clocks must last before the cluster's time follows it."""

@@ -41,6 +41,7 @@ class Shape:
     max_inflight: int = 16
     max_uncommitted_bytes: int = 64 << 20
     max_pending_reads: int = 10_000
+    max_tasks_on_loop: int = 300
     skew_ms: int = 0
     """The largest error of a wall clock."""
     drift_ms: int = 0
@@ -101,4 +102,6 @@ def random_shape(rng: random.Random, managers: int, *, is_bare: bool) -> Shape:
     )
     if (shape.trailing_entries, shape.max_inflight) == (1, 1):
         return evolve(shape, max_uncommitted_bytes=400, max_pending_reads=1)
+    if shape.max_inflight == 3:  # a thread applies all entries, or those beyond a few tasks
+        return evolve(shape, max_tasks_on_loop=-1 if is_bare else 3)
     return shape

@@ -157,6 +157,7 @@ class Process:
             election_timeout_ms=ELECTION_TICKS * tick_ms,
             max_inflight=shape.max_inflight,
             max_uncommitted_bytes=shape.max_uncommitted_bytes,
+            max_tasks_on_loop=shape.max_tasks_on_loop,
             snapshot_entries=shape.snapshot_entries,
             trailing_entries=shape.trailing_entries,
             beat_ms=HEARTBEAT_MS,

@@ -2,7 +2,7 @@
 
 The core decides everything (`raft`). The driver carries out each `Ready` in the order that
 `raft.ready` prescribes. All of it runs on the event loop and is never re-entered. Only large or
-slow writes go to threads, which report back to the loop.
+slow writes, and entries that may write many tasks, go to threads, which report back to the loop.
 Ticks come from the same loop, so a node whose loop is stuck sends no heartbeats either.
 """
 
@@ -13,6 +13,7 @@ from functools import partial
 from itertools import islice
 
 from meshswarm.cluster.change_feed import ChangeFeed
+from meshswarm.cluster.consensus.apply_thread import ApplyThread
 from meshswarm.cluster.consensus.delayed_sends import DelayedSends
 from meshswarm.cluster.consensus.early_apply import EarlyApply
 from meshswarm.cluster.consensus.election_notes import ElectionNotes
@@ -31,6 +32,7 @@ from meshswarm.raft.core import RaftCore
 from meshswarm.raft.messages import InstallSnapshot, Message
 from meshswarm.raft.ready import Ready
 from meshswarm.raft.types import ConfChange, Entry, EntryKind, News, Snapshot
+from meshswarm.store.apply import Applied
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.view import Key, Table, View
 
@@ -100,6 +102,7 @@ class Driver:
         self._arrived: tuple[Stored, View] | None = None
         self._losses = LossNotes(journal)
         self._early_apply = EarlyApply()
+        self._thread = ApplyThread(feed, self._finish_for_thread)
         self._applied: list[tuple[Index, asyncio.Future[None]]] = []
         self._role_listeners: list[Callable[[], None]] = []
 
@@ -113,6 +116,7 @@ class Driver:
                 parts.create_task(self._tick_forever(), name="raft-ticks")
                 parts.create_task(self.snapshots.run(parts), name="raft-snapshots")
                 parts.create_task(self._losses.run(), name="raft-losses")
+                parts.create_task(self._thread.run(), name="raft-apply")
         finally:
             self._is_over = True
             await self.snapshots.close()
@@ -218,7 +222,7 @@ class Driver:
             self.snapshots.supply(peer)
         if ready.soft_state is not None:
             self._note_role()
-        if self.core.leads and len(ready.entries) == 1:
+        if self.core.leads and len(ready.entries) == 1 and self._applies_here():
             self._early_apply.look(self.feed.view, ready.entries)  # last, since nobody waits for it
 
     def _save(self, ready: Ready, token: int, arrived: Stored | None) -> None:
@@ -366,9 +370,25 @@ class Driver:
 
     # --- apply --------------------------------------------------------------------------------
 
+    def _applies_here(self) -> bool:
+        """Return whether the next entries are applied on the event loop."""
+        is_small = len(self.feed.view.tasks) <= self._settings.max_tasks_on_loop
+        return is_small and not self._thread.is_busy
+
     def _apply(self, committed: Sequence[Entry]) -> None:
-        """Apply the entries, answer their proposers, and publish the last view."""
-        results = self._early_apply.apply_all(self.feed.view, committed)
+        if self._applies_here():
+            self._finish(committed, self._early_apply.apply_all(self.feed.view, committed))
+        else:
+            self._thread.add(committed)
+
+    def _finish_for_thread(self, committed: Sequence[Entry], results: Sequence[Applied]) -> None:
+        self._carefully(self._finish, committed, results)
+        if self._failure is not None:
+            self._thread.forget()
+        self.end_turn_soon()
+
+    def _finish(self, committed: Sequence[Entry], results: Sequence[Applied]) -> None:
+        """Answer the proposers of applied entries, and publish the last view."""
         for entry, applied in zip(committed, results, strict=True):
             if self._waiting:
                 self._settle(entry, applied.outcome)
@@ -435,6 +455,7 @@ class Driver:
                         "a snapshot replaced the log, and may contain the command or not"
                     )
                 )
+        self._thread.forget()
         self.snapshots.installed(view.index)
         self.feed.publish(view, None)
         self.state_hash.restart(view)
