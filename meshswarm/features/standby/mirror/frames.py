@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from meshswarm.features.standby.mirror.interface import IMAGE, MIB, ImageStore, MirrorLimits
 
 VERSION: Final = 1
+RECORD_VERSION: Final = 1
 
 HEADER: Final = struct.Struct("<HHIQQ")
 PAYLOAD_BYTES_MAX: Final = MIB
@@ -140,16 +141,16 @@ class RecordFile:
         self._store = store
         self.value = MirrorRecord()
         if (saved := store.load()) is not None:
-            match json.loads(saved):
-                case {"version": 1, **fields} if fields.keys() == set(MirrorRecord._fields):
-                    self.value = MirrorRecord(**fields)
-                case _:
-                    raise ValueError("the record of the mirror is damaged, or of a later release")
+            fields = json.loads(saved)
+            is_known = isinstance(fields, dict) and fields.pop("version", None) == RECORD_VERSION
+            if not is_known or fields.keys() != set(MirrorRecord._fields):
+                raise ValueError("the record of the mirror is damaged, or of a later release")
+            self.value = MirrorRecord(**fields)
         if IMAGE not in store.names():
             self.value = self.value._replace(data_epoch=0)
 
     def save(self, value: MirrorRecord) -> None:
         """Make `value` the record, durably."""
         if value != self.value:
-            self._store.save(json.dumps({"version": 1, **value._asdict()}).encode())
+            self._store.save(json.dumps({"version": RECORD_VERSION, **value._asdict()}).encode())
             self.value = value

@@ -105,7 +105,7 @@ class MirrorStatus(NamedTuple):
     fault: str = ""
     """What is wrong with this node's disk or data."""
     link_fault: str = ""
-    """Why this node last gave up a link: a bad frame, or data that it could not read."""
+    """Why this node has given up a link since the last catch-up, such as for a bad frame."""
 
 
 class ImageStore(Protocol):

@@ -334,10 +334,11 @@ class PrimarySide:
                 continue
             peer.silent_ticks += 1
             peer.rest_ticks = max(limits.retry_ticks, peer.rest_ticks - peer.has_switched)
-            is_idle = not peer.flushes and peer.silent_ticks >= limits.ping_ticks
+            is_idle = peer.stream is not None and peer.silent_ticks >= limits.ping_ticks
             if peer.silent_ticks >= limits.silent_ticks:
                 peer.disconnect()
-            elif is_idle and (peer.stream or peer.catch_up):
+            elif not peer.flushes and (is_idle or peer.catch_up is not None):
+                # A clone is synced all along, because flushes will wait for its last sync.
                 peer.ask(self._position)
 
     def close(self) -> None:
@@ -358,7 +359,7 @@ class PrimarySide:
 
     def _meet(self, roles: Roles) -> None:
         standbys = roles.standbys | roles.synchronous
-        for node_id in self.peers.keys() - standbys:
+        for node_id in sorted(self.peers.keys() - standbys):
             self.peers.pop(node_id).disconnect()
         for node_id in sorted(standbys - self.peers.keys()):
             self.peers[node_id] = StandbyPeer(self._limits, self.snapshots)
@@ -433,4 +434,5 @@ class PrimarySide:
             return
         peer.link.send(header(frames.SWITCH))
         peer.stream, peer.catch_up, peer.is_awaited = peer.link, None, True
+        self.link_fault = ""
         peer.ask(self._position)

@@ -153,7 +153,8 @@ class StandbySide:
                 store.sync(STAGING)
                 store.rename(STAGING, IMAGE)
                 self._record.save(self._record.value._replace(data_epoch=self._roles.epoch))
-                self._target, self._is_unsynced, self.fault = IMAGE, False, ""
+                self._target, self._is_unsynced = IMAGE, False
+                self.fault = self.link_fault = ""
             case _:
                 raise BadMirrorFrame(f"the standby expects no frame of kind {kind} now")
 
