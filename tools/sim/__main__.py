@@ -10,6 +10,7 @@ from functools import partial
 from tools.sim import ideal_run, run
 from tools.sim._batch import run_seeds
 from tools.sim.faults.drawing import Fault
+from tools.sim.mirror import run as mirror_run
 from tools.sim.placement import run as placement_run
 from tools.sim.postgres.world import CAST
 from tools.sim.standby import run as standby_run
@@ -125,13 +126,14 @@ def parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--world",
-        choices=("bare", "whole", "ideal", *(cast.name for cast in CASTS), "placement"),
+        choices=("bare", "whole", "ideal", *(cast.name for cast in CASTS), "placement", "mirror"),
         help="bare: only managers; whole: also agents and tasks; ideal: no consensus; "
         "standby: volumes with standby copies; joins: their sets become one; "
         "growth: they begin without a copy; "
         "second-loss, second-loss-postgres: a new primary is lost too; "
         "witness, witness-postgres: two servers and a distant witness; "
-        "postgres: a database that streams; placement: full nodes, moves and priorities "
+        "postgres: a database that streams; placement: full nodes, moves and priorities; "
+        "mirror: the protocol that mirrors an image "
         "(default: bare or whole, by chance)",
     )
     parser.add_argument(
@@ -148,6 +150,8 @@ def runner_for(arguments: argparse.Namespace) -> Callable[[int], run.Result]:
         return partial(ideal_run.run, safety_ms=arguments.ms, listener=listener)
     if arguments.world == "placement":
         return partial(placement_run.run, shrinks=not arguments.keep_going, listener=listener)
+    if arguments.world == "mirror":
+        return partial(mirror_run.run, listener=listener)
     for cast in CASTS:
         if arguments.world == cast.name:
             return partial(standby_run.run, safety_ms=arguments.ms, listener=listener, cast=cast)
@@ -162,8 +166,8 @@ def runner_for(arguments: argparse.Namespace) -> Callable[[int], run.Result]:
 
 
 def _command(seed: int, arguments: argparse.Namespace) -> str:
-    if arguments.world == "placement":
-        return f"python3 tools/run.py sim --seed {seed} --world placement --verbose"
+    if arguments.world in ("placement", "mirror"):
+        return f"python3 tools/run.py sim --seed {seed} --world {arguments.world} --verbose"
     command = f"python3 tools/run.py sim --seed {seed} --ms {arguments.ms}"
     command += f" --managers {arguments.managers}"
     if arguments.faults is not None:

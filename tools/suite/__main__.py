@@ -48,6 +48,7 @@ WORLDS = {
     "witness": ("--world", "witness", "--ms", "40000"),
     "witness-postgres": ("--world", "witness-postgres", "--ms", "40000"),
     "placement": ("--world", "placement"),
+    "mirror": ("--world", "mirror"),
 }
 
 CHECKS = (
@@ -122,6 +123,7 @@ def everything(run: Run) -> None:
     """Run what CI demands. There are more test processes than cores, since many tests wait."""
     computing, others = local_tests("-m", f"not ({ALONE}) and {IN_CI}")
     seeds = {"ideal": 2, "mixed": 2, "standby": 4, "joins": 2, "postgres": 4, "placement": 40}
+    seeds |= {"mirror": 40}
     with run.beside(computing, *starmap(simulator, seeds.items())):
         with run.beside(*CHECKS):
             run.do(PACKAGES)
@@ -136,7 +138,7 @@ def long_stages() -> list[Stage]:
     computing, others = local_tests(*examples)
     seeds = {"ideal": 100, "mixed": 120, "standby": 1_000, "joins": 300, "postgres": 1_000}
     seeds |= {"growth": 200, "witness": 150, "witness-postgres": 150, "placement": 1_000}
-    seeds |= {"second-loss": 150, "second-loss-postgres": 50}
+    seeds |= {"second-loss": 150, "second-loss-postgres": 50, "mirror": 1_000}
     tests = {"computing": computing, "local": others, "hosts": host_tests("long")}
     tests |= {f"sim-{world}": simulator(world, count) for world, count in seeds.items()}
     chaos = Part("long-chaos", ("-m", "tools.chaos", "--minutes", "10"))
