@@ -1,0 +1,142 @@
+"""Make the mirror's calls of Linux that Python lacks. Each raises `OSError`.
+
+The numbers and structures are those of the kernel's `include/uapi/linux`, and the same on x86-64
+and aarch64. Loop devices need Linux 5.8.
+"""
+
+import ctypes
+import errno
+import fcntl
+import os
+import struct
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+BLOCK_BYTES = 4096
+"""The block size of all devices and file systems, and the alignment of direct I/O."""
+
+MNT_FORCE, MNT_DETACH = 1, 2
+MS_NOSUID, MS_NODEV, MS_NOATIME = 2, 4, 1024
+
+_LOOP_CONFIGURE, _LOOP_CTL_GET_FREE, _LOOP_GET_STATUS64 = 0x4C0A, 0x4C82, 0x4C05
+_LOOP_CONFIG, _LOOP_INFO = struct.Struct("=II52xI240x"), struct.Struct("=QQ216x")
+_AUTOCLEAR_AND_DIRECT_IO = 4 | 16
+_FIEMAP, _FIEMAP_HEAD, _EXTENT = 0xC020660B, struct.Struct("=QQ4xII4x"), struct.Struct("=QQQ32x")
+
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+def call(function: str, *arguments: int | bytes | None) -> int:
+    """Call a function of the C library."""
+    words = (ctypes.c_long(word) if isinstance(word, int) else word for word in arguments)
+    result: int = getattr(_libc, function)(*words)
+    if result < 0:
+        raise OSError(ctypes.get_errno(), f"{function}: {os.strerror(ctypes.get_errno())}")
+    return result
+
+
+@contextmanager
+def opened(path: Path | str, flags: int = os.O_RDONLY) -> Iterator[int]:
+    """Yield a descriptor of the file or folder."""
+    descriptor = os.open(path, flags, 0o600)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
+
+
+# --- mounts and loop devices ----------------------------------------------------------------------
+
+
+def mount(source: str, target: Path, kind: str, flags: int, options: str) -> None:
+    """Mount a file system."""
+    call("mount", source.encode(), bytes(target), kind.encode(), flags, options.encode())
+
+
+def unmount(target: Path, flags: int = 0) -> None:
+    """Unmount what is mounted at `target`, if anything is. `MNT_FORCE` aborts a FUSE connection."""
+    try:
+        call("umount2", bytes(target), flags)
+    except OSError as error:
+        if error.errno not in (errno.EINVAL, errno.ENOENT):
+            raise
+
+
+def mount_unseen(device: str, kind: str) -> int:
+    """Return a descriptor of a mount that has no place in any namespace, and ends with it."""
+    context = call("syscall", 430, kind.encode(), 1)  # fsopen, FSOPEN_CLOEXEC
+    try:
+        call("syscall", 431, context, 1, b"source", device.encode(), 0)  # FSCONFIG_SET_STRING
+        call("syscall", 431, context, 6, None, None, 0)  # FSCONFIG_CMD_CREATE
+        return call("syscall", 432, context, 1, 0x10)  # fsmount, CLOEXEC, MOUNT_ATTR_NOATIME
+    finally:
+        os.close(context)
+
+
+def attach_loop(file: int) -> tuple[int, str]:
+    """Return a descriptor and the path of a new loop device, which ends with its last user."""
+    configuration = _LOOP_CONFIG.pack(file, BLOCK_BYTES, _AUTOCLEAR_AND_DIRECT_IO)
+    for _ in range(100):
+        with opened("/dev/loop-control", os.O_RDWR) as control:
+            path = f"/dev/loop{fcntl.ioctl(control, _LOOP_CTL_GET_FREE)}"
+        try:
+            with opened(path, os.O_RDWR) as device:
+                fcntl.ioctl(device, _LOOP_CONFIGURE, configuration)
+                return os.dup(device), path
+        except OSError as error:
+            if error.errno not in (errno.EBUSY, errno.ENXIO):  # another program was quicker
+                raise
+    raise OSError(errno.EBUSY, "no loop device is free")
+
+
+def find_loop(file: Path) -> tuple[int, str] | None:
+    """Return a descriptor and the path of the loop device that has this file, if one does."""
+    wanted = file.stat()
+    for backing in Path("/sys/block").glob("loop*/loop/backing_file"):
+        path = f"/dev/{backing.parts[3]}"
+        try:
+            if Path(backing.read_text().strip()).name == file.name:
+                with opened(path, os.O_RDWR) as device:
+                    status = fcntl.ioctl(device, _LOOP_GET_STATUS64, bytes(_LOOP_INFO.size))
+                    if _LOOP_INFO.unpack(status) == (wanted.st_dev, wanted.st_ino):
+                        return os.dup(device), path
+        except OSError as error:
+            if error.errno not in (errno.ENOENT, errno.ENXIO, errno.ENODEV):  # it has just ended
+                raise
+    return None
+
+
+# --- files ----------------------------------------------------------------------------------------
+
+
+def punch(file: int, offset: int, length: int) -> None:
+    """Give a range of a file back to its file system. The range then reads as zeros."""
+    call("fallocate", file, 1 | 2, offset, length)  # FALLOC_FL_KEEP_SIZE, FALLOC_FL_PUNCH_HOLE
+
+
+def extents(file: int, start: int, end: int) -> Iterator[tuple[int, int]]:
+    """Yield the places on the device that hold a range of the file, each with its length."""
+    most = 16
+    while start < end:
+        answer = bytearray(_FIEMAP_HEAD.pack(start, end - start, 0, most))
+        answer += bytes(most * _EXTENT.size)
+        fcntl.ioctl(file, _FIEMAP, answer)
+        if not (count := _FIEMAP_HEAD.unpack_from(answer)[2]):
+            return
+        found = answer[_FIEMAP_HEAD.size :][: count * _EXTENT.size]
+        for logical, physical, length in _EXTENT.iter_unpack(found):
+            first, start = max(start, logical), min(end, logical + length)
+            yield physical + first - logical, start - first
+
+
+def watch_closes(folder: Path) -> int:
+    """Return a descriptor that is readable once a file of this file system is written or moved."""
+    watch = call("fanotify_init", 0x203, os.O_RDONLY)  # FAN_REPORT_FID, NONBLOCK, CLOEXEC
+    try:
+        # FAN_MARK_FILESYSTEM and FAN_MARK_ADD; FAN_MOVED_TO and FAN_CLOSE_WRITE; AT_FDCWD
+        call("fanotify_mark", watch, 0x101, 0x88, -100, bytes(folder))
+    except OSError:
+        os.close(watch)
+        raise
+    return watch

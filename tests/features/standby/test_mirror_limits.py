@@ -1,0 +1,207 @@
+"""Real mirror processes on full disks, with many groups, and with wrong keys and requests."""
+
+import asyncio
+import errno
+import os
+import re
+import shutil
+import socket
+import ssl
+from pathlib import Path
+
+import pytest
+
+from meshswarm.errors import Conflict, Invalid, NotFound, Unavailable
+from meshswarm.features.standby.agent.mirror import links, messages
+from meshswarm.features.standby.agent.mirror.client import MirrorClient
+from meshswarm.features.standby.agent.mirror.messages import MirrorPeer, VolumeState
+from meshswarm.features.standby.mirror.interface import MIB
+from tests.support.mirrors import GROUP, LOOPBACK, MirrorLog, lack, mirror_nodes, sh, until
+
+pytestmark = [pytest.mark.chaos, pytest.mark.skipif(bool(lack()), reason=lack())]
+
+DISK_BYTES = 512 * MIB
+
+
+def fill(folder):
+    """Take all free space of a file system."""
+    amount = 256 * MIB
+    with (folder / "filler").open("ab") as file:
+        while amount >= 4096:
+            try:
+                os.posix_fallocate(file.fileno(), os.fstat(file.fileno()).st_size, amount)
+            except OSError as error:
+                if error.errno != errno.ENOSPC:
+                    raise
+                amount //= 2
+
+
+def write_until_full(path):
+    with pytest.raises(OSError, match="No space left"), path.open("wb", buffering=0) as file:  # noqa: PT012
+        while True:
+            file.write(b"x" * MIB)
+
+
+async def test_an_app_can_take_what_the_host_has_and_gives_it_back(tmp_path):
+    async with mirror_nodes(tmp_path, "a", DISK_BYTES) as (a,):
+        folder = await MirrorLog([a]).begin(64 << 30)
+        host_bytes, shown_bytes = (shutil.disk_usage(path).free for path in (a.disk, folder))
+        assert 200 * MIB < shown_bytes < DISK_BYTES
+        await sh("fallocate", "--length", str(shown_bytes - MIB), folder / "big")
+        (folder / "big").unlink()
+        await a.client.sync(GROUP)
+
+        await asyncio.to_thread(write_until_full, folder / "big")
+        await a.client.sync(GROUP)
+        assert abs((folder / "big").stat().st_size - shown_bytes) < 32 * MIB
+        assert shutil.disk_usage(a.disk).free < host_bytes - 150 * MIB
+
+        (folder / "big").unlink()
+        await until(lambda: shutil.disk_usage(a.disk).free > host_bytes - 32 * MIB)
+        await until(lambda: shutil.disk_usage(folder).free > shown_bytes - 16 * MIB)
+        await a.client.limit(GROUP, 10 * MIB)
+        await a.client.sync(GROUP)
+        assert 10 * MIB == shutil.disk_usage(folder).free
+        async with a.opened() as files:
+            assert not (files / "big").exists()
+
+
+@pytest.mark.parametrize("kind", ["ext4", "xfs"])
+async def test_writes_wait_unharmed_while_others_have_filled_the_host(tmp_path, kind):
+    data = tmp_path / "data"
+    data.write_bytes(os.urandom(64 * MIB))
+    async with mirror_nodes(tmp_path, "ab", DISK_BYTES, kind) as (a, b):
+        log = MirrorLog([a, b])
+        folder = await log.begin()
+        # ext4 has given these blocks away, so it cannot refuse the writes.
+        await sh("fallocate", "--length", "64M", folder / "data")
+        fill(a.disk)
+
+        async def is_full():
+            return "the disk is full" in (await a.group()).mirror.fault
+
+        async with asyncio.TaskGroup() as tasks:
+            copy = ("dd", f"if={data}", f"of={folder}/data", "bs=1M", "conv=notrunc,fsync")
+            writing = tasks.create_task(sh(*copy), name="writer")
+            await until(is_full)
+            assert not writing.done()
+            (a.disk / "filler").unlink()
+        assert (VolumeState.MOUNTED, False) == ((await a.group()).volume, await is_full())
+
+        # A takeover must save its record, also where not a block is free.
+        await a.client.unmount(GROUP)
+        await log.synchronise()
+        filled = [b.disk] + [(await b.image()).parents[2]] * (kind == "ext4")
+        for place in filled:
+            fill(place)
+        await log.change(is_taking_over=True)
+        assert (await b.group()).mirror.has_refused
+        for place in filled:
+            (place / "filler").unlink()
+        for node in (a, b):
+            async with node.opened() as files:
+                await sh("cmp", data, files / "data")
+
+
+async def test_a_pool_in_a_file_grows_beyond_its_first_size(tmp_path):
+    async with mirror_nodes(tmp_path, "a", 4 * DISK_BYTES) as (a,):
+        pool = Path((await a.client.report()).images)
+        first_bytes = shutil.disk_usage(pool).total
+        for number in range(10):
+            await until(lambda: shutil.disk_usage(pool).free > 90 * MIB)
+            await sh("fallocate", "--length", "48M", pool / str(number))
+        assert shutil.disk_usage(pool).total > max(first_bytes, 480 * MIB)
+        # All that XFS may write to is allocated.
+        file = (a.disk / "pool/images.xfs").stat()
+        assert 512 * file.st_blocks >= shutil.disk_usage(pool).total
+
+
+async def test_a_host_without_space_for_a_pool_says_so(tmp_path):
+    with pytest.RaisesGroup(pytest.RaisesExc(Unavailable, match="open the pool.*No space left")):
+        async with mirror_nodes(tmp_path, "a", 64 * MIB):
+            pass
+
+
+async def test_thirty_groups_take_little_memory(tmp_path):
+    async with mirror_nodes(tmp_path) as (a, b), asyncio.TaskGroup() as tasks:
+
+        async def use(log):
+            folder = await log.begin(256 * MIB)
+            await sh("dd", "if=/dev/zero", f"of={folder}/file", "bs=1M", "count=2", "conv=fsync")
+
+        logs = [MirrorLog([a, b], f"group{number}") for number in range(30)]
+        await asyncio.wait([tasks.create_task(use(log), name=log.group) for log in logs])
+
+        def resident_bytes(node):
+            status = Path(f"/proc/{node.client.process.pid}/status").read_text()
+            return 1024 * int(re.search(r"VmRSS:\s+(\d+)", status)[1])
+
+        await until(lambda: max(map(resident_bytes, (a, b))) < 40 * MIB)
+        assert "mlockall" not in (await a.client.report()).refused_guards
+
+
+async def test_only_a_node_with_the_right_key_gets_a_link(tmp_path):
+    async with mirror_nodes(tmp_path) as (a, b):
+        log = MirrorLog([a, b])
+        log.peers["b"] = MirrorPeer(LOOPBACK, b.port, bytes(32))
+        await a.client.create(GROUP, 256 * MIB)
+        await log.change()
+
+        async def warnings():
+            return (await a.group()).warnings
+
+        assert "cannot reach the standby b: [SSL" in (await until(warnings))[0]
+        for group, node_id in (("other", "a"), (GROUP, "c"), (GROUP, "b")):
+            with pytest.raises(ssl.SSLError):
+                links.dial(MirrorPeer(LOOPBACK, b.port, log.key), group, node_id)
+        assert ["record"] == [path.name for path in (await b.image()).parent.iterdir()]
+
+        with socket.create_connection((LOOPBACK, b.port)):  # a silent peer delays nobody
+            del log.peers["b"]
+            await log.change()
+            await log.synchronise()
+        assert () == await warnings()
+
+        log.peers["a"] = MirrorPeer(LOOPBACK, a.port, bytes(32))
+        await log.tell(b)
+        assert "[SSL" in (await until(warnings))[0]
+
+
+async def test_a_certificate_does_not_stand_in_for_the_key(tmp_path):
+    key, certificate = tmp_path / "key", tmp_path / "certificate"
+    request = ("req", "-x509", "-newkey", "ed25519", "-nodes", "-subj", "/CN=b")
+    await sh("openssl", *request, "-keyout", key, "-out", certificate)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(certificate, key)
+    async with await asyncio.start_server(print, LOOPBACK, 0, ssl=context) as server:
+        peer = MirrorPeer(LOOPBACK, server.sockets[0].getsockname()[1], bytes(32))
+        with pytest.raises(ssl.SSLCertVerificationError):
+            await asyncio.to_thread(links.dial, peer, GROUP, "a")
+
+
+async def test_bad_requests_are_refused_and_the_process_goes_on(tmp_path, monkeypatch):
+    async with mirror_nodes(tmp_path, "a") as (a,):
+        client, roles = a.client, MirrorLog([a]).roles
+        for name in ("../outside", "", "a b", "x" * 101):
+            with pytest.raises(Invalid, match="not a valid name"):
+                await client.create(name, 256 * MIB)
+            with pytest.raises(Invalid, match="not a valid name"):
+                await client.close(name, deletes=True)
+        with pytest.raises(Invalid, match="whole MiB"):
+            await client.create(GROUP, 4096)
+        with pytest.raises(Invalid, match="must have 32 bytes"):
+            await client.tell(GROUP, roles, {"b": MirrorPeer(LOOPBACK, a.port, b"")})
+        with pytest.raises(Invalid, match="numeric address"):
+            await client.tell(GROUP, roles, {"b": MirrorPeer("localhost", a.port, bytes(32))})
+        with pytest.raises(NotFound):
+            await client.mount(GROUP)
+        with pytest.raises(Invalid, match="not valid"):
+            await client._ask("_end")
+        with pytest.raises(Unavailable, match="another mirror process uses"):
+            await MirrorClient(tmp_path / "second", a.disk / "pool", "a").start(0)
+        assert not await client.start(0)
+        assert {} == (await client.report()).groups
+
+        monkeypatch.setattr(messages, "VERSION", 0)
+        with pytest.raises(Conflict, match="speaks version 1, and not 0"):
+            await client.report()
