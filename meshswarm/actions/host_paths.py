@@ -26,7 +26,7 @@ from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.store.apply import apply_command
 from meshswarm.store.lookups.disks import held_on
-from meshswarm.store.lookups.standby import members_of, sets_by_volume
+from meshswarm.store.lookups.standby import groups_by_volume, members_of
 from meshswarm.store.lookups.volume_backups import holders, is_lost
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.topics.volumes import BindPaths
@@ -113,7 +113,7 @@ def _check_data_on_absent_nodes(
     :raises Unavailable: if such a volume has a standby, which might take over without those writes.
     """
     for name in sorted({name for spec in stack.services for name in volumes_in(spec, 1)}):
-        row = sets_by_volume(view).get(name)
+        row = groups_by_volume(view).get(name)
         if row is not None and members_of(view, row):
             continue
         places = holders(view, name) if row is None else [row.owner]

@@ -301,9 +301,9 @@ class Agent:
         self.supervisor.assign(change)
         for runtime in self.runtimes.values() if change.full or change.retained is not None else ():
             runtime.board.retained = frozenset(change.retained or ())
-        sets = self.supervisor.volume_sets
-        if sets is not None and (change.full or change.volume_sets is not None):
-            sets.take(change.volume_sets or ())
+        groups = self.supervisor.volume_groups
+        if groups is not None and (change.full or change.volume_groups is not None):
+            groups.take(change.volume_groups or ())
 
     def _probed(self, task_id: TaskId, said: Probed) -> None:
         self.supervisor.probed(task_id, said)

@@ -134,7 +134,7 @@ def fenced(record: TaskRecord, held: Held | None, now_ms: int) -> TaskStatus:
     assert record.assignment is not None
     after_s = record.assignment.spec.stop_after_s
     message = f"its node stopped it: no manager knew of its node for {after_s or 0:g} s"
-    if record.assignment.volume_set:
+    if record.assignment.volume_group:
         message = "its node cut it off, since another node might take its volumes over"
     return terminal(record, TaskState.SHUTDOWN, Reason.FENCED, message, held, now_ms)
 
@@ -151,7 +151,7 @@ def being_fenced(record: TaskRecord) -> TaskStatus | None:
         return None  # a stop that fails reports its own reason
     after_s = assignment.spec.stop_after_s
     message = f"its node is stopping it: no manager knew of its node for {after_s or 0:g} s"
-    if assignment.volume_set:
+    if assignment.volume_group:
         message = "its node is stopping it, since another node might take its volumes over"
     return evolve(status, health=Health.NOT_READY, reason=Reason.FENCED, message=message)
 

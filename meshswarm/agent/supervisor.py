@@ -47,7 +47,7 @@ from meshswarm.agent.task_record import (
     TaskRecord,
     Wait,
 )
-from meshswarm.agent.volumes.standby import VolumeSets, task_lease_age_ms, why_held_back
+from meshswarm.agent.volumes.standby import VolumeGroups, task_lease_age_ms, why_held_back
 from meshswarm.errors import Unavailable
 from meshswarm.ids import Index, TaskId
 from meshswarm.model.service import RuntimeKind
@@ -110,7 +110,7 @@ class Supervisor:
         self.performer = StepRunner(runtimes, files, traffic, lambda: self.renewals, self.alone_ms)
         self._now_ms = now_ms
         self._alone_ms = alone_ms
-        self.volume_sets: VolumeSets | None = None
+        self.volume_groups: VolumeGroups | None = None
         """The part that keeps the node's volume groups. Without it, no task of a group starts."""
         self.renewals: Renewals | None = None
         self._on_record = on_record
@@ -154,7 +154,7 @@ class Supervisor:
 
     def alone_ms(self, record: TaskRecord | None = None) -> int:
         """Return how long the lease of a task, or that of the node, has not been renewed."""
-        return task_lease_age_ms(self.volume_sets, record, self._alone_ms())
+        return task_lease_age_ms(self.volume_groups, record, self._alone_ms())
 
     def look_at_leased(self) -> None:
         """Let the tasks with `stop_after` decide again, since their volume groups have changed."""
@@ -384,7 +384,7 @@ class Supervisor:
                 await self._files.drop(task_id)
                 attended.has_files = False
             beside = self._slots.beside(record, self._records)
-            fence, held_back = self.renewals, why_held_back(self.volume_sets, record)
+            fence, held_back = self.renewals, why_held_back(self.volume_groups, record)
             held_back = (fence and fence.why_wait(record)) or held_back
             alone_ms = CUT_MS if fence and fence.is_cut(record) else self.alone_ms(record)
             step = plan.next_step(record, beside, self._now_ms(), alone_ms, held_back)

@@ -21,9 +21,9 @@ from meshswarm.control.scheduling.schedule import explain_waiting, place
 from meshswarm.control.services.reaper import reap
 from meshswarm.control.services.reconcile import reconcile
 from meshswarm.control.stack_revisions import settle_revisions
-from meshswarm.control.standby.shapes import shape_sets
+from meshswarm.control.standby.shapes import shape_groups
 from meshswarm.control.standby.standbys import choose_standbys
-from meshswarm.control.standby.takeovers import drive_takeovers, sets_rest
+from meshswarm.control.standby.takeovers import drive_takeovers, groups_rest
 from meshswarm.control.visits import in_turn, services_promised, services_to_visit, services_waiting
 from meshswarm.control.volumes.host_volumes import note_volumes, tasks_of_forgotten
 from meshswarm.control.volumes.transfer_locks import decides_place_of_data
@@ -114,7 +114,7 @@ def _run_steps(
     note_volumes(state, dirty)
     judged = judge(state, liveness, policy)
     judge_ailments(state)
-    _drive_sets(state, judged.silent_ms, liveness, policy)
+    _drive_volume_groups(state, judged.silent_ms, liveness, policy)
     give_up_tasks(state, dirty, judged.silent_ms, liveness, policy)
     move_misfits(state, _changed(state, dirty))
     drive_transfers(state)
@@ -123,7 +123,7 @@ def _run_steps(
     visited = _settle_services(state, _changed(state, dirty))
     revisit_replaced(state)
     _explain(state, visited)
-    _protect_sets(state)
+    _protect_volume_groups(state)
     settle_revisions(state)
     watch_claims(state)
     return judged.suspects
@@ -134,17 +134,17 @@ def _changed(state: PassState, dirty: frozenset[Key] | None) -> frozenset[Key] |
     return None if dirty is None else dirty | state.changed
 
 
-def _drive_sets(
+def _drive_volume_groups(
     state: PassState, silent_ms: Mapping[NodeId, int], liveness: Liveness, policy: LivenessPolicy
 ) -> None:
-    if not sets_rest(state):
+    if not groups_rest(state):
         drive_takeovers(state, silent_ms, liveness, policy)
-        shape_sets(state)
+        shape_groups(state)
 
 
-def _protect_sets(state: PassState) -> None:
-    if not sets_rest(state):
-        shape_sets(state)  # again, for the tasks that have just got a node
+def _protect_volume_groups(state: PassState) -> None:
+    if not groups_rest(state):
+        shape_groups(state)  # again, for the tasks that have just got a node
         choose_standbys(state)
 
 

@@ -17,11 +17,11 @@ from meshswarm.model.file import FileKind
 from meshswarm.model.host_data import data_paths
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.model.service import Service, ServiceSpec
-from meshswarm.model.standby import PROTECTION, Protection, VolumeSet
+from meshswarm.model.standby import PROTECTION, Protection, VolumeGroup
 from meshswarm.model.volume import LostNode
 from meshswarm.reports.verdict import MOST_NAMED, Caveat, Gap
 from meshswarm.store.lookups.protection import protection_of
-from meshswarm.store.lookups.standby import is_bearable, sets_of, why_cannot_start
+from meshswarm.store.lookups.standby import is_bearable, volume_groups_of, why_cannot_start
 from meshswarm.store.lookups.standby_prospects import whole_copies
 from meshswarm.store.view import View
 
@@ -51,7 +51,10 @@ def no_majority(view: View) -> Caveat:
 
 def why_down(end: View, spec: ServiceSpec, fate: ServiceForecast, lost: NodeId) -> Caveat:
     """Return why the service lacks tasks in the view `end`, long after the loss of a node."""
-    rows, look = sets_of(end, spec.name), f"see `meshswarm simulate --kill {end.nodes[lost].name}`"
+    rows, look = (
+        volume_groups_of(end, spec.name),
+        f"see `meshswarm simulate --kill {end.nodes[lost].name}`",
+    )
     if not rows and writes_data(spec) and spec.on_lost_node is LostNode.WAIT:
         if spec.labels.get(PROTECTION) == Protection.EXEMPT.value:
             said = f"`standby: false` keeps {WHO} down until the lost server is back"
@@ -69,7 +72,7 @@ def why_down(end: View, spec: ServiceSpec, fate: ServiceForecast, lost: NodeId) 
     return evolve(found, services=(spec.name,), is_fatal=is_fatal)
 
 
-def _why_stuck(end: View, row: VolumeSet, lost: NodeId) -> Caveat | None:
+def _why_stuck(end: View, row: VolumeGroup, lost: NodeId) -> Caveat | None:
     if row.owner != lost:
         obstacle = why_cannot_start(end, row, row.owner)
         return Caveat(Gap.CANNOT_START, obstacle, HELP) if obstacle else None
@@ -92,11 +95,11 @@ def writes_data(spec: ServiceSpec) -> bool:
 
 def of_data(view: View, services: Sequence[Service]) -> Iterator[Caveat]:
     """Yield the ways in which these services come back with less data than their copies promise."""
-    sets: dict[str, tuple[str, ...]] = {}
+    groups: dict[str, tuple[str, ...]] = {}
     for service in (one for one in services if not one.spec.mode.is_global):
         spec, name = service.spec, (service.spec.name,)
-        rows = sets_of(view, spec.name)
-        sets |= {row.id: name for row in rows[:1] if row.id not in sets}
+        rows = volume_groups_of(view, spec.name)
+        groups |= {row.id: name for row in rows[:1] if row.id not in groups}
         tasks = (one for one in view.tasks_of(service.id) if one.is_live)
         is_bare = database_of(spec.task) and not spec.task.mounts  # a plan knows no image's volumes
         if not rows and writes_data(spec) and spec.on_lost_node is LostNode.EMPTY:
@@ -109,12 +112,12 @@ def of_data(view: View, services: Sequence[Service]) -> Iterator[Caveat]:
             yield Caveat(
                 Gap.IN_MEMORY, f"{_short(spec.name, spec.stack)} {rule.effect}", rule.help, name
             )
-    if len(sets) > 1 and not all(view.volume_sets[key].policy.streams for key in sets):
+    if len(groups) > 1 and not all(view.volume_sets[key].policy.streams for key in groups):
         said = f"the data of {WHO} comes back from different moments"
         way = "`standby: auto` copies it together, if the services can share a node"
-        if any(view.volume_sets[key].policy.streams for key in sets):
+        if any(view.volume_sets[key].policy.streams for key in groups):
             way = "give PostgreSQL `standby: true`, so that `standby: auto` copies it together"
-        yield from (Caveat(Gap.DIFFERENT_MOMENTS, said, way, name) for name in sets.values())
+        yield from (Caveat(Gap.DIFFERENT_MOMENTS, said, way, name) for name in groups.values())
 
 
 def _configs(view: View, spec: ServiceSpec) -> Iterator[str]:

@@ -22,7 +22,7 @@ from meshswarm.forecast.imported_cluster import Assumptions, Programs, imported_
 from meshswarm.forecast.load_forecast import Load, SimulatedAutoscaler
 from meshswarm.forecast.outage_log import Meter, OutageLog
 from meshswarm.forecast.pool_forecast import AssumedProvider, SimulatedPools
-from meshswarm.forecast.standby import Lags, SimulatedSets
+from meshswarm.forecast.standby import Lags, SimulatedGroups
 from meshswarm.forecast.trace import Trace, unlogged
 from meshswarm.ids import NodeId, ServiceId
 from meshswarm.model.node import Node, NodeState
@@ -140,7 +140,7 @@ class _Model:
         self.ideal.observers.append(self.outages.entry)
         self._programs = Programs(lambda: self.ideal.view, self.clock, question.assumed)
         self._hosts: dict[NodeId, Host] = {}
-        self._sets = SimulatedSets(self.ideal, self.outages, self._hosts, question.lags, now_ms)
+        self._groups = SimulatedGroups(self.ideal, self.outages, self._hosts, question.lags, now_ms)
         for node in view.sorted_nodes():
             if node.state is not NodeState.DOWN:
                 self.start_host(node)
@@ -153,7 +153,7 @@ class _Model:
         self._programs.watch(host)
         self.outages.watch(host)
         host.loop = EventLoop(self.clock)
-        DirectAgent(host, host.loop, self.ideal, _unwatched, DELAY_MS, self._sets)
+        DirectAgent(host, host.loop, self.ideal, _unwatched, DELAY_MS, self._groups)
 
     def end_host(self, node_id: NodeId) -> None:
         """Cut the power of the node's host, if it runs."""
@@ -303,7 +303,7 @@ class _Model:
             longest_too_few_ms=now.meter.too_few.longest_ms,
             is_too_few=now.meter.too_few.since_ms is not None,
             too_few_reason=now.meter.reason,
-            standby=tuple(self._sets.outcomes(now.name, now.meter)),
+            standby=tuple(self._groups.outcomes(now.name, now.meter)),
             held_up=why_held_up(view, service, self.ideal.log_time_ms()) if service else "",
         )
 

@@ -25,7 +25,7 @@ from meshswarm.agent.task_record import (
     Stop,
     TaskRecord,
 )
-from meshswarm.agent.volumes.standby import VolumeSets
+from meshswarm.agent.volumes.standby import VolumeGroups
 from meshswarm.cluster.change_feed import Watch
 from meshswarm.errors import Unavailable
 from meshswarm.forecast.clock import EventLoop
@@ -151,7 +151,7 @@ class DirectAgent:
         ideal: IdealManagers,
         watcher: Watcher,
         delay_ms: tuple[int, int],
-        sets: VolumeSets | None = None,
+        groups: VolumeGroups | None = None,
     ) -> None:
         self._host, self._loop, self._ideal, self._delay_ms = host, loop, ideal, delay_ms
         self._rng = random.Random(host.rng.getrandbits(64))
@@ -170,7 +170,7 @@ class DirectAgent:
             on_record=self._probe,
             calls=partial(SimCalls, loop),
         )
-        self._supervisor.volume_sets = sets
+        self._supervisor.volume_groups = groups
         for part in (self._supervisor.run, reporter.run, self._keep_session):
             loop.spawn(part())
 
@@ -233,7 +233,7 @@ class DirectAgent:
                     return
                 if change is not None:
                     self._supervisor.assign(change)
-                    if change.volume_sets is not None:
+                    if change.volume_groups is not None:
                         self._supervisor.look_at_leased()
                 await self._watch.wait()
                 change = sent.next(*self._watch.take())

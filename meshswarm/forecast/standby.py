@@ -14,23 +14,23 @@ from meshswarm.forecast.ideal import IdealManagers
 from meshswarm.forecast.outage_log import Meter, OutageLog
 from meshswarm.formats.wording import seconds, span
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import CopyState, Standby, VolumeSet, snapshot_name
+from meshswarm.model.standby import CopyState, Standby, VolumeGroup, snapshot_name
 from meshswarm.model.task import TaskState
 from meshswarm.reports.explain.standby_losses import switched
 from meshswarm.reports.problems.standby import under_way
-from meshswarm.reports.standby_events import set_changes
+from meshswarm.reports.standby_events import group_changes
 from meshswarm.store.apply import Applied
 from meshswarm.store.commands import Command
-from meshswarm.store.lookups.standby import sets_of, sorted_sets, why_cannot_start
+from meshswarm.store.group_assignments import GroupAssignment
+from meshswarm.store.lookups.standby import sorted_groups, volume_groups_of, why_cannot_start
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
-from meshswarm.store.set_assignments import SetAssignment
 from meshswarm.store.topics.standby import (
+    GroupReport,
     ReportDropped,
     ReportFenced,
     ReportOwner,
     ReportStandby,
     ReportSync,
-    SetReport,
 )
 from meshswarm.store.view import View
 
@@ -47,8 +47,8 @@ Lags = Mapping[tuple[str, NodeId], int | None]
 """The lag of copies by volume group and node, in milliseconds; None if it is not known."""
 
 
-class SimulatedSets:
-    """The work of all running hosts on their groups. It is also each agent's `VolumeSets`."""
+class SimulatedGroups:
+    """The work of all running hosts on their groups. It is also each agent's `VolumeGroups`."""
 
     def __init__(
         self,
@@ -64,20 +64,20 @@ class SimulatedSets:
         ideal.observers.append(self._entry)
         self._look_soon()
 
-    def take(self, sets: Sequence[SetAssignment]) -> None:
+    def take(self, groups: Sequence[GroupAssignment]) -> None:
         """Do nothing, since the rows are read from the view."""
 
-    def why_wait(self, set_id: str) -> str:
+    def why_wait(self, group_id: str) -> str:
         """Return why no task may start with the group's volumes now; "" if tasks may start."""
-        row = self._ideal.view.volume_sets.get(set_id)
+        row = self._ideal.view.volume_sets.get(group_id)
         if row is not None and row.is_ready and row.takeover is None:
             return why_cannot_start(self._ideal.view, row, row.owner)
         return (row.obstacle if row else "") or "its volumes are being set up"
 
-    def alone_ms(self, set_id: str) -> None:
+    def alone_ms(self, group_id: str) -> None:
         """Return None, since no lease ends in a forecast."""
 
-    def is_given_up(self, set_id: str) -> bool:
+    def is_given_up(self, group_id: str) -> bool:
         """Return False, for the same reason."""
         return False
 
@@ -87,8 +87,8 @@ class SimulatedSets:
 
     def _entry(self, before: View, _: Command, applied: Applied) -> None:
         if (view := applied.view).volume_sets is not before.volume_sets:
-            for row in sorted_sets(view):
-                for _at, _event, text in set_changes(before, view, row):
+            for row in sorted_groups(view):
+                for _at, _event, text in group_changes(before, view, row):
                     self._outages.add("volume", text, service=min(row.services, default=None))
         self._look_soon()
 
@@ -99,14 +99,14 @@ class SimulatedSets:
 
     def _look(self) -> None:
         self._is_looking = False
-        for row in sorted_sets(self._ideal.view):
+        for row in sorted_groups(self._ideal.view):
             for report in self._reports(row):
                 if report.node_id in self._up and self._ideal.has_leader:
                     self._ideal.submit(report)
             if row.takeover or any(one.state is not CopyState.WHOLE for one in row.standbys):
                 self._look_soon()  # only these wait for time to pass
 
-    def _reports(self, row: VolumeSet) -> Iterator[SetReport]:
+    def _reports(self, row: VolumeGroup) -> Iterator[GroupReport]:
         yield from (ReportDropped(id=row.id, node_id=one) for one in row.dropped)
         takeover, last = row.takeover, snapshot_name(row.revision, 1, 0)
         users = tasks_using(self._ideal.view, row.owner, row.changes) if row.changes else ()
@@ -125,7 +125,7 @@ class SimulatedSets:
         if row.policy.streams and row.is_ready and not takeover:
             yield from self._of_stream(row)
 
-    def _of_stream(self, row: VolumeSet) -> Iterator[ReportSync]:
+    def _of_stream(self, row: VolumeGroup) -> Iterator[ReportSync]:
         """Name the synchronous standby. A complete copy is assumed to catch up at once."""
         stream = row.stream
         fit = (x for x in row.standbys if x.state is not CopyState.COPYING and not x.obstacle)
@@ -134,7 +134,7 @@ class SimulatedSets:
         if (sync := next((one for one in best if one and one in self._up), None)) != stream.sync:
             yield ReportSync(id=row.id, node_id=row.owner, round=stream.round, sync=sync)
 
-    def _of_standby(self, row: VolumeSet, one: Standby, last: str) -> Iterator[ReportStandby]:
+    def _of_standby(self, row: VolumeGroup, one: Standby, last: str) -> Iterator[ReportStandby]:
         takeover, now_ms = row.takeover, self._ideal.log_time_ms()
         whole_ms = max(one.since_ms, self._began_ms) + COPY_MS
         report = ReportStandby(
@@ -162,7 +162,7 @@ class SimulatedSets:
     def outcomes(self, service: str, meter: Meter) -> Iterator[str]:
         """Yield a sentence for each group of the service that has lost its primary or its lease."""
         view, has_leader = self._ideal.view, self._ideal.has_leader
-        for row in sets_of(view, service):
+        for row in volume_groups_of(view, service):
             known, switch = self._before.volume_sets.get(row.id), row.last_switch
             dead = [one.node_id for one in row.standbys if one.node_id not in self._up]
             if not has_leader and row.owner not in self._up:

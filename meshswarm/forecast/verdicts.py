@@ -21,12 +21,12 @@ from meshswarm.forecast.standby import USUAL_LAG_MS, Lags
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import Service
-from meshswarm.model.standby import CopyState, VolumeSet
+from meshswarm.model.standby import CopyState, VolumeGroup
 from meshswarm.model.task import TaskState
 from meshswarm.reports.problems.managers import broken_links, needed_managers
 from meshswarm.reports.verdict import Caveat, Gap, Outcome, Verdict
 from meshswarm.store.lookups.backups import is_trial
-from meshswarm.store.lookups.standby import sets_of, why_cannot_start
+from meshswarm.store.lookups.standby import volume_groups_of, why_cannot_start
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 
@@ -157,7 +157,7 @@ def _lags(now: View, rest: View, measured: Lags) -> Lags:
     return found
 
 
-def _peak_loss_ms(row: VolumeSet, lag_ms: int | None) -> int:
+def _peak_loss_ms(row: VolumeGroup, lag_ms: int | None) -> int:
     """Return the most writes that a copy lacks before its next snapshot is there, if it takes over.
 
     A long lag may be the time that one snapshot takes, and then the next one takes as long.
@@ -168,14 +168,16 @@ def _peak_loss_ms(row: VolumeSet, lag_ms: int | None) -> int:
     return min(peak_ms, round(1_000 * row.policy.max_loss_s))
 
 
-def _sets(view: View, services: Sequence[Service]) -> list[VolumeSet]:
-    return [*{row.id: row for one in services for row in sets_of(view, one.spec.name)}.values()]
+def _groups(view: View, services: Sequence[Service]) -> list[VolumeGroup]:
+    return [
+        *{row.id: row for one in services for row in volume_groups_of(view, one.spec.name)}.values()
+    ]
 
 
 def _hosts_of(view: View, services: Sequence[Service]) -> list[NodeId]:
     """Return the running nodes that have tasks or data of these services."""
     used = {task.node_id for one in services for task in view.tasks_of(one.id) if task.is_live}
-    used |= {row.owner for row in _sets(view, services)}
+    used |= {row.owner for row in _groups(view, services)}
     return [x.id for x in view.sorted_nodes() if x.id in used and x.state is not NodeState.DOWN]
 
 
@@ -209,7 +211,7 @@ def _judge(
     margin: _Margin,
 ) -> Verdict:
     """Return the verdict of one stack."""
-    stack, rows = services[0].spec.stack or "", _sets(rest, services)
+    stack, rows = services[0].spec.stack or "", _groups(rest, services)
     idle = [one.spec.name for one in services if _is_idle(rest, one)]
     said = f"no task of {caveats.WHO} works even now"
     found = [Caveat(Gap.NOT_RUNNING, said, f"see `meshswarm why {x}`", (x,), True) for x in idle]
@@ -229,7 +231,7 @@ def _judge(
     if any(one.is_fatal for one in found):
         return verdict
     fates = (cut.fates[one.spec.name] for cut in cuts for one in services)
-    away_ms = [_away_ms(one, sets_of(rest, one.name)) for one in fates if one.serving]
+    away_ms = [_away_ms(one, volume_groups_of(rest, one.name)) for one in fates if one.serving]
     away_ms += (STALL_MS for row in rows if row.policy.streams)
     copies = ((row, copy.node_id) for row in rows for copy in row.standbys)
     losses_ms = [_peak_loss_ms(row, lags.get((row.id, node_id))) for row, node_id in copies]
@@ -252,7 +254,7 @@ def _harms(cut: _Cut, services: Sequence[Service], no_majority: Caveat) -> Itera
             yield found if is_own else no_majority
 
 
-def _needed_for_leases(view: View, rows: Sequence[VolumeSet], margin: _Margin) -> list[NodeId]:
+def _needed_for_leases(view: View, rows: Sequence[VolumeGroup], margin: _Margin) -> list[NodeId]:
     """Return the managers without which neither a leader nor the standbys could renew a lease."""
     pairs = [(row.owner, copy.node_id) for row in rows for copy in row.standbys]
     standbys = {standby for _, standby in pairs}
@@ -263,12 +265,12 @@ def _needed_for_leases(view: View, rows: Sequence[VolumeSet], margin: _Margin) -
     return [node_id for node_id in margin.needed if lacks_promise or node_id in standbys]
 
 
-def _away_ms(fate: ServiceForecast, rows: Sequence[VolumeSet]) -> int:
+def _away_ms(fate: ServiceForecast, rows: Sequence[VolumeGroup]) -> int:
     """Return the outage. Replicas with data of their own do not stand in for each other."""
     return fate.longest_short_ms if rows and not fate.is_short else fate.longest_outage_ms
 
 
-def _is_ready(now: View, later: VolumeSet) -> bool:
+def _is_ready(now: View, later: VolumeGroup) -> bool:
     """Return whether a copy that the volume group has at rest could take over already."""
     row = now.volume_sets.get(later.id)
     if row is None or row.revision != later.revision or row.takeover or not row.is_ready:

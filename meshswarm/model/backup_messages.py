@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 from attrs import Factory, field, frozen
 
+from meshswarm.formats.codec import stored_as
 from meshswarm.ids import ServiceId, TaskId
 from meshswarm.model.backup import Part, Restore
 from meshswarm.model.registry import NeededImage
@@ -76,6 +77,7 @@ class TaskCommand:
     timeout_s: float
 
 
+@stored_as(volume_groups="volume_sets")
 @frozen(kw_only=True)
 class SaveOrder:
     """The request to save parts that belong together. The answer lists the finished parts."""
@@ -85,7 +87,7 @@ class SaveOrder:
     parts: tuple[Part, ...]
     before: Mapping[str, TaskCommand] = Factory(dict)
     """The command that writes a dump, by the name of the volume that gets the dump."""
-    volume_sets: Mapping[str, str] = Factory(dict)
+    volume_groups: Mapping[str, str] = Factory(dict)
     """The group of each volume that can be read from a snapshot."""
     rebuilt: tuple[str, ...] = ()
     """The data that a dump replaces, so that its files need not fit together."""

@@ -5,6 +5,7 @@ from enum import Enum
 
 from attrs import Factory, frozen
 
+from meshswarm.formats.codec import stored_as
 from meshswarm.ids import NodeId, Version
 from meshswarm.model.ailment import Ailment, AilmentKind, Symptoms
 from meshswarm.model.entry import AddressFacts
@@ -111,7 +112,7 @@ class NodeDescription:
     """Whether the node only votes and keeps the log: the setting `node.witness`."""
 
     @property
-    def keeps_sets(self) -> bool:
+    def keeps_volume_groups(self) -> bool:
         """Return whether the node can own volume groups, and be their standby."""
         return self.volume_pool is not None and not self.volume_pool.obstacle
 
@@ -134,6 +135,7 @@ class NodeEvent:
     message: str = ""
 
 
+@stored_as(is_sick_for_groups="is_sick_for_sets")
 @frozen(kw_only=True)
 class Node:
     """A node in the store."""
@@ -205,7 +207,7 @@ class Node:
         return any(one.kind.harms_all_tasks and not one.is_shared for one in ailments)
 
     @property
-    def is_sick_for_sets(self) -> bool:
+    def is_sick_for_groups(self) -> bool:
         """Return whether volume groups should leave the node. Every kind of condition counts."""
         return not all(one.is_shared for one in self.ailments)
 

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from attrs import Factory, field, frozen
 from attrs.validators import matches_re
 
+from meshswarm.formats.codec import stored_as
 from meshswarm.ids import NodeId
 from meshswarm.model.network import NetworkUse
 from meshswarm.model.registry import NeededImage
@@ -46,12 +47,13 @@ class Server:
         return f"{self.uid}:{self.gid}"
 
 
+@stored_as(group_id="set_id")
 @frozen(kw_only=True)
 class Ask:
     """A standby's question how to follow the primary's server."""
 
     node_id: NodeId
-    set_id: str
+    group_id: str
     revision: int
     files: str = ""
     """The digest of the configuration files that the standby has."""

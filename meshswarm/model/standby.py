@@ -10,6 +10,7 @@ from enum import Enum
 from attrs import Factory, field, frozen
 from attrs.validators import and_, ge, gt, le
 
+from meshswarm.formats.codec import stored_as
 from meshswarm.formats.text_codes import DATA_GONE
 from meshswarm.ids import Index, NodeId, Version
 
@@ -236,7 +237,7 @@ class KeptSnapshot:
 
 
 @frozen(kw_only=True)
-class SetPeer:
+class GroupPeer:
     """The primary or a standby of a volume group, as the others reach it without a manager."""
 
     public_key: bytes
@@ -286,8 +287,9 @@ class Stream:
     archive: Archive = Archive()
 
 
+@stored_as("VolumeSet")
 @frozen(kw_only=True)
-class VolumeSet:
+class VolumeGroup:
     """A volume group in the store. It outlives its services, as their volumes do."""
 
     id: str

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 from attrs import Factory, field, frozen
 
+from meshswarm.formats.codec import stored_as
 from meshswarm.ids import NodeId
 
 POLL, SEND, STATUS = "standby.poll", "standby.send", "standby.status"
@@ -31,13 +32,14 @@ class Holding:
     snapshots: tuple[str, ...]
 
 
+@stored_as(groups="sets")
 @frozen(kw_only=True)
 class Poll:
     """A standby's question for the newest snapshots of some groups. The answer maps each group that
     is ready to a `Listing`."""
 
     node_id: NodeId
-    sets: Mapping[str, Holding]
+    groups: Mapping[str, Holding]
 
 
 @frozen(kw_only=True)
@@ -49,12 +51,13 @@ class Listing:
     snapshots: tuple[str, ...]
 
 
+@stored_as(group_id="set_id")
 @frozen(kw_only=True)
 class SendOrder:
     """A standby's request for one snapshot, as the difference to `parent`."""
 
     node_id: NodeId
-    set_id: str
+    group_id: str
     snapshot: str
     parent: str | None = None
 
@@ -75,13 +78,14 @@ Statuses = Mapping[tuple[str, NodeId], CopyStatus]
 """The status of copies, by the id of the volume group and the standby's node."""
 
 
+@stored_as(group_id="set_id")
 @frozen(kw_only=True)
 class Aside:
     """A former primary's last data of a volume group."""
 
     id: str
     """Identifies it on its node."""
-    set_id: str
+    group_id: str
     epoch: int
     volumes: tuple[str, ...]
     at_ms: int

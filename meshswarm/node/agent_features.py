@@ -31,7 +31,7 @@ from meshswarm.features.host_paths.agent import look_at, serve_paths
 from meshswarm.features.kept_logs.agent import LogKeeper
 from meshswarm.features.standby.agent import deputy
 from meshswarm.features.standby.agent.datagrams import OverlayDatagrams
-from meshswarm.features.standby.agent.keeper import SetKeeper
+from meshswarm.features.standby.agent.keeper import GroupKeeper
 from meshswarm.features.volume_backups.agent.server import BackupServer
 from meshswarm.features.volume_transfers.agent.steps import Fetch
 from meshswarm.features.volume_transfers.agent.transfers import Transfers
@@ -214,7 +214,7 @@ def _add_standby(
     pool.keep_logs(logs.await_copy)
     containers.engine.await_log = logs.await_copy
     servers = PostgresServers(agent, containers, folders, pool)
-    keeper = SetKeeper(
+    keeper = GroupKeeper(
         agent,
         pool,
         datagrams,
@@ -225,9 +225,9 @@ def _add_standby(
     )
     servers.spare = lambda: keeper.spare
     add_servers(agent, servers, keeper.rows)
-    keeper.on_sets = datagrams.take
+    keeper.on_groups = datagrams.take
     agent.parts["datagrams"] = datagrams.run
-    agent.supervisor.volume_sets = keeper
+    agent.supervisor.volume_groups = keeper
     agent.parts["volume groups"] = keeper.run
     agent.parts["systemd"] = partial(systemd.restart_if_frozen, keeper.owns_any)
 

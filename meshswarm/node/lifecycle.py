@@ -56,7 +56,7 @@ from meshswarm.node.part_settings import (
 from meshswarm.node.role import Again, RoleWatch
 from meshswarm.node.root_access import keep_root_access
 from meshswarm.node.roster_file import RosterFile
-from meshswarm.node.shutdown import empty_if_shutdown, hand_sets_over_if_stop, serve_shutdowns
+from meshswarm.node.shutdown import empty_if_shutdown, hand_groups_over_if_stop, serve_shutdowns
 from meshswarm.node.start import (
     NodeStart,
     addresses_of,
@@ -287,7 +287,7 @@ async def _prepare_stop(
     elif await empty_if_shutdown(settings, agent, manager, roles):
         await agent.announce_restart(settings.liveness.reboot_ms, ANNOUNCE_S)
     else:
-        await hand_sets_over_if_stop(settings, agent, roles)
+        await hand_groups_over_if_stop(settings, agent, roles)
         if settings.liveness.restart_ms:
             await agent.announce_restart(settings.liveness.restart_ms, ANNOUNCE_S)
         for work in agent.before_absence if roles.is_asked_to_stop else ():

@@ -63,10 +63,10 @@ async def empty_if_shutdown(
     return await _empty_host(agent, limit_s)
 
 
-async def hand_sets_over_if_stop(settings: Settings, agent: Agent, roles: RoleWatch) -> None:
+async def hand_groups_over_if_stop(settings: Settings, agent: Agent, roles: RoleWatch) -> None:
     """Let standbys take this node's volume groups if it will stay away. Nobody would copy them."""
-    limit_s, sets = settings.liveness.shutdown_ms / 1_000, agent.supervisor.volume_sets
-    if not (limit_s and roles.is_asked_to_stop and sets is not None and sets.has_any()):
+    limit_s, groups = settings.liveness.shutdown_ms / 1_000, agent.supervisor.volume_groups
+    if not (limit_s and roles.is_asked_to_stop and groups is not None and groups.has_any()):
         return
     if not await asyncio.to_thread(is_stopped_for_good):
         return

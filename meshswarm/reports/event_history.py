@@ -18,12 +18,12 @@ from meshswarm.model.job import Run
 from meshswarm.model.node import CLOCK_SET, SHUTTING_DOWN, SICK, UNHEALTHY, WELL, Node, NodeState
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Service
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.network.endpoints import Standing
 from meshswarm.network.traffic_report import EndpointReport, endpoint_reports, traffic_changes
 from meshswarm.reports.feature_events import backup_events, git_events, pool_events, transfer_events
-from meshswarm.reports.standby_events import set_changes
+from meshswarm.reports.standby_events import group_changes
 from meshswarm.reports.wording import instant, node_name, state_in_words
 from meshswarm.store.handlers.autoscale import scaling_of
 from meshswarm.store.view import View
@@ -87,7 +87,7 @@ def past(view: View) -> list[Event]:
     found += (Event(**fields) for fields in backup_events(None, view))
     found += (Event(**fields) for fields in pool_events(None, view))
     found += (Event(**fields) for fields in git_events(View(), view))
-    found += _sets(View(), view, with_former=True)
+    found += _groups(View(), view, with_former=True)
     found += _backups(view, view.runs.values())
     for node in view.nodes.values():
         found += node_past(node)
@@ -119,7 +119,7 @@ def changes(before: View, after: View) -> list[Event]:
     found += (Event(**fields) for fields in backup_events(before, after))
     found += (Event(**fields) for fields in pool_events(before, after))
     found += (Event(**fields) for fields in git_events(before, after))
-    found += _sets(before, after)
+    found += _groups(before, after)
     found += _endpoint_changes(before, after)
     found += _backups(after, (r for key, r in after.runs.items() if before.runs.get(key) != r))
     tables = zip(_plain_tables(before), _plain_tables(after), strict=True)
@@ -348,15 +348,15 @@ def _backups(view: View, runs: Iterable[Run]) -> Iterator[Event]:
             yield evolve(event, kind="backup", name=volume, reason=run.reason.value)
 
 
-def _sets(before: View, view: View, *, with_former: bool = False) -> Iterator[Event]:
+def _groups(before: View, view: View, *, with_former: bool = False) -> Iterator[Event]:
     """Yield the events of volume groups, each under the name of its first volume."""
     for row in view.volume_sets.values():
-        found = list(set_changes(before, view, row))
+        found = list(group_changes(before, view, row))
         if with_former and row.former_switches and not row.is_ended:
             *earlier, last = row.former_switches
-            former = VolumeSet(id=row.id, names=row.names, owner=row.owner, policy=row.policy)
+            former = VolumeGroup(id=row.id, names=row.names, owner=row.owner, policy=row.policy)
             former = evolve(former, earlier_switches=tuple(earlier), last_switch=last)
-            found += set_changes(before, view, former)
+            found += group_changes(before, view, former)
         for at_ms, word, text in found:
             event = Event(at_ms=at_ms, kind="volume", name=row.main_volume, event=word, id=row.id)
             yield evolve(event, node=node_name(view, row.owner), message=text, members=row.services)

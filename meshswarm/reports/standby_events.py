@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.text_codes import in_words
-from meshswarm.model.standby import CopyState, TakeoverKind, VolumeSet
+from meshswarm.model.standby import CopyState, TakeoverKind, VolumeGroup
 from meshswarm.reports.explain.standby import copy_state
 from meshswarm.reports.explain.standby_losses import switched
 from meshswarm.reports.problems.standby import under_way
@@ -18,9 +18,9 @@ _NOUNS = {
 }
 
 
-def set_changes(before: View, view: View, row: VolumeSet) -> Iterator[tuple[int, str, str]]:
+def group_changes(before: View, view: View, row: VolumeGroup) -> Iterator[tuple[int, str, str]]:
     """Yield the time, the name and the sentence of each event of the group since `before`."""
-    known = before.volume_sets.get(row.id) or VolumeSet(id=row.id, names=(), owner=row.owner)
+    known = before.volume_sets.get(row.id) or VolumeGroup(id=row.id, names=(), owner=row.owner)
     if known is row or row.is_ended:
         return
     yield from _switch_changes(view, known, row)
@@ -42,7 +42,9 @@ def set_changes(before: View, view: View, row: VolumeSet) -> Iterator[tuple[int,
     yield from _copy_changes(view, known, row)
 
 
-def _copy_changes(view: View, known: VolumeSet, row: VolumeSet) -> Iterator[tuple[int, str, str]]:
+def _copy_changes(
+    view: View, known: VolumeGroup, row: VolumeGroup
+) -> Iterator[tuple[int, str, str]]:
     for one in (one for one in row.standbys if not is_lost(view, one.node_id)):
         was = known.standby(one.node_id)
         if was is None or (was.state, was.obstacle) != (one.state, one.obstacle):
@@ -56,7 +58,9 @@ def _copy_changes(view: View, known: VolumeSet, row: VolumeSet) -> Iterator[tupl
             yield at_ms, f"copy {'stuck' if one.obstacle else word}", said
 
 
-def _switch_changes(view: View, known: VolumeSet, row: VolumeSet) -> Iterator[tuple[int, str, str]]:
+def _switch_changes(
+    view: View, known: VolumeGroup, row: VolumeGroup
+) -> Iterator[tuple[int, str, str]]:
     earlier = {one.at_ms: one for one in known.history}
     for switch in row.history:
         if (was := earlier.get(switch.at_ms)) is None or was.epoch != switch.epoch:

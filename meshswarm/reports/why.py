@@ -50,7 +50,7 @@ from meshswarm.reports.problems.codes import Code
 from meshswarm.reports.problems.folding import causes_of, folded
 from meshswarm.reports.problems.listing import problems_in, problems_of
 from meshswarm.reports.problems.problem import Problem
-from meshswarm.store.lookups.standby import sets_by_volume, sorted_sets
+from meshswarm.store.lookups.standby import groups_by_volume, sorted_groups
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.lookups.vitals import about_image
 from meshswarm.store.lookups.volume_transfers import name_of
@@ -256,7 +256,7 @@ def _tell_awaited_copies(
         return
     spec = with_followers(view, name, service.spec.task)
     unit, lower = single(view, name, spec, [x.key for x in slots]), outranked_by(view, service)
-    for row in sorted_sets(view):
+    for row in sorted_groups(view):
         node, database = view.nodes.get(row.owner), row.stream.service
         if node is None or view.service_ids.get(database) not in spared:
             continue
@@ -353,7 +353,7 @@ def _without_data(view: View, node: Node, names: list[str]) -> tuple[str, ...]:
 
 def _has_copy(view: View, node: Node, volume: str) -> bool:
     """Return whether the node has a complete standby copy of the volume, however old."""
-    row = sets_by_volume(view).get(volume)
+    row = groups_by_volume(view).get(volume)
     standby = row.standby(node.id) if row else None
     return standby is not None and standby.state in (CopyState.WHOLE, CopyState.BEHIND)
 

@@ -13,15 +13,15 @@ from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.task import DesiredState, Health, Task, TaskState
 from meshswarm.model.volume import LostNode
 from meshswarm.store.commands import RegisterNode
+from meshswarm.store.group_assignments import GroupAssignment, group_assignments_of
 from meshswarm.store.lookups.routes import route_ports_of
-from meshswarm.store.lookups.standby import has_moved, set_of
+from meshswarm.store.lookups.standby import has_moved, volume_group_of
 from meshswarm.store.lookups.volumes import (
     kept_for,
     retains_unnamed,
     running_spec,
     unnamed_of_removed,
 )
-from meshswarm.store.set_assignments import SetAssignment, set_assignments_of
 from meshswarm.store.versions import WITH_SAFE_DEFAULTS, is_earlier
 from meshswarm.store.view import Key, Table, View, task_order
 
@@ -39,6 +39,7 @@ class SessionHello:
     registration: RegisterNode
 
 
+@codec.stored_as(volume_group="volume_set")
 @frozen(kw_only=True)
 class Assignment:
     """One task of a node, with its spec."""
@@ -47,12 +48,13 @@ class Assignment:
     spec: TaskSpec
     kept_volumes: tuple[str, ...] = ()
     """Volumes and paths that have held data on this node. The task waits if one of them is gone."""
-    volume_set: str = ""
+    volume_group: str = ""
     """The volume group with volumes of the task, which starts only on that group's primary."""
     route_ports: tuple[int, ...] = ()
     """The ports of its routes. A container without a check starts until it listens on them."""
 
 
+@codec.stored_as(volume_groups="volume_sets")
 @frozen(kw_only=True)
 class AssignmentChange:
     """One message of a session: first all assignments (`full`), then the changes.
@@ -66,7 +68,7 @@ class AssignmentChange:
     """The log index of the state from which this change was made."""
     upserts: tuple[Assignment, ...] = ()
     removed: tuple[TaskId, ...] = ()
-    volume_sets: tuple[SetAssignment, ...] | None = None
+    volume_groups: tuple[GroupAssignment, ...] | None = None
     """All groups of the node; None if they are as before, which in a `full` change means none."""
     retained: _Slots | None = None
     """The slots whose unnamed volumes stay on the node even without a task. None is as above."""
@@ -93,7 +95,7 @@ class SentAssignments:
     def __init__(self, node_id: NodeId) -> None:
         self._node_id = node_id
         self._sent: dict[TaskId, _Sent] = {}
-        self._sets: tuple[SetAssignment, ...] = ()
+        self._groups: tuple[GroupAssignment, ...] = ()
         self._retained: _Slots = ()
 
     def all(self, view: View) -> AssignmentChange:
@@ -106,13 +108,13 @@ class SentAssignments:
         `keys` are the rows that differ in the later view; None if any row may differ.
         """
         change = _joined(list(self.next_in_parts(view, keys)))
-        is_empty = not change.upserts and not change.removed and change.volume_sets is None
+        is_empty = not change.upserts and not change.removed and change.volume_groups is None
         return None if is_empty and change.retained is None else change
 
     def all_in_parts(self, view: View) -> Iterator[AssignmentChange]:
         """Yield all assignments in parts of at most `PART` tasks."""
         self._sent.clear()
-        self._sets, self._retained = (), ()
+        self._groups, self._retained = (), ()
         own = view.tasks_by_node.get(self._node_id, ())
         ordered = sorted(own, key=lambda one: task_order(view.tasks[one]))
         yield from self._parts(view, ordered, full=True, of_data=True)
@@ -131,12 +133,12 @@ class SentAssignments:
         self, view: View, task_ids: Sequence[TaskId], *, full: bool, of_data: bool
     ) -> Iterator[AssignmentChange]:
         """Yield the changes of these tasks, in at least one part. `of_data` adds `retained`."""
-        sets = set_assignments_of(view, self._node_id)
+        groups = group_assignments_of(view, self._node_id)
         first = self._part(view, task_ids[:PART], full=full)
         if of_data and (now := _retained_in(view).get(self._node_id, ())) != self._retained:
             first, self._retained = evolve(first, retained=now), now
-        yield first if sets == self._sets else evolve(first, volume_sets=sets)
-        self._sets = sets
+        yield first if groups == self._groups else evolve(first, volume_groups=groups)
+        self._groups = groups
         for start in range(PART, len(task_ids), PART):
             yield self._part(view, task_ids[start : start + PART], full=full)
 
@@ -200,7 +202,7 @@ class Encoder:
         self._full, self._index = False, Index(0)
         self._upserts: list[bytes] = []
         self._removed: list[bytes] = []
-        self._sets: list[bytes] | None = None
+        self._groups: list[bytes] | None = None
         self._retained = b""
 
     def add(self, part: AssignmentChange) -> None:
@@ -208,15 +210,15 @@ class Encoder:
         self._full, self._index = part.full, part.index
         self._upserts += map(_encoded, part.upserts)
         self._removed += map(_encoded, part.removed)
-        if part.volume_sets is not None:
-            self._sets = list(map(_encoded, part.volume_sets))
+        if part.volume_groups is not None:
+            self._groups = list(map(_encoded, part.volume_groups))
         if part.retained is not None:
             self._retained = _encoded([list(one) for one in part.retained])
 
     def whole(self) -> bytes:
         """Return the encoded change, or no bytes if it is empty."""
         has_tasks = self._full or self._upserts or self._removed
-        if not (has_tasks or self._retained or self._sets is not None):
+        if not (has_tasks or self._retained or self._groups is not None):
             return b""
         fields = {
             "full": _encoded(self._full),
@@ -224,8 +226,8 @@ class Encoder:
             "upserts": b"".join([codec.array_head(len(self._upserts)), *self._upserts]),
             "removed": b"".join([codec.array_head(len(self._removed)), *self._removed]),
         }
-        if self._sets is not None:
-            fields["volume_sets"] = b"".join([codec.array_head(len(self._sets)), *self._sets])
+        if self._groups is not None:
+            fields["volume_sets"] = b"".join([codec.array_head(len(self._groups)), *self._groups])
         if self._retained:
             fields["retained"] = self._retained
         pairs = ((codec.text(name), value) for name, value in fields.items())
@@ -239,12 +241,14 @@ def _encoded(value: object) -> bytes:
 def _assignment_of(view: View, task: Task) -> Assignment:
     spec = running_spec(view, task)
     kept = kept_for(view, task) if spec.mounts and task.status.state < TaskState.STARTING else ()
-    assignment = Assignment(task=task, spec=spec, kept_volumes=kept, volume_set=_set_id(view, task))
+    assignment = Assignment(
+        task=task, spec=spec, kept_volumes=kept, volume_group=_group_id(view, task)
+    )
     return evolve(assignment, route_ports=route_ports_of(view, task))
 
 
-def _set_id(view: View, task: Task) -> str:
-    row = set_of(view, task)
+def _group_id(view: View, task: Task) -> str:
+    row = volume_group_of(view, task)
     return "" if row is None else row.id
 
 
@@ -270,7 +274,7 @@ def concerns_all_nodes(before: View, after: View, changed: Iterable[Key]) -> boo
                 return True
             if old and new and route_ports(old.spec) != route_ports(new.spec):
                 return True
-            if old and new and old.revision != new.revision and _is_in_set(after, new.spec):
+            if old and new and old.revision != new.revision and _is_in_group(after, new.spec):
                 return True
     return False
 
@@ -279,7 +283,7 @@ def _has_unnamed(view: View, service_id: ServiceId) -> bool:
     return any(held.unnamed_of == service_id for held in view.held_volumes.values())
 
 
-def _is_in_set(view: View, spec: ServiceSpec) -> bool:
+def _is_in_group(view: View, spec: ServiceSpec) -> bool:
     return any(spec.name in row.services for row in view.volume_sets.values())
 
 
@@ -300,4 +304,4 @@ def _sent_of(view: View, task: Task, before: _Sent | None) -> _Sent:
         kept = kept_for(view, task)
     is_starting = task.status.state < TaskState.RUNNING or task.status.health is Health.STARTING
     ports = route_ports_of(view, task) if is_starting or before is None else before[5]
-    return task.desired, task.revision, spec.stop_after_s, kept, _set_id(view, task), ports
+    return task.desired, task.revision, spec.stop_after_s, kept, _group_id(view, task), ports

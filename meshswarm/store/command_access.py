@@ -47,7 +47,7 @@ from meshswarm.store.topics import volumes as volume_commands
 from meshswarm.store.topics.backups import BeginRestores, CloseRestore, RenewOpening
 from meshswarm.store.topics.git import PauseSource, SyncSource
 from meshswarm.store.topics.stack_revisions import RollBackStack
-from meshswarm.store.topics.standby import UserSetCommand
+from meshswarm.store.topics.standby import UserGroupCommand
 from meshswarm.store.view import View
 
 _OF_ENTRY = ("service", "job", "config", NETWORK)
@@ -342,8 +342,8 @@ def touched_by(command: Simple, view: View) -> Iterator[Touched]:  # noqa: C901,
             yield from _of_transfer(command, view)
         case BeginRestores() | RenewOpening() | CloseRestore():
             yield from _of_restores(command, view)
-        case _ if isinstance(command, UserSetCommand):
-            yield from _of_set(command.id, view)
+        case _ if isinstance(command, UserGroupCommand):
+            yield from _of_volume_group(command.id, view)
         case PauseSource() | SyncSource():
             yield from (Touched("stack", one, one) for one in _stacks_of_source(command, view))
         case volume_commands.BindPaths(service=name, volumes=volumes):
@@ -388,9 +388,9 @@ def _job_by_id(job_id: JobId, view: View) -> Iterator[Touched]:
         yield Touched("job", job.spec.name, job.spec.stack)
 
 
-def _of_set(set_id: str, view: View) -> Iterator[Touched]:
+def _of_volume_group(group_id: str, view: View) -> Iterator[Touched]:
     """Yield the group's volumes, and the services that move with it."""
-    if (row := view.volume_sets.get(set_id)) is not None:
+    if (row := view.volume_sets.get(group_id)) is not None:
         yield from _of_volumes(row.owner, tuple(sorted(row.volumes)), view)
         yield from (service_named(name, view) for name in row.services)
 
@@ -410,7 +410,9 @@ def _of_transfer(
 def _of_stacks(command: commands.PutStack | RollBackStack, view: View) -> Iterator[Touched]:
     if isinstance(command, RollBackStack):
         yield Touched("stack", command.name, command.name)
-        yield from (one for set_id in command.snapshots for one in _of_set(set_id, view))
+        yield from (
+            one for group_id in command.snapshots for one in _of_volume_group(group_id, view)
+        )
     for stack in _new_stacks(command, view):
         yield from _of_stack(stack, view)
 

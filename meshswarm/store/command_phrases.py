@@ -30,9 +30,9 @@ class Phrases:
     view: View
 
     def __getitem__(self, attribute: str) -> str:
-        value = getattr(self.command, "id" if attribute == "set" else attribute)
+        value = getattr(self.command, "id" if attribute == "group" else attribute)
         match attribute:
-            case "set":
+            case "group":
                 volumes = self.view.volume_sets.get(value)
                 return f"volume group {value}" if volumes is None else volumes.title
             case "node_id" | "member_id":

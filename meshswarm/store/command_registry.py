@@ -45,7 +45,7 @@ from meshswarm.store.handlers import (
 from meshswarm.store.handlers import services as users
 from meshswarm.store.handlers import volume_transfers as transfers
 from meshswarm.store.handlers.git import sources
-from meshswarm.store.handlers.standby import streams, takeovers, volume_sets
+from meshswarm.store.handlers.standby import streams, takeovers, volume_groups
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics import alerts as alert_commands
 from meshswarm.store.topics import autoscale as autoscale_commands
@@ -66,7 +66,7 @@ from meshswarm.store.topics import owners as owner_commands
 from meshswarm.store.topics import pools as pool_commands
 from meshswarm.store.topics import registries as registry_commands
 from meshswarm.store.topics import stack_revisions as revision_commands
-from meshswarm.store.topics import standby as set_commands
+from meshswarm.store.topics import standby as standby_commands
 from meshswarm.store.topics import volume_transfers as transfer_commands
 from meshswarm.store.topics import volumes as volume_commands
 from meshswarm.store.topics.clock import SetClockBack
@@ -170,20 +170,26 @@ REGISTRY: Mapping[type, Row] = {
         transfers.begin, "begin transfer {id}: {kind} of {names}", needs=DEPLOY
     ),
     transfer_commands.CancelTransfer: Row(transfers.cancel, "cancel transfer {id}", needs=DEPLOY),
-    set_commands.MoveSet: Row(takeovers.move, "move {set} to {node_id}", needs=DEPLOY),
-    set_commands.SeizeSet: Row(takeovers.seize, "take {set} from its unhealthy node", needs=DEPLOY),
-    set_commands.ReturnSet: Row(takeovers.go_back, "return {set} to its former node", needs=DEPLOY),
-    set_commands.AcceptLoss: Row(
-        takeovers.accept_loss, "accept the loss of writes to {set}", needs=DEPLOY
+    standby_commands.MoveVolumeGroup: Row(
+        takeovers.move, "move {group} to {node_id}", needs=DEPLOY
     ),
-    set_commands.KeepSnapshot: Row(
-        volume_sets.keep_snapshot, "keep a snapshot of {set}", needs=DEPLOY
+    standby_commands.SeizeVolumeGroup: Row(
+        takeovers.seize, "take {group} from its unhealthy node", needs=DEPLOY
     ),
-    set_commands.DropSnapshot: Row(
-        volume_sets.drop_snapshot, "remove snapshot {name} of {set}", needs=DEPLOY
+    standby_commands.ReturnVolumeGroup: Row(
+        takeovers.go_back, "return {group} to its former node", needs=DEPLOY
     ),
-    set_commands.RestoreSnapshot: Row(
-        takeovers.restore, "return {set} to snapshot {name}", needs=DEPLOY
+    standby_commands.AcceptLoss: Row(
+        takeovers.accept_loss, "accept the loss of writes to {group}", needs=DEPLOY
+    ),
+    standby_commands.KeepSnapshot: Row(
+        volume_groups.keep_snapshot, "keep a snapshot of {group}", needs=DEPLOY
+    ),
+    standby_commands.DropSnapshot: Row(
+        volume_groups.drop_snapshot, "remove snapshot {name} of {group}", needs=DEPLOY
+    ),
+    standby_commands.RestoreSnapshot: Row(
+        takeovers.restore, "return {group} to snapshot {name}", needs=DEPLOY
     ),
     node_commands.ForgetNode: Row(nodes.forget_node, "remove node {node_id}"),
     member_commands.PutClientKey: Row(members.put_client_key, say.put_client_key),
@@ -291,23 +297,25 @@ REGISTRY: Mapping[type, Row] = {
         transfers.report, "{node_id} reports on {phase} for transfer {id}"
     ),
     node_commands.AnnounceShutdown: Row(agents.announce_shutdown, "node {node_id} shuts down"),
-    set_commands.ReportOwner: Row(volume_sets.report_owner, "{node_id} reports on {set}"),
-    set_commands.ReportStandby: Row(
-        takeovers.report_standby, "the copy of {set} on {node_id} is {state}"
+    standby_commands.ReportOwner: Row(volume_groups.report_owner, "{node_id} reports on {group}"),
+    standby_commands.ReportStandby: Row(
+        takeovers.report_standby, "the copy of {group} on {node_id} is {state}"
     ),
-    set_commands.ReportStartCheck: Row(
-        volume_sets.report_start_check, "{node_id} has checked whether it could take {set} over"
+    standby_commands.ReportStartCheck: Row(
+        volume_groups.report_start_check, "{node_id} has checked whether it could take {group} over"
     ),
     node_commands.ReportSymptoms: Row(agents.report_symptoms, "{node_id} reports its symptoms"),
-    set_commands.ReportFenced: Row(takeovers.report_fenced, "{node_id} has fenced {set}"),
-    set_commands.ReportLastWrite: Row(
-        takeovers.report_last_write, "{node_id} reports its last write to {set}"
+    standby_commands.ReportFenced: Row(takeovers.report_fenced, "{node_id} has fenced {group}"),
+    standby_commands.ReportLastWrite: Row(
+        takeovers.report_last_write, "{node_id} reports its last write to {group}"
     ),
-    set_commands.ReportSync: Row(streams.report_sync, "{node_id} ends round {round} of {set}"),
-    set_commands.ReportServer: Row(streams.report_server, "{node_id} serves {set}"),
-    set_commands.ReportArchive: Row(streams.report_archive, "{node_id} archives {set}"),
-    set_commands.ReportDropped: Row(
-        volume_sets.report_dropped, "{node_id} has removed its copy of {set}"
+    standby_commands.ReportSync: Row(
+        streams.report_sync, "{node_id} ends round {round} of {group}"
+    ),
+    standby_commands.ReportServer: Row(streams.report_server, "{node_id} serves {group}"),
+    standby_commands.ReportArchive: Row(streams.report_archive, "{node_id} archives {group}"),
+    standby_commands.ReportDropped: Row(
+        volume_groups.report_dropped, "{node_id} has removed its copy of {group}"
     ),
     node_commands.AnnounceRestart: Row(
         agents.announce_restart,
@@ -399,18 +407,20 @@ REGISTRY: Mapping[type, Row] = {
         owners.record_owners, lambda c, _: f"record {count(len(c.owners), 'owner')}"
     ),
     transfer_commands.AdvanceTransfer: Row(transfers.advance, "transfer {id} ends {phase}"),
-    set_commands.ShapeSet: Row(volume_sets.shape, "put {set} on {node_id}"),
-    set_commands.SetStandbys: Row(
-        volume_sets.set_standbys,
-        lambda c, view: f"{say.Phrases(c, view)['set']} has {count(len(c.node_ids), 'standby')}",
+    standby_commands.ShapeVolumeGroup: Row(volume_groups.shape, "put {group} on {node_id}"),
+    standby_commands.SetStandbys: Row(
+        volume_groups.set_standbys,
+        lambda c, view: f"{say.Phrases(c, view)['group']} has {count(len(c.node_ids), 'standby')}",
     ),
-    set_commands.GuideStream: Row(streams.guide, "guide the stream of {set}"),
-    set_commands.DoubtStreams: Row(streams.doubt_all, "doubt all synchronous standbys"),
-    set_commands.BeginTakeover: Row(takeovers.begin, "begin a takeover of {set}: {kind}"),
-    set_commands.NoteStopped: Row(takeovers.note_stopped, "the tasks of {set} have ended"),
-    set_commands.CancelTakeover: Row(takeovers.cancel, "cancel the takeover of {set}{message}"),
-    set_commands.CloseWayBack: Row(takeovers.close_way_back, "{set} works on its new node"),
-    set_commands.SwitchOwner: Row(takeovers.switch, "{node_id} takes {set} over"),
+    standby_commands.GuideStream: Row(streams.guide, "guide the stream of {group}"),
+    standby_commands.DoubtStreams: Row(streams.doubt_all, "doubt all synchronous standbys"),
+    standby_commands.BeginTakeover: Row(takeovers.begin, "begin a takeover of {group}: {kind}"),
+    standby_commands.NoteStopped: Row(takeovers.note_stopped, "the tasks of {group} have ended"),
+    standby_commands.CancelTakeover: Row(
+        takeovers.cancel, "cancel the takeover of {group}{message}"
+    ),
+    standby_commands.CloseWayBack: Row(takeovers.close_way_back, "{group} works on its new node"),
+    standby_commands.SwitchOwner: Row(takeovers.switch, "{node_id} takes {group} over"),
     network_commands.NumberNode: Row(networks.number_node, "node {node_id} has number {number}"),
     network_commands.PutNetwork: Row(
         networks.put_network,

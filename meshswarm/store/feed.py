@@ -36,7 +36,7 @@ from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Revision, Service
 from meshswarm.model.stack import Owner, Stack
 from meshswarm.model.stack_revision import StackRevision
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import Task
 from meshswarm.model.vitals import Observation
 from meshswarm.model.volume import HeldVolumes
@@ -92,7 +92,7 @@ class Delta:
     git_stacks: tuple[GitStack, ...] = ()
     owners: tuple[Owner, ...] = ()
     stack_revisions: tuple[StackRevision, ...] = ()
-    volume_sets: tuple[VolumeSet, ...] = ()
+    volume_sets: tuple[VolumeGroup, ...] = ()
     backup_plans: tuple[BackupPlan, ...] = ()
     backups: tuple[Backup, ...] = ()
     restores: tuple[Restore, ...] = ()

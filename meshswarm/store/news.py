@@ -13,7 +13,7 @@ from meshswarm.model.git import SourceSpec
 from meshswarm.model.network import Wire
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.stack import Stack
-from meshswarm.model.standby import KeptSnapshot, VolumeSet
+from meshswarm.model.standby import KeptSnapshot, VolumeGroup
 from meshswarm.model.task import TaskStatus
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.store.commands import (
@@ -27,7 +27,7 @@ from meshswarm.store.commands import (
     ReportTasks,
 )
 from meshswarm.store.topics.jobs import RemoveJob
-from meshswarm.store.topics.standby import KeepSnapshot, ShapeSet, SwitchOwner
+from meshswarm.store.topics.standby import KeepSnapshot, ShapeVolumeGroup, SwitchOwner
 from meshswarm.store.topics.volume_transfers import BeginTransfer
 from meshswarm.store.topics.volumes import HoldVolumes
 from meshswarm.store.versions import Behind
@@ -94,9 +94,9 @@ NEWS |= News(attributes={SourceSpec: frozenset({"has_own_key"})})
 # Nodes retain the snapshots that a new primary lacks, or whose volume group ends.
 NEWS |= News(
     attributes={
-        ShapeSet: frozenset({"notes_stranded"}),
+        ShapeVolumeGroup: frozenset({"notes_stranded"}),
         SwitchOwner: frozenset({"notes_stranded"}),
-        VolumeSet: frozenset({"notes_stranded", "stranded"}),
+        VolumeGroup: frozenset({"notes_stranded", "stranded"}),
     }
 )
 

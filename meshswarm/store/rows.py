@@ -24,7 +24,7 @@ from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Revision, Service
 from meshswarm.model.stack import Owner, Stack
 from meshswarm.model.stack_revision import StackRevision
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import Task
 from meshswarm.model.vitals import Observation
 from meshswarm.model.volume import HeldVolumes
@@ -53,7 +53,7 @@ PlainRow = (
     | NodePool
     | Owner
     | StackRevision
-    | VolumeSet
+    | VolumeGroup
     | BackupPlan
     | Backup
     | Restore

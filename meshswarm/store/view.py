@@ -45,7 +45,7 @@ lazy from meshswarm.model.network import Network
 lazy from meshswarm.model.node_pool import NodePool
 lazy from meshswarm.model.registry import RegistryLogin
 lazy from meshswarm.model.stack_revision import StackRevision
-lazy from meshswarm.model.standby import VolumeSet
+lazy from meshswarm.model.standby import VolumeGroup
 lazy from meshswarm.model.vitals import Observation
 lazy from meshswarm.model.volume import HeldVolumes
 lazy from meshswarm.model.volume_transfer import VolumeTransfer
@@ -129,7 +129,7 @@ class View:
     backups: Map[str, Backup] = Map()
     restores: Map[str, Restore] = Map()
     """Restores and drills, by id."""
-    volume_sets: Map[str, VolumeSet] = Map()
+    volume_sets: Map[str, VolumeGroup] = Map()
     """The volumes that have a standby, by the id of their volume group."""
     stack_revisions: Map[str, StackRevision] = Map()
     """By `STACK/NUMBER`."""

@@ -17,7 +17,7 @@ from meshswarm.model.postgres import EXAMINE
 from meshswarm.store.lookups.vitals import image_problem
 from tests.actions.registries.test_resolving import NEW, OLD, has
 from tests.actions.stacks import test_same_images
-from tests.support.set_world import pooled
+from tests.support.standby_world import pooled
 
 CHANGE = "glibc 2.36 to glibc 2.41"
 KEPT = f"t_db keeps its image, since postgres:17 has moved from {CHANGE}"

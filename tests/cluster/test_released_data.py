@@ -8,9 +8,9 @@ with a snapshot and the log behind it. That release itself computed the digest o
 - 0.2, which is encrypted: members, join tokens, a limited client, a stack, configs, a secret.
 - 0.3: an autoscaled service, a secret, alert receivers, a pool, credentials, a registry login, a
   scheduled backup of a volume, and services and networks that were posted by Docker's API.
-- 0.4: stack revisions, a volume set with a standby and kept snapshots, a path of a host, a pushed
+- 0.4: stack revisions, a volume group with a standby and kept snapshots, a path of a host, a pushed
   image, last words of a job, a git source, an alert, a backup plan, a backup and a drill.
-- 0.5: volume sets with `standby: true` and `standby: postgres`, their moves and kept snapshots, an
+- 0.5: groups with `standby: true` and `standby: postgres`, their moves and kept snapshots, an
   archive of WAL, two backups, a restore, the entry, and an observation of its requests.
 - 0.6: the same, with an unnamed volume that has got a name, a folder of the project, a client that
   is limited to a stack, and the cluster's default for standbys.

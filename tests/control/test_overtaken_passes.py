@@ -13,9 +13,9 @@ from meshswarm.store.commands import Batch, PutService
 from meshswarm.store.topics.standby import (
     BeginTakeover,
     CancelTakeover,
-    MoveSet,
-    SeizeSet,
-    ShapeSet,
+    MoveVolumeGroup,
+    SeizeVolumeGroup,
+    ShapeVolumeGroup,
     SwitchOwner,
 )
 from meshswarm.store.topics.volume_transfers import AdvanceTransfer, BeginTransfer
@@ -23,7 +23,7 @@ from tests.control.volumes.test_homes import N1, database
 from tests.control.volumes.test_transfers import World
 from tests.support.builders import commit, node, service, task, view
 from tests.support.deciding import decided, of_kind
-from tests.support.set_world import A, B, C, SetWorld, standby_report, stateful
+from tests.support.standby_world import A, B, C, StandbyWorld, standby_report, stateful
 
 RESTORE = BeginTransfer(
     id="t", kind=TransferKind.RESTORE, names=("data",), source=A.id, target=A.id
@@ -51,17 +51,17 @@ def _overtake_switch(world, command):
 
 @pytest.mark.parametrize("names", [["db"], ["db", "dump"]])
 def test_tasks_return_to_the_owner_if_a_move_is_cancelled_just_before_its_switch(names):
-    world = SetWorld()
+    world = StandbyWorld()
     world.deploy(stateful("db", "data"), *(stateful(x, "data", standby=None) for x in names[1:]))
-    world.do(MoveSet(id=world.row.id, node_id=B.id))
-    _overtake_switch(world, MoveSet(id=world.row.id, node_id=None))
+    world.do(MoveVolumeGroup(id=world.row.id, node_id=B.id))
+    _overtake_switch(world, MoveVolumeGroup(id=world.row.id, node_id=None))
     assert (A.id, {f"{name}.1": "a" for name in names}) == (world.row.owner, world.running())
 
 
-def test_no_task_starts_if_a_set_is_seized_just_before_its_switch():
-    world = SetWorld.with_db()
+def test_no_task_starts_if_a_volume_group_is_seized_just_before_its_switch():
+    world = StandbyWorld.with_db()
     world.sicken(A, AilmentKind.DISK)
-    _overtake_switch(world, SeizeSet(id=world.row.id, epoch=world.row.epoch))
+    _overtake_switch(world, SeizeVolumeGroup(id=world.row.id, epoch=world.row.epoch))
     assert (A.id, {}) == (world.row.owner, world.running())
 
 
@@ -90,29 +90,29 @@ def test_a_pass_that_ends_early_gives_up_only_tasks_that_another_node_takes():
     assert [N1.id, N1.id, others[0].id] == sorted(running)
 
 
-def test_a_move_fails_if_its_volume_joins_a_set_just_after_it_begins():
-    world = SetWorld()
+def test_a_move_fails_if_its_volume_joins_a_volume_group_just_after_it_begins():
+    world = StandbyWorld()
     world.deploy(stateful("db", "data", standby=None))
     world.propose(PutService(spec=stateful("db", "data")))
-    _overtake(world, ShapeSet, evolve(RESTORE, kind=TransferKind.MOVE, target=C.id))
+    _overtake(world, ShapeVolumeGroup, evolve(RESTORE, kind=TransferKind.MOVE, target=C.id))
     row = world.view.volume_transfers["t"]
     assert (True, "data has got a standby meanwhile") == (row.phase.is_failure, row.message)
 
 
 def test_a_restore_fails_if_a_takeover_begins_just_after_it():
-    world = SetWorld.with_db()
-    world.propose(MoveSet(id=world.row.id, node_id=B.id))
+    world = StandbyWorld.with_db()
+    world.propose(MoveVolumeGroup(id=world.row.id, node_id=B.id))
     _overtake(world, BeginTakeover, RESTORE)
     row = world.view.volume_transfers["t"]
     assert (True, "a takeover of data has begun meanwhile") == (row.phase.is_failure, row.message)
 
 
 def test_a_seizure_that_takes_the_number_of_a_planned_takeover_still_waits_for_the_fence():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.deploy(stateful("db", "data", replicas=0))
     world.sicken(A, AilmentKind.DISK)
     world.wait(2_000)
     world.do(CancelTakeover(id=world.row.id, takeover=1, message="it failed"))
     world.now_ms += PAUSE_MS
-    _overtake(world, BeginTakeover, SeizeSet(id=world.row.id, epoch=world.row.epoch))
+    _overtake(world, BeginTakeover, SeizeVolumeGroup(id=world.row.id, epoch=world.row.epoch))
     assert (True, False) == (world.row.is_seized, world.row.takeover.is_stopped)

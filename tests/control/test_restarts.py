@@ -12,7 +12,7 @@ from meshswarm.store.commands import UpdateNode
 from tests.control.rollouts.test_held_back import CONTAINER, EXPORTER, reserving
 from tests.control.standby.test_room_holds import _only_on, _two_nodes
 from tests.support.builders import service_spec
-from tests.support.set_world import A, B, SetWorld, stateful
+from tests.support.standby_world import A, B, StandbyWorld, stateful
 
 ANCHOR = evolve(CONTAINER, priority=0)
 WEB = evolve(ANCHOR, name="web")
@@ -54,7 +54,7 @@ def _end(world, *names):
 def test_what_ran_runs_again(running, waiting, ending):
     specs = [*RUNNING[running], WEB]
     for earlier in range(3):  # the ids of the services decide their order
-        world = SetWorld(A)
+        world = StandbyWorld(A)
         world.deploy(*(service_spec(f"idle{n}", replicas=0) for n in range(earlier)), *specs)
         world.deploy(reserving(WAITING[waiting], 5))
         for _ in range(2):
@@ -63,7 +63,7 @@ def test_what_ran_runs_again(running, waiting, ending):
 
 
 def test_the_room_of_a_task_that_stays_down_is_free_at_once():
-    world, once = SetWorld(A), RestartPolicy(condition=RestartCondition.NONE)
+    world, once = StandbyWorld(A), RestartPolicy(condition=RestartCondition.NONE)
     world.deploy(reserving(service_spec("db", restart=once), 5), WEB)
     world.deploy(reserving(WEB, 5))
     assert {"web"} == _end(world, "db", "web")
@@ -72,7 +72,7 @@ def test_the_room_of_a_task_that_stays_down_is_free_at_once():
 
 @pytest.mark.parametrize("ending", [["db", "exporter"], ["db", "exporter", "web"]])
 def test_an_anchor_whose_release_fits_nowhere_restarts_on_a_full_node(ending):
-    world = SetWorld(A)
+    world = StandbyWorld(A)
     world.deploy(reserving(ANCHOR, 3), reserving(EXPORTER, 2), reserving(WEB, 2))
     elsewhere = evolve(ANCHOR, task=evolve(ANCHOR.task, constraints=_only_on(B)))
     world.deploy(reserving(elsewhere, 3))
@@ -93,7 +93,7 @@ def test_a_replica_restarts_if_only_another_replica_has_room_for_the_new_followe
 def test_held_room_does_not_part_services_that_must_run_together(step):
     beside = Placement(affinities=(Affinity(service="db"),))
     web = stateful("web", "data", standby=None, placement=beside)
-    world = SetWorld(A, B)
+    world = StandbyWorld(A, B)
     world.do(pause := UpdateNode(node_id=B.id, availability=Availability.PAUSE))
     world.deploy(*[evolve(web, replicas=0), service_spec("db")][::step])
     world.deploy(web)
@@ -117,7 +117,7 @@ def test_why_tells_what_a_new_follower_without_a_task_waits_for():
         report = why(world.view, world.view.find_service("beside"), world.now_ms)
         return "\n".join([*report.summary, *(slot.message for slot in report.slots)])
 
-    world = SetWorld(A)
+    world = StandbyWorld(A)
     world.deploy(WEB)
     world.deploy(reserving(WEB, 9), reserving(BESIDE_WEB, 8))
     assert "0 of 1 slots so far, in the version that is being rolled out" in said()

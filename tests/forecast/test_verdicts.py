@@ -20,7 +20,7 @@ from meshswarm.reports.verdict import Outcome, Verdict, verdict_lines, verdict_r
 from meshswarm.store.commands import PutConfig, PutService, PutStack
 from meshswarm.store.topics.entry import ConfigureEntry
 from tests.actions.standby.test_protection import AUTO, CACHE, DB, WEB, Shop, keyed, project
-from tests.support.set_world import A, B, C, SetWorld, pooled, standby_report, stateful
+from tests.support.standby_world import A, B, C, StandbyWorld, pooled, standby_report, stateful
 
 
 def judged(world, lags=None, commands=(), **more):
@@ -34,7 +34,7 @@ def brief(world, **more):
 
 
 def with_db(*nodes, slow=()):
-    world = SetWorld(*nodes)
+    world = StandbyWorld(*nodes)
     world.slow.update(one.id for one in slow)
     world.deploy(evolve(stateful("db", "data"), stack="shop"))
     return world
@@ -95,7 +95,7 @@ def test_a_plan_and_a_first_copy_say_what_will_hold():
 
 
 def test_one_server_and_two_servers_do_not_survive():
-    alone = SetWorld(A)
+    alone = StandbyWorld(A)
     alone.deploy(evolve(stateful("db", "data", standby=None), stack="shop"))
     assert ("fails", "one_server") == brief(alone)
     assert ("fails", "no_majority") == brief(with_db(A, B))
@@ -150,7 +150,7 @@ def test_a_copy_fails_the_verdict_only_if_it_is_a_problem_and_would_wait(lag_ms,
 
 @pytest.mark.parametrize("max_loss_s", [20, 30, 60])
 def test_a_copy_that_is_in_sync_takes_over_without_consent(max_loss_s):
-    world = SetWorld.with_db(StandbyPolicy(max_loss_s=max_loss_s))
+    world = StandbyWorld.with_db(StandbyPolicy(max_loss_s=max_loss_s))
     world.kill(A)
     world.wait(15_000)
     world.offer(B, age_ms=world.row.policy.behind_ms)
@@ -236,7 +236,7 @@ def test_a_large_cluster_says_that_it_has_no_verdict(monkeypatch):
 
 
 def test_a_forecast_has_only_the_stacks_that_can_affect_each_other():
-    world, needs = SetWorld(), {"reservations": Resources(memory_bytes=1 << 20)}
+    world, needs = StandbyWorld(), {"reservations": Resources(memory_bytes=1 << 20)}
     specs = stateful("a", "a"), stateful("b", "b", **needs), stateful("c", "c", **needs)
     world.deploy(*(evolve(one, stack=one.name) for one in specs))
     for stack, kept in (("a", {"a"}), ("b", {"b", "c"})):

@@ -21,10 +21,10 @@ from meshswarm.store.commands import PutService, RestartService
 from meshswarm.store.lookups.replacements import clients_of
 from meshswarm.store.lookups.stopped import stopped
 from meshswarm.store.topics.nodes import AnnounceShutdown
-from meshswarm.store.topics.standby import MoveSet
+from meshswarm.store.topics.standby import MoveVolumeGroup
 from tests.support import outlooks
 from tests.support.routed import labelled
-from tests.support.set_world import SetWorld, stateful
+from tests.support.standby_world import StandbyWorld, stateful
 
 JOINT = StandbyPolicy(is_joint=True)
 ROUTE = {"traefik.http.routers.r.rule": "Host(`shop.test`)"}
@@ -38,7 +38,7 @@ def member(name, *needs, **fields):
 WEB = evolve(member("web"), labels=ROUTE)
 
 
-class World(SetWorld):
+class World(StandbyWorld):
     """Records whose requests wait at each step, and the order in which tasks end and start."""
 
     def __init__(self, *specs):
@@ -86,7 +86,7 @@ def test_requests_wait_from_the_stop_until_the_successor_is_ready(name):
 
 def test_a_move_stops_the_app_first_and_starts_it_last():
     world = World(WEB, member("mariadb"), member("worker", "web"))
-    world.do(MoveSet(id=world.row.id, node_id=(target := world.row.standbys[0].node_id)))
+    world.do(MoveVolumeGroup(id=world.row.id, node_id=(target := world.row.standbys[0].node_id)))
     world.take_last_snapshot()
     world.offer(world.view.nodes[target])
     world.wait(10_000)

@@ -24,7 +24,7 @@ from tools.sim.checkers.problems import troubles
 pytestmark = [
     pytest.mark.engines,
     pytest.mark.covered_by(
-        "tests/sim/test_growth.py::test_a_set_without_a_copy_outlasts_its_node_and_then_gets_one",
+        "tests/sim/test_growth.py::test_a_volume_group_without_a_copy_outlasts_its_node_and_then_gets_one",
         "tests/control/standby/test_one_node.py::test_a_second_node_gets_a_copy_without_a_restart",
     ),
 ]
@@ -72,7 +72,7 @@ class Site(Database):
 
         eventually(is_well)
 
-    def sets(self):
+    def groups(self):
         return {row.names[0][0]: row for row in view(self.hosts).volume_sets.values()}
 
     def containers(self):
@@ -142,7 +142,7 @@ def test_it_grows_to_three_under_writes_and_then_loses_the_first(site):
     token = site.cli.run("cluster", "token", "create", "--manager").split()[-1]
 
     def is_protected():
-        states = [one.state for row in site.sets().values() for one in row.standbys]
+        states = [one.state for row in site.groups().values() for one in row.standbys]
         return [CopyState.WHOLE] * len(PORTS) == states
 
     with site.writing(*NAMES) as writers:
@@ -166,7 +166,7 @@ def test_it_grows_to_three_under_writes_and_then_loses_the_first(site):
     for stack, writer in writers.items():
         rows = set(map(int, site.sql(stack, "table writes", host="b")))
         lost = [one.confirmed_s for one in writer.confirmed if one.number not in rows]
-        reported_ms = site.sets()[stack].last_switch.lost_ms
+        reported_ms = site.groups()[stack].last_switch.lost_ms
         sys.stderr.write(f"{stack} lost {len(lost)} writes; {reported_ms} ms are reported\n")
         assert not lost or 1_000 * (lost[-1] - lost[0]) < reported_ms
         assert stack == "s" or (0, []) == (reported_ms, lost)

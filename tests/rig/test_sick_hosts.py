@@ -1,7 +1,7 @@
 """PostgreSQL with a standby leaves a sick server, and its clients find out.
 
 Each row makes the database's server sick. `pytest -rP` shows the outage, the lost writes and the
-longest hang. All rows are marked `long`, but for one of each way in which a set leaves.
+longest hang. All rows are marked `long`, but for one of each way in which a volume group leaves.
 """
 
 import logging

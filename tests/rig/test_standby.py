@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.model.standby import LEASE_S, CopyState, VolumeSet
+from meshswarm.model.standby import LEASE_S, CopyState, VolumeGroup
 from tests.rig.test_services import are_ready, view
 from tests.support.dev import Dev, eventually
 from tests.support.docker_engine import IMAGE
@@ -75,18 +75,18 @@ class Scene:
         (one,) = self.hosts.running("t_db")
         return self.hosts.engines[one.host].docker("exec", one.id, "sh", "-c", command)
 
-    def sets(self) -> list[VolumeSet]:
+    def groups(self) -> list[VolumeGroup]:
         return list(view(self.hosts).volume_sets.values())
 
     def protected(self) -> tuple[str, str]:
         """Wait until the service runs and its standby is whole. Return the hosts of both."""
 
         def is_whole() -> bool:
-            states = [one.state for row in self.sets() if row.is_ready for one in row.standbys]
+            states = [one.state for row in self.groups() if row.is_ready for one in row.standbys]
             return [CopyState.WHOLE] == states and bool(self.hosts.running("t_db"))
 
         eventually(is_whole)
-        (row,), nodes = self.sets(), view(self.hosts).nodes
+        (row,), nodes = self.groups(), view(self.hosts).nodes
         return nodes[row.owner].name, nodes[row.standbys[0].node_id].name
 
     def runs_on(self, host: str) -> None:
@@ -136,7 +136,7 @@ def test_data_follows_its_service_from_a_plain_volume_and_back(scene: Scene) -> 
     assert "adopted\nlast" == scene.shell("cat /old/file /new/file")
 
     scene.deploy("old", "new", standby=False)
-    eventually(lambda: not scene.sets())
+    eventually(lambda: not scene.groups())
     assert "adopted\nlast" == scene.shell("cat /old/file /new/file")
     assert "/pool/" not in hosts.engines[third].docker("volume", "inspect", "t_old", "t_new")
 
@@ -170,7 +170,7 @@ def test_the_volume_of_an_image_is_carried_over_and_survives_a_power_cut(scene: 
     cli.run("stack", "rm", "t")
     eventually(lambda: not hosts.running("t_db"))
     cli.run("volume", "rm", "t_db_rows_1")
-    eventually(lambda: not scene.sets())
+    eventually(lambda: not scene.groups())
 
 
 def test_a_new_volume_is_measured_restored_and_removed_like_a_plain_one(scene: Scene) -> None:
@@ -192,7 +192,7 @@ def test_a_new_volume_is_measured_restored_and_removed_like_a_plain_one(scene: S
     scene.cli.run("stack", "rm", "t")
     eventually(lambda: not scene.hosts.running("t_db"))
     scene.cli.run("volume", "rm", "t_new")
-    eventually(lambda: not scene.sets())
+    eventually(lambda: not scene.groups())
     assert "" == "".join(scene.in_pool(one, "sets/*/*/epoch") for one in scene.hosts.names)
 
 
@@ -223,7 +223,7 @@ def test_only_a_host_that_could_start_the_service_gets_its_data(scene: Scene) ->
     eventually(lambda: ("a", "c") == scene.protected())
 
     scene.deploy("new", standby=True)  # `b` is no standby any more, and checks the new spec
-    eventually(lambda: not scene.sets()[0].start_obstacles)
+    eventually(lambda: not scene.groups()[0].start_obstacles)
 
 
 def test_promises_keep_a_task_running_while_no_manager_can_be_reached(scene: Scene) -> None:
@@ -273,7 +273,7 @@ def test_a_release_is_rolled_back_with_its_data_and_the_later_writes_are_kept_as
     assert aside not in cli.rows("volume", "aside", "ls")
 
 
-def test_the_sets_of_two_hosts_become_one_and_take_over_together(scene: Scene) -> None:
+def test_the_volume_groups_of_two_hosts_become_one_and_take_over_together(scene: Scene) -> None:
     def shell(service: str, command: str) -> str:
         (one,) = hosts.running(service)
         return hosts.engines[one.host].docker("exec", one.id, "sh", "-c", command)
@@ -294,8 +294,8 @@ def test_the_sets_of_two_hosts_become_one_and_take_over_together(scene: Scene) -
 
     app = app.replace("{volumes:", "{placement: {affinity: [db]}, volumes:")
     cli.deploy(db.replace("services:", f"services:\n{app}"))
-    assert [("t_new", "t_old")] == [row.names for row in scene.sets() if row.names]
-    eventually(lambda: len(scene.sets()) == 1)
+    assert [("t_new", "t_old")] == [row.names for row in scene.groups() if row.names]
+    eventually(lambda: len(scene.groups()) == 1)
     owner, standby = scene.protected()
     assert ([owner] * 2, before) == (places(), hosts.running("t_db"))
 

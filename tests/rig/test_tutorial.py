@@ -232,8 +232,8 @@ def test_a_running_compose_project_moves_in_with_its_data(reader: Owner) -> None
     assert "" == server.run("docker ps -aq --filter name=wiki-db-1 --filter name=wiki-web-1")
     eventually(lambda: "a logo" in reader.visit(WIKI, "logo.png"))
     assert "7\n" == reader.sql("table posts", "wiki_db")
-    sets = {frozenset(one.volumes) for one in state_of(reader.site).volume_sets.values()}
-    assert {"wiki_data", "wiki_uploads"} in sets
+    groups = {frozenset(one.volumes) for one in state_of(reader.site).volume_sets.values()}
+    assert {"wiki_data", "wiki_uploads"} in groups
 
 
 def test_staging_gets_the_data_and_a_password_of_its_own(reader: Owner) -> None:

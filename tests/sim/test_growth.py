@@ -1,9 +1,9 @@
-"""A set without a standby is never fenced, and has its lease before the first copy exists."""
+"""A group without a standby is never fenced, and has its lease before the first copy exists."""
 
 import pytest
 
 from meshswarm.features.standby.agent import keeper
-from meshswarm.features.standby.agent.keeper import SetKeeper
+from meshswarm.features.standby.agent.keeper import GroupKeeper
 from tools.sim.standby.growth import GROWTH
 from tools.sim.standby.run import run
 
@@ -14,7 +14,7 @@ def violations(*seeds):
     return filter(None, (run(seed, safety_ms=60_000, cast=GROWTH).violation for seed in seeds))
 
 
-def test_a_set_without_a_copy_outlasts_its_node_and_then_gets_one():
+def test_a_volume_group_without_a_copy_outlasts_its_node_and_then_gets_one():
     assert [] == list(violations(3, 8, 26))
 
 
@@ -24,11 +24,11 @@ def test_a_lease_that_runs_out_without_a_standby_is_found(monkeypatch):
 
 
 def test_a_copy_before_the_lease_is_found(monkeypatch):
-    right = SetKeeper._with_leases
+    right = GroupKeeper._with_leases
 
     async def whatever_the_fence_says(me, rows):
         await right(me, rows)
         return rows
 
-    monkeypatch.setattr(SetKeeper, "_with_leases", whatever_the_fence_says)
+    monkeypatch.setattr(GroupKeeper, "_with_leases", whatever_the_fence_says)
     assert "two copies" in next(violations(8, *range(1, 100)))

@@ -1,4 +1,4 @@
-"""The ledger of streamed sets finds a planted mistake for each rule of order."""
+"""The ledger of streamed volume groups finds a planted mistake for each rule of order."""
 
 import pytest
 

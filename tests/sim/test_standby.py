@@ -1,4 +1,4 @@
-"""Volume sets keep their rules under faults, and the ledger finds planted mistakes.
+"""Volume groups keep their rules under faults, and the ledger finds planted mistakes.
 
 CI also runs a few seeds by the command line. `python3 tools/run.py test --long` runs 1,000.
 """

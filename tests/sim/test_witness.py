@@ -14,7 +14,7 @@ from meshswarm.forecast.shape import Shape
 from meshswarm.forecast.violation import Violation
 from meshswarm.raft import election
 from meshswarm.store.commands import UpdateNode
-from meshswarm.store.lookups.standby import sorted_sets
+from meshswarm.store.lookups.standby import sorted_groups
 from tests.support.seeds import sampled
 from tools.sim.standby.run import run
 from tools.sim.standby.witness import WITH_SNAPSHOTS, WITH_STREAMS, WITNESS
@@ -62,7 +62,7 @@ def protected_database(leader, seed=1):
     world = WITH_STREAMS.world(random.Random(seed), Shape(managers=3, workers=0, clients=0))
     try:
         WITH_STREAMS.user(world)
-        until(world, lambda: any(row.stream.sync for row in sorted_sets(world.ledger.view)))
+        until(world, lambda: any(row.stream.sync for row in sorted_groups(world.ledger.view)))
         until(world, lambda: has_server_as_leader(world))
         present = process(world, leaders(world)[0])
         present.carry_out(lambda: present.driver.transfer_leadership(leader))

@@ -23,7 +23,7 @@ from meshswarm.store.command_access import check_command, stack_of, touched_by
 from meshswarm.store.command_registry import REGISTRY
 from meshswarm.store.commands import Batch, Group, PutConfig, PutService, PutStack, Simple
 from meshswarm.store.topics import jobs as job_commands
-from meshswarm.store.topics import standby as sets
+from meshswarm.store.topics import standby as standby_commands
 from meshswarm.store.topics import volumes as volume_commands
 from meshswarm.store.topics.backups import BeginRestores, CloseRestore, RenewOpening
 from meshswarm.store.topics.docker_objects import (
@@ -57,8 +57,8 @@ def restore(name: str) -> BeginTransfer:
     return BeginTransfer(id=name, kind=kind, names=(f"{name}_data",), source=node, target=node)
 
 
-def volume_set(name: str) -> sets.ShapeSet:
-    return sets.ShapeSet(
+def volume_group(name: str) -> standby_commands.ShapeVolumeGroup:
+    return standby_commands.ShapeVolumeGroup(
         id=name,
         node_id=NodeId("idn1"),
         policy=StandbyPolicy(),
@@ -72,7 +72,7 @@ def world() -> View:
     view = cluster_of("n1")
     for name in ("shop", "shop_eu", "bank"):
         view = then(view, PutStack(spec=stack(name)), PutConfig(name=f"{name}_motd", data=b"hello"))
-        view = then(view, restore(name), volume_set(name))
+        view = then(view, restore(name), volume_group(name))
     return view
 
 
@@ -122,13 +122,13 @@ def about(name: str) -> list[Simple]:
         ReleaseFile(kind=FileKind.CONFIG, name=f"{name}_motd"),
         restore(name),
         CancelTransfer(id=name),
-        sets.MoveSet(id=name, node_id=None),
-        sets.SeizeSet(id=name, epoch=1),
-        sets.ReturnSet(id=name, epoch=1),
-        sets.AcceptLoss(id=name, takeover=1),
-        sets.KeepSnapshot(id=name),
-        sets.DropSnapshot(id=name, name="kept-1-1"),
-        sets.RestoreSnapshot(id=name, name="kept-1-1"),
+        standby_commands.MoveVolumeGroup(id=name, node_id=None),
+        standby_commands.SeizeVolumeGroup(id=name, epoch=1),
+        standby_commands.ReturnVolumeGroup(id=name, epoch=1),
+        standby_commands.AcceptLoss(id=name, takeover=1),
+        standby_commands.KeepSnapshot(id=name),
+        standby_commands.DropSnapshot(id=name, name="kept-1-1"),
+        standby_commands.RestoreSnapshot(id=name, name="kept-1-1"),
         volume_commands.ForgetVolumes(node_id=NodeId("idn1"), names=(f"{name}_data",)),
         volume_commands.ForgetVolumes(node_id=NodeId("idn1"), names=(f"{name}_web.1",)),
         volume_commands.BindPaths(

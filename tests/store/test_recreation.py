@@ -5,7 +5,7 @@ from attrs import evolve
 from meshswarm.model.stack import StackSpec
 from meshswarm.store.commands import PutStack
 from tests.support.builders import service_spec
-from tests.support.set_world import SetWorld
+from tests.support.standby_world import StandbyWorld
 
 
 def release(command, **fields):
@@ -14,7 +14,7 @@ def release(command, **fields):
 
 
 def test_a_task_that_has_outlived_a_bad_release_is_recreated():
-    world = SetWorld()
+    world = StandbyWorld()
     world.do(release("good"))
     (old,) = world.view.tasks
     assert world.propose(release("bad")).error is None

@@ -13,7 +13,7 @@ from meshswarm.model.node import NodeRole
 from tests.support.docker_engine import IMAGE
 
 MIB = 1 << 20
-SET = "set"
+GROUP = "set"
 
 
 def sh(*command):
@@ -43,12 +43,12 @@ class Host:
 
     async def owner(self, **settings):
         pool = self.pool(**settings)
-        await pool.begin(SET, 1, None)
-        await pool.attach(SET, self.name, adopts=True, must_exist=False)
+        await pool.begin(GROUP, 1, None)
+        await pool.attach(GROUP, self.name, adopts=True, must_exist=False)
         return pool
 
     def data(self, pool):
-        return pool.root / "sets" / SET / "live/volumes" / self.name
+        return pool.root / "sets" / GROUP / "live/volumes" / self.name
 
     def volume(self):
         return self.api.volumes.get(self.name).attrs

@@ -72,12 +72,8 @@ def _described(value: object) -> str:
     if not attrs.has(type(value)):
         return repr(value)
     kind = type(value)
-    saved = (schema_of(release)["classes"].get(type(value).__name__) for release in RELEASED)
-    names = [field.name for field in attrs.fields(type(value))]
+    saved = (schema_of(release)["classes"].get(stored_name(kind)) for release in RELEASED)
+    names = [stored_name(kind, field.name) for field in attrs.fields(kind)]
     first = next(filter(None, saved), names)
-    described = (
-        f"{stored_name(kind, name)}={_described(getattr(value, name))}"
-        for name in names
-        if name in first
-    )
+    described = (f"{name}={_described(getattr(value, name))}" for name in names if name in first)
     return f"{stored_name(kind)}({', '.join(described)})"

@@ -23,7 +23,7 @@ from meshswarm.model.standby import (
     Standby,
     Switch,
     TakeoverKind,
-    VolumeSet,
+    VolumeGroup,
 )
 from meshswarm.model.task import Reason, TaskState
 from meshswarm.model.volume import HeldVolumes, Mount, MountKind
@@ -95,7 +95,7 @@ def _protect(home: Sketch, owner: str) -> None:
     kept = KeptSnapshot(
         name="kept-1-1", label="before revision 3", at_ms=home.ago(DAY_S), is_taken=True
     )
-    home.rows["set"] = VolumeSet(
+    home.rows["set"] = VolumeGroup(
         id="set",
         names=names,
         owner=owner,

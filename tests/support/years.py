@@ -40,7 +40,7 @@ from tests.support.builders import NOW_MS, commit, service_spec
 from tests.support.images import manifest_of
 from tests.support.jobs import ONCE
 from tests.support.model_world import ModelWorld
-from tests.support.set_world import SetWorld, pooled, stateful
+from tests.support.standby_world import StandbyWorld, pooled, stateful
 
 DAY_MS = 86_400_000
 SERVERS = tuple(pooled(name) for name in "abc")
@@ -52,7 +52,7 @@ BASE_LAYERS = tuple(b"base %d" % number for number in range(7))
 DEFAULT_KEEP = Keep()
 
 
-class UncheckedWorld(SetWorld):
+class UncheckedWorld(StandbyWorld):
     def control(self):
         """Make the leader's passes without the checks of `ModelWorld`, which take most time."""
         while self._pass():

@@ -52,7 +52,7 @@ def _answers(address: str, port: int) -> bool:
 
 
 def _gathered(db: Database, peer: patroni.Patroni) -> str:
-    """Move the sets to Patroni's primary, wait until all are protected, and return that host."""
+    """Move the groups to Patroni's primary, wait until all are protected, and return that host."""
 
     def are_whole() -> bool:
         rows = view(db.hosts).volume_sets.values()

@@ -80,7 +80,7 @@ from meshswarm.store.handlers import volume_transfers as transfers
 from meshswarm.store.handlers.backups import MAX_BACKUPS, MAX_OPENED, MAX_PARTS, MAX_PATHS
 from meshswarm.store.handlers.git import sources, tracking
 from meshswarm.store.handlers.nodes import MAX_DRAIN_S
-from meshswarm.store.handlers.standby import volume_sets
+from meshswarm.store.handlers.standby import volume_groups
 from meshswarm.store.lookups.backups import UNTIDIED_DAYS
 
 
@@ -123,15 +123,15 @@ LIMITS = {
             "Unfinished moves and restores of volumes", _number(transfers.MAX_TRANSFERS), REFUSED
         ),
         Limit("Volumes that move together", _number(transfers.MAX_VOLUMES), REFUSED),
-        Limit("Volume groups with a standby", _number(volume_sets.MAX_SETS), REFUSED),
-        Limit("Volumes in one such group", _number(volume_sets.MAX_VOLUMES), REFUSED),
+        Limit("Volume groups with a standby", _number(volume_groups.MAX_VOLUME_GROUPS), REFUSED),
+        Limit("Volumes in one such group", _number(volume_groups.MAX_VOLUMES), REFUSED),
         Limit("Standby copies of a volume group", _number(MAX_COPIES), FAULT),
         Limit(
-            "Snapshots of a volume group that users take", _number(volume_sets.MAX_KEPT), REFUSED
+            "Snapshots of a volume group that users take", _number(volume_groups.MAX_KEPT), REFUSED
         ),
         Limit(
             "Snapshots of a volume group from before releases",
-            _number(volume_sets.KEPT_RELEASES),
+            _number(volume_groups.KEPT_RELEASES),
             "The oldest is dropped",
         ),
         Limit("Daily snapshots of a volume group", _number(KEPT_DAILY), "The oldest is dropped"),

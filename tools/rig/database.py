@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 from meshswarm.errors import Unavailable
 from meshswarm.model.node import NodeState
-from meshswarm.model.standby import CopyState, VolumeSet
+from meshswarm.model.standby import CopyState, VolumeGroup
 from tests.support.dev import Dev, eventually
 from tests.support.shop_hosts import view
 from tools.rig import postgres
@@ -61,8 +61,8 @@ class Database:
 
         eventually(holds)
 
-    def row(self) -> VolumeSet:
-        """Return the set of the database's volume."""
+    def row(self) -> VolumeGroup:
+        """Return the volume group of the database's volume."""
         return next(one for one in view(self.hosts).volume_sets.values() if VOLUME in one.names)
 
     def protected(self) -> tuple[str, str, str]:

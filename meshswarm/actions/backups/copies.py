@@ -106,8 +106,8 @@ async def remove(client: Client, copy: Copy) -> None:
     """Delete a snapshot, replaced data or a kept file."""
     origin, names = check_removable(copy), tuple(one.name for one in copy.content.parts)
     if origin.kind is OriginKind.SNAPSHOT:
-        set_id, _, snapshot = origin.key.partition("/")
-        await client.propose(DropSnapshot(id=set_id, name=snapshot))
+        group_id, _, snapshot = origin.key.partition("/")
+        await client.propose(DropSnapshot(id=group_id, name=snapshot))
         return
     call = partial((await client.reach(origin.node_id)).call, timeout_s=REMOVE_S)
     if origin.kind is OriginKind.FILE:

@@ -16,7 +16,7 @@ from meshswarm.client import Client
 from meshswarm.control.standby.prospects import last_retained, writes_since
 from meshswarm.errors import Conflict
 from meshswarm.model.backup import Restore
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.store.lookups.standby_prospects import doubt_of_fence
 from meshswarm.store.lookups.volume_transfers import name_of
 
@@ -25,7 +25,7 @@ from meshswarm.store.lookups.volume_transfers import name_of
 class PlannedRescue:
     """The restores that replace the data of a lost primary with that of an earlier one."""
 
-    row: VolumeSet
+    row: VolumeGroup
     restores: Sequence[Restore]
     loss: str
 
@@ -33,7 +33,7 @@ class PlannedRescue:
 async def plan_failback(client: Client, volume: str) -> PlannedTakeover | PlannedRescue:
     """Return what a failback gives up. Raises `Conflict` if there is no data to return to."""
     view = await client.read(*copies.TABLES)
-    row = takeovers.set_with(view, volume)
+    row = takeovers.volume_group_with(view, volume)
     if (lost := last_retained(view, row)) is None:
         return await takeovers.plan_return(client, volume)
     known, prefix = await copies.gathered(client, view), f"{row.id}.{lost.epoch}."

@@ -27,7 +27,7 @@ from meshswarm.model.file import pin_key
 from meshswarm.model.probe import Probes
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.store.commands import Command
 from meshswarm.store.lookups.stack_revisions import migrations_of
 from meshswarm.store.topics.standby import DropSnapshot, KeepSnapshot
@@ -170,7 +170,7 @@ async def _run(
 async def _copy_for(client: Client, release: Rehearsal) -> AsyncIterator[tuple[View, Copy | None]]:
     """Yield the state and the copy of the data. A snapshot lasts until the end of the block."""
     view = await client.read()
-    if not isinstance(source := rehearsals.source_for(view, release.specs), VolumeSet):
+    if not isinstance(source := rehearsals.source_for(view, release.specs), VolumeGroup):
         yield view, source
         return
     name = await keep(client, view, source, KeepSnapshot(id=source.id, label=REHEARSAL))

@@ -21,9 +21,9 @@ from meshswarm.features.backup.decide.uses import Choice, plan_swaps
 from meshswarm.formats.wording import listed, size, utc_time
 from meshswarm.model.backup import OriginKind, Part, Restore, RestorePhase
 from meshswarm.model.host_data import is_within
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.store.lookups import backups
-from meshswarm.store.lookups.standby import members_of, sets_by_volume
+from meshswarm.store.lookups.standby import groups_by_volume, members_of
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.topics.backups import BeginRestores
 from meshswarm.store.view import Table, View
@@ -91,7 +91,7 @@ def described(view: View, row: Restore) -> Iterator[str]:
     for part in row.parts:
         source = row.source_of(part.name)
         is_live = part.is_torn or (
-            not row.origin and source in rebuilt - sets_by_volume(view).keys()
+            not row.origin and source in rebuilt - groups_by_volume(view).keys()
         )
         torn = "; its files were saved while in use, and may not fit together" if is_live else ""
         yield f"  {part.name}: {_amount(row, part)}{torn}"
@@ -115,8 +115,8 @@ def described(view: View, row: Restore) -> Iterator[str]:
     last = max((one for one in same if one.id != row.id), key=lambda one: one.version, default=None)
     if last is not None and last.failure and last.paths == row.paths:
         yield f"  the last {last.work} of this backup failed: {last.failure}"
-    sets = filter(None, map(sets_by_volume(view).get, row.names if row.replaces else ()))
-    for node in sorted({name_of(view, copy.node_id) for one in sets for copy in one.standbys}):
+    groups = filter(None, map(groups_by_volume(view).get, row.names if row.replaces else ()))
+    for node in sorted({name_of(view, copy.node_id) for one in groups for copy in one.standbys}):
         yield f"  the standby's copy on {node} is given up"
 
 
@@ -172,7 +172,7 @@ def _left_out(view: View, row: Restore) -> Iterator[str]:
 
 def _other_moments(view: View, row: Restore) -> Iterator[str]:
     """Yield a line if the restore leaves the volumes of a group with data of different moments."""
-    own = next(filter(None, map(sets_by_volume(view).get, row.names)), None)
+    own = next(filter(None, map(groups_by_volume(view).get, row.names)), None)
     if own is None or row.paths:
         return
     stack = next(filter(None, (spec.stack for spec in members_of(view, own))), "")
@@ -238,15 +238,15 @@ async def restore(
     return ended
 
 
-def _whole_snapshot(view: View, row: Restore) -> tuple[VolumeSet, str] | None:
+def _whole_snapshot(view: View, row: Restore) -> tuple[VolumeGroup, str] | None:
     """Return the group that this restore takes back to one of its snapshots, with that snapshot.
 
     The volume group can do that at once, and needs no space for it.
     """
     if row.origin is None or row.origin.kind is not OriginKind.SNAPSHOT or row.sources or row.paths:
         return None
-    set_id, _, name = row.origin.key.partition("/")
-    own = view.volume_sets.get(set_id)
+    group_id, _, name = row.origin.key.partition("/")
+    own = view.volume_sets.get(group_id)
     return (own, name) if own and {*own.names} == {*row.names} else None
 
 

@@ -36,9 +36,9 @@ def choose_builder(view: View, spec: StackSpec, builds: Sequence[Build]) -> Node
 
     :raises Unavailable: if no ready node has an engine, free space and the platform of an image.
     """
-    sets = view.volume_sets.values()
-    with_data = {one.node_id for one in view.held_volumes.values()} | {one.owner for one in sets}
-    with_copy = {copy.node_id for one in sets for copy in one.standbys}
+    groups = view.volume_sets.values()
+    with_data = {one.node_id for one in view.held_volumes.values()} | {one.owner for one in groups}
+    with_copy = {copy.node_id for one in groups for copy in one.standbys}
 
     def fitting(node: Node) -> int:
         return sum(fits(view, spec, build, platform_of(node)) for build in builds)

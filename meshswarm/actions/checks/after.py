@@ -17,12 +17,12 @@ from meshswarm.control.standby.candidates import takers_of
 from meshswarm.control.standby.room import lack_after_loss, lack_everywhere
 from meshswarm.model.network import Port
 from meshswarm.model.service import ServiceSpec
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import Reason, Task
 from meshswarm.reports.explain.warnings import warnings_of
 from meshswarm.reports.wording import node_name
 from meshswarm.store.lookups.ports import private_ports
-from meshswarm.store.lookups.standby import sorted_sets
+from meshswarm.store.lookups.standby import sorted_groups
 from meshswarm.store.view import View
 
 MAX_WARNINGS = 3
@@ -107,14 +107,14 @@ def warn_of_full_standbys(before: View, foreseen: View, *, tell: Tell) -> None:
     found = [
         f"no standby could take over {row.title} after this deploy, since {lack}; "
         "see `meshswarm help standby`"
-        for row in sorted_sets(foreseen)
+        for row in sorted_groups(foreseen)
         if (lack := _lack_on_standbys(foreseen, row))
         and not ((old := before.volume_sets.get(row.id)) and _lack_on_standbys(before, old))
     ]
     _warn_of_first(found, "volume groups would fit on no standby", tell)
 
 
-def _lack_on_standbys(view: View, row: VolumeSet) -> str:
+def _lack_on_standbys(view: View, row: VolumeGroup) -> str:
     """Return what the group's standbys lack for a takeover. A synchronous copy alone counts."""
     nodes = [row.stream.sync] if row.stream.sync else [x.node_id for x in takers_of(view, row)]
     return lack_everywhere(lack_after_loss(view, row, one) for one in nodes if one in view.nodes)

@@ -9,7 +9,7 @@ from meshswarm.formats.wording import listed
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.volume import FILES_VOLUME, LostNode
 from meshswarm.store.lookups.disks import can_mean
-from meshswarm.store.lookups.standby import sets_by_volume
+from meshswarm.store.lookups.standby import groups_by_volume
 from meshswarm.store.lookups.volumes import name_for, places_of
 from meshswarm.store.view import Table, View
 
@@ -23,7 +23,7 @@ def empty_volumes(view: View, specs: Iterable[ServiceSpec]) -> str:
     """
     known = {name for held in view.held_volumes.values() for name in places_of(held)}
     known |= {name for service in view.services.values() for name in _volumes(service.spec)}
-    known.update(sets_by_volume(view))
+    known.update(groups_by_volume(view))
     clauses = []
     for spec in (spec for spec in specs if spec.on_lost_node is not LostNode.EMPTY):
         new = set(_volumes(spec)) - known

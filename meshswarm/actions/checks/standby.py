@@ -10,8 +10,8 @@ from meshswarm.control.standby.candidates import can_run
 from meshswarm.control.standby.wanted import (
     Wanted,
     has_own_snapshots,
-    sets_with,
     slots_to_carry,
+    volume_groups_with,
     volumes_in,
     wishes_of,
 )
@@ -28,16 +28,16 @@ from meshswarm.model.host_data import data_paths, fenced, is_sandboxed, is_share
 from meshswarm.model.network import NetworkMode
 from meshswarm.model.node import Node
 from meshswarm.model.service import RuntimeKind, ServiceSpec
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.volume import LostNode, MountKind
 from meshswarm.reports.explain.standby_joins import divisions
 from meshswarm.store.handlers.files import is_as_asked
-from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
+from meshswarm.store.handlers.standby.volume_groups import MAX_VOLUME_GROUPS, MAX_VOLUMES
 from meshswarm.store.handlers.volumes import bound_by
 from meshswarm.store.lookups.disks import can_mean
-from meshswarm.store.lookups.standby import sets_by_volume, sets_of, sorted_sets
+from meshswarm.store.lookups.standby import groups_by_volume, sorted_groups, volume_groups_of
 from meshswarm.store.lookups.standby_prospects import copies_in_words, released_copies_in_words
-from meshswarm.store.lookups.streams import can_keep, streamed, why_no_sets
+from meshswarm.store.lookups.streams import can_keep, streamed, why_no_groups
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import name_for, places_of, unnamed_home
 from meshswarm.store.view import View
@@ -60,29 +60,29 @@ class _Layout:
         for held in view.held_volumes.values():
             for name, node_id in places_of(held).items():
                 self.holders.setdefault(name, set()).add(node_id)
-        for name, row in sets_by_volume(view).items():
+        for name, row in groups_by_volume(view).items():
             self.holders.setdefault(name, set()).add(row.owner)
 
     def _is_released(self, spec: ServiceSpec) -> bool:
         present = self.view.service_named(spec.name)
         return not is_as_asked(spec.task, present.spec.task) if present else not spec.mode.is_job
 
-    def joins(self) -> Iterator[tuple[VolumeSet, VolumeSet]]:
+    def joins(self) -> Iterator[tuple[VolumeGroup, VolumeGroup]]:
         """Yield each group that is to hand its volumes over, with the group that adopts them."""
-        for wanted in self.wishes.sets:
-            rows = [row for row in sets_with(self.view, wanted) if _is_alike(row, wanted)]
+        for wanted in self.wishes.groups:
+            rows = [row for row in volume_groups_with(self.view, wanted) if _is_alike(row, wanted)]
             yield from ((row, rows[0]) for row in rows[1:])
 
-    def rows_of(self, wanted: Wanted) -> list[VolumeSet]:
+    def rows_of(self, wanted: Wanted) -> list[VolumeGroup]:
         """Return the present groups that have some of these volumes."""
-        return [row for row in sorted_sets(self.view) if not wanted.names.isdisjoint(row.names)]
+        return [row for row in sorted_groups(self.view) if not wanted.names.isdisjoint(row.names)]
 
     def faults(self) -> Iterator[tuple[Collection[str], Conflict]]:
         """Yield each reason why a standby cannot work, after the services that it concerns."""
         for spec in self.specs:
             if spec.standby and (fault := _fault_of_asker(spec)):
                 yield [spec.name], Conflict(f"{spec.name} {fault[0]}", hint=fault[1])
-        for wanted in self.wishes.sets:
+        for wanted in self.wishes.groups:
             own = {spec.name: spec for spec in wanted.members}
             for group in filter(None, map(self.groups.get, list(own))):
                 own |= {spec.name: spec for spec in group.members if group.is_of_host}
@@ -92,7 +92,7 @@ class _Layout:
                 for text, hint in faults_of_member(spec):
                     yield own, Conflict(f"{who} {text}", hint=hint)
             yield from ((own, one) for one in _faults_of_stream(wanted))
-            yield from ((own, one) for one in self._faults_of_set(wanted, asker))
+            yield from ((own, one) for one in self._faults_of_group(wanted, asker))
         yield from self._faults_of_joins()
 
     def _faults_of_joins(self) -> Iterator[tuple[Collection[str], Conflict]]:
@@ -102,7 +102,7 @@ class _Layout:
                 hint = f"save or remove them first: meshswarm volume snapshot ls {row.main_volume}"
                 yield row.services, Conflict(text, hint=hint)
         for unit in self.wishes.units:
-            rows = sets_with(self.view, unit)
+            rows = volume_groups_with(self.view, unit)
             for row in (one for one in rows if one.owner != rows[0].owner):
                 slots, to = bound_by(self.view, row.owner, row.volumes), rows[0].owner
                 slots = [one for one in slots if one.key not in slots_to_carry(self.view, unit)]
@@ -117,7 +117,7 @@ class _Layout:
                 hint = "keep the affinity of only one of them, or use `standby: true`"
                 yield bound, Conflict(f"{text} start and follow the other's takeover", hint=hint)
 
-    def _faults_of_set(self, wanted: Wanted, asker: str) -> Iterator[Conflict]:
+    def _faults_of_group(self, wanted: Wanted, asker: str) -> Iterator[Conflict]:
         view, rows = self.view, self.rows_of(wanted)
         for spec in (one for one in self.specs if one.mode.is_global):
             for source in volumes_of(spec.task):
@@ -126,12 +126,18 @@ class _Layout:
                         f"{spec.name} is global and mounts {source}, which has a standby",
                         hint="only one node may use that volume: give the service one replica",
                     )
-        yield from self._faults_of_data(wanted, has_set=any(_is_alike(row, wanted) for row in rows))
+        yield from self._faults_of_data(
+            wanted, has_group=any(_is_alike(row, wanted) for row in rows)
+        )
         if len(wanted.names.union(*(row.volumes for row in rows))) > MAX_VOLUMES:
             yield Conflict(f"{asker} moves with more than {MAX_VOLUMES} volumes, the limit")
-        new = (one for one in self.wishes.sets if sets_by_volume(view).keys().isdisjoint(one.names))
-        if not rows and len(view.volume_sets) + sum(1 for _ in new) > MAX_SETS:
-            yield Conflict(f"with {asker}, more than {MAX_SETS} volume groups have a standby")
+        new = (
+            one for one in self.wishes.groups if groups_by_volume(view).keys().isdisjoint(one.names)
+        )
+        if not rows and len(view.volume_sets) + sum(1 for _ in new) > MAX_VOLUME_GROUPS:
+            yield Conflict(
+                f"with {asker}, more than {MAX_VOLUME_GROUPS} volume groups have a standby"
+            )
         members = list(wanted.members)
         if not any(map(can_run(members), view.nodes.values())):
             yield Conflict(
@@ -140,11 +146,13 @@ class _Layout:
                 hint=f"correct that, add a node, or remove its `standby`: {HELP}",
             )
 
-    def _faults_of_data(self, wanted: Wanted, *, has_set: bool) -> Iterator[Conflict]:
+    def _faults_of_data(self, wanted: Wanted, *, has_group: bool) -> Iterator[Conflict]:
         places = sorted((name, on) for name in wanted.names for on in self.holders.get(name, ()))
         said = [f"{name} on {name_of(self.view, on)}" for name, on in places]
-        sets = sets_by_volume(self.view)
-        can_meet = has_set and all(name in sets and sets[name].owner == on for name, on in places)
+        groups = groups_by_volume(self.view)
+        can_meet = has_group and all(
+            name in groups and groups[name].owner == on for name, on in places
+        )
         can_meet |= wanted.is_joint and self._can_gather(places, wanted)
         if len({on for _, on in places}) > 1 and not can_meet:
             yield Conflict(
@@ -152,7 +160,7 @@ class _Layout:
                 hint="bring them together with `meshswarm volume move`, or remove an outdated one "
                 "with `meshswarm volume rm VOLUME --node NODE --force`",
             )
-        elif places and not has_set:
+        elif places and not has_group:
             node = self.view.nodes.get(places[0][1])
             if node is None or not can_keep(node, wanted.members):
                 yield Conflict(
@@ -181,7 +189,7 @@ class _Layout:
 
 def why_unfit(node: Node, members: Sequence[ServiceSpec]) -> str:
     """Return why the node cannot own a volume group of these services; "" if it can."""
-    if lack := why_no_sets(node, streams=bool(streamed(members))):
+    if lack := why_no_groups(node, streams=bool(streamed(members))):
         return lack
     for spec in members:
         checks = (offers_runtime, *(check for check, matters in BY_NODE if matters(spec.task)))
@@ -202,7 +210,7 @@ def _fault_of_asker(spec: ServiceSpec) -> tuple[str, str] | None:
     return None
 
 
-def _is_alike(row: VolumeSet, wanted: Wanted) -> bool:
+def _is_alike(row: VolumeGroup, wanted: Wanted) -> bool:
     return row.policy.streams == wanted.policy.streams
 
 
@@ -285,7 +293,7 @@ def check_standby(
     if not view.volume_sets and not any(spec.standby for spec in after):
         return
     for who, fault in new_faults(view, specs, gone):
-        if any(sets_of(view, name) for name in who):
+        if any(volume_groups_of(view, name) for name in who):
             fault = Conflict(fault.message, details=[*fault.details, _ENDING], hint=fault.hint)
         raise fault
     old, new = _Layout(view, specs_in(view)), _Layout(view, after)
@@ -295,13 +303,13 @@ def check_standby(
         tell(warning("; ".join(text)))
     _tell_of_joining(old, new, tell)
     _tell_of_units(new, names, tell)
-    for wanted in (one for one in new.wishes.sets if one not in old.wishes.sets):
+    for wanted in (one for one in new.wishes.groups if one not in old.wishes.groups):
         _warn_of_few_nodes(view, wanted, tell)
         for row in (one for one in new.rows_of(wanted) if not _is_alike(one, wanted)):
             lost = released_copies_in_words(view, row)
             said = f"{row.title} gets another kind of standby: its tasks will be restarted once"
             tell(warning(f"{said}, and keep the data{lost and f'; this deletes {lost}'}"))
-    for row in sorted_sets(view):
+    for row in sorted_groups(view):
         if leaving := sorted(new.wishes.plain.intersection(row.names) - old.wishes.plain):
             lost = released_copies_in_words(view, row) if len(leaving) == len(row.names) else ""
             users = listed(row.services) or "its service"
@@ -313,11 +321,11 @@ def volumes_changing(view: View, specs: Sequence[ServiceSpec], gone: Collection[
     """Return the volumes that these specs move into a node's pool, or out of it."""
     if not view.volume_sets and not any(spec.standby for spec in specs):
         return []
-    replaced, pooled = {*gone, *(spec.name for spec in specs)}, sets_by_volume(view).keys()
+    replaced, pooled = {*gone, *(spec.name for spec in specs)}, groups_by_volume(view).keys()
     layout = _Layout(view, _after(view, specs, gone))
     wishes = layout.wishes
-    own = (one for one in wishes.sets if any(spec.name in replaced for spec in one.members))
-    rows = ((one, name, sets_by_volume(view).get(name)) for one in own for name in one.names)
+    own = (one for one in wishes.groups if any(spec.name in replaced for spec in one.members))
+    rows = ((one, name, groups_by_volume(view).get(name)) for one in own for name in one.names)
     joining = {name for one, name, row in rows if row is None or not _is_alike(row, one)}
     joining |= {x for row, _ in layout.joins() if replaced & {*row.services} for x in row.names}
     leaving = wishes.plain & pooled
@@ -338,12 +346,12 @@ def _tell_of_units(new: _Layout, names: set[str], tell: Tell) -> None:
                     "node can take them over until their common copy is in sync"
                 )
             )
-    for unit in (one for one in new.wishes.units if one not in new.wishes.sets):
+    for unit in (one for one in new.wishes.units if one not in new.wishes.groups):
         if not names.isdisjoint(spec.name for spec in unit.members):
             for _, text, is_trouble in divisions(new.view, unit, new.wishes):
                 tell((warning if is_trouble else note)(text))
     stacks = {spec.name: spec.stack for spec in new.specs}
-    for spec in (x for one in new.wishes.sets for x in one.members if x.name in names):
+    for spec in (x for one in new.wishes.groups for x in one.members if x.name in names):
         for other in (x for x in partners_of(spec) if stacks.get(x, spec.stack) != spec.stack):
             said = (
                 f"{spec.name} waits if a takeover parts it from {other}, which is in another stack"
@@ -366,9 +374,11 @@ def _warn_of_few_nodes(view: View, wanted: Wanted, tell: Tell) -> None:
 
 
 def _tell_of_joining(old: _Layout, new: _Layout, tell: Tell) -> None:
-    had = {name for one in old.wishes.sets for name in one.names}
-    joining = [one for one in new.wishes.sets if one.names - had]
-    names = {name for one in joining for name in one.names} - had - sets_by_volume(old.view).keys()
+    had = {name for one in old.wishes.groups for name in one.names}
+    joining = [one for one in new.wishes.groups if one.names - had]
+    names = (
+        {name for one in joining for name in one.names} - had - groups_by_volume(old.view).keys()
+    )
     members = {spec.name: spec for one in joining for spec in one.members}
     if not names:
         return

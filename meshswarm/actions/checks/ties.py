@@ -32,7 +32,7 @@ from meshswarm.model.host_data import (
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.volume import LostNode
 from meshswarm.reports.wording import node_name
-from meshswarm.store.lookups.standby import sets_by_volume
+from meshswarm.store.lookups.standby import groups_by_volume
 from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.view import View
 
@@ -159,7 +159,7 @@ def _against(view: View, group: Group) -> str:
         f"{listed(names)} on {_names(view, [on])}" for on, names in sorted(named.items())
     )
     joint = (one for one in group.members if one.standby and one.standby.is_joint)
-    movable = {*sets_by_volume(view), *(name for one in joint for name in volumes_in(one, 1))}
+    movable = {*groups_by_volume(view), *(name for one in joint for name in volumes_in(one, 1))}
     if len(named) > 1 and not all(name in movable for on in named for name in named[on]):
         return f"their data is on several nodes ({places})"
     if any(on in view.nodes and not suits_all(group)(view.nodes[on]) for on in named):

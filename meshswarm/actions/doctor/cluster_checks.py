@@ -20,7 +20,7 @@ from meshswarm.reports.problems.measures import ClockReading, Measures
 from meshswarm.reports.problems.problem import Problem
 from meshswarm.reports.problems.setup import releases_of
 from meshswarm.store.lookups import backups
-from meshswarm.store.lookups.standby import sorted_sets
+from meshswarm.store.lookups.standby import sorted_groups
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View, build_view
 
@@ -68,7 +68,7 @@ def _passes(facts: ClusterFacts, view: View) -> Iterator[Finding]:
 def check_copies(facts: ClusterFacts, problems: Sequence[Problem]) -> Iterator[Finding]:
     """Name each copy with its lag."""
     view, troubled = facts.view, {x.subject for x in problems if x.is_trouble and not x.is_loss}
-    for row in (row for row in sorted_sets(view) if row.names):
+    for row in (row for row in sorted_groups(view) if row.names):
         copies = "; ".join(copies_in_lines(view, row, facts.copies))
         what = f"{row.title} is on {name_of(view, row.owner)}; standby: {copies}"
         if row.main_volume not in troubled:

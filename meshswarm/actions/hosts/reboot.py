@@ -21,13 +21,13 @@ from meshswarm.ids import NodeId
 from meshswarm.model.member import Member
 from meshswarm.model.node import Availability
 from meshswarm.model.rollout import UpdateOrder
-from meshswarm.model.standby import CopyState, VolumeSet
+from meshswarm.model.standby import CopyState, VolumeGroup
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.explain.slots import is_down
 from meshswarm.reports.why import why
 from meshswarm.store.commands import UpdateNode
 from meshswarm.store.lookups.backups import restores_under_way
-from meshswarm.store.lookups.standby import set_of, sorted_sets
+from meshswarm.store.lookups.standby import sorted_groups, volume_group_of
 from meshswarm.store.lookups.standby_prospects import start_warnings
 from meshswarm.store.view import Table, View
 
@@ -99,7 +99,7 @@ def _obstacles(host: Host, view: View) -> Iterator[str]:
 
 def _outages(view: View, member: Member) -> Iterator[str]:
     """Yield a warning if services cannot leave the node."""
-    live = ((one, set_of(view, one)) for one in view.tasks_on(member.id) if one.is_live)
+    live = ((one, volume_group_of(view, one)) for one in view.tasks_on(member.id) if one.is_live)
     tasks = [one for one, row in live if row is None or not row.standbys]
     others = [
         x for x in view.servers() if x.id != member.id and x.availability is Availability.ACTIVE
@@ -119,7 +119,7 @@ def _outages(view: View, member: Member) -> Iterator[str]:
             yield f"the only task of {service.spec.name} may stop before its successor starts"
 
 
-def _due_copies(view: View, row: VolumeSet) -> int:
+def _due_copies(view: View, row: VolumeGroup) -> int:
     """Return how many copies must be in sync. A standby counts even while its pool is broken."""
     return max(possible_copies(view, row), min(row.policy.copies, len(row.standbys)))
 
@@ -132,7 +132,7 @@ def unrest(health: Health, before: View, rebooted: NodeId | None = None) -> Iter
         trouble = health.trouble_of(member.id, before.nodes.get(member.id) if is_new else None)
         if trouble or (node and (node.sickness or node.is_shutting_down)):
             yield f"{member.name} does not work: {trouble or 'it is unhealthy, or shuts down'}"
-    for row in (one for one in sorted_sets(view) if one.names):
+    for row in (one for one in sorted_groups(view) if one.names):
         whole = sum(one.state is CopyState.WHOLE and not one.obstacle for one in row.standbys)
         if row.takeover or whole < _due_copies(view, row):
             yield f"{row.title} lacks a copy that is in sync"

@@ -54,7 +54,7 @@ from meshswarm.model.service import (
 from meshswarm.model.task import Task, TaskState
 from meshswarm.store.commands import PutService, RemoveConfig, RemoveSecret, RemoveService
 from meshswarm.store.handlers.files import is_as_asked
-from meshswarm.store.lookups.standby import sets_by_volume
+from meshswarm.store.lookups.standby import groups_by_volume
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.lookups.volumes import name_for, places_of
 from meshswarm.store.view import Table, View
@@ -194,7 +194,7 @@ def _may_run(view: View, spec: ServiceSpec) -> bool:
 def _place(view: View, spec: ServiceSpec) -> tuple[Constraint, ...]:
     """Return a constraint to the node with the service's data or group, or else the spec's."""
     held, data = view.held_volumes.get(f"{spec.name}.1"), data_for(spec, spec.task, "1")
-    if not data.keys().isdisjoint(sets_by_volume(view)):
+    if not data.keys().isdisjoint(groups_by_volume(view)):
         return spec.task.constraints  # the task follows the volume group, also through a takeover
     nodes = [on for name, on in (places_of(held) if held else {}).items() if data.get(name)]
     groups = (one for one in groups_with(view, [spec], ()) if spec.name in one.names)

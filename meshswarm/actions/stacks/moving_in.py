@@ -54,7 +54,7 @@ from meshswarm.model.given_names import given_name
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.store.commands import PutStack
-from meshswarm.store.lookups.standby import sets_by_volume
+from meshswarm.store.lookups.standby import groups_by_volume
 from meshswarm.store.lookups.volume_backups import holders
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.topics.volumes import ForgetVolumes
@@ -110,7 +110,7 @@ async def find_old(
         f"the standby of {name} cannot change during the move: use the same `standby` and volumes "
         "as before `meshswarm down`, and change them afterwards"
         for name in volumes_changing(view, specs_of(_without_new_standbys(view, stack)), ())
-        if name not in given or name in sets_by_volume(view)
+        if name not in given or name in groups_by_volume(view)
     ]
     unfit = file_obstacles(view, old, sights) if old.is_running else ()
     causes = (*obstacles(view, old, sent), *unfit, *earlier, *changing, *blocked)
@@ -177,7 +177,7 @@ def _without_new_standbys(view: View, stack: StackSpec) -> StackSpec:
 
     Volumes stay in their pool after `down`, and cannot leave while an old container has them.
     """
-    pooled = sets_by_volume(view).keys()
+    pooled = groups_by_volume(view).keys()
 
     def at_first(spec: ServiceSpec) -> ServiceSpec:
         return evolve(spec, standby=None) if pooled.isdisjoint(volumes_in(spec, 1)) else spec

@@ -42,7 +42,7 @@ from meshswarm.errors import Conflict, Denied, NotFound
 from meshswarm.formats.wording import listed
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import RevisionOutcome
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.store.lookups.stack_revisions import (
     find_revision,
     latest_revision,
@@ -67,7 +67,7 @@ class PlannedRollback:
     spec: StackSpec
     secrets: tuple[str, ...]
     """The secrets whose replaced contents would come back, or else such logins in variables."""
-    sets: tuple[VolumeSet, ...] = ()
+    groups: tuple[VolumeGroup, ...] = ()
     """The volume groups that return to a snapshot."""
     loss: str = ""
     """The sentence that says which writes that gives up."""
@@ -75,7 +75,7 @@ class PlannedRollback:
     """The sentence that says which services would start without their earlier data."""
 
 
-def _check_room(view: View, rows: list[VolumeSet], spec: StackSpec) -> None:
+def _check_room(view: View, rows: list[VolumeGroup], spec: StackSpec) -> None:
     """Raise `Conflict` if the tasks that a restore of these groups stops could not start again."""
     for row in (row for row in rows if row.owner in view.nodes):
         if lack := lack_for_stack(view, rows, spec, row.owner):
@@ -159,7 +159,7 @@ async def plan_rollback(
         command=evolve(command, snapshots={row.id: kept.name for row, kept in data}),
         spec=spec,
         secrets=secrets or tuple(f"in the login of {one}" for one in logins),
-        sets=tuple(row for row, _ in data),
+        groups=tuple(row for row, _ in data),
         loss="; ".join(loss_in_words(*one) for one in data),
         emptiness=empty_volumes.empty_volumes(view, spec.services),
     )
@@ -180,7 +180,7 @@ async def roll_back(
         a service's data is gone, unless `with_empty_volumes` does.
     """
     record, name, number = Recorder(tell), plan.command.name, plan.command.to
-    line = f"meshswarm rollback -p {name} --to {number}{' --with-data' if plan.sets else ''}"
+    line = f"meshswarm rollback -p {name} --to {number}{' --with-data' if plan.groups else ''}"
     empty_volumes.check_consent(plan.emptiness, line, record, is_allowed=with_empty_volumes)
     if plan.secrets and not with_secrets:
         raise Conflict(secrets_in_words(plan.secrets), hint=SECRETS_HINT)
@@ -188,9 +188,9 @@ async def roll_back(
         record(warning(secrets_in_words(plan.secrets)))
     view = await client.read(*before.TABLES)
     await fetch_for_rollback(client, changed_specs(view, plan.spec), wait_s, record)
-    if not plan.sets:
+    if not plan.groups:
         await examine_databases(client, view, plan.spec.services, record, is_accepted=True)
-    async with replayed(client, [(x, plan.command.snapshots[x.id]) for x in plan.sets], record):
+    async with replayed(client, [(x, plan.command.snapshots[x.id]) for x in plan.groups], record):
         record(Proposing())
         effects = (await client.propose(plan.command)).effects
     record(Accepted(effects))
@@ -201,7 +201,7 @@ async def roll_back(
         return record.result
     with change_accepted():
         made = number_of(await client.read(Table.STACKS), name)
-    for row in plan.sets:
+    for row in plan.groups:
         await follow(client, row, switched(row), wait_s, record)
     gone = frozenset(one for one, effect in effects if effect == "removed")
     await wait(client, evolve(goal_of(plan.spec), gone=gone), wait_s, record)

@@ -8,7 +8,7 @@ from meshswarm.control.scheduling.units import ANY_SLOT, Unit
 from meshswarm.control.services.fallback_spec import needs_more
 from meshswarm.ids import NodeId
 from meshswarm.model.stack import StackSpec
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import Task
 from meshswarm.store.lookups.volume_transfers import tasks_beside
 from meshswarm.store.lookups.volumes import slot_of
@@ -16,7 +16,7 @@ from meshswarm.store.view import View
 
 
 def lack_for_stack(
-    view: View, rows: Collection[VolumeSet], stack: StackSpec, node_id: NodeId
+    view: View, rows: Collection[VolumeGroup], stack: StackSpec, node_id: NodeId
 ) -> str:
     """Return what the node lacks to restart the tasks of its groups with this stack's specs."""
     volumes = {name for row in rows if row.owner == node_id for name in row.volumes}

@@ -15,7 +15,7 @@ from meshswarm.formats.wording import count
 from meshswarm.model.rollout import UpdateOrder
 from meshswarm.model.service import Service
 from meshswarm.store.handlers.files import is_reload
-from meshswarm.store.lookups.standby import sets_by_volume
+from meshswarm.store.lookups.standby import groups_by_volume
 from meshswarm.store.view import View
 
 ACTIONS = {"created": "create", "removed": "remove"}
@@ -165,7 +165,7 @@ def _replaced(before: View, old: Service, new: Service, is_rebuilt: bool) -> int
 
 def _changes_pool(before: View, old: Service, new: Service) -> bool:
     """Return whether the service restarts because its volumes enter or leave the volume pool."""
-    is_in_pool = any(name in sets_by_volume(before) for name in volumes_in(old.spec, 1))
+    is_in_pool = any(name in groups_by_volume(before) for name in volumes_in(old.spec, 1))
     was, now = (one.spec.standby and one.spec.standby.streams for one in (old, new))
     return (was is not None) == is_in_pool and was != now
 

@@ -40,7 +40,7 @@ from meshswarm.model.stack import specs_of
 from meshswarm.model.standby import PROTECTION, Protection, StandbyPolicy
 from meshswarm.model.volume import LostNode
 from meshswarm.store.lookups.protection import protection_of, protects_by_default
-from meshswarm.store.lookups.standby import sets_by_volume
+from meshswarm.store.lookups.standby import groups_by_volume
 from meshswarm.store.topics.cluster_defaults import SetDefaults
 from meshswarm.store.view import View
 
@@ -187,7 +187,7 @@ def _recorded(view: View, spec: ServiceSpec) -> StandbyPolicy | None:
     """Return the standby that an earlier deploy has chosen. Volumes keep theirs after `down`."""
     if present := next((one for one in specs_in(view) if one.name == spec.name), None):
         return present.standby if protection_of([present]) else None
-    rows = filter(None, map(sets_by_volume(view).get, volumes_in(spec, 1)))
+    rows = filter(None, map(groups_by_volume(view).get, volumes_in(spec, 1)))
     return next((row.policy for row in rows), None)
 
 

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from attrs import evolve
 
 from meshswarm.actions.events import Tell, ignore, info, warning
-from meshswarm.actions.standby.takeovers import accepted, follow, follow_switch, set_with
+from meshswarm.actions.standby.takeovers import accepted, follow, follow_switch, volume_group_with
 from meshswarm.actions.waiting.wait import WAIT_S
 from meshswarm.client import Client
 from meshswarm.control.standby.wanted import volumes_in
@@ -21,12 +21,12 @@ from meshswarm.model.file import pin_key
 from meshswarm.model.postgres import Goal
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
-from meshswarm.model.standby import KeptSnapshot, VolumeSet
+from meshswarm.model.standby import KeptSnapshot, VolumeGroup
 from meshswarm.reports.wording import instant
 from meshswarm.store.handlers.files import is_as_asked
-from meshswarm.store.handlers.standby.volume_sets import find_kept
+from meshswarm.store.handlers.standby.volume_groups import find_kept
 from meshswarm.store.lookups.stack_revisions import latest_revision, revisions_of
-from meshswarm.store.lookups.standby import members_of, sorted_sets
+from meshswarm.store.lookups.standby import members_of, sorted_groups
 from meshswarm.store.lookups.streams import streamed
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.outcome import Outcome
@@ -43,7 +43,7 @@ class NoSnapshot(Conflict):
     """A deploy cannot take its snapshot now."""
 
 
-async def keep(client: Client, view: View, row: VolumeSet, command: KeepSnapshot) -> str:
+async def keep(client: Client, view: View, row: VolumeGroup, command: KeepSnapshot) -> str:
     """Take a snapshot of the volume group, and return its name.
 
     :raises Conflict: if the primary cannot take it now. It is then not taken later either, when the
@@ -54,7 +54,7 @@ async def keep(client: Client, view: View, row: VolumeSet, command: KeepSnapshot
         raise Conflict(f"{row.title} is on {owner}, which is down", hint="meshswarm volume ls")
     ((name, _),) = (await client.propose(command)).effects
 
-    def step(_: View, now: VolumeSet) -> str:
+    def step(_: View, now: VolumeGroup) -> str:
         return "" if find_kept(now, name).is_taken else now.obstacle or "its node does not answer"
 
     try:
@@ -69,12 +69,12 @@ async def keep(client: Client, view: View, row: VolumeSet, command: KeepSnapshot
     return name
 
 
-def newer_volumes(row: VolumeSet, kept: KeptSnapshot) -> list[str]:
+def newer_volumes(row: VolumeGroup, kept: KeptSnapshot) -> list[str]:
     """Return the volumes that have joined the volume group since the snapshot."""
     return [name for name in row.names if name not in kept.names]
 
 
-def loss_in_words(row: VolumeSet, kept: KeptSnapshot) -> str:
+def loss_in_words(row: VolumeGroup, kept: KeptSnapshot) -> str:
     """Return the sentence that says what a return to the snapshot gives up."""
     newer = listed(newer_volumes(row, kept))
     return (
@@ -85,7 +85,7 @@ def loss_in_words(row: VolumeSet, kept: KeptSnapshot) -> str:
 
 @asynccontextmanager
 async def replayed(
-    client: Client, snapshots: Iterable[tuple[VolumeSet, str]], tell: Tell
+    client: Client, snapshots: Iterable[tuple[VolumeGroup, str]], tell: Tell
 ) -> AsyncIterator[None]:
     """Let the primaries of streamed volume groups have these snapshots ready during the block."""
     async with AsyncExitStack() as stack:
@@ -110,7 +110,12 @@ async def replayed(
 
 
 async def restore(
-    client: Client, row: VolumeSet, name: str, *, wait_s: float | None = WAIT_S, tell: Tell = ignore
+    client: Client,
+    row: VolumeGroup,
+    name: str,
+    *,
+    wait_s: float | None = WAIT_S,
+    tell: Tell = ignore,
 ) -> None:
     """Stop the volume group's tasks, and start them with the data of a snapshot."""
     has_newer = bool(newer_volumes(row, find_kept(row, name)))
@@ -125,9 +130,9 @@ async def restore(
 # --- releases -----------------------------------------------------------------------------------
 
 
-def sets_of_stack(view: View, stack: str) -> list[VolumeSet]:
+def volume_groups_of_stack(view: View, stack: str) -> list[VolumeGroup]:
     """Return the volume groups with which a service or job of the stack moves."""
-    rows = (row for row in sorted_sets(view) if row.names)
+    rows = (row for row in sorted_groups(view) if row.names)
     return [row for row in rows if any(one.stack == stack for one in members_of(view, row))]
 
 
@@ -141,7 +146,7 @@ def is_release(view: View, spec: ServiceSpec, versions: Mapping[str, Version]) -
     )
 
 
-def keeps_standby(row: VolumeSet, specs: Iterable[ServiceSpec]) -> bool:
+def keeps_standby(row: VolumeGroup, specs: Iterable[ServiceSpec]) -> bool:
     """Return whether the group remains, with its snapshots, once its stack has these specs."""
     own = [spec for spec in specs if spec.name in row.services]
     is_alike = any(one.standby for one in own) and bool(streamed(own)) == row.policy.streams
@@ -155,12 +160,12 @@ async def before_deploy(
 
     :raises Conflict: if a snapshot cannot be taken.
     """
-    if not sets_of_stack(view, stack.name):
+    if not volume_groups_of_stack(view, stack.name):
         return
     if not any(is_release(view, spec, versions) for spec in stack.services):
         return
     view = await client.read(*_TABLES)
-    for row in sets_of_stack(view, stack.name):
+    for row in volume_groups_of_stack(view, stack.name):
         try:
             if keeps_standby(row, [*stack.services, *(job.service for job in stack.jobs)]):
                 await _before_release(client, view, row, stack.name, BEFORE_DEPLOY, tell)
@@ -181,7 +186,7 @@ async def before_update(
     """Snapshot the groups whose services get other tasks. A failure is only a warning, since an
     update by hand may be the repair."""
     changed = {one.name: one for one in specs if view.volume_sets and is_release(view, one, {})}
-    for row in sorted_sets(view):
+    for row in sorted_groups(view):
         if names := [name for name in row.services if name in changed]:
             stack, label = changed[names[0]].stack or "", f"before an update of {names[0]}"
             try:
@@ -197,7 +202,7 @@ _TABLES = (
 
 
 async def _before_release(
-    client: Client, view: View, row: VolumeSet, stack: str, label: str, tell: Tell
+    client: Client, view: View, row: VolumeGroup, stack: str, label: str, tell: Tell
 ) -> None:
     """Take a release's snapshot. It belongs to the stack's revision only if the group's services
     still run as that says, so that a rollback never pairs it with other code."""
@@ -213,7 +218,7 @@ async def _before_release(
 
 def snapshots_for(
     view: View, stack: StackSpec, number: int
-) -> list[tuple[VolumeSet, KeptSnapshot]]:
+) -> list[tuple[VolumeGroup, KeptSnapshot]]:
     """Return each volume group of the stack with its data from the end of this revision.
 
     :raises Conflict: if a group has no such snapshot, or the stack has no group.
@@ -222,7 +227,7 @@ def snapshots_for(
     # A volume group outlasts `stack rm`, after which the numbers of revisions begin again.
     revisions = revisions_of(view, stack.name)
     began_ms = {one.number: one.created_at_ms for one in revisions}
-    for row in sets_of_stack(view, stack.name):
+    for row in volume_groups_of_stack(view, stack.name):
         own = {
             one.stack_revision: one
             for one in row.kept
@@ -264,5 +269,7 @@ def _revisions_in_words(numbers: Collection[int]) -> list[str]:
 
 async def drop(client: Client, volume: str, name: str) -> Outcome:
     """Delete a snapshot of the volume's group on all nodes."""
-    row = set_with(await client.read(Table.NODES, Table.HELD_VOLUMES, Table.VOLUME_SETS), volume)
+    row = volume_group_with(
+        await client.read(Table.NODES, Table.HELD_VOLUMES, Table.VOLUME_SETS), volume
+    )
     return await client.propose(DropSnapshot(id=row.id, name=name))

@@ -23,49 +23,54 @@ from meshswarm.formats.text_codes import in_words
 from meshswarm.formats.wording import listed, seconds
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Node
-from meshswarm.model.standby import CopyState, Offer, Takeover, TakeoverKind, VolumeSet
+from meshswarm.model.standby import CopyState, Offer, Takeover, TakeoverKind, VolumeGroup
 from meshswarm.reports.explain import standby_losses
 from meshswarm.reports.explain.standby import is_deputised
 from meshswarm.reports.explain.standby_losses import lack_of, return_in_words, writes_in_words
 from meshswarm.store.handlers.volumes import bound_by
 from meshswarm.store.lookups.names import meant
 from meshswarm.store.lookups.standby import (
-    can_start_sets,
+    can_start_groups,
     copied_ms,
-    find_set,
+    find_volume_group,
     gives_no_snapshot,
+    groups_by_volume,
     members_of,
-    sets_by_volume,
     way_back_of,
     why_cannot_start,
 )
 from meshswarm.store.lookups.standby_prospects import doubt_of_fence
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
 from meshswarm.store.lookups.volumes import refuse_slot
-from meshswarm.store.topics.standby import AcceptLoss, MoveSet, ReturnSet, SeizeSet
+from meshswarm.store.topics.standby import (
+    AcceptLoss,
+    MoveVolumeGroup,
+    ReturnVolumeGroup,
+    SeizeVolumeGroup,
+)
 from meshswarm.store.view import View
 
-Step = Callable[[View, VolumeSet], str]
+Step = Callable[[View, VolumeGroup], str]
 """Returns what a volume group still waits for; "" once it is done. Raises if it never will be."""
 
 
-def set_with(view: View, volume: str) -> VolumeSet:
+def volume_group_with(view: View, volume: str) -> VolumeGroup:
     """Return the group of this volume. Raises `NotFound`."""
-    sets = sets_by_volume(view)
-    if volume not in sets:
+    groups = groups_by_volume(view)
+    if volume not in groups:
         refuse_slot(view, volume)
-        hint = meant(volume, sorted(sets), "meshswarm help standby")
+        hint = meant(volume, sorted(groups), "meshswarm help standby")
         raise NotFound(f"there is no volume {volume!r:.100} with a standby", hint=hint)
-    return sets[volume]
+    return groups[volume]
 
 
-def accepted(row: VolumeSet, effect: str) -> Accepted:
+def accepted(row: VolumeGroup, effect: str) -> Accepted:
     """Return the event that names this effect for each volume of the group."""
     return Accepted(tuple((name, effect) for name in row.names))
 
 
 async def follow(
-    client: Client, row: VolumeSet, step: Step, wait_s: float | None, tell: Tell
+    client: Client, row: VolumeGroup, step: Step, wait_s: float | None, tell: Tell
 ) -> View:
     """Report each step of the group, and return the view at its end. `wait_s` None has no limit."""
     said = ""
@@ -73,7 +78,7 @@ async def follow(
         async with asyncio.timeout(wait_s), aclosing(views(client)) as latest:
             while True:
                 view = await anext(latest)
-                if not (now := step(view, find_set(view, row.id))):
+                if not (now := step(view, find_volume_group(view, row.id))):
                     return view
                 if now != said:
                     tell(info(f"{row.title}: {(said := now)}"))
@@ -82,10 +87,10 @@ async def follow(
         raise WaitTimedOut(late, hint="the cluster continues: meshswarm volume ls") from None
 
 
-def switched(row: VolumeSet) -> Step:
+def switched(row: VolumeGroup) -> Step:
     """Return the step that ends when the volume group has left the epoch of `row`."""
 
-    def step(view: View, now: VolumeSet) -> str:
+    def step(view: View, now: VolumeGroup) -> str:
         if now.epoch > row.epoch:
             last = now.last_switch
             is_safe = row.is_lost or (row.policy.streams and last and last.lost_ms == 0)
@@ -116,7 +121,7 @@ def switched(row: VolumeSet) -> Step:
 
 
 async def follow_switch(
-    client: Client, row: VolumeSet, effect: str, wait_s: float | None, tell: Tell
+    client: Client, row: VolumeGroup, effect: str, wait_s: float | None, tell: Tell
 ) -> None:
     """Wait until the group is taken over, and its services run. Raises if that is given up."""
     view = await follow(client, row, switched(row), wait_s, tell)
@@ -124,7 +129,7 @@ async def follow_switch(
     await _await_services(client, view, row, wait_s, tell)
 
 
-async def await_arrival(client: Client, row: VolumeSet, wait_s: float, tell: Tell) -> None:
+async def await_arrival(client: Client, row: VolumeGroup, wait_s: float, tell: Tell) -> None:
     """If the group has left the epoch of `row`, wait until its services run, and say where."""
     view = await client.read(*TABLES)
     now = view.volume_sets.get(row.id)
@@ -134,7 +139,7 @@ async def await_arrival(client: Client, row: VolumeSet, wait_s: float, tell: Tel
 
 
 async def _await_services(
-    client: Client, view: View, row: VolumeSet, wait_s: float | None, tell: Tell
+    client: Client, view: View, row: VolumeGroup, wait_s: float | None, tell: Tell
 ) -> None:
     services = (spec for spec in members_of(view, row) if spec.name in view.service_ids)
     goal = Goal(whole=frozenset(spec.name for spec in services), any_revision=True)
@@ -153,20 +158,20 @@ async def move(
 ) -> None:
     """Move the volume's group to a node without loss. `force` gives unnamed volumes up."""
     view = await client.read(*TABLES)
-    row, target = set_with(view, volume), view.find_node(to, to_act=True)
+    row, target = volume_group_with(view, volume), view.find_node(to, to_act=True)
     if target.id == row.owner and row.moves_to is None:
         tell(accepted(row, "unchanged"))
         return
     if target.id != row.moves_to:
         _check_move(view, row, target, force=force)
-        await client.propose(MoveSet(id=row.id, node_id=target.id))
+        await client.propose(MoveVolumeGroup(id=row.id, node_id=target.id))
     if detach:
         tell(accepted(row, "moving"))
     else:
         await follow_switch(client, evolve(row, moves_to=target.id), "moved", wait_s, tell)
 
 
-def _check_move(view: View, row: VolumeSet, target: Node, *, force: bool) -> None:
+def _check_move(view: View, row: VolumeGroup, target: Node, *, force: bool) -> None:
     cannot = f"{row.title} cannot move to {target.name}"
     if row.is_seized:
         raise Conflict(f"{cannot}: its standby is taking over", hint="meshswarm volume ls")
@@ -185,7 +190,7 @@ def _check_move(view: View, row: VolumeSet, target: Node, *, force: bool) -> Non
     _check_target(view, row, target, cannot, force=force)
 
 
-def _check_target(view: View, row: VolumeSet, target: Node, cannot: str, *, force: bool) -> None:
+def _check_target(view: View, row: VolumeGroup, target: Node, cannot: str, *, force: bool) -> None:
     if against := why_unfit(target, members_of(view, row)):
         raise Conflict(f"{cannot}: {against}")
     if against := why_cannot_start(view, row, target.id):
@@ -206,7 +211,7 @@ def _check_target(view: View, row: VolumeSet, target: Node, cannot: str, *, forc
         )
 
 
-def _check_streaming(view: View, row: VolumeSet, target: Node, cannot: str) -> None:
+def _check_streaming(view: View, row: VolumeGroup, target: Node, cannot: str) -> None:
     if not can_own(view, row)(target):
         raise Conflict(f"{cannot}, which has another architecture or is outside the overlay")
     if not tasks_using(view, row.owner, row.names):
@@ -215,9 +220,9 @@ def _check_streaming(view: View, row: VolumeSet, target: Node, cannot: str) -> N
         raise Conflict(f"{cannot}: only a running PostgreSQL can be copied", hint=hint)
 
 
-async def cancel_move(client: Client, row: VolumeSet, tell: Tell = ignore) -> None:
+async def cancel_move(client: Client, row: VolumeGroup, tell: Tell = ignore) -> None:
     """Give up the move that a user has asked for. The tasks start where they were."""
-    await client.propose(MoveSet(id=row.id, node_id=None))
+    await client.propose(MoveVolumeGroup(id=row.id, node_id=None))
     tell(accepted(row, "cancelled"))
 
 
@@ -225,8 +230,8 @@ async def cancel_move(client: Client, row: VolumeSet, tell: Tell = ignore) -> No
 class PlannedTakeover:
     """A takeover that waits for a user's word."""
 
-    row: VolumeSet
-    command: AcceptLoss | SeizeSet | ReturnSet
+    row: VolumeGroup
+    command: AcceptLoss | SeizeVolumeGroup | ReturnVolumeGroup
     loss: str
     """A sentence that says which node takes over, and what is lost."""
 
@@ -234,13 +239,13 @@ class PlannedTakeover:
 async def plan_takeover(client: Client, volume: str) -> PlannedTakeover:
     """Return what a takeover of the volume's group would lose. Raises `Conflict` if none can be."""
     view = await client.read(*TABLES)
-    row = set_with(view, volume)
+    row = volume_group_with(view, volume)
     owner = name_of(view, row.owner)
-    command: AcceptLoss | SeizeSet
+    command: AcceptLoss | SeizeVolumeGroup
     if row.takeover is not None and row.is_lost:
         command = AcceptLoss(id=row.id, takeover=row.takeover.number)
     elif row.owner in view.nodes and view.nodes[row.owner].sickness:
-        command = SeizeSet(id=row.id, epoch=row.epoch)
+        command = SeizeVolumeGroup(id=row.id, epoch=row.epoch)
     else:
         raise Conflict(
             f"{row.title} is on {owner}, which is neither down nor unhealthy",
@@ -261,7 +266,7 @@ async def plan_takeover(client: Client, volume: str) -> PlannedTakeover:
     )
 
 
-async def _best_copy(client: Client, view: View, row: VolumeSet) -> tuple[NodeId, str]:
+async def _best_copy(client: Client, view: View, row: VolumeGroup) -> tuple[NodeId, str]:
     """Return the node that would take over, and the writes that it lacks."""
     if (best := best_offer(view, row)) is not None:
         return best[0], lack_of(view, row, best[1])
@@ -288,34 +293,34 @@ async def _best_copy(client: Client, view: View, row: VolumeSet) -> tuple[NodeId
 async def plan_return(client: Client, volume: str) -> PlannedTakeover:
     """Return what a failback to a lost primary's data gives up. Raises `Conflict` without one."""
     view = await client.read(*TABLES)
-    row = set_with(view, volume)
+    row = volume_group_with(view, volume)
     if (lost := way_back_of(view, row)) is None:
         raise _no_way_back(view, row)
     kept, _ = await asides(client, view)
     if (lost.source, row.id, lost.epoch) not in {
-        (on.id, one.set_id, one.epoch) for on, one in kept
+        (on.id, one.group_id, one.epoch) for on, one in kept
     }:
         raise Conflict(
             f"{name_of(view, lost.source)} no longer has its data of {row.title}",
             hint="meshswarm backup ls",
         )
-    command = ReturnSet(id=row.id, epoch=lost.epoch)
+    command = ReturnVolumeGroup(id=row.id, epoch=lost.epoch)
     return PlannedTakeover(row=row, command=command, loss=return_in_words(view, row, lost))
 
 
-def _no_way_back(view: View, row: VolumeSet) -> Conflict:
+def _no_way_back(view: View, row: VolumeGroup) -> Conflict:
     """Return the error that says why the group cannot return to a lost primary's data now."""
     cannot, hint = f"{row.title} has no takeover to undo", "meshswarm backup ls"
     last = next((one for one in row.history[::-1] if one.kind is TakeoverKind.LOST), None)
     if last is None:
         return Conflict(f"{cannot}: no node was lost with it", hint=hint)
-    if not row.way_back and not (row.is_lost and not can_start_sets(view, last.source)):
+    if not row.way_back and not (row.is_lost and not can_start_groups(view, last.source)):
         why = "since the last one, the service has worked for two minutes, or its data has changed"
         return Conflict(f"{cannot}: {why}", hint=hint)
     where = f"the earlier data of {row.title} is on {last.source_name}"
     if is_lost(view, last.source):
         return Conflict(f"{where}, which is down", hint="start that host, and try again")
-    if not can_start_sets(view, last.source):
+    if not can_start_groups(view, last.source):
         return Conflict(f"{where}, which is unhealthy", hint="meshswarm doctor")
     if not last.is_measured:
         return Conflict(f"{last.source_name} has not reported its data of {row.title}", hint=hint)
@@ -332,6 +337,6 @@ async def take_over(
         tell(accepted(plan.row, "taking over"))
         return
     row = plan.row
-    if isinstance(plan.command, SeizeSet):  # so that the loss is expected
+    if isinstance(plan.command, SeizeVolumeGroup):  # so that the loss is expected
         row = evolve(row, takeover=Takeover(number=0, kind=TakeoverKind.LOST))
     await follow_switch(client, row, "taken over", wait_s, tell)

@@ -28,7 +28,7 @@ from meshswarm.model.service import RuntimeKind
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.store.lookups.disks import held_on
 from meshswarm.store.lookups.owners import Owners
-from meshswarm.store.lookups.standby import set_among
+from meshswarm.store.lookups.standby import group_among
 from meshswarm.store.lookups.standby_prospects import copies_in_words
 from meshswarm.store.topics.volumes import ForgetVolumes
 from meshswarm.store.view import Table, View
@@ -107,7 +107,7 @@ async def remove(
     if item.kind is not ItemKind.VOLUME:
         return
     warn(tell, _refills(view, [item.id]))
-    row = set_among(view, (item.id,), (node.id,))
+    row = group_among(view, (item.id,), (node.id,))
     if names := (item.id,) if row else held_on(view, node.id, item.id):
         # If a new task has the name by now, its slot must stay bound to the new data.
         with suppress(Conflict, NotFound):
@@ -129,7 +129,7 @@ async def forget(
     for node_id in [_node_id(view, name) for name in nodes]:
         command = ForgetVolumes(node_id=node_id, names=tuple(volumes), force=force)
         done += (await client.propose(command)).effects
-        if (row := set_among(view, volumes, (node_id,))) is not None:
+        if (row := group_among(view, volumes, (node_id,))) is not None:
             # Nodes retain their snapshots, but those of a stream are only points in its WAL.
             lost = copies_in_words(view, row if row.policy.streams else evolve(row, kept=()))
             tell(info(f"its node retains {row.title}{lost and f'; this deletes {lost}'}"))

@@ -23,7 +23,7 @@ from meshswarm.model.host_data import is_within
 from meshswarm.model.volume_backup import BackupSource, Upload
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase
 from meshswarm.store.lookups.disks import can_mean
-from meshswarm.store.lookups.standby import sets_by_volume
+from meshswarm.store.lookups.standby import groups_by_volume
 from meshswarm.store.lookups.standby_prospects import check_restore
 from meshswarm.store.lookups.volume_backups import holders, node_with
 from meshswarm.store.lookups.volume_transfers import (
@@ -57,9 +57,9 @@ async def move_volume(
 ) -> None:
     """Move the volume to the node `to`. `force` gives the unnamed volumes of its tasks up."""
     view = await client.read(*{*TABLES, Table.STACKS})
-    in_set = sets_by_volume(view).get(volume := volume_name(view, volume))
-    if in_set is not None and (
-        source is None or view.find_node(source, to_act=True).id == in_set.owner
+    group = groups_by_volume(view).get(volume := volume_name(view, volume))
+    if group is not None and (
+        source is None or view.find_node(source, to_act=True).id == group.owner
     ):
         await takeovers.move(
             client, volume, to, force=force, detach=detach, wait_s=timeout_s, tell=tell
@@ -146,8 +146,8 @@ async def cancel_transfer(
         Table.VOLUME_TRANSFERS, Table.NODES, Table.VOLUME_SETS, Table.HELD_VOLUMES
     )
     volume = volume_name(view, volume)
-    if (in_set := sets_by_volume(view).get(volume)) is not None and in_set.moves_to is not None:
-        await takeovers.cancel_move(client, in_set, tell)
+    if (group := groups_by_volume(view).get(volume)) is not None and group.moves_to is not None:
+        await takeovers.cancel_move(client, group, tell)
         return
     rows = [row for row in unfinished(view) if volume in row.names and row.phase.is_open]
     if source is not None:

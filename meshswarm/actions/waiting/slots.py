@@ -8,7 +8,7 @@ from itertools import count, islice
 
 from attrs import Factory, evolve, frozen
 
-from meshswarm.actions.waiting.standby import sets_to_leave, work_on_sets
+from meshswarm.actions.waiting.standby import groups_to_leave, work_on_groups
 from meshswarm.control.nodes.drain import why_here
 from meshswarm.control.nodes.kept_tasks import is_kept, way_off
 from meshswarm.control.pass_state import PassState
@@ -144,10 +144,10 @@ def progress(view: View, goal: Goal) -> tuple[SlotProgress, ...]:
             slots.extend(_slots_of(view, goal, service))
             slots.extend(_run_of(view, service))
             slots.extend(_rollout_of(view, goal, service))
-            if why := work_on_sets(view, service):
+            if why := work_on_groups(view, service):
                 slots.append(SlotProgress(name=name, service=name, state="waiting", why=why))
     slots.extend(_still_on(view, goal, task) for task in _to_leave(view, goal))
-    for row, why in sets_to_leave(view, goal.empty):
+    for row, why in groups_to_leave(view, goal.empty):
         name, node, hint = row.title, node_name(view, row.owner), "meshswarm volume ls"
         slots.append(
             SlotProgress(name=name, service=name, state="still", node=node, why=why, hint=hint)

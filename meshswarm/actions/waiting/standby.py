@@ -3,36 +3,36 @@
 from collections.abc import Collection, Iterator
 
 from meshswarm.control.standby.prospects import prospect_of
-from meshswarm.control.standby.wanted import sets_with, volumes_in, wishes_in
+from meshswarm.control.standby.wanted import volume_groups_with, volumes_in, wishes_in
 from meshswarm.ids import NodeId
 from meshswarm.model.service import Service
-from meshswarm.model.standby import VolumeSet
-from meshswarm.store.lookups.standby import set_of, sets_by_volume, sorted_sets
+from meshswarm.model.standby import VolumeGroup
+from meshswarm.store.lookups.standby import groups_by_volume, sorted_groups, volume_group_of
 from meshswarm.store.lookups.streams import can_keep
 from meshswarm.store.view import View
 
 
-def work_on_sets(view: View, service: Service) -> str:
+def work_on_groups(view: View, service: Service) -> str:
     """Return what is still to be done with the volumes of the service's live tasks; "" if nothing.
 
     Until a volume group's row says so, the tasks look as if they would keep running.
     """
     if not view.volume_sets and service.spec.standby is None:
         return ""
-    wishes, sets = wishes_in(view), sets_by_volume(view)
-    wanted = {name for one in wishes.sets for name in one.names}
+    wishes, groups = wishes_in(view), groups_by_volume(view)
+    wanted = {name for one in wishes.groups for name in one.names}
     for task in (one for one in view.tasks_of(service.id) if one.is_live and one.node_id):
-        row, node = set_of(view, task), view.nodes.get(task.node_id or NodeId(""))
+        row, node = volume_group_of(view, task), view.nodes.get(task.node_id or NodeId(""))
         if row is not None and row.takeover is not None and not row.is_lost:
             return f"the takeover of {row.title} is under way"
         own = set(volumes_in(service.spec, task.slot))
-        if any(len(sets_with(view, one)) > 1 for one in wishes.sets if one.names & own):
+        if any(len(volume_groups_with(view, one)) > 1 for one in wishes.groups if one.names & own):
             return "its volumes are joining a volume group"
         is_able = node is not None and can_keep(node, [service.spec])
-        changing = (own & wanted) - sets.keys() if is_able else set()
+        changing = (own & wanted) - groups.keys() if is_able else set()
         if row is not None:
             changing |= own & (row.changes.keys() | wishes.plain.intersection(row.names))
-            unlike = (x for x in wishes.sets if x.policy.streams != row.policy.streams)
+            unlike = (x for x in wishes.groups if x.policy.streams != row.policy.streams)
             changing |= own & {name for one in unlike for name in one.names}
         if changing:
             obstacle = f": {row.obstacle}" if row and row.obstacle else ""
@@ -41,8 +41,8 @@ def work_on_sets(view: View, service: Service) -> str:
     return ""
 
 
-def sets_to_leave(view: View, nodes: Collection[NodeId]) -> Iterator[tuple[VolumeSet, str]]:
+def groups_to_leave(view: View, nodes: Collection[NodeId]) -> Iterator[tuple[VolumeGroup, str]]:
     """Yield the groups that leave these nodes without a user's help, each with its prospect."""
-    for row in sorted_sets(view):
+    for row in sorted_groups(view):
         if row.names and row.owner in nodes and not (way := prospect_of(view, row)).command:
             yield row, way.text

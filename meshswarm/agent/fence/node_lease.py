@@ -43,7 +43,7 @@ class NodeLease:
         """Create the part that gives the deadlines of the supervisor's tasks to the fence."""
 
         def renewed_ms(record: TaskRecord) -> int:
-            if is_given_up(supervisor.volume_sets, record):
+            if is_given_up(supervisor.volume_groups, record):
                 return self._boot_ms() - round(1_000 * (record.stop_after_s or 0))
             # The clock is read first, so that a pause in between makes the time earlier.
             return max(self._boot_ms() - supervisor.alone_ms(record), self.lease.contact_ms)

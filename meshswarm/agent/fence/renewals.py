@@ -51,7 +51,7 @@ def leased_of(record: TaskRecord, renewed_ms: int) -> Leased | None:
         is_starting, grace_s = False, spec.stop_grace_period_s
     else:
         return None
-    if assignment and assignment.volume_set and writes_through_host(assignment.spec):
+    if assignment and assignment.volume_group and writes_through_host(assignment.spec):
         grace_s = 0  # the fence cannot cut the host's mounts, and the successor does not wait
     return Leased(
         task_id=record.task_id,
@@ -63,7 +63,7 @@ def leased_of(record: TaskRecord, renewed_ms: int) -> Leased | None:
         stop_signal="" if record.stopping else (spec and spec.stop_signal) or signal,
         is_starting=is_starting,
         addresses=tuple(sorted(assignment.task.addresses.values())) if assignment else (),
-        must_be_cut=bool(assignment and assignment.volume_set),
+        must_be_cut=bool(assignment and assignment.volume_group),
     )
 
 
@@ -109,13 +109,13 @@ class Renewals:
     def why_wait(self, record: TaskRecord) -> str:
         """Return why a task of a volume group may not start on this host; "" if it may."""
         assignment = record.assignment
-        why = assignment and assignment.volume_set and self._fence.obstacle(assignment.spec)
+        why = assignment and assignment.volume_group and self._fence.obstacle(assignment.spec)
         return f"its volumes have a standby, but it cannot be fenced: {why}" if why else ""
 
     async def before_start(self, record: TaskRecord) -> None:
         """Give the fence a task that is about to start. Raises `RuntimeFailure`."""
         await self._save()
-        if not await self.renew() and record.assignment and record.assignment.volume_set:
+        if not await self.renew() and record.assignment and record.assignment.volume_group:
             raise RuntimeFailure(Reason.RUNTIME_UNAVAILABLE, self._failure)
 
     async def before_step(self, task_id: TaskId) -> None:
@@ -123,13 +123,13 @@ class Renewals:
         if task_id in self._known:
             await self.before_start(self._records[task_id])
 
-    def of_sets(self) -> dict[str, list[Leased]]:
+    def of_volume_groups(self) -> dict[str, list[Leased]]:
         """Return the running tasks with their present deadlines, by their volume group or ""."""
         found: dict[str, list[Leased]] = {}
         for record in filter(None, map(self._records.get, sorted(self._known))):
-            set_id = record.assignment.volume_set if record.assignment else ""
+            group_id = record.assignment.volume_group if record.assignment else ""
             if record.is_wanted and (task := leased_of(record, self._renewed_ms(record))):
-                found.setdefault(set_id, []).append(
+                found.setdefault(group_id, []).append(
                     evolve(task, can_be_cut=not self._obstacle(record))
                 )
         return found

@@ -246,7 +246,7 @@ class Traffic:
         """
         if assignment is None or assignment.task.desired <= DesiredState.RUNNING:
             return
-        if assignment.volume_set:
+        if assignment.volume_group:
             await self._await_hold(assignment)
         if assignment.task.addresses or assignment.spec.ports:
             is_urgent = assignment.spec.stop_after_s and self._outlook and self._outlook.me.is_sick
@@ -268,7 +268,7 @@ class Traffic:
 
     async def _await_hold(self, assignment: Assignment) -> None:
         """Let this node, and then the others, hold back new connections if a streamed set moves."""
-        if self._outlook is None or assignment.volume_set not in self._outlook.routes.volume_sets:
+        if self._outlook is None or assignment.volume_group not in self._outlook.routes.volume_sets:
             return
         await wait_at_most(OWN_HOLD_S, self._until(lambda: self._is_out(assignment.task.id)))
         if assignment.task.service_id in self._outlook.held:

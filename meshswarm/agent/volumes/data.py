@@ -131,20 +131,20 @@ class VolumeData:
     async def check_plain(self, name: str) -> None:
         """Raise unless the volume exists, and its data lies in the engine's folder or a pool."""
         found = await self._inspect(name)
-        if not folders.is_plain(found) and not folders.in_set(found):
+        if not folders.is_plain(found) and not folders.in_group(found):
             raise Invalid(
                 f"{name} on {self.node_name} has a driver or options that keep its data outside "
                 "the engine"
             )
 
-    async def is_in_set(self, name: str) -> bool:
+    async def is_in_volume_group(self, name: str) -> bool:
         """Return whether the volume's data lies in this node's pool."""
-        return folders.in_set(await self._inspect(name)) is not None
+        return folders.in_group(await self._inspect(name)) is not None
 
     async def former_pool(self, name: str) -> Path | None:
         """Return the pool that the volume shows, if an earlier cluster on this host has left it."""
         found = await self._call((await self._engine()).volume, name)
-        if found is None or (folder := folders.in_set(found)) is None:
+        if found is None or (folder := folders.in_group(found)) is None:
             return None
         pool = folder.parents[4]
         return None if pool.parent.name.startswith(f"{self._ids[0]}-") else pool
@@ -225,9 +225,11 @@ class VolumeData:
             await self.remove(name)
         await self.create(name, labels)
         if source is not None and (folder := await self._folder(name)) is not None:
-            is_in_set = await self.is_in_set(name)
+            is_in_volume_group = await self.is_in_volume_group(name)
             await self._call(
-                folders.replace_in_set if is_in_set else folders.replace, folder, source
+                folders.replace_in_volume_group if is_in_volume_group else folders.replace,
+                folder,
+                source,
             )
             return
         async with self.reading(staged) as pieces:
@@ -288,7 +290,7 @@ class VolumeData:
             return name
         found = await self._inspect(name)
         is_reachable = self._root and folders.is_plain(found)
-        return Path(found["Mountpoint"]) if is_reachable else folders.in_set(found)
+        return Path(found["Mountpoint"]) if is_reachable else folders.in_group(found)
 
     async def _engine(self) -> VolumeEngine:
         async with self._connecting:

@@ -37,7 +37,7 @@ _AT_FDCWD, _RENAME_EXCHANGE = -100, 2
 
 _SHRUNK = re.compile(rb".*?tar: (.*): File shrank by [0-9]+ bytes?; padding with zeros$")
 
-_IN_SET = re.compile(r"/.+/pool/sets/[^/]+/live/volumes/([^/]+)")
+_IN_GROUP = re.compile(r"/.+/pool/sets/[^/]+/live/volumes/([^/]+)")
 
 
 def is_plain(volume: Mapping[str, Any]) -> bool:
@@ -45,9 +45,9 @@ def is_plain(volume: Mapping[str, Any]) -> bool:
     return volume["Driver"] == "local" and not volume.get("Options")
 
 
-def in_set(volume: Mapping[str, Any]) -> Path | None:
+def in_group(volume: Mapping[str, Any]) -> Path | None:
     """Return the folder in a node's volume pool that the volume shows; None for other volumes."""
-    found = _IN_SET.fullmatch((volume.get("Options") or {}).get("device", ""))
+    found = _IN_GROUP.fullmatch((volume.get("Options") or {}).get("device", ""))
     is_shown = found and volume["Driver"] == "local" and found[1] == volume["Name"]
     return Path(found[0]) if found and is_shown else None
 
@@ -115,7 +115,7 @@ def graft(folder: Path, source: Path, paths: Sequence[str], in_use: bool = False
     snapshot nor a task sees half of it.
     """
     scratch = folder.with_name(f".{folder.name}.meshswarm-restore") if in_use else None
-    if _IN_SET.fullmatch(str(folder)):
+    if _IN_GROUP.fullmatch(str(folder)):
         scratch = folder.parents[1] / "scratch" / folder.name
     with _locked(folder) as lock:
         if not folder.exists():
@@ -201,7 +201,7 @@ def replace(folder: Path, staged: Path, *, may_link: bool = True) -> None:
     sync(folder)
 
 
-def replace_in_set(folder: Path, staged: Path) -> None:
+def replace_in_volume_group(folder: Path, staged: Path) -> None:
     """Fill a volume group's folder from `staged` in one step, so no snapshot has a mixture."""
     scratch = folder.parents[1] / "scratch" / folder.name
     with _locked(folder) as lock:

@@ -20,7 +20,7 @@ from meshswarm.api.dashboard.rendering import TEMPLATES, render
 from meshswarm.api.dashboard.stream import pieces_event
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.store.guards.own_stacks import own_view
-from meshswarm.store.lookups.standby import sets_of
+from meshswarm.store.lookups.standby import volume_groups_of
 
 TEMPLATES.globals.update(
     service_link=words.service_link,
@@ -97,8 +97,8 @@ def sources_of(scene: Scene, subject: Subject) -> tuple[object, ...]:
         return flag(scene), scene.quorum, scene.usage, survey, scene.verdicts
     run = survey.view.runs.get(service.id)
     job = survey.view.jobs.get(run.job_id) if run and run.job_id else None
-    state, sets = survey.states[service.id], sets_of(survey.view, subject.name)
-    return flag(scene), scene.quorum, scene.usage, state, job, sets, troubles_of(scene, state)
+    state, groups = survey.states[service.id], volume_groups_of(survey.view, subject.name)
+    return flag(scene), scene.quorum, scene.usage, state, job, groups, troubles_of(scene, state)
 
 
 def drawn(scene: Scene, subject: Subject, before: Drawing | None = None) -> Drawing:

@@ -18,14 +18,14 @@ from meshswarm.model.job import Run, RunPhase
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import ServiceSpec
-from meshswarm.model.standby import CopyState, Standby, VolumeSet
+from meshswarm.model.standby import CopyState, Standby, VolumeGroup
 from meshswarm.model.task import TaskState
 from meshswarm.model.vitals import Requests
 from meshswarm.reports.explain.standby_losses import lost_ms_of
 from meshswarm.reports.problems.services import is_failed
 from meshswarm.store.lookups.alerts import queue_of
 from meshswarm.store.lookups.jobs import has_failed
-from meshswarm.store.lookups.standby import sorted_sets
+from meshswarm.store.lookups.standby import sorted_groups
 from meshswarm.store.lookups.volume_transfers import name_of
 
 
@@ -45,20 +45,20 @@ def _queues(facts: Facts) -> Iterable[tuple[str, list[Notification]]]:
     return ((name, queue_of(facts.view, name)) for name in sorted(facts.view.alert_receivers))
 
 
-def _sets(facts: Facts) -> Iterable[VolumeSet]:
-    return (row for row in sorted_sets(facts.view) if row.names)
+def _groups(facts: Facts) -> Iterable[VolumeGroup]:
+    return (row for row in sorted_groups(facts.view) if row.names)
 
 
 def _copies(facts: Facts) -> Iterable[tuple[tuple[str, str], Standby, int | None]]:
     """Yield the labels, the row and the lag of each copy."""
-    for row in _sets(facts):
+    for row in _groups(facts):
         for one in row.standbys:
             status = facts.copies.get((row.id, one.node_id))
             labels = row.names[0], name_of(facts.view, one.node_id)
             yield labels, one, status.lag_ms if status else None
 
 
-def _lost_s(row: VolumeSet) -> float | None:
+def _lost_s(row: VolumeGroup) -> float | None:
     if row.last_switch is None:
         return None
     lost_ms = lost_ms_of(row.last_switch)
@@ -108,7 +108,7 @@ _job = Each[JobFacts](
     lambda one: (one.row.spec.name, one.row.spec.stack or ""),
 )
 _receiver = Each[tuple[str, list[Notification]]](("receiver",), _queues, lambda one: (one[0],))
-_set = Each[VolumeSet](("volume",), _sets, lambda row: row.names[:1])
+_set = Each[VolumeGroup](("volume",), _groups, lambda row: row.names[:1])
 _copy = Each[tuple[tuple[str, str], Standby, int | None]](
     ("volume", "node"), _copies, lambda c: c[0]
 )

@@ -13,7 +13,7 @@ from meshswarm.ids import NodeId
 from meshswarm.model.disk_use import Item
 from meshswarm.model.host_data import data_paths, is_path, path_of
 from meshswarm.model.node import SICK, UNHEALTHY
-from meshswarm.model.standby import Standby, VolumeSet
+from meshswarm.model.standby import Standby, VolumeGroup
 from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.task import Task
 from meshswarm.model.volume import FILES_VOLUME, HeldVolumes
@@ -21,7 +21,7 @@ from meshswarm.reports.explain.standby import copies_in_lines
 from meshswarm.reports.problems.standby import under_way
 from meshswarm.reports.wording import instant, node_name
 from meshswarm.store.lookups.disks import Needs, claims, engine_name, tasks_with
-from meshswarm.store.lookups.standby import set_among, why_cannot_start
+from meshswarm.store.lookups.standby import group_among, why_cannot_start
 from meshswarm.store.lookups.volumes import RESTORED, names_on, places_of, slot_of
 from meshswarm.store.view import View
 
@@ -140,7 +140,7 @@ class Copies:
         sizes = {one.name: one.item.size_bytes if one.item else None for one in copies}
         last = held if held and held.node_id == node_id else None
         uses = {self._use_of(copy) for copy in copies}
-        in_set = set_among(view, names, (node_id,))
+        group = group_among(view, names, (node_id,))
         if last and last.unnamed_of:
             names = [*names, "unnamed"]
             sizes["unnamed"], use = self._unnamed(last, node_id)
@@ -156,11 +156,11 @@ class Copies:
             "size_bytes": _sum(list(sizes.values())),
             "sizes": sizes,
             "use": next((use for use in ("used", "missing", "needed") if use in uses), "unused"),
-            "standbys": in_set and [self.standby(in_set, one) for one in in_set.standbys],
-            "takeover": in_set.takeover.kind.value if in_set and in_set.takeover else None,
+            "standbys": group and [self.standby(group, one) for one in group.standbys],
+            "takeover": group.takeover.kind.value if group and group.takeover else None,
         }
 
-    def standby(self, row: VolumeSet, standby: Standby) -> Row:
+    def standby(self, row: VolumeGroup, standby: Standby) -> Row:
         """Return the state of one copy of a volume group."""
         status = self._statuses.get((row.id, standby.node_id))
         return {
@@ -174,7 +174,7 @@ class Copies:
 
     def _copies_cell(self, row: Row) -> str:
         node_id = self._view.node_ids.get(name := str(row["node"]), NodeId(name))
-        found = set_among(self._view, cast("list[str]", row["volumes"]), (node_id,))
+        found = group_among(self._view, cast("list[str]", row["volumes"]), (node_id,))
         if found is None:
             return ""
         said = "; ".join(copies_in_lines(self._view, found, self._statuses))
@@ -190,8 +190,8 @@ class Copies:
         if claims(self._view, copy.node_id, copy.name) or any(not h.task_id for h in holders):
             return "used"
         # The engine's volume only points into the pool, and the node creates it again.
-        in_set = set_among(self._view, (copy.name,), (copy.node_id,))
-        is_in_pool = in_set is not None and not in_set.obstacle
+        group = group_among(self._view, (copy.name,), (copy.node_id,))
+        is_in_pool = group is not None and not group.obstacle
         if copy.item is None and copy.node_id in self._stored and not is_in_pool:
             return "missing"
         return "needed" if self._needs.of_volume(copy.name) else "unused"

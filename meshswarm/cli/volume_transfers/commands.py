@@ -13,10 +13,10 @@ from meshswarm.cli.terminal.output import Column, Listing
 from meshswarm.cli.terminal.progress import act
 from meshswarm.client import Client
 from meshswarm.control.volumes.transfer_locks import state_of
-from meshswarm.model.standby import TakeoverKind, VolumeSet
+from meshswarm.model.standby import TakeoverKind, VolumeGroup
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.reports.wording import instant
-from meshswarm.store.lookups.standby import sorted_sets
+from meshswarm.store.lookups.standby import sorted_groups
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import Table, View
 lazy from meshswarm.actions.standby.takeovers import switched
@@ -104,7 +104,7 @@ async def moves(client: Client, view: View) -> Listing:
     Example: `meshswarm volume moves --watch`
     """
     rows = sorted(view.volume_transfers.values(), key=lambda row: row.started_at_ms)
-    sets = filter(None, (_set_row(view, row) for row in sorted_sets(view)))
+    groups = filter(None, (_volume_group_row(view, row) for row in sorted_groups(view)))
     return Listing(
         columns=(
             Column("VOLUMES", "volumes", is_kept=True),
@@ -115,11 +115,11 @@ async def moves(client: Client, view: View) -> Listing:
             Column("STARTED", "started", is_wide=True),
             Column("MESSAGE", "message", is_note=True),
         ),
-        rows=[*(transfer_row(view, row) for row in rows), *sets],
+        rows=[*(transfer_row(view, row) for row in rows), *groups],
     )
 
 
-def _set_row(view: View, row: VolumeSet) -> dict[str, object] | None:
+def _volume_group_row(view: View, row: VolumeGroup) -> dict[str, object] | None:
     """Return the move of a volume group that is under way, as a transfer."""
     step = row.takeover if row.takeover and row.takeover.kind is TakeoverKind.PLANNED else None
     if not row.names or (target := step.target if step else row.moves_to) is None:

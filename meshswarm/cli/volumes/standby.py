@@ -19,10 +19,10 @@ from meshswarm.cli.terminal.rows import effects
 from meshswarm.cli.volume_transfers.commands import Volume
 from meshswarm.client import Client
 from meshswarm.features.backup.decide.copies import snapshot_name
-from meshswarm.model.standby import KeptSnapshot, VolumeSet
+from meshswarm.model.standby import KeptSnapshot, VolumeGroup
 from meshswarm.reports.wording import instant
-from meshswarm.store.handlers.standby.volume_sets import find_kept
-from meshswarm.store.lookups.standby import sorted_sets
+from meshswarm.store.handlers.standby.volume_groups import find_kept
+from meshswarm.store.lookups.standby import sorted_groups
 from meshswarm.store.topics.standby import KeepSnapshot
 from meshswarm.store.view import Table, View
 
@@ -100,7 +100,7 @@ def create(
 
     async def work(client: Client) -> str:
         view = await client.read(*TABLES)
-        row = takeovers.set_with(view, volume_name(view, volume))
+        row = takeovers.volume_group_with(view, volume_name(view, volume))
         name = await snapshots.keep(client, view, row, KeepSnapshot(id=row.id, label=message))
         if options.format in (Format.TABLE, Format.WIDE):
             return snapshot_name(row, name)
@@ -127,9 +127,9 @@ def ls(
 
     async def make(_: Client, view: View) -> Listing:
         rows = (
-            sorted_sets(view)
+            sorted_groups(view)
             if volume is None
-            else [takeovers.set_with(view, volume_name(view, volume))]
+            else [takeovers.volume_group_with(view, volume_name(view, volume))]
         )
         kept = sorted((one for row in rows for one in row.kept), key=lambda one: one.at_ms)
         columns = (
@@ -175,7 +175,7 @@ def restore(
     """
     options = options_of(ctx, output)
     volume = volume_meant(options, volume)
-    row = takeovers.set_with(ask(options, lambda client: client.read(*TABLES)), volume)
+    row = takeovers.volume_group_with(ask(options, lambda client: client.read(*TABLES)), volume)
     snapshot = _stored_name(row, snapshot)
     confirm(snapshots.loss_in_words(row, find_kept(row, snapshot)), "Restore?", yes=yes)
     action = partial(snapshots.restore, row=row, name=snapshot, wait_s=None if detach else timeout)
@@ -190,11 +190,11 @@ def remove(ctx: typer.Context, volume: Volume, snapshot: Snapshot, output: Outpu
     """
     options = options_of(ctx, output)
     volume = volume_meant(options, volume)
-    row = takeovers.set_with(ask(options, lambda client: client.read(*TABLES)), volume)
+    row = takeovers.volume_group_with(ask(options, lambda client: client.read(*TABLES)), volume)
     outcome = ask(options, partial(snapshots.drop, volume=volume, name=_stored_name(row, snapshot)))
     show(options, effects([(snapshot, effect) for _, effect in outcome.effects]))
 
 
-def _stored_name(row: VolumeSet, name: str) -> str:
+def _stored_name(row: VolumeGroup, name: str) -> str:
     """Return the stored name of a snapshot, which may be given as `backup ls` shows it."""
     return next((one.name for one in row.kept if snapshot_name(row, one.name) == name), name)

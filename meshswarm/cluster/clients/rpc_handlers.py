@@ -41,7 +41,7 @@ from meshswarm.store.topics.nodes import (
     RecordNodeEvent,
     ReportSymptoms,
 )
-from meshswarm.store.topics.standby import SetReport
+from meshswarm.store.topics.standby import GroupReport
 from meshswarm.store.topics.volume_transfers import ClaimTransfer, ReportTransfer
 from meshswarm.store.versions import too_old
 from meshswarm.store.view import Key, Table, View
@@ -446,7 +446,7 @@ def _check_agent(peer: Peer, command: Command) -> None:
         | ReportSymptoms
         | ClaimTransfer
         | ReportTransfer
-        | SetReport,
+        | GroupReport,
     ):
         raise Denied(f"agents may not propose `{type(command).__name__}`", where=peer.name)
     if command.node_id != peer.id:

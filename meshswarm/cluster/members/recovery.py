@@ -31,7 +31,7 @@ from meshswarm.raft.types import (
 from meshswarm.store.apply import advance, apply
 from meshswarm.store.commands import Command, encode_command
 from meshswarm.store.log_entry import LogEntry
-from meshswarm.store.lookups.standby import sorted_sets
+from meshswarm.store.lookups.standby import sorted_groups
 from meshswarm.store.topics.members import SetMemberAddress
 from meshswarm.store.topics.nodes import RecordNodeEvent
 from meshswarm.store.topics.standby import CancelTakeover, DoubtStreams
@@ -150,7 +150,7 @@ def leaving_out(view: View, lost: Sequence[NodeId]) -> Iterator[Command]:
     Such a manager renews its leases itself. If it is only cut off, its tasks still serve. The
     lost managers may also have decided that a standby is no longer synchronous.
     """
-    owned = [row for row in sorted_sets(view) if [row.owner] == list(lost)]
+    owned = [row for row in sorted_groups(view) if [row.owner] == list(lost)]
     if owned and lost[0] in view.nodes:
         yield RecordNodeEvent(node_id=lost[0], event=LEFT_OUT, message="its tasks may still serve")
         for row in owned:

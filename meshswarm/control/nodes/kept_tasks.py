@@ -9,10 +9,10 @@ from meshswarm.control.standby.takeovers import target_of
 from meshswarm.control.volumes.homes import forget_command, move_advice
 from meshswarm.control.volumes.host_volumes import held_by, is_lost
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import Task
-from meshswarm.store.lookups.standby import is_switching, set_among, sorted_sets
-from meshswarm.store.lookups.standby_prospects import sets_keeping
+from meshswarm.store.lookups.standby import group_among, is_switching, sorted_groups
+from meshswarm.store.lookups.standby_prospects import groups_keeping
 from meshswarm.store.lookups.volume_transfers import name_of, transfer_using
 from meshswarm.store.view import View
 
@@ -32,7 +32,7 @@ def is_kept(view: View, task: Task) -> bool:
     if service.spec.mode.is_job or goes_by_ms(view, task) is not None:
         return False
     volumes = held_by(view, task)
-    if (row := set_among(view, volumes, (node_id,))) is not None:
+    if (row := group_among(view, volumes, (node_id,))) is not None:
         return bool(prospect_of(view, row).command)
     return bool(volumes) and not any(transfer_using(view, node_id, one) for one in volumes)
 
@@ -41,7 +41,7 @@ def way_off(view: View, task: Task) -> str:
     """Return the command that lets a kept task leave its node."""
     assert task.node_id is not None, "a kept task has a node"
     volumes, is_down = held_by(view, task), is_lost(view, task.node_id)
-    if (row := set_among(view, volumes, (task.node_id,))) is not None:
+    if (row := group_among(view, volumes, (task.node_id,))) is not None:
         return str(prospect_of(view, row))
     if not is_down and (move := move_advice(view, volumes, name_of(view, task.node_id))):
         return move
@@ -52,9 +52,9 @@ def way_off(view: View, task: Task) -> str:
 def why_node_stays(view: View, node_id: NodeId) -> list[str]:
     """Return a sentence for each task or set that keeps the node until a user acts."""
     kept = (task for task in view.tasks_on(node_id) if is_kept(view, task))
-    kept = (task for task in kept if not set_among(view, held_by(view, task), (node_id,)))
-    sets = sets_keeping(view, node_id, prospect_of)
-    return [str(one) for one in sets if one.command][:MOST_NAMED] + [
+    kept = (task for task in kept if not group_among(view, held_by(view, task), (node_id,)))
+    groups = groups_keeping(view, node_id, prospect_of)
+    return [str(one) for one in groups if one.command][:MOST_NAMED] + [
         f"{name_of(view, node_id)} stays as long as {task.service_name}.{task.slot} has its "
         f"volumes there; {way_off(view, task)}"
         for task in sorted(kept, key=lambda one: (one.service_name, one.slot))[:MOST_NAMED]
@@ -74,10 +74,10 @@ def awaited_tasks(view: View, node_id: NodeId) -> list[str]:
         f"{task.service_name}.{task.slot}"
         for task in running
         if not task.is_live or (is_evacuated(view, task) and _has_a_way_out(state, task))
-    ) + [row.title for row in sorted_sets(view) if _moves(view, row, node_id)]
+    ) + [row.title for row in sorted_groups(view) if _moves(view, row, node_id)]
 
 
-def _moves(view: View, row: VolumeSet, node_id: NodeId) -> bool:
+def _moves(view: View, row: VolumeGroup, node_id: NodeId) -> bool:
     """Return whether the group is leaving the node or is about to, or is on its way to the node."""
     if row.takeover is not None:
         return node_id in (row.owner, row.takeover.target)

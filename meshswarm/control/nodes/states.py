@@ -16,7 +16,7 @@ from meshswarm.ids import NodeId
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import Node, NodeRole, NodeState
 from meshswarm.store.commands import SetNodeState
-from meshswarm.store.lookups.standby_prospects import sets_keeping
+from meshswarm.store.lookups.standby_prospects import groups_keeping
 from meshswarm.store.lookups.volumes import names_on
 from meshswarm.store.view import View
 
@@ -220,7 +220,7 @@ def forgettable(view: View, after_ms: int, now_ms: int) -> Iterator[Node]:
 
 
 def _is_needed(view: View, node_id: NodeId) -> bool:
-    if any(task.is_live for task in view.tasks_on(node_id)) or any(sets_keeping(view, node_id)):
+    if any(task.is_live for task in view.tasks_on(node_id)) or any(groups_keeping(view, node_id)):
         return True
     if any(one.node_id == node_id for pool in view.node_pools.values() for one in pool.state.nodes):
         return True

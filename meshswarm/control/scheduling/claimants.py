@@ -17,10 +17,10 @@ from meshswarm.control.standby.candidates import STALL_MS, next_owners, ways_out
 from meshswarm.control.volumes.host_volumes import held_by, is_lost
 from meshswarm.ids import NodeId
 from meshswarm.model.service import Service
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase
-from meshswarm.store.lookups.standby import set_among
+from meshswarm.store.lookups.standby import group_among
 from meshswarm.store.lookups.vacancies import Place, Vacancies, last_placed
 from meshswarm.store.lookups.volume_transfers import unfinished
 from meshswarm.store.lookups.volumes import slot_of
@@ -78,7 +78,7 @@ def _missing(
 
 def _has_kept_data(view: View, task: Task, node_id: NodeId) -> bool:
     """Return whether the node has the ended task's data, and has had it ever since."""
-    row = set_among(view, volumes := held_by(view, task), (node_id,))
+    row = group_among(view, volumes := held_by(view, task), (node_id,))
     has_come_back = row and row.last_switch and row.last_switch.at_ms > task.status.since_ms
     return bool(volumes) and not has_come_back
 
@@ -91,7 +91,7 @@ def _is_wanted(service: Service, slot: Slot) -> bool:
 
 def moves_in(view: View, vacancies: Vacancies) -> Iterator[Request]:
     """Yield the requests of units whose data has reached another node, or is on its way there."""
-    for row in _unsettled_sets(view, vacancies):
+    for row in _unsettled_groups(view, vacancies):
         unit, takeover = unit_of(view, row.owner, row.volumes), row.takeover
         if not is_lost(view, row.owner):
             yield Request(unit, [row.owner], TO_START, preempts=True)
@@ -109,7 +109,7 @@ def ways_out_in(
     view: View, vacancies: Vacancies, returns: Callable[[NodeId], list[Claim]]
 ) -> Iterator[list[Request]]:
     """Yield the alternatives of each group that other tasks have crowded out of its primary."""
-    for row in (one for one in _unsettled_sets(view, vacancies) if not is_lost(view, one.owner)):
+    for row in (one for one in _unsettled_groups(view, vacancies) if not is_lost(view, one.owner)):
         parts = unit_of(view, row.owner, row.volumes).essentials
         slots = {slot for one in parts for slot in one.slots}
         tasks = (task for name, _ in slots for task in view.tasks_of(view.service_ids[name]))
@@ -123,10 +123,10 @@ def ways_out_in(
             yield [Request(x, [node], TO_MOVE, until_ms) for node, until_ms in ways for x in parts]
 
 
-def _unsettled_sets(view: View, vacancies: Vacancies) -> list[VolumeSet]:
+def _unsettled_groups(view: View, vacancies: Vacancies) -> list[VolumeGroup]:
     """Return the volume groups that may lack a task on their primary, or will soon leave it."""
 
-    def is_unsettled(row: VolumeSet) -> bool:
+    def is_unsettled(row: VolumeGroup) -> bool:
         ids = vacancies.families.keys() & map(view.service_ids.get, row.services)
         tasks = (task for one in ids for task in view.tasks_of(one))
         is_moving = row.takeover or row.moves_to or not vacancies.services.isdisjoint(ids)

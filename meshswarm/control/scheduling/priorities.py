@@ -13,9 +13,9 @@ from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.host_data import data_paths
 from meshswarm.model.service import Mode, RestartCondition, Service, ServiceSpec
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import DesiredState, Reason, Task
-from meshswarm.store.lookups.standby import can_start_sets, is_switching, members_of
+from meshswarm.store.lookups.standby import can_start_groups, is_switching, members_of
 from meshswarm.store.view import View
 
 Links = Mapping[str, Sequence[str]]
@@ -27,21 +27,21 @@ _recent: tuple[object, object, Mapping[str, int]] = (None, None, {})
 def priority_of(view: View, service: Service) -> int:
     """Return the service's own priority, or the greater one that it inherits."""
     global _recent
-    services, sets, found = _recent
-    if services is not view.services or sets is not view.volume_sets:
+    services, groups, found = _recent
+    if services is not view.services or groups is not view.volume_sets:
         found = inherited([one.spec for one in view.services.values()], view.volume_sets.values())
         _recent = view.services, view.volume_sets, found
     return found.get(service.spec.name, service.spec.priority)
 
 
-def inherited(specs: Collection[ServiceSpec], sets: Iterable[VolumeSet]) -> dict[str, int]:
+def inherited(specs: Collection[ServiceSpec], groups: Iterable[VolumeGroup]) -> dict[str, int]:
     """Return the priorities that exceed a service's own, by the service's name."""
     important = sorted((one for one in specs if one.priority > 0), key=lambda one: -one.priority)
     if not important:
         return {}
     named = {one.name: one for one in specs}
     uses = {one.name: [rule.service for rule in one.depends_on] for one in specs}
-    databases, beside = _first_databases(specs), _companions(specs, sets)
+    databases, beside = _first_databases(specs), _companions(specs, groups)
     needed, reached, found = set[str](), set[str](), dict[str, int]()
     for user in important:
         first = [user.name, *databases.get(user.stack or "", ())]
@@ -77,7 +77,7 @@ def _first_databases(specs: Iterable[ServiceSpec]) -> Links:
     return {stack: [x.name for x in found if is_first(x, found)] for stack, found in stacks.items()}
 
 
-def _companions(specs: Collection[ServiceSpec], sets: Iterable[VolumeSet]) -> Links:
+def _companions(specs: Collection[ServiceSpec], groups: Iterable[VolumeGroup]) -> Links:
     """Return for each service those that move with it: by a shared namespace, or a volume group."""
     found: dict[str, list[str]] = {one.name: [] for one in specs}
     for one in specs:
@@ -85,7 +85,7 @@ def _companions(specs: Collection[ServiceSpec], sets: Iterable[VolumeSet]) -> Li
             found[one.name].append(anchor)
             found[anchor].append(one.name)
     databases = {one.name for one in specs if one.standby and one.priority >= 0}
-    for row in sets:
+    for row in groups:
         for name in databases.intersection(row.services):
             found[name] += row.services
     return found
@@ -114,7 +114,7 @@ def immovable(view: View) -> Iterator[ServiceId]:
     for row in view.volume_sets.values():
         if row.stream.sync or row.obstacle or not (row.stream.heir or is_switching(row)):
             continue
-        has_heir = any(can_start_sets(view, x.node_id) and not x.obstacle for x in row.standbys)
+        has_heir = any(can_start_groups(view, x.node_id) and not x.obstacle for x in row.standbys)
         if has_heir and (service := view.service_named(row.stream.service)):
             yield from (one.id for one in (service, *anchors_of(view, service)))
 
@@ -176,8 +176,9 @@ def making_way(view: View, node_id: NodeId, outranks: Collection[ServiceId]) -> 
         yield from (task_id for spent, task_id in enumerate(task_ids) if spent < budget)
 
 
-def turn_of(view: View, row: VolumeSet) -> tuple[int, int, str]:
-    """Sort sets in the order in which they get scarce capacity: the most important first."""
+def turn_of(view: View, row: VolumeGroup) -> tuple[int, int, str]:
+    """Sort volume groups in the order in which they get scarce capacity: the most important
+    first."""
     own = max((spec.priority for spec in members_of(view, row)), default=0)
     services = filter(None, map(view.service_named, row.services))
     return -max([own, *(priority_of(view, one) for one in services)]), -own, row.id

@@ -19,9 +19,9 @@ from meshswarm.control.ties.groups import groups_in
 from meshswarm.control.volumes.host_volumes import data_for
 from meshswarm.ids import NodeId
 from meshswarm.model.service import Service, ServiceSpec, TaskSpec
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import Reason, Task
-from meshswarm.store.lookups.standby import members_of, set_among
+from meshswarm.store.lookups.standby import group_among, members_of
 from meshswarm.store.lookups.volumes import names_on, slot_of
 from meshswarm.store.view import View
 
@@ -77,9 +77,10 @@ def part_of(view: View, services: Collection[Service], number: int, slot: str = 
 
 def unit_of(view: View, node_id: NodeId, volumes: Collection[str]) -> Unit:
     """Return the tasks that are meant to run wherever these volumes of the node are."""
-    if (row := set_among(view, volumes, (node_id,))) is not None:
+    if (row := group_among(view, volumes, (node_id,))) is not None:
         slots = [
-            (x, n, bool(x.standby) and x.name in row.services) for x, n in _slots_of_set(view, row)
+            (x, n, bool(x.standby) and x.name in row.services)
+            for x, n in _slots_of_volume_group(view, row)
         ]
     else:
         going = residents_with(view, node_id, volumes)
@@ -106,7 +107,7 @@ def _with_needs(view: View, part: Unit, parts: Iterable[Unit]) -> Unit:
     return evolve(part, needs=tuple(one for one in parts if one.tasks[0][0] in names))
 
 
-def _slots_of_set(view: View, row: VolumeSet) -> Iterator[tuple[ServiceSpec, int]]:
+def _slots_of_volume_group(view: View, row: VolumeGroup) -> Iterator[tuple[ServiceSpec, int]]:
     """Yield the slots of the group's services. If each slot has its own volumes, only one does."""
     members = members_of(view, row)
     for spec in members:

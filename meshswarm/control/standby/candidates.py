@@ -7,9 +7,9 @@ from meshswarm.control.scheduling.loads import Load
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability, Node, NodeRole, NodeState
 from meshswarm.model.service import ServiceSpec
-from meshswarm.model.standby import CopyState, Standby, VolumeSet
-from meshswarm.store.lookups.standby import can_start_sets, members_of, why_cannot_start
-from meshswarm.store.lookups.streams import streamed, why_no_sets
+from meshswarm.model.standby import CopyState, Standby, VolumeGroup
+from meshswarm.store.lookups.standby import can_start_groups, members_of, why_cannot_start
+from meshswarm.store.lookups.streams import streamed, why_no_groups
 from meshswarm.store.view import View
 
 STALL_MS = 120_000
@@ -24,13 +24,13 @@ def can_run(members: list[ServiceSpec], *, streams: bool = False) -> Callable[[N
     checks = [check for spec in members if (check := suits(spec.task)) is not None]
     streams |= bool(streamed(members))
     return lambda node: (
-        not why_no_sets(node, streams=streams)
+        not why_no_groups(node, streams=streams)
         and all(check(node) for check in checks)
         and all(offers_runtime(node, spec.task, Load(), "") is None for spec in members)
     )
 
 
-def can_own(view: View, row: VolumeSet) -> Callable[[Node], bool]:
+def can_own(view: View, row: VolumeGroup) -> Callable[[Node], bool]:
     """Return a function that tells whether a node could own this volume group."""
     fits = can_run(members_of(view, row), streams=row.policy.streams)
     if not row.policy.streams or row.owner not in view.nodes:
@@ -43,7 +43,7 @@ def can_own(view: View, row: VolumeSet) -> Callable[[Node], bool]:
     )
 
 
-def possible_copies(view: View, row: VolumeSet) -> int:
+def possible_copies(view: View, row: VolumeGroup) -> int:
     """Return how many of the copies that the group asks for the cluster's nodes could keep."""
     others = (node for node in view.nodes.values() if node.id != row.owner)
     return min(row.policy.copies, sum(map(can_own(view, row), others)))
@@ -52,7 +52,7 @@ def possible_copies(view: View, row: VolumeSet) -> int:
 def is_open(node: Node) -> bool:
     """Return whether the node takes new work."""
     is_active = node.availability is Availability.ACTIVE and not node.is_shutting_down
-    return node.state is NodeState.READY and is_active and not node.is_sick_for_sets
+    return node.state is NodeState.READY and is_active and not node.is_sick_for_groups
 
 
 def is_only_manager(view: View, node: Node) -> bool:
@@ -60,23 +60,23 @@ def is_only_manager(view: View, node: Node) -> bool:
     return [node.id] == [one.id for one in view.nodes.values() if one.role is NodeRole.MANAGER]
 
 
-def takers_of(view: View, row: VolumeSet) -> list[Standby]:
+def takers_of(view: View, row: VolumeGroup) -> list[Standby]:
     """Return the standbys that have a complete copy, and could start its tasks."""
     complete = (one for one in row.standbys if one.state is not CopyState.COPYING)
-    return [one for one in complete if can_start_sets(view, one.node_id)]
+    return [one for one in complete if can_start_groups(view, one.node_id)]
 
 
-def next_owners(view: View, row: VolumeSet) -> list[NodeId]:
+def next_owners(view: View, row: VolumeGroup) -> list[NodeId]:
     """Return the nodes to which the volume group is moving, the likeliest first."""
     if target := (row.takeover.target if row.takeover else row.moves_to):
-        return [target] if can_start_sets(view, target) else []
+        return [target] if can_start_groups(view, target) else []
     takers = (one.node_id for one in takers_of(view, row)) if row.takeover else ()
     return sorted(
         takers, key=lambda x: (x != row.stream.sync, bool(why_cannot_start(view, row, x)))
     )
 
 
-def ways_out(view: View, row: VolumeSet, since_ms: int) -> Iterator[tuple[NodeId, int]]:
+def ways_out(view: View, row: VolumeGroup, since_ms: int) -> Iterator[tuple[NodeId, int]]:
     """Yield where a group may soon move that cannot start since `since_ms`, and until when."""
     has_failed = row.failure and row.failed_ms >= since_ms
     if row.takeover or not row.is_ready or row.obstacle or has_failed:
@@ -89,7 +89,7 @@ def ways_out(view: View, row: VolumeSet, since_ms: int) -> Iterator[tuple[NodeId
             yield node.id, until_ms
 
 
-def _gets_copy(row: VolumeSet, node: Node) -> bool:
+def _gets_copy(row: VolumeGroup, node: Node) -> bool:
     """Return whether the node has, or can get, the group's data while none of its tasks runs."""
     if row.policy.streams:
         return node.id == row.stream.sync

@@ -17,10 +17,10 @@ from meshswarm.formats.text_codes import CROWDED, FAILING
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability, NodeState
 from meshswarm.model.service import RuntimeKind, Service
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import TaskState
 from meshswarm.store.lookups.standby import why_cannot_start
-from meshswarm.store.lookups.streams import why_no_sets
+from meshswarm.store.lookups.streams import why_no_groups
 from meshswarm.store.topics.standby import CloseWayBack
 from meshswarm.store.view import View
 
@@ -34,10 +34,10 @@ WORKED_MS = 120_000
 """Tasks that have been healthy for this time can work with their data."""
 
 
-def cause_to_leave(view: View, row: VolumeSet, now_ms: int) -> str:
+def cause_to_leave(view: View, row: VolumeGroup, now_ms: int) -> str:
     """Return what keeps the primary from serving the group, as a clause; "" if nothing does."""
     owner = view.nodes[row.owner]
-    if owner.is_sick_for_sets:
+    if owner.is_sick_for_groups:
         return owner.sickness
     if owner.state is NodeState.UNSTABLE:
         return "it went down again and again"
@@ -50,18 +50,18 @@ def cause_to_leave(view: View, row: VolumeSet, now_ms: int) -> str:
     return FAILING if is_due else ""
 
 
-def is_unsuited(view: View, row: VolumeSet) -> bool:
+def is_unsuited(view: View, row: VolumeGroup) -> bool:
     """Return whether the primary is drained, shuts down, or no longer meets the constraints."""
     owner = view.nodes[row.owner]
     if owner.availability is Availability.DRAIN or owner.is_shutting_down:
         return True
     # An engine that does not answer makes its node unhealthy once that has lasted.
-    has_pool = not why_no_sets(owner, streams=row.policy.streams)
+    has_pool = not why_no_groups(owner, streams=row.policy.streams)
     is_judged = has_pool and RuntimeKind.DOCKER in owner.description.runtimes
     return is_judged and not can_own(view, row)(owner)
 
 
-def stays_in_shutdown(view: View, row: VolumeSet) -> bool:
+def stays_in_shutdown(view: View, row: VolumeGroup) -> bool:
     """Return whether the primary is the only manager, and shuts down without a drain or a move.
 
     On any other node, the tasks would lose their lease as soon as that host is off.
@@ -71,7 +71,7 @@ def stays_in_shutdown(view: View, row: VolumeSet) -> bool:
     return owner.is_shutting_down and not is_asked and is_only_manager(view, owner)
 
 
-def _fails_here(view: View, row: VolumeSet, service: Service, slot: Slot) -> bool:
+def _fails_here(view: View, row: VolumeGroup, service: Service, slot: Slot) -> bool:
     """Return whether the slot's last tasks have failed on the primary, outside of any release."""
     rollout = view.rollouts.get(service.id)
     if failures(slot) < FAILURES or (rollout is not None and rollout.is_under_way):
@@ -84,7 +84,7 @@ def _fails_here(view: View, row: VolumeSet, service: Service, slot: Slot) -> boo
     return is_waiting and all(one.node_id == row.owner and is_failure(one) for one in last)
 
 
-def _slots(view: View, row: VolumeSet) -> Iterator[tuple[Service, Slot]]:
+def _slots(view: View, row: VolumeGroup) -> Iterator[tuple[Service, Slot]]:
     """Yield the slots that are meant to keep running with the group's volumes."""
     for service in filter(None, map(view.service_named, row.services)):
         if service.spec.mode.is_job or runs_to_its_end(view, service):
@@ -94,7 +94,7 @@ def _slots(view: View, row: VolumeSet) -> Iterator[tuple[Service, Slot]]:
                 yield service, slot
 
 
-def working_since_ms(view: View, row: VolumeSet, now_ms: int) -> int | None:
+def working_since_ms(view: View, row: VolumeGroup, now_ms: int) -> int | None:
     """Return since when all tasks with the group's volumes run; None unless all are healthy."""
     tasks = (slot.live or slot.latest for _, slot in _slots(view, row))
     lasting = [one for one in tasks if one is None or one.status.state is not TaskState.COMPLETE]
@@ -104,14 +104,14 @@ def working_since_ms(view: View, row: VolumeSet, now_ms: int) -> int | None:
     return max((began_ms(one, now_ms) for one in well), default=None)
 
 
-def is_failing(view: View, row: VolumeSet) -> bool:
+def is_failing(view: View, row: VolumeGroup) -> bool:
     """Return whether the group cannot be set up, or one of its tasks has failed on the primary."""
     is_blocked = bool(row.obstacle) and not row.is_ready
     failed = (last_failure(slot) for _, slot in _slots(view, row) if failures(slot))
     return is_blocked or any(task is not None and task.node_id == row.owner for task in failed)
 
 
-def users_of(view: View, row: VolumeSet) -> list[str]:
+def users_of(view: View, row: VolumeGroup) -> list[str]:
     """Return the services that are meant to keep running with the group's volumes."""
     return sorted({service.spec.name for service, _ in _slots(view, row)})
 
@@ -128,7 +128,7 @@ def awaits_copies(view: View, node_id: NodeId, *, must_go: bool) -> bool:
     return any(not row.policy.streams or users_of(view, row) for row in rows)
 
 
-def close_way_back(state: PassState, row: VolumeSet) -> None:
+def close_way_back(state: PassState, row: VolumeGroup) -> None:
     """Stop offering a lost primary's data once the tasks have worked without it."""
     since_ms = working_since_ms(state.view, row, state.now_ms) if row.way_back else None
     if since_ms is None:

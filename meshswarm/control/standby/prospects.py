@@ -6,8 +6,8 @@ from itertools import takewhile
 from meshswarm.control.standby.room import lack_everywhere, lack_of_room
 from meshswarm.formats.text_codes import WAY_BACK
 from meshswarm.model.backup import REPLACED_DAYS
-from meshswarm.model.standby import Switch, VolumeSet
-from meshswarm.store.lookups.standby import can_start_sets
+from meshswarm.model.standby import Switch, VolumeGroup
+from meshswarm.store.lookups.standby import can_start_groups
 from meshswarm.store.lookups.standby_prospects import (
     Prospect,
     prospect_if_room,
@@ -19,7 +19,7 @@ from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 
 
-def prospect_of(view: View, row: VolumeSet) -> Prospect:
+def prospect_of(view: View, row: VolumeGroup) -> Prospect:
     """Return how the volume group gets another primary, if its own is down or being emptied."""
     if lost := last_retained(view, row):
         text = f"{prospect_of_data(view, row).text}, but {lost.source_name} has retained its data"
@@ -31,14 +31,16 @@ def prospect_of(view: View, row: VolumeSet) -> Prospect:
     return without_room(view, row) or prospect_if_room(view, row)
 
 
-def last_retained(view: View, row: VolumeSet) -> Switch | None:
+def last_retained(view: View, row: VolumeGroup) -> Switch | None:
     """Return the last takeover whose source is back with its data, if the present primary is lost
     and no node that is up has a copy."""
     if not all(is_lost(view, one) for one in (row.owner, *whole_copies(view, row))):
         return None
     since_ms = view.clock_ms - REPLACED_DAYS * 86_400_000
     kept = takewhile(lambda one: one.cause != WAY_BACK and one.at_ms > since_ms, row.history[::-1])
-    return next((one for one in kept if one.is_measured and can_start_sets(view, one.source)), None)
+    return next(
+        (one for one in kept if one.is_measured and can_start_groups(view, one.source)), None
+    )
 
 
 def writes_since(lost: Switch) -> str:
@@ -47,10 +49,10 @@ def writes_since(lost: Switch) -> str:
     return f"all writes since the takeover at {at:%F %T} UTC"
 
 
-def without_room(view: View, row: VolumeSet) -> Prospect | None:
+def without_room(view: View, row: VolumeGroup) -> Prospect | None:
     """Return what helps if the group waits because its tasks fit on no standby; else None."""
     copies = whole_copies(view, row) if row.takeover else [one.node_id for one in row.standbys]
-    nodes = sorted(one for one in copies if can_start_sets(view, one))
+    nodes = sorted(one for one in copies if can_start_groups(view, one))
     if row.takeover and row.stream.sync in nodes:
         # Only this copy has all commits, and it cannot pass them on unless PostgreSQL runs there.
         nodes = [row.stream.sync]

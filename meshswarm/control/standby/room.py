@@ -17,14 +17,14 @@ from meshswarm.formats.text_codes import CROWDED
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeState
-from meshswarm.model.standby import VolumeSet
-from meshswarm.store.lookups.standby import needs_room, sorted_sets, why_cannot_start
+from meshswarm.model.standby import VolumeGroup
+from meshswarm.store.lookups.standby import needs_room, sorted_groups, why_cannot_start
 from meshswarm.store.lookups.volume_transfers import tasks_beside
 from meshswarm.store.lookups.volumes import slot_of
 from meshswarm.store.view import View
 
 
-def lack_of_room(view: View, row: VolumeSet, node_id: NodeId) -> str:
+def lack_of_room(view: View, row: VolumeGroup, node_id: NodeId) -> str:
     """Return what another node lacks for the volume group's tasks, as a clause; "" if they fit."""
     if (lack := _lack_of_company(view, row, node_id)) or not _may_lack(view, row):
         return lack
@@ -42,7 +42,7 @@ def lack_of_room(view: View, row: VolumeSet, node_id: NodeId) -> str:
     return _lack_for_essentials(view, unit, node_id)
 
 
-def lack_after_loss(view: View, row: VolumeSet, node_id: NodeId) -> str:
+def lack_after_loss(view: View, row: VolumeGroup, node_id: NodeId) -> str:
     """Return what the node would lack for a takeover if the primary were lost; "" if nothing.
 
     The primary's other groups would be lost too. Those that come first and have no other standby
@@ -51,7 +51,9 @@ def lack_after_loss(view: View, row: VolumeSet, node_id: NodeId) -> str:
     if (lack := _lack_of_company(view, row, node_id)) or not _may_lack(view, row):
         return lack
     fellows = {one.id for one in company_of(view, row)[1]}
-    others = (one for one in sorted_sets(view) if one.owner == row.owner and one.id not in fellows)
+    others = (
+        one for one in sorted_groups(view) if one.owner == row.owner and one.id not in fellows
+    )
     rows = (one for one in others if one.standby(node_id) and one.policy.copies == 1)
     rivals: dict[str, Unit] = {}
     for other in (one for one in rows if turn_of(view, one) < turn_of(view, row)):
@@ -63,7 +65,7 @@ def lack_after_loss(view: View, row: VolumeSet, node_id: NodeId) -> str:
     return f"{lack} after a takeover of {listed(list(rivals), most=3)}" if lack and rivals else lack
 
 
-def any_lack(view: View, row: VolumeSet, node_id: NodeId) -> str:
+def any_lack(view: View, row: VolumeGroup, node_id: NodeId) -> str:
     """Return what the node lacks for a move now, or for a takeover later; "" if nothing."""
     return lack_of_room(view, row, node_id) or lack_after_loss(view, row, node_id)
 
@@ -74,7 +76,7 @@ def lack_everywhere(found: Iterable[str]) -> str:
     return listed(lacks) if lacks and all(lacks) else ""
 
 
-def lack_on_owner(view: View, row: VolumeSet) -> str:
+def lack_on_owner(view: View, row: VolumeGroup) -> str:
     """Return what the primary lacks, if no service with a standby can start there; else ""."""
     waits = any(view.service_ids.get(name) in view.unplaced for name in row.services)
     if not waits or row.owner not in view.nodes:
@@ -85,12 +87,12 @@ def lack_on_owner(view: View, row: VolumeSet) -> str:
     return "" if is_served else _lack_for_essentials(view, unit, row.owner)
 
 
-def _may_lack(view: View, row: VolumeSet) -> bool:
+def _may_lack(view: View, row: VolumeGroup) -> bool:
     """Return whether other tasks, or co-located services, can keep the group off a node."""
     return needs_room(view, row) or len(company_of(view, row)[0]) > len(row.services)
 
 
-def _lack_of_company(view: View, row: VolumeSet, node_id: NodeId) -> str:
+def _lack_of_company(view: View, row: VolumeGroup, node_id: NodeId) -> str:
     """Return which service that the group's tasks need neither runs on the node nor can follow."""
     node, there = view.nodes[node_id], (one for one in view.tasks_on(node_id) if one.is_live)
     if not (needed := needed_by(view, row.services)):
@@ -108,12 +110,12 @@ def _lack_of_company(view: View, row: VolumeSet, node_id: NodeId) -> str:
     return next(filter(None, (why_cannot_start(view, one, node_id) for one in theirs)), "")
 
 
-def _must_fit_whole(view: View, row: VolumeSet) -> bool:
+def _must_fit_whole(view: View, row: VolumeGroup) -> bool:
     """Return whether the group is better off on its primary than on a node for only some tasks."""
     owner = view.nodes.get(row.owner)
     if owner is None or owner.state is not NodeState.READY:
         return False
-    if owner.is_sick_for_sets or owner.is_shutting_down:
+    if owner.is_sick_for_groups or owner.is_shutting_down:
         return False
     # A move stops the volume group's other tasks, so the primary seems free until they start again.
     is_crowded = row.takeover is not None and row.takeover.cause == CROWDED

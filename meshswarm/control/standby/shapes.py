@@ -14,21 +14,21 @@ from meshswarm.control.standby.wanted import (
     Wishes,
     has_own_snapshots,
     is_being_joined,
-    sets_with,
     slots_to_carry,
+    volume_groups_with,
     volumes_in,
     wishes_in,
 )
 from meshswarm.control.ties.groups import tasks_named
 from meshswarm.ids import NodeId, digest_id
 from meshswarm.model.node import Availability, NodeState
-from meshswarm.model.standby import MAX_HISTORY, Change, Switch, VolumeSet
+from meshswarm.model.standby import MAX_HISTORY, Change, Switch, VolumeGroup
 from meshswarm.model.task import DesiredState, Reason, Task
 from meshswarm.store.commands import SetDesired
-from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES, NAME
+from meshswarm.store.handlers.standby.volume_groups import MAX_VOLUME_GROUPS, MAX_VOLUMES, NAME
 from meshswarm.store.lookups.backups import data_in
 from meshswarm.store.lookups.replacements import clients_of
-from meshswarm.store.lookups.standby import is_switching, sets_by_volume, sorted_sets
+from meshswarm.store.lookups.standby import groups_by_volume, is_switching, sorted_groups
 from meshswarm.store.lookups.streams import can_keep
 from meshswarm.store.lookups.volume_transfers import (
     is_being_restored,
@@ -37,24 +37,24 @@ from meshswarm.store.lookups.volume_transfers import (
     transfer_using,
 )
 from meshswarm.store.lookups.volumes import places_of, slot_of
-from meshswarm.store.topics.standby import ShapeSet
+from meshswarm.store.topics.standby import ShapeVolumeGroup
 from meshswarm.store.versions import WITH_SAFE_DEFAULTS, managers_know
 from meshswarm.store.view import View
 
 
-def shape_sets(state: PassState) -> None:
+def shape_groups(state: PassState) -> None:
     """Bring the volume groups in line with the specs, and stop the tasks whose volumes change."""
     wishes = wishes_in(state.view)
-    for wanted in (one for one in wishes.sets if not slots_to_carry(state.view, one)):
-        rows = sets_with(state.view, wanted)
+    for wanted in (one for one in wishes.groups if not slots_to_carry(state.view, one)):
+        rows = volume_groups_with(state.view, wanted)
         if not rows and not (wanted.is_joint and len(nodes_with(state, wanted)) > 1):
             _create(state, wanted)
         elif not wanted.policy.streams:
             _gather(state, wanted, rows[0].owner if rows else None)
-    for row in sorted_sets(state.view):
+    for row in sorted_groups(state.view):
         if not row.is_ended and _is_ready(state.view, row.owner):
             _reshape(state, row, wishes)
-    for row in sorted_sets(state.view):
+    for row in sorted_groups(state.view):
         users = tasks_using(state.view, row.owner, row.changes) if row.changes else ()
         stop_tasks(state, (task for task in users if task.fencing.index < row.changed_at))
 
@@ -64,7 +64,7 @@ def _gather(state: PassState, wanted: Wanted, leading: NodeId | None) -> None:
 
     A stack has such volumes before it is protected, and after a takeover in the middle of a join.
     """
-    plain = wanted.names - sets_by_volume(state.view).keys()
+    plain = wanted.names - groups_by_volume(state.view).keys()
     holders = {name: holders_of(state, name) for name in plain}
     for node_id in sorted(set[NodeId]().union(*holders.values()) - {leading}):
         names = frozenset(name for name in plain if holders[name] == {node_id})
@@ -128,7 +128,11 @@ def _is_ready(view: View, node_id: NodeId) -> bool:
 def _create(state: PassState, wanted: Wanted) -> None:
     """Create the group on the node that has its volumes. Without a pool there, they stay plain."""
     view, nodes = state.view, nodes_with(state, wanted)
-    if len(nodes) != 1 or len(view.volume_sets) >= MAX_SETS or len(wanted.names) > MAX_VOLUMES:
+    if (
+        len(nodes) != 1
+        or len(view.volume_sets) >= MAX_VOLUME_GROUPS
+        or len(wanted.names) > MAX_VOLUMES
+    ):
         return
     if wanted.policy.streams and len(wanted.names) > 1:
         return
@@ -140,9 +144,11 @@ def _create(state: PassState, wanted: Wanted) -> None:
         if not wanted.policy.streams:
             unused = _restored_beside(view, owner, wanted)
             changes |= _joining(state, owner, unused[: MAX_VOLUMES - len(changes)])
-        set_id = digest_id("volume set", min(wanted.names), view.index, state.now_ms)
+        group_id = digest_id("volume set", min(wanted.names), view.index, state.now_ms)
         services = tuple(spec.name for spec in wanted.members)
-        shape = ShapeSet(id=set_id, node_id=owner, policy=wanted.policy, services=services)
+        shape = ShapeVolumeGroup(
+            id=group_id, node_id=owner, policy=wanted.policy, services=services
+        )
         state.do(evolve(shape, changes=changes, former_switches=_former_switches(view, services)))
 
 
@@ -153,7 +159,7 @@ def _restored_beside(view: View, owner: NodeId, wanted: Wanted) -> list[str]:
     """
     restores = (row for row in view.restores.values() if row.replaces and row.node_id == owner)
     names = {name for row in restores if wanted.names & {*row.names} for name in row.names}
-    names -= {*wanted.names, *sets_by_volume(view)}
+    names -= {*wanted.names, *groups_by_volume(view)}
     present = (data for data in data_in(view) if data.node_id == owner) if names else ()
     unused = (data.name for data in present if data.name in names and not data.services)
     return [name for name in unused if NAME.fullmatch(name)]
@@ -161,7 +167,7 @@ def _restored_beside(view: View, owner: NodeId, wanted: Wanted) -> list[str]:
 
 def _former_switches(view: View, services: Iterable[str]) -> tuple[Switch, ...]:
     """Return the last takeovers of these services' ended groups, the oldest first."""
-    ended = (row for row in sorted_sets(view) if row.is_ended and {*row.services} & {*services})
+    ended = (row for row in sorted_groups(view) if row.is_ended and {*row.services} & {*services})
     found = {one.at_ms: one for row in ended for one in (*row.former_switches, *row.history)}
     return tuple(found[at_ms] for at_ms in sorted(found)[-MAX_HISTORY:])
 
@@ -176,21 +182,25 @@ def _joining(state: PassState, owner: NodeId, names: Iterable[str]) -> dict[str,
     return found
 
 
-def _reshape(state: PassState, row: VolumeSet, wishes: Wishes) -> None:
+def _reshape(state: PassState, row: VolumeGroup, wishes: Wishes) -> None:
     """Change one group. A volume that no service mounts any more stays in it."""
-    own = [one for one in wishes.sets if not one.names.isdisjoint(row.volumes)]
+    own = [one for one in wishes.groups if not one.names.isdisjoint(row.volumes)]
     # Volumes that are to be copied in another way first leave the group, and then form a new one.
     unlike = [one for one in own if one.policy.streams != row.policy.streams]
     own = [] if unlike else own
     names = {name for one in own for name in one.names}
     leaving = {name for name in row.names if unlike or name in wishes.plain}
-    led = [(one, first) for one in own if (first := sets_with(state.view, one)[0]).id != row.id]
+    led = [
+        (one, first)
+        for one in own
+        if (first := volume_groups_with(state.view, one)[0]).id != row.id
+    ]
     for one, first in led:
         if _can_join(state.view, row, first, one):
             leaving |= one.names.intersection(row.names)
     changes: dict[str, Change] = {}
     if not is_switching(row) and not is_being_restored(state.view, row):
-        new = names.difference(sets_by_volume(state.view), *(one.names for one, _ in led))
+        new = names.difference(groups_by_volume(state.view), *(one.names for one, _ in led))
         if not is_being_joined(state.view, row):
             new |= {name for name in names if row.changes.get(name) is Change.RELEASE}
         fits = len(new | row.volumes) <= (1 if row.policy.streams else MAX_VOLUMES)
@@ -203,12 +213,12 @@ def _reshape(state: PassState, row: VolumeSet, wishes: Wishes) -> None:
         members &= set(row.services)
     services = tuple(sorted(members))
     if changes or (policy, services) != (row.policy, row.services):
-        shape = ShapeSet(id=row.id, node_id=row.owner, policy=policy, services=services)
+        shape = ShapeVolumeGroup(id=row.id, node_id=row.owner, policy=policy, services=services)
         notes = bool(leaving) and managers_know(state.view, WITH_SAFE_DEFAULTS)
         state.do(evolve(shape, changes=changes, notes_stranded=notes))
 
 
-def _can_join(view: View, row: VolumeSet, first: VolumeSet, wanted: Wanted) -> bool:
+def _can_join(view: View, row: VolumeGroup, first: VolumeGroup, wanted: Wanted) -> bool:
     """Return whether the leading group could adopt this group's volumes now.
 
     A group that has copies waits until the leading group can get new ones, unless it never could.

@@ -15,17 +15,17 @@ from meshswarm.ids import NodeId
 from meshswarm.model.addresses import MAX_ADDRESSED_TASKS
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import Availability, Node, NodeRole, NodeState
-from meshswarm.model.standby import CopyState, Standby, TakeoverKind, VolumeSet
+from meshswarm.model.standby import CopyState, Standby, TakeoverKind, VolumeGroup
 from meshswarm.store.lookups.standby import (
     addresses_in,
     follower_addresses,
     members_of,
     needs_room,
-    sorted_sets,
+    sorted_groups,
     why_cannot_start,
 )
 from meshswarm.store.lookups.streams import streamed
-from meshswarm.store.topics.standby import GuideStream, MoveSet, SetStandbys
+from meshswarm.store.topics.standby import GuideStream, MoveVolumeGroup, SetStandbys
 from meshswarm.store.view import View
 
 ZONE_LABEL = "zone"
@@ -48,9 +48,9 @@ FOLLOW_AGAIN_MS = 60_000
 
 def choose_standbys(state: PassState) -> None:
     """Give each volume group its standbys, unless its primary cannot send them anything now."""
-    for set_id, first in leaders_in(state.view).items():
-        _follow(state, state.view.volume_sets[set_id], first)
-    rows = sorted_sets(state.view)
+    for group_id, first in leaders_in(state.view).items():
+        _follow(state, state.view.volume_sets[group_id], first)
+    rows = sorted_groups(state.view)
     copies = Counter(one.node_id for row in rows for one in row.standbys)
     for row in rows:
         nodes, heir = state.view.nodes, row.stream.heir
@@ -68,7 +68,7 @@ def choose_standbys(state: PassState) -> None:
             _guide(state, state.view.volume_sets[row.id], heir)
 
 
-def _follow(state: PassState, row: VolumeSet, first: VolumeSet) -> None:
+def _follow(state: PassState, row: VolumeGroup, first: VolumeGroup) -> None:
     """Move the volume group to the node of its leading group, once that group stays there."""
     node = state.view.nodes.get(first.owner)
     stays = node and is_open(node) and not (first.takeover or first.moves_to)
@@ -78,10 +78,10 @@ def _follow(state: PassState, row: VolumeSet, first: VolumeSet) -> None:
         if target and row.failure and state.now_ms < row.failed_ms + FOLLOW_AGAIN_MS:
             state.wake(row.failed_ms + FOLLOW_AGAIN_MS)
         else:
-            state.do(MoveSet(id=row.id, node_id=target))
+            state.do(MoveVolumeGroup(id=row.id, node_id=target))
 
 
-def _guide(state: PassState, row: VolumeSet, heir: NodeId | None) -> None:
+def _guide(state: PassState, row: VolumeGroup, heir: NodeId | None) -> None:
     """Keep a streamed group's failover candidate and addresses current; end a hold that lasts."""
     view, stream = state.view, row.stream
     uses = (use for spec in streamed(members_of(view, row)) for use in spec.task.networks)
@@ -99,7 +99,7 @@ def _guide(state: PassState, row: VolumeSet, heir: NodeId | None) -> None:
 
 
 def _chosen(
-    state: PassState, row: VolumeSet, copies: Counter[NodeId]
+    state: PassState, row: VolumeGroup, copies: Counter[NodeId]
 ) -> tuple[set[NodeId], NodeId | None]:
     """Return the volume group's standbys, and the one that should take over next."""
     view = state.view
@@ -136,7 +136,7 @@ def _chosen(
     return {node_id for node_id in chosen if node_id is not None}, heir
 
 
-def _parting(view: View, row: VolumeSet, nodes: list[Node]) -> dict[NodeId, tuple[bool, bool]]:
+def _parting(view: View, row: VolumeGroup, nodes: list[Node]) -> dict[NodeId, tuple[bool, bool]]:
     """Return for each node whether it is unfit for the services that must run beside the group, and
     whether it lacks the leading volume group's data."""
     company, (first, *_) = company_of(view, row)
@@ -145,7 +145,7 @@ def _parting(view: View, row: VolumeSet, nodes: list[Node]) -> dict[NodeId, tupl
     return {x.id: (not fits(x), x.id not in near) for x in nodes}
 
 
-def may_have_to_take_over(view: View, row: VolumeSet, node_id: NodeId) -> bool:
+def may_have_to_take_over(view: View, row: VolumeGroup, node_id: NodeId) -> bool:
     """Return whether the volume group is moving to this node's copy, or its primary is failing."""
     own, owner = row.standby(node_id), view.nodes.get(row.owner)
     if own is None or owner is None or not row.names or own.state is CopyState.COPYING:
@@ -154,10 +154,10 @@ def may_have_to_take_over(view: View, row: VolumeSet, node_id: NodeId) -> bool:
 
 
 def _fails(owner: Node) -> bool:
-    return owner.state not in ANSWERING or owner.is_sick_for_sets
+    return owner.state not in ANSWERING or owner.is_sick_for_groups
 
 
-def is_being_replaced(view: View, row: VolumeSet, node_id: NodeId) -> bool:
+def is_being_replaced(view: View, row: VolumeGroup, node_id: NodeId) -> bool:
     """Return whether the node has a copy that the group needs until another one is complete."""
     own, owner = row.standby(node_id), view.nodes.get(row.owner)
     if own is None or owner is None or not row.names or _fails(owner):
@@ -165,14 +165,14 @@ def is_being_replaced(view: View, row: VolumeSet, node_id: NodeId) -> bool:
     chosen, _ = _chosen(PassState(view, view.clock_ms), row, Counter())
     nodes = (view.nodes[one] for one in chosen - {node_id})
     staying = (node for node in nodes if node.availability is not Availability.DRAIN)
-    well = (x.id for x in staying if x.state is not NodeState.DOWN and not x.is_sick_for_sets)
+    well = (x.id for x in staying if x.state is not NodeState.DOWN and not x.is_sick_for_groups)
     others = [row.standby(one) or Standby(node_id=one) for one in well]
     if row.obstacle or any(one.state is CopyState.WHOLE for one in others):
         return False
     return any(not one.obstacle for one in others) and _is_worth_keeping(view, row, own)
 
 
-def _is_worth_keeping(view: View, row: VolumeSet, standby: Standby) -> bool:
+def _is_worth_keeping(view: View, row: VolumeGroup, standby: Standby) -> bool:
     """Return whether the standby should keep its data until its replacement is complete.
 
     After a planned takeover, the former primary has the only other data, also before it says so.
@@ -185,14 +185,14 @@ def _is_worth_keeping(view: View, row: VolumeSet, standby: Standby) -> bool:
     return bool(has_handed_over) and node.state is not NodeState.DOWN and not slows_commits
 
 
-def _needs_only_difference(view: View, row: VolumeSet, standby: Standby) -> bool:
+def _needs_only_difference(view: View, row: VolumeGroup, standby: Standby) -> bool:
     """Return whether the standby is the lost primary, which may catch up before a full copy."""
     last = None if row.policy.streams else row.last_switch
     was_lost = last is not None and (last.kind, last.source) == (TakeoverKind.LOST, standby.node_id)
-    return was_lost and not view.nodes[standby.node_id].is_sick_for_sets
+    return was_lost and not view.nodes[standby.node_id].is_sick_for_groups
 
 
-def _lacks_room_everywhere(view: View, row: VolumeSet) -> bool:
+def _lacks_room_everywhere(view: View, row: VolumeGroup) -> bool:
     """Return whether the replacement of a copy lacks capacity too, so that more would fill all
     pools."""
     nodes = (view.nodes.get(one.node_id) for one in row.standbys)
@@ -200,7 +200,7 @@ def _lacks_room_everywhere(view: View, row: VolumeSet) -> bool:
     return sum(map(bool, is_low)) > row.policy.copies
 
 
-def _is_fit(state: PassState, row: VolumeSet, node: Node) -> bool:
+def _is_fit(state: PassState, row: VolumeGroup, node: Node) -> bool:
     """Return whether the node can become a standby, or count as one any longer."""
     standby, pool = row.standby(node.id), node.description.volume_pool
     is_full = pool is not None and bool(pool.low_space)
@@ -216,10 +216,10 @@ def _is_fit(state: PassState, row: VolumeSet, node: Node) -> bool:
     return until_ms is None or state.now_ms < until_ms
 
 
-def _counts_until_ms(row: VolumeSet, standby: Standby, node: Node) -> int | None:
+def _counts_until_ms(row: VolumeGroup, standby: Standby, node: Node) -> int | None:
     """Return when another node gets a copy in place of this standby; None if it stays."""
     is_down, is_off = node.state is NodeState.DOWN, node.is_shutting_down and node.restart_ms > 0
-    if node.is_sick_for_sets or (is_down and is_off):
+    if node.is_sick_for_groups or (is_down and is_off):
         return 0
     if is_down or is_off:
         patience_ms = SHORT_PATIENCE_MS if is_off or row.policy.streams else PATIENCE_MS
@@ -230,7 +230,11 @@ def _counts_until_ms(row: VolumeSet, standby: Standby, node: Node) -> int | None
 
 
 def _rank(
-    row: VolumeSet, node: Node, zones: set[str | None], vital: set[NodeId], copies: Counter[NodeId]
+    row: VolumeGroup,
+    node: Node,
+    zones: set[str | None],
+    vital: set[NodeId],
+    copies: Counter[NodeId],
 ) -> tuple[bool, bool, bool, bool, int, str]:
     """Prefer another zone, a node that is not `vital`, a complete copy, and a node with few copies.
 

@@ -44,12 +44,12 @@ from meshswarm.model.standby import (
     Standby,
     Takeover,
     TakeoverKind,
-    VolumeSet,
+    VolumeGroup,
     order_of,
 )
 from meshswarm.store.handlers.standby.takeovers import UNHEARD_MS
 from meshswarm.store.lookups.standby import (
-    can_start_sets,
+    can_start_groups,
     gives_no_snapshot,
     is_bearable,
     members_of,
@@ -87,7 +87,7 @@ KERNEL_SLACK_MS = 500
 """How much later than its lease the kernel may cut off a task."""
 
 
-def sets_rest(state: PassState) -> bool:
+def groups_rest(state: PassState) -> bool:
     """Return whether a pass can skip the groups: no row has changed, and none waits for a time."""
     view = state.view
     if not state.is_quiet:
@@ -111,9 +111,9 @@ def drive_takeovers(
 ) -> None:
     """Take the next steps for each volume group. `silent_ms` has the nodes that are down."""
     rows = sorted(state.view.volume_sets.values(), key=partial(turn_of, state.view))
-    for set_id in (one.id for one in rows):
+    for group_id in (one.id for one in rows):
         before = None
-        while (row := state.view.volume_sets[set_id]) is not before and not row.is_ended:
+        while (row := state.view.volume_sets[group_id]) is not before and not row.is_ended:
             before = row
             if row.takeover is not None and row.is_seized:
                 _take_from_sick(state, row, row.takeover)
@@ -131,14 +131,14 @@ def drive_takeovers(
 # --- a lost primary -------------------------------------------------------------------------------
 
 
-def patience_ms(view: View, row: VolumeSet, policy: LivenessPolicy) -> int:
+def patience_ms(view: View, row: VolumeGroup, policy: LivenessPolicy) -> int:
     """Return how long the primary must be silent before a standby takes over."""
     owner = view.nodes.get(row.owner)
     asked_ms = (round(1_000 * (one.task.lost_after_s or 0)) for one in members_of(view, row))
     return max(_fenced_ms(row, policy, owner.restart_ms if owner else 0), policy.down_ms, *asked_ms)
 
 
-def _fenced_ms(row: VolumeSet, policy: LivenessPolicy, restart_ms: int = 0) -> int:
+def _fenced_ms(row: VolumeGroup, policy: LivenessPolicy, restart_ms: int = 0) -> int:
     # No grace period counts: the kernel cuts the tasks off, and those on shared storage get none.
     margin_ms = max(0, policy.fence_ms - FENCE_SLACK_MS) + KERNEL_SLACK_MS
     lease_ms = round(1_000 * row.policy.lease_s) + restart_ms
@@ -146,7 +146,7 @@ def _fenced_ms(row: VolumeSet, policy: LivenessPolicy, restart_ms: int = 0) -> i
 
 
 def _replace_owner(
-    state: PassState, row: VolumeSet, silent_ms: int, liveness: Liveness, policy: LivenessPolicy
+    state: PassState, row: VolumeGroup, silent_ms: int, liveness: Liveness, policy: LivenessPolicy
 ) -> None:
     takeover = row.takeover
     if takeover is None or not row.is_lost:
@@ -169,14 +169,14 @@ def _replace_owner(
         _switch_to_best(state, row, takeover)
 
 
-def _is_unused(view: View, row: VolumeSet) -> bool:
+def _is_unused(view: View, row: VolumeGroup) -> bool:
     """Return whether no service, job or task has one of the group's volumes."""
     wishes = wishes_in(view)
-    mounted = wishes.plain.union(*(one.names for one in wishes.sets))
+    mounted = wishes.plain.union(*(one.names for one in wishes.groups))
     return mounted.isdisjoint(row.volumes) and not tasks_using(view, row.owner, row.volumes)
 
 
-def _unheard_ms(view: View, row: VolumeSet, policy: LivenessPolicy) -> int:
+def _unheard_ms(view: View, row: VolumeGroup, policy: LivenessPolicy) -> int:
     """Return how long the tasks of a silent primary may have served on. Nobody can tell a power cut
     from a pulled cable. The store itself counts the time of an announced restart."""
     has_announced = row.owner in view.nodes and view.nodes[row.owner].restart_ms > 0
@@ -199,7 +199,7 @@ class Wait(Enum):
     """No node that is up has a copy that may take over by itself."""
 
 
-def wait_of(view: View, row: VolumeSet, takeover: Takeover) -> Wait | None:
+def wait_of(view: View, row: VolumeGroup, takeover: Takeover) -> Wait | None:
     """Return why the best offer cannot take over once the primary is fenced; None if it can."""
     if without_room(view, row):
         return Wait.CAPACITY
@@ -215,7 +215,7 @@ def wait_of(view: View, row: VolumeSet, takeover: Takeover) -> Wait | None:
     return Wait.OFFER if (row.stream.sync in takers if needs_sync else takers) else Wait.COPY
 
 
-def _switch_to_best(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
+def _switch_to_best(state: PassState, row: VolumeGroup, takeover: Takeover) -> None:
     if (best := best_offer(state.view, row)) is None:
         return
     wait, until_ms = wait_of(state.view, row, takeover), takeover.began_ms + OFFERS_MS
@@ -226,12 +226,12 @@ def _switch_to_best(state: PassState, row: VolumeSet, takeover: Takeover) -> Non
         state.do(evolve(_switch(state.view, row, takeover, best[0]), is_final=True))
 
 
-def _switch(view: View, row: VolumeSet, takeover: Takeover, target: NodeId) -> SwitchOwner:
+def _switch(view: View, row: VolumeGroup, takeover: Takeover, target: NodeId) -> SwitchOwner:
     switch = SwitchOwner(id=row.id, takeover=takeover.number, node_id=target, keeps_history=True)
     return evolve(switch, notes_stranded=managers_know(view, WITH_SAFE_DEFAULTS))
 
 
-def best_offer(view: View, row: VolumeSet) -> tuple[NodeId, Offer] | None:
+def best_offer(view: View, row: VolumeGroup) -> tuple[NodeId, Offer] | None:
     """Return the standby with the newest copy among those that are up and have made an offer.
 
     If that standby cannot start the tasks, prefer one that can and whose loss is bearable.
@@ -249,7 +249,7 @@ def best_offer(view: View, row: VolumeSet) -> tuple[NodeId, Offer] | None:
     return min(usable, key=lambda one: bool(why_cannot_start(view, row, one[0])), default=None)
 
 
-def _is_awaited(view: View, row: VolumeSet) -> bool:
+def _is_awaited(view: View, row: VolumeGroup) -> bool:
     """Return whether a standby that could take over may still offer a newer copy."""
     if (sync := row.standby(row.stream.sync)) and sync.offer and _is_up(view, sync.node_id):
         return False
@@ -257,26 +257,26 @@ def _is_awaited(view: View, row: VolumeSet) -> bool:
 
 
 def _is_up(view: View, node_id: NodeId) -> bool:
-    return can_start_sets(view, node_id) and view.nodes[node_id].state in ANSWERING
+    return can_start_groups(view, node_id) and view.nodes[node_id].state in ANSWERING
 
 
 # --- an unhealthy primary that cannot hand over ---------------------------------------------------
 
 
-def _may_seize(view: View, row: VolumeSet, now_ms: int) -> bool:
+def _may_seize(view: View, row: VolumeGroup, now_ms: int) -> bool:
     """Return whether the primary is so unhealthy, and a standby so well, that a loss is better.
 
     A seizure ends tasks that may still serve, so it needs a copy that is likely to be bearable.
     It would not stop Docker Compose, which may use a volume group that has no service.
     """
     owner = view.nodes[row.owner]
-    is_ill = owner.is_sick_for_sets and not owner.suffers(AilmentKind.STOPPING)
+    is_ill = owner.is_sick_for_groups and not owner.suffers(AilmentKind.STOPPING)
     nodes = (view.nodes[one.node_id] for one in takers_of(view, row) if _is_new(row, one, now_ms))
-    has_heir = any(_takes_set(view, row, x) and not x.description.low_volume_pool for x in nodes)
+    has_heir = any(_takes_group(view, row, x) and not x.description.low_volume_pool for x in nodes)
     return is_ill and has_heir and not _is_unused(view, row)
 
 
-def _is_new(row: VolumeSet, standby: Standby, now_ms: int) -> bool:
+def _is_new(row: VolumeGroup, standby: Standby, now_ms: int) -> bool:
     """Return whether the copy is in sync, or was so within half of `max_loss`."""
     if row.policy.streams:
         return standby.node_id == row.stream.sync
@@ -284,12 +284,12 @@ def _is_new(row: VolumeSet, standby: Standby, now_ms: int) -> bool:
     return standby.state is CopyState.WHOLE or (standby.state is CopyState.BEHIND and is_recent)
 
 
-def _seize(state: PassState, row: VolumeSet) -> None:
+def _seize(state: PassState, row: VolumeGroup) -> None:
     cause = state.view.nodes[row.owner].sickness
     state.do(BeginTakeover(id=row.id, kind=TakeoverKind.LOST, cause=cause))
 
 
-def _take_from_sick(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
+def _take_from_sick(state: PassState, row: VolumeGroup, takeover: Takeover) -> None:
     """Switch once the primary has fenced its tasks. This never keeps them stopped for a person."""
     view, cancel = state.view, CancelTakeover(id=row.id, takeover=takeover.number)
     best, is_down = best_offer(view, row), is_lost(view, row.owner)
@@ -310,13 +310,13 @@ def _take_from_sick(state: PassState, row: VolumeSet, takeover: Takeover) -> Non
 # --- planned takeovers --------------------------------------------------------------------------
 
 
-def _plan(state: PassState, row: VolumeSet) -> None:
+def _plan(state: PassState, row: VolumeGroup) -> None:
     """Begin a takeover if the group must leave its primary, and a standby is close enough to it."""
     view = state.view
     owner, cause = view.nodes[row.owner], cause_to_leave(view, row, state.now_ms)
     if row.moves_to is None and not cause and not is_unsuited(view, row):
         return
-    if row.moves_to is not None and not can_start_sets(view, row.moves_to):
+    if row.moves_to is not None and not can_start_groups(view, row.moves_to):
         state.do(CancelTakeover(id=row.id, takeover=0, message=_dropped_out(view, row.moves_to)))
         return
     if (to := row.moves_to) and (
@@ -328,7 +328,7 @@ def _plan(state: PassState, row: VolumeSet) -> None:
     if owner.suffers(AilmentKind.STOPPING) and state.now_ms < sick_ms + TOGETHER_MS:
         state.wake(sick_ms + TOGETHER_MS)
         return
-    is_urgent = owner.is_shutting_down or (sick_ms > row.failed_ms and owner.is_sick_for_sets)
+    is_urgent = owner.is_shutting_down or (sick_ms > row.failed_ms and owner.is_sick_for_groups)
     if row.failure and not is_urgent and state.now_ms < (again_ms := _again_ms(view, row)):
         state.wake(again_ms)
         return
@@ -341,24 +341,24 @@ def _plan(state: PassState, row: VolumeSet) -> None:
         _seize(state, row)
 
 
-def _again_ms(view: View, row: VolumeSet) -> int:
+def _again_ms(view: View, row: VolumeGroup) -> int:
     """Return when a failed takeover may be tried again."""
     is_pressing = _cannot_serve(view, row) and row.failure != TOO_OLD
     return row.failed_ms + (SHORT_PAUSE_MS if is_pressing else PAUSE_MS)
 
 
-def _cannot_serve(view: View, row: VolumeSet) -> bool:
-    return row.is_gone or not can_start_sets(view, row.owner) or bool(lack_on_owner(view, row))
+def _cannot_serve(view: View, row: VolumeGroup) -> bool:
+    return row.is_gone or not can_start_groups(view, row.owner) or bool(lack_on_owner(view, row))
 
 
-def _takes_set(view: View, row: VolumeSet, node: Node) -> bool:
+def _takes_group(view: View, row: VolumeGroup, node: Node) -> bool:
     """Return whether the group may move to the node. A drained one is better than an outage."""
     is_needed = _cannot_serve(view, row)
     opened = evolve(node, availability=Availability.ACTIVE) if is_needed else node
     return is_open(opened) and not _why_kept_off(view, row, node.id)
 
 
-def _why_kept_off(view: View, row: VolumeSet, node_id: NodeId) -> str:
+def _why_kept_off(view: View, row: VolumeGroup, node_id: NodeId) -> str:
     """Return why the group must not move to the node, where its tasks could not start; else "".
 
     If the primary is about to go off, such a node is better than a loss of the last writes. The
@@ -374,7 +374,7 @@ def _why_kept_off(view: View, row: VolumeSet, node_id: NodeId) -> str:
     )
 
 
-def _stream_stays(state: PassState, row: VolumeSet, cause: str) -> bool:
+def _stream_stays(state: PassState, row: VolumeGroup, cause: str) -> bool:
     """Return whether a move would now cost a streamed group its archive or synchronous copy."""
     owner = state.view.nodes[row.owner]
     if owner.is_shutting_down or owner.suffers(AilmentKind.STOPPING):
@@ -389,19 +389,19 @@ def _dropped_out(view: View, target: NodeId) -> str:
     return f"{name_of(view, target)} {'went down' if is_lost(view, target) else 'is unhealthy'}"
 
 
-def _cannot_hand_over(view: View, row: VolumeSet) -> bool:
+def _cannot_hand_over(view: View, row: VolumeGroup) -> bool:
     """Return whether the primary can neither run the tasks nor bring a copy up to date."""
     owner = view.nodes[row.owner]
     if gives_no_snapshot(owner, row):
         return True
     is_copied = row.is_ready and any(one.state is CopyState.WHOLE for one in row.standbys)
     is_full = owner.suffers(AilmentKind.POOL) or owner.suffers(AilmentKind.DISK)
-    return not is_copied and (is_full or not can_start_sets(view, row.owner))
+    return not is_copied and (is_full or not can_start_groups(view, row.owner))
 
 
-def target_of(view: View, row: VolumeSet) -> NodeId | None:
+def target_of(view: View, row: VolumeGroup) -> NodeId | None:
     """Return the standby to which the volume group can move now. Jobs and restores finish first."""
-    users = tasks_using(view, row.owner, row.volumes) if can_start_sets(view, row.owner) else ()
+    users = tasks_using(view, row.owner, row.volumes) if can_start_groups(view, row.owner) else ()
     has_job = any(task.service_id in view.runs for task in users)
     if not row.is_ready or has_job or is_being_restored(view, row):
         return None
@@ -414,24 +414,24 @@ def target_of(view: View, row: VolumeSet) -> NodeId | None:
     states = (CopyState.WHOLE, CopyState.BEHIND) if is_last_chance else (CopyState.WHOLE,)
     copies = (one for state in states for one in row.standbys if one.state is state)
     nodes = (view.nodes.get(one.node_id) for one in copies)
-    able = [node.id for node in nodes if node and _takes_set(view, row, node) and is_able(node)]
+    able = [node.id for node in nodes if node and _takes_group(view, row, node) and is_able(node)]
     able.sort(key=lambda one: (bool(lack_of_room(view, row, one)), not is_open(view.nodes[one])))
     able.sort(key=lambda one: bool(why_cannot_start(view, row, one)))
     if row.moves_to in able:
         return row.moves_to if _is_ready_to_follow(view, row, row.moves_to) else None
-    takes_any = row.moves_to is None or owner.is_sick_for_sets or owner.is_shutting_down
+    takes_any = row.moves_to is None or owner.is_sick_for_groups or owner.is_shutting_down
     takes_any |= row.policy.streams and bool(lack_on_owner(view, row))  # no copy can catch up
     return able[0] if able and takes_any else None
 
 
-def _is_ready_to_follow(view: View, row: VolumeSet, target: NodeId) -> bool:
+def _is_ready_to_follow(view: View, row: VolumeGroup, target: NodeId) -> bool:
     """Return whether the groups that follow this one are copied to the target, and checked."""
     first, *others = company_of(view, row)[1]
     copies = (one.standby(target) for one in others if first.id == row.id)
     return not any(one and one.state is CopyState.COPYING and not one.obstacle for one in copies)
 
 
-def _seized_after_ms(view: View, row: VolumeSet, takeover: Takeover, grace_ms: int) -> int:
+def _seized_after_ms(view: View, row: VolumeGroup, takeover: Takeover, grace_ms: int) -> int:
     """Return how long an unhealthy primary may take to hand over.
 
     If that seems hopeless, the wait ends before the copy has grown too old to take over.
@@ -452,7 +452,7 @@ def _seized_after_ms(view: View, row: VolumeSet, takeover: Takeover, grace_ms: i
     return allowed_ms
 
 
-def _hand_over(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
+def _hand_over(state: PassState, row: VolumeGroup, takeover: Takeover) -> None:
     """Stop the tasks, and switch once the target has everything."""
     view, target = state.view, takeover.target
     assert target is not None, "only the takeover from a lost primary has no target"
@@ -468,7 +468,9 @@ def _hand_over(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
     if is_late and may_seize:
         _seize(state, row)
         return
-    is_able = can_start_sets(view, target) and not view.nodes[target].suffers(AilmentKind.STOPPING)
+    is_able = can_start_groups(view, target) and not view.nodes[target].suffers(
+        AilmentKind.STOPPING
+    )
     if is_late or not is_able:
         why = row.obstacle or (standby.obstacle if standby else "")
         message = f"it did not end within {span(allowed_ms)}{why and f': {why}'}"

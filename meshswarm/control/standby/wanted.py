@@ -14,10 +14,10 @@ from meshswarm.control.ties.finding import Group, partners_of, slots_in, units_o
 from meshswarm.control.ties.groups import groups_in, specs_in
 from meshswarm.model.host_data import is_shared
 from meshswarm.model.service import RuntimeKind, ServiceSpec
-from meshswarm.model.standby import StandbyPolicy, VolumeSet
+from meshswarm.model.standby import StandbyPolicy, VolumeGroup
 from meshswarm.model.volume import MountKind
-from meshswarm.store.handlers.standby.volume_sets import NAME
-from meshswarm.store.lookups.standby import is_switching, sets_by_volume
+from meshswarm.store.handlers.standby.volume_groups import NAME
+from meshswarm.store.lookups.standby import groups_by_volume, is_switching
 from meshswarm.store.lookups.volumes import awaits_carrying, name_for
 from meshswarm.store.view import View
 
@@ -46,21 +46,21 @@ class Wanted:
 class Wishes:
     """The wishes of all specs."""
 
-    sets: Sequence[Wanted] = ()
+    groups: Sequence[Wanted] = ()
     plain: frozenset[str] = frozenset()
     """The volumes that services mount without a standby."""
     units: Sequence[Wanted] = ()
-    """Like `sets`, but the volume groups that stay apart on one node count as one."""
+    """Like `groups`, but the volume groups that stay apart on one node count as one."""
 
     def settled(self, view: View, is_released: Callable[[ServiceSpec], bool]) -> Wishes:
         """Return the wishes with the parts of those volume groups that cannot become one now."""
-        apart = [x for x in self.sets if x.parts and _stays_apart(view, x, is_released)]
+        apart = [x for x in self.groups if x.parts and _stays_apart(view, x, is_released)]
         if not apart:
             return self
         parts = [part for one in apart for part in one.parts]
         bare = {name for one in apart for name in one.names}.difference(*(x.names for x in parts))
-        sets = [*(one for one in self.sets if not any(one is x for x in apart)), *parts]
-        return evolve(self, sets=sets, plain=self.plain | bare)
+        groups = [*(one for one in self.groups if not any(one is x for x in apart)), *parts]
+        return evolve(self, groups=groups, plain=self.plain | bare)
 
 
 _recent: tuple[object, object, object, Wishes] = (None, None, None, Wishes())
@@ -80,7 +80,7 @@ def wishes_in(view: View) -> Wishes:
 def wishes_of(specs: Sequence[ServiceSpec], groups: Mapping[str, Group]) -> Wishes:
     """Return the volume groups that these specs ask for. `groups` has the co-located groups."""
     able = list(filter(_can_move, specs))
-    sets: list[Wanted] = []
+    wanted: list[Wanted] = []
     for unit in units_of(able, groups) if any(spec.standby for spec in able) else ():
         company = tuple({spec.name: spec for spec, _ in unit}.values())
         own = {(spec.name, slot) for spec, slot in unit if volumes_in(spec, slot)}
@@ -89,10 +89,10 @@ def wishes_of(specs: Sequence[ServiceSpec], groups: Mapping[str, Group]) -> Wish
         parts = [part for part in parts if any((x.name, slot) in own for x, slot in part)]
         for whole in _wanted([slot for part in parts for slot in part]):
             several = tuple(one for part in parts for one in _wanted(part) if len(parts) > 1)
-            sets.append(evolve(whole, company=company, parts=several))
+            wanted.append(evolve(whole, company=company, parts=several))
     mounted = {name for spec in able for slot in slots_in(spec) for name in volumes_in(spec, slot)}
-    plain = frozenset(mounted).difference(*(one.names for one in sets))
-    return Wishes(sets=sets, plain=plain, units=sets)
+    plain = frozenset(mounted).difference(*(one.names for one in wanted))
+    return Wishes(groups=wanted, plain=plain, units=wanted)
 
 
 def _wanted(slots: Sequence[tuple[ServiceSpec, int]]) -> Iterator[Wanted]:
@@ -110,7 +110,7 @@ def _wanted(slots: Sequence[tuple[ServiceSpec, int]]) -> Iterator[Wanted]:
 def _stays_apart(view: View, whole: Wanted, is_released: Callable[[ServiceSpec], bool]) -> bool:
     """Return whether the parts keep their groups. Joining them restarts tasks, so it waits for a
     release. From then on, the leading group names all members."""
-    rows, members = sets_with(view, whole), {spec.name for spec in whole.members}
+    rows, members = volume_groups_with(view, whole), {spec.name for spec in whole.members}
     pooled = (whole.names & row.volumes for row in rows)
     is_parted = all(any(names <= part.names for part in whole.parts) for names in pooled)
     has_begun = len(members) > 1 and any(members <= set(row.services) for row in rows)
@@ -128,16 +128,16 @@ def _is_released(view: View, spec: ServiceSpec) -> bool:
     return service_id not in view.tasks_by_service and spec.replicas > 0
 
 
-def has_own_snapshots(row: VolumeSet) -> bool:
+def has_own_snapshots(row: VolumeGroup) -> bool:
     """Return whether the volume group has snapshots that a user has taken by hand."""
     return any(snapshot.is_of_user for snapshot in row.kept)
 
 
-def sets_with(view: View, wanted: Wanted) -> list[VolumeSet]:
+def volume_groups_with(view: View, wanted: Wanted) -> list[VolumeGroup]:
     """Return the present groups that have some of these volumes, the leading one first."""
-    rows = {row.id: row for row in map(sets_by_volume(view).get, wanted.names) if row}
+    rows = {row.id: row for row in map(groups_by_volume(view).get, wanted.names) if row}
 
-    def rank(row: VolumeSet) -> tuple[object, ...]:
+    def rank(row: VolumeGroup) -> tuple[object, ...]:
         users = (one for one in wanted.members if row.volumes.intersection(volumes_in(one, 1)))
         # PostgreSQL is copied only while it runs, so it cannot move to a service that it needs.
         stays = any(map(partners_of, users)) == row.policy.streams
@@ -147,16 +147,16 @@ def sets_with(view: View, wanted: Wanted) -> list[VolumeSet]:
     return sorted(rows.values(), key=rank, reverse=True) if len(rows) > 1 else [*rows.values()]
 
 
-def company_of(view: View, row: VolumeSet) -> tuple[tuple[ServiceSpec, ...], list[VolumeSet]]:
+def company_of(view: View, row: VolumeGroup) -> tuple[tuple[ServiceSpec, ...], list[VolumeGroup]]:
     """Return the services of the group's unit in `units_of`, and its groups, the leader first."""
     unit = next((one for one in wishes_in(view).units if not one.names.isdisjoint(row.names)), None)
-    return ((), [row]) if unit is None else (unit.company, sets_with(view, unit))
+    return ((), [row]) if unit is None else (unit.company, volume_groups_with(view, unit))
 
 
-def leaders_in(view: View) -> dict[str, VolumeSet]:
+def leaders_in(view: View) -> dict[str, VolumeGroup]:
     """Return, by their ids, which volume group the other groups must follow to its node."""
     units = (one for one in wishes_in(view).units if not slots_to_carry(view, one))
-    rows = (sets_with(view, unit) for unit in units)
+    rows = (volume_groups_with(view, unit) for unit in units)
     return {row.id: some[0] for some in rows for row in some[1:]}
 
 
@@ -166,10 +166,12 @@ def slots_to_carry(view: View, wanted: Wanted) -> list[str]:
     return [f"{spec.name}.{slot}" for spec, slot in slots if awaits_carrying(view, spec, slot)]
 
 
-def is_being_joined(view: View, row: VolumeSet) -> bool:
+def is_being_joined(view: View, row: VolumeGroup) -> bool:
     """Return whether the group has just reached its leading group, or is merging with it."""
-    sets = wishes_in(view).sets if row.changes or is_switching(row) else ()
-    firsts = (sets_with(view, one)[0] for one in sets if not one.names.isdisjoint(row.volumes))
+    groups = wishes_in(view).groups if row.changes or is_switching(row) else ()
+    firsts = (
+        volume_groups_with(view, one)[0] for one in groups if not one.names.isdisjoint(row.volumes)
+    )
     return any(first.id != row.id and first.owner == row.owner for first in firsts)
 
 

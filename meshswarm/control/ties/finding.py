@@ -24,7 +24,7 @@ from meshswarm.model.host_data import (
 from meshswarm.model.network import NetworkMode
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.volume import MountKind
-from meshswarm.store.handlers.standby.volume_sets import MAX_SETS
+from meshswarm.store.handlers.standby.volume_groups import MAX_VOLUME_GROUPS
 from meshswarm.store.lookups.volumes import name_for
 
 _OF_ENGINE = frozenset(mode.value for mode in NetworkMode)
@@ -162,7 +162,7 @@ def units_of(
 def slots_in(spec: ServiceSpec) -> range:
     """Return the slots that differ in their mounts. A service without replicas keeps its first."""
     differ = any("{{" in (one.source or "") for one in spec.task.mounts)
-    return range(1, 1 + max(1, min(most_replicas(spec), MAX_SETS) if differ else 1))
+    return range(1, 1 + max(1, min(most_replicas(spec), MAX_VOLUME_GROUPS) if differ else 1))
 
 
 def _stack_of(spec: ServiceSpec) -> str:

@@ -34,7 +34,7 @@ from meshswarm.model.service import Service, ServiceSpec, TaskSpec
 from meshswarm.model.task import DesiredState, Task
 from meshswarm.model.volume import OF_COMPOSE
 from meshswarm.store.lookups.restored import awaits_restore
-from meshswarm.store.lookups.standby import drain_by_ms, set_among, sets_by_volume
+from meshswarm.store.lookups.standby import drain_by_ms, group_among, groups_by_volume
 from meshswarm.store.lookups.volume_transfers import name_of, title_of, transfer_using
 from meshswarm.store.lookups.volumes import awaits_carrying, owner_of, places_of, slot_of
 from meshswarm.store.view import View
@@ -149,9 +149,11 @@ def _own_home(state: PassState, service: Service, slot: int, spec: TaskSpec) -> 
                 volumes[unnamed] = node.state is not NodeState.READY or waits_for_space(node, spec)
                 volumes[unnamed] |= held.unnamed_of == OF_COMPOSE or carries
                 found[unnamed] = here
-    sets = sets_by_volume(view)
+    volume_groups = groups_by_volume(view)
     found |= {
-        name: frozenset((sets[name].owner,)) for name in volumes.keys() - found if name in sets
+        name: frozenset((volume_groups[name].owner,))
+        for name in volumes.keys() - found
+        if name in volume_groups
     }
     is_own, is_used = bool(found) or spec.is_one_off, True
     if slot == FIRST_SLOT and len(found) < len(volumes):
@@ -167,9 +169,10 @@ def _own_home(state: PassState, service: Service, slot: int, spec: TaskSpec) -> 
     is_firm |= is_used and any(awaits_restore(view, one) for one in nodes)
     places = tuple(sorted(found.items()))
     home = Home(places=places, nodes=nodes, is_firm=is_firm, is_own=is_own, unnamed=unnamed)
-    if len({sets[name].id for name in found if name in sets}) > 1:  # a task has only one lease
+    # a task has only one lease
+    if len({volume_groups[name].id for name in found if name in volume_groups}) > 1:
         return evolve(home, is_firm=True, transfer=JOINING)
-    return _with_transfer(view, home) if view.volume_transfers or sets else home
+    return _with_transfer(view, home) if view.volume_transfers or volume_groups else home
 
 
 def _with_pool(view: View, specs: Sequence[ServiceSpec]) -> Home | None:
@@ -189,10 +192,12 @@ def _with_pool(view: View, specs: Sequence[ServiceSpec]) -> Home | None:
 def _with_transfer(view: View, home: Home) -> Home:
     """Let the slot wait if one of its volumes is being moved, restored or backed up."""
     for name, nodes in home.places:
-        in_set = sets_by_volume(view).get(name)
-        if in_set is not None and in_set.owner in nodes:
-            waits_for = JOINING if is_being_joined(view, in_set) else home.transfer
-            waits_for = f"the takeover of {in_set.title}" if in_set.takeover else waits_for
+        volume_group = groups_by_volume(view).get(name)
+        if volume_group is not None and volume_group.owner in nodes:
+            waits_for = JOINING if is_being_joined(view, volume_group) else home.transfer
+            waits_for = (
+                f"the takeover of {volume_group.title}" if volume_group.takeover else waits_for
+            )
             home = evolve(home, is_firm=True, transfer=waits_for)
         for node_id in sorted(nodes):
             if (row := transfer_using(view, node_id, name)) is not None:
@@ -319,7 +324,7 @@ def why_not_home(
 def waits_there(view: View, task: Task) -> str:
     """Return why a task stays on its node even if the node fails, and the command that helps;
     else ""."""
-    volumes = held_by(view, task) or _in_sets_of_node(view, task)
+    volumes = held_by(view, task) or _in_volume_groups_of_node(view, task)
     if not volumes or task.node_id is None:
         return ""
     said = f"{_are(volumes, f'{task.service_name}.{slot_of(task)}')} there"
@@ -327,7 +332,7 @@ def waits_there(view: View, task: Task) -> str:
     if (group := group_of(view, service)) is not None:
         company = company_in_words(group, owner_of(view, service))
         said = f"it {company}, and their data ({', '.join(volumes)}) is there"
-    row = set_among(view, volumes, (task.node_id,))
+    row = group_among(view, volumes, (task.node_id,))
     if row is not None and (_is_closed(view, task.node_id) or is_lost(view, task.node_id)):
         return f"{said}; {prospect_of(view, row)}"
     if _is_closed(view, task.node_id):
@@ -341,11 +346,15 @@ def waits_there(view: View, task: Task) -> str:
     return f"{said}; to start it elsewhere without that data: {command}"
 
 
-def _in_sets_of_node(view: View, task: Task) -> tuple[str, ...]:
+def _in_volume_groups_of_node(view: View, task: Task) -> tuple[str, ...]:
     """Return the task's volumes that are in its node's groups, even if it has not used them yet."""
-    service, sets = view.services.get(task.service_id), sets_by_volume(view)
+    service, volume_groups = view.services.get(task.service_id), groups_by_volume(view)
     names = data_for(service.spec, view.spec_of(task).task, slot_of(task)) if service else ()
-    return tuple(one for one in sorted(names) if one in sets and sets[one].owner == task.node_id)
+    return tuple(
+        one
+        for one in sorted(names)
+        if one in volume_groups and volume_groups[one].owner == task.node_id
+    )
 
 
 def move_advice(view: View, volumes: Sequence[str], node: str) -> str:
@@ -379,7 +388,7 @@ def _way_out(view: View, volumes: Sequence[str], nodes: Iterable[NodeId]) -> str
     if closed:
         return f"; to start it there: meshswarm node activate {' '.join(closed)}"
     if all(is_lost(view, one) for one in nodes):
-        if (row := set_among(view, volumes, nodes)) is not None:
+        if (row := group_among(view, volumes, nodes)) is not None:
             return f"; {prospect_of(view, row)}"
         return f"; to start it without that data: {forget_command(view, volumes, nodes)}"
     return ""

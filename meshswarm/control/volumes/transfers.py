@@ -13,7 +13,7 @@ from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import span
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.store.handlers.volume_transfers import MAX_ATTEMPTS
-from meshswarm.store.lookups.standby import set_among
+from meshswarm.store.lookups.standby import group_among
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_to_stop, tasks_using, unfinished
 from meshswarm.store.topics.volume_transfers import AdvanceTransfer
 from meshswarm.store.view import View
@@ -78,7 +78,7 @@ def _failure(state: PassState, row: VolumeTransfer) -> str:
             return f"{name_of(view, node_id)} went down"
     if not row.can_be_undone:
         return ""
-    if clash := _clash_with_set(view, row) or _lack_on_target(view, row):
+    if clash := _clash_with_group(view, row) or _lack_on_target(view, row):
         return clash
     if row.attempt > MAX_ATTEMPTS:
         return f"it was interrupted {MAX_ATTEMPTS} times"
@@ -100,17 +100,17 @@ def _lack_on_target(view: View, row: VolumeTransfer) -> str:
     return shortage(view, unit, row.target, lesser(view, unit.priority))
 
 
-def _clash_with_set(view: View, row: VolumeTransfer) -> str:
+def _clash_with_group(view: View, row: VolumeTransfer) -> str:
     """Return why a volume group forbids the transfer to begin copying; empty if none does.
 
     The store refuses such a transfer. But the leader may change the group just after the transfer
     was committed, in a pass that had not seen it.
     """
     for name in row.names if row.phase is not TransferPhase.COPYING else ():
-        if (in_set := set_among(view, (name,), (row.source, row.target))) is None:
+        if (group := group_among(view, (name,), (row.source, row.target))) is None:
             continue
-        if in_set.takeover is not None:
-            return f"a takeover of {in_set.title} has begun meanwhile"
+        if group.takeover is not None:
+            return f"a takeover of {group.title} has begun meanwhile"
         if row.kind is TransferKind.MOVE:
             return f"{name} has got a standby meanwhile"
     return ""

@@ -15,7 +15,7 @@ from meshswarm.model.host_data import Content, PathLook, data_paths, is_path
 from meshswarm.model.node import Node
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.volume import LostNode
-from meshswarm.store.lookups.standby import sets_by_volume
+from meshswarm.store.lookups.standby import groups_by_volume
 from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.topics.volumes import BindPaths
 from meshswarm.store.view import View
@@ -54,7 +54,7 @@ def new_volumes(view: View, specs: Iterable[ServiceSpec]) -> dict[str, list[str]
         own = (name for name, waits in volumes_of(spec.task).items() if waits)
         found[spec.name] = [name for name in own if name not in had and "{{" not in name]
     rows = view.held_volumes.values() if any(found.values()) else ()
-    known = {name for row in rows for name in places_of(row)} | sets_by_volume(view).keys()
+    known = {name for row in rows for name in places_of(row)} | groups_by_volume(view).keys()
     return {name: [one for one in some if one not in known] for name, some in found.items()}
 
 

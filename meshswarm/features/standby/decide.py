@@ -3,7 +3,7 @@
 from collections.abc import Collection, Mapping, Set
 
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import KEPT_PREFIX, CopyState, TakeoverKind, VolumeSet, order_of
+from meshswarm.model.standby import KEPT_PREFIX, CopyState, TakeoverKind, VolumeGroup, order_of
 from meshswarm.model.standby_messages import Listing
 
 UNANSWERED_MS = 10_000
@@ -13,19 +13,19 @@ FROZEN_MS = 22_000
 """How long a standby waits for a silent primary that systemd is expected to restart."""
 
 
-def newest_copy(row: VolumeSet, snapshots: Collection[str]) -> str:
+def newest_copy(row: VolumeGroup, snapshots: Collection[str]) -> str:
     """Return the newest of these snapshots from which tasks could start; "" if there is none."""
     return max(filter(row.can_start_from, snapshots), key=order_of, default="")
 
 
-def state_of(row: VolumeSet, snapshots: Collection[str], lag_ms: int) -> CopyState:
+def state_of(row: VolumeGroup, snapshots: Collection[str], lag_ms: int) -> CopyState:
     """Return the state of a copy that had all writes `lag_ms` ago."""
     if not newest_copy(row, snapshots):
         return CopyState.COPYING
     return CopyState.BEHIND if lag_ms > row.policy.behind_ms else CopyState.WHOLE
 
 
-def to_fetch(row: VolumeSet, listing: Listing, snapshots: Set[str]) -> list[str]:
+def to_fetch(row: VolumeGroup, listing: Listing, snapshots: Set[str]) -> list[str]:
     """Return the snapshots that a standby lacks: the newest, since it protects the data, and then
     the kept ones."""
     kept = (one.name for one in reversed(row.kept) if one.name in listing.snapshots)
@@ -41,7 +41,7 @@ def _closeness(snapshot: str) -> tuple[tuple[int, int, int], int, str]:
     return order_of(snapshot), len(snapshot), snapshot
 
 
-def superfluous(row: VolumeSet, snapshots: Set[str], needed: Set[str]) -> list[str]:
+def superfluous(row: VolumeGroup, snapshots: Set[str], needed: Set[str]) -> list[str]:
     """Return the snapshots that a node can delete. It keeps its newest one and those `needed`."""
     kept = {*(one.name for one in row.kept), *needed}
     kept.add(row.base if row.started_epoch < row.epoch else "")
@@ -51,7 +51,7 @@ def superfluous(row: VolumeSet, snapshots: Set[str], needed: Set[str]) -> list[s
     return sorted(snapshots - kept)
 
 
-def to_retain(row: VolumeSet, snapshots: Collection[str]) -> dict[str, str]:
+def to_retain(row: VolumeGroup, snapshots: Collection[str]) -> dict[str, str]:
     """Return the labels of those snapshots that must become retained data before they are deleted.
 
     A group that ends with a lost primary may not have noted its snapshots, so all kept ones count.
@@ -65,7 +65,7 @@ def to_retain(row: VolumeSet, snapshots: Collection[str]) -> dict[str, str]:
     }
 
 
-def is_ahead(row: VolumeSet, epoch: int | None, snapshots: Collection[str]) -> bool:
+def is_ahead(row: VolumeGroup, epoch: int | None, snapshots: Collection[str]) -> bool:
     """Return whether a node has data of a later time than the cluster's state.
 
     That happens when the state is recovered from an old log or a backup.
@@ -82,25 +82,25 @@ def room_to_run(used_bytes: int) -> int:
     return min(used_bytes // 3, 2 << 30)
 
 
-def unmeasured(row: VolumeSet, me: NodeId) -> list[int]:
+def unmeasured(row: VolumeGroup, me: NodeId) -> list[int]:
     """Return the lost epochs of this node whose data it has yet to report as retained."""
     lost = (one for one in row.history if one.kind is TakeoverKind.LOST and one.source == me)
     return [one.epoch for one in lost if one.epoch and not one.is_measured]
 
 
-def needs_takeover(row: VolumeSet, me: NodeId) -> bool:
+def needs_takeover(row: VolumeGroup, me: NodeId) -> bool:
     """Return whether this node has lost data that a service needs, and that a standby has."""
     is_copied = any(one.state is not CopyState.COPYING for one in row.standbys)
     return row.owner == me and row.is_gone and bool(row.services) and is_copied
 
 
-def without_standby(rows: Mapping[str, VolumeSet], me: NodeId) -> set[str]:
+def without_standby(rows: Mapping[str, VolumeGroup], me: NodeId) -> set[str]:
     """Return the ids of this node's volume groups that no other node could take over."""
     return {key for key, row in rows.items() if row.owner == me and not row.standbys}
 
 
 def with_first_standby(
-    saved: Mapping[str, VolumeSet], rows: Mapping[str, VolumeSet], me: NodeId
+    saved: Mapping[str, VolumeGroup], rows: Mapping[str, VolumeGroup], me: NodeId
 ) -> set[str]:
     """Return the ids of this node's volume groups that have standbys, but none saved yet."""
     known = {key for key, row in saved.items() if row.standbys}

@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping
 from attrs import Factory, frozen
 
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import CopyState, VolumeSet
+from meshswarm.model.standby import CopyState, VolumeGroup
 
 MIB = 1 << 20
 
@@ -63,13 +63,13 @@ class Settle:
     """The step that notes a position after which all commits wait as `Waiting` says."""
 
 
-def link_name(row: VolumeSet, node_id: NodeId) -> str:
+def link_name(row: VolumeGroup, node_id: NodeId) -> str:
     """Return the name of a standby's connection. A copy of other data has another name."""
     return f"meshswarm_{row.revision}_{node_id}"
 
 
 def next_step(
-    row: VolumeSet,
+    row: VolumeGroup,
     waiting: Waiting,
     sight: Sight | None,
     stalled: Collection[str],
@@ -96,7 +96,7 @@ def next_step(
     return Waiting(round=stream.round, names=(best, *own))
 
 
-def _candidate(row: VolumeSet, sight: Sight, stalled: Collection[str]) -> str | None:
+def _candidate(row: VolumeGroup, sight: Sight, stalled: Collection[str]) -> str | None:
     """Return the standby that should join: `heir`, or any while none is synchronous."""
     stream = row.stream
     for one in sorted(row.standbys, key=lambda one: one.node_id != stream.heir):
@@ -110,7 +110,7 @@ def _candidate(row: VolumeSet, sight: Sight, stalled: Collection[str]) -> str | 
 
 
 def _join(
-    row: VolumeSet,
+    row: VolumeGroup,
     waiting: Waiting,
     sight: Sight | None,
     stalled: Collection[str],

@@ -19,14 +19,14 @@ from meshswarm.formats.wording import count, listed
 from meshswarm.ids import NodeId
 from meshswarm.model.service import Service
 from meshswarm.model.task import Reason, Task
-from meshswarm.reports.explain import standby as sets
+from meshswarm.reports.explain import standby as standby
 from meshswarm.store.lookups import backups
-from meshswarm.store.lookups.standby import set_among
+from meshswarm.store.lookups.standby import group_among
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import kept_for
 from meshswarm.store.view import Table, View
 
-TABLES = tuple(dict.fromkeys((*sets.TABLES, *backups.TABLES, Table.NODE_POOLS)))
+TABLES = tuple(dict.fromkeys((*standby.TABLES, *backups.TABLES, Table.NODE_POOLS)))
 """The tables from which outages and their ways out are derived."""
 
 
@@ -122,11 +122,11 @@ def _without_data(state: PassState, service: Service, task: Task) -> Outage | No
 
 def _is_taken_over(view: View, data: tuple[str, ...], node_id: NodeId) -> bool:
     """Return whether a standby takes the data over without anybody's word."""
-    row = set_among(view, data, (node_id,))
+    row = group_among(view, data, (node_id,))
     if row is not None and row.takeover is not None:
         is_lost_owner = row.takeover.target is None and not row.is_seized
         waits = is_lost_owner and wait_of(view, row, row.takeover) not in (Wait.OFFER, None)
-        return not waits or sets.is_deputised(view, row)
+        return not waits or standby.is_deputised(view, row)
     return row is not None and not prospect_of(view, row).command
 
 

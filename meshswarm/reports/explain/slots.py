@@ -17,7 +17,7 @@ from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RestartCondition, Service
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.reports.explain.standby import if_silent, is_deputised
-from meshswarm.store.lookups.standby import set_among, set_of
+from meshswarm.store.lookups.standby import group_among, volume_group_of
 from meshswarm.store.lookups.volumes import running_spec
 from meshswarm.store.view import View
 
@@ -48,7 +48,7 @@ def is_unwatched(view: View, slot: Slot) -> bool:
     if task is None or node is None or not task.is_healthy:
         return False
     if node.state is NodeState.DOWN:
-        return (row := set_of(view, task)) is not None and is_deputised(view, row)
+        return (row := volume_group_of(view, task)) is not None and is_deputised(view, row)
     is_away = node.restart_ms > 0 or task.status.reason is Reason.RUNTIME_UNAVAILABLE
     return is_away and not node.is_shutting_down
 
@@ -110,7 +110,7 @@ def while_silent(view: View, node: Node, task: Task, now_ms: int) -> str:
 
 def fate_while_silent(view: View, node: Node, task: Task, now_ms: int) -> str:
     """Return the future of a task on a silent node; "" if it is replaced as usual."""
-    row = set_of(view, task) or set_among(view, held_by(view, task), (node.id,))
+    row = volume_group_of(view, task) or group_among(view, held_by(view, task), (node.id,))
     if row is not None and (node.state is NodeState.DOWN or not node.restart_ms):
         return if_silent(view, row)
     if node.is_shutting_down and node.state is NodeState.SUSPECT:

@@ -7,7 +7,7 @@ from meshswarm.control.standby.room import lack_on_owner
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import listed, size, span
 from meshswarm.model.node import NodeState
-from meshswarm.model.standby import CopyState, Standby, VolumeSet
+from meshswarm.model.standby import CopyState, Standby, VolumeGroup
 from meshswarm.model.standby_messages import CopyStatus, Statuses
 from meshswarm.model.task import TaskState
 from meshswarm.store.lookups.standby import why_cannot_start
@@ -21,7 +21,7 @@ TABLES = (
 )
 
 
-def is_deputised(view: View, row: VolumeSet) -> bool:
+def is_deputised(view: View, row: VolumeGroup) -> bool:
     """Return whether the primary's node stays stopped, while its standbys still hear its deputy."""
     owner, takers = view.nodes.get(row.owner), takers_of(view, row)
     if owner is None or not owner.restart_ms or owner.is_shutting_down or not takers:
@@ -32,7 +32,7 @@ def is_deputised(view: View, row: VolumeSet) -> bool:
     return is_open and not row.is_seized and all(one.offer is None for one in takers)
 
 
-def if_silent(view: View, row: VolumeSet) -> str:
+def if_silent(view: View, row: VolumeGroup) -> str:
     """Return the future of a task whose volume group is on a silent node."""
     if is_deputised(view, row):
         return "it keeps running while its node is stopped"
@@ -45,17 +45,17 @@ def if_silent(view: View, row: VolumeSet) -> str:
     return f"it waits for that node, because no other that is up has a copy of {row.title} in sync"
 
 
-def takers_in_words(view: View, row: VolumeSet) -> str:
+def takers_in_words(view: View, row: VolumeGroup) -> str:
     """Return the nodes that could take the volume group over: `b or c`."""
     return listed(sorted(name_of(view, one.node_id) for one in takers_of(view, row)), " or ")
 
 
-def has_sync(view: View, row: VolumeSet) -> bool:
+def has_sync(view: View, row: VolumeGroup) -> bool:
     """Return whether the synchronous copy is among those that could take over."""
     return any(one.node_id == row.stream.sync for one in takers_of(view, row))
 
 
-def _awaits_database(view: View, row: VolumeSet) -> bool:
+def _awaits_database(view: View, row: VolumeGroup) -> bool:
     """Return whether no copy can be made, because PostgreSQL does not fit or fails to start."""
     if not row.policy.streams:
         return False
@@ -64,7 +64,7 @@ def _awaits_database(view: View, row: VolumeSet) -> bool:
     return bool(lack_on_owner(view, row)) or (is_down and is_failing(view, row))
 
 
-def copy_state(view: View, row: VolumeSet, one: Standby) -> str:
+def copy_state(view: View, row: VolumeGroup, one: Standby) -> str:
     """Return the words that follow "the copy"."""
     if one.obstacle:
         return "is stuck"
@@ -75,13 +75,13 @@ def copy_state(view: View, row: VolumeSet, one: Standby) -> str:
     return "is under way, and cannot take over yet"
 
 
-def copies_in_lines(view: View, row: VolumeSet, statuses: Statuses) -> list[str]:
+def copies_in_lines(view: View, row: VolumeGroup, statuses: Statuses) -> list[str]:
     """Return the node, the state and the lag of each copy."""
     lines = [_line(view, row, one, statuses.get((row.id, one.node_id))) for one in row.standbys]
     return lines or ["no copy"]
 
 
-def _line(view: View, row: VolumeSet, one: Standby, status: CopyStatus | None) -> str:
+def _line(view: View, row: VolumeGroup, one: Standby, status: CopyStatus | None) -> str:
     more = "lag unknown"
     if one.node_id in view.nodes and (sickness := view.nodes[one.node_id].sickness):
         return f"{name_of(view, one.node_id)} unhealthy: {sickness}"

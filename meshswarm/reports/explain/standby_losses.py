@@ -7,9 +7,9 @@ from datetime import UTC, datetime
 from meshswarm.control.standby.leaving import is_failing, users_of, working_since_ms
 from meshswarm.formats.text_codes import WAY_BACK, in_words
 from meshswarm.formats.wording import listed, span
-from meshswarm.model.standby import LEASE_S, Offer, Switch, TakeoverKind, VolumeSet
+from meshswarm.model.standby import LEASE_S, Offer, Switch, TakeoverKind, VolumeGroup
 from meshswarm.reports.problems.problem import MAX_SENTENCE
-from meshswarm.store.lookups.standby import copied_ms, sets_of, undone_by, way_back_of
+from meshswarm.store.lookups.standby import copied_ms, undone_by, volume_groups_of, way_back_of
 from meshswarm.store.lookups.standby_prospects import Prospect
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
@@ -29,7 +29,7 @@ def writes_in_words(lost_ms: int | None, after_ms: int = 0) -> str:
     return f"all writes after {_time(after_ms)}" if after_ms else "an unknown amount of writes"
 
 
-def lack_of(view: View, row: VolumeSet, offer: Offer) -> str:
+def lack_of(view: View, row: VolumeGroup, offer: Offer) -> str:
     """Return the writes that an offered copy may lack."""
     if undone := undone_by(view, row, offer):
         return f"all writes since the last {undone}"
@@ -48,7 +48,7 @@ def _time(at_ms: int) -> str:
     return f"{datetime.fromtimestamp(at_ms // 1_000, UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
-def switched(view: View, row: VolumeSet, switch: Switch) -> str:
+def switched(view: View, row: VolumeGroup, switch: Switch) -> str:
     """Return the result of a takeover, with the writes that it has lost."""
     source = switch.source_name or name_of(view, switch.source)
     names = (one.source_name for one in row.history if one.source == switch.target)
@@ -82,7 +82,7 @@ def lost_ms_of(switch: Switch) -> int | None:
     return (switch.lost_ms or 0) + round(1_000 * LEASE_S) if is_short else switch.lost_ms
 
 
-def recent_losses(row: VolumeSet, now_ms: int) -> list[Switch]:
+def recent_losses(row: VolumeGroup, now_ms: int) -> list[Switch]:
     """Return the takeovers of the last day that have lost writes and were not undone."""
     found: list[Switch] = []
     for one in row.history:
@@ -93,21 +93,23 @@ def recent_losses(row: VolumeSet, now_ms: int) -> list[Switch]:
     return found
 
 
-def short_title(row: VolumeSet, most: int = MAX_TITLE) -> str:
+def short_title(row: VolumeGroup, most: int = MAX_TITLE) -> str:
     """Return the volume group's title, or count its further volumes if their names are long."""
     is_short = len(row.title) <= min(most, MAX_TITLE) or len(row.volumes) < 2
     return row.title if is_short else f"{row.main_volume} (with {len(row.volumes) - 1} more)"
 
 
-def app_title(view: View, row: VolumeSet, most: int = MAX_TITLE) -> str:
+def app_title(view: View, row: VolumeGroup, most: int = MAX_TITLE) -> str:
     """Return the name of the group's stack if the stack has no other group; else `short_title`."""
     stacks = {one.spec.stack for one in filter(None, map(view.service_named, row.services))}
     own = (one.spec.name for one in view.services.values() if one.spec.stack in stacks)
-    is_only = len(stacks) == 1 and all(x.id == row.id for one in own for x in sets_of(view, one))
+    is_only = len(stacks) == 1 and all(
+        x.id == row.id for one in own for x in volume_groups_of(view, one)
+    )
     return (is_only and stacks.pop()) or short_title(row, most)
 
 
-def losses_in_words(view: View, row: VolumeSet, lost: Sequence[Switch]) -> str:
+def losses_in_words(view: View, row: VolumeGroup, lost: Sequence[Switch]) -> str:
     """Return what the last of these takeovers has lost."""
     last = lost[-1]
     writes = writes_in_words(lost_ms_of(last), last.copied_ms)
@@ -117,7 +119,7 @@ def losses_in_words(view: View, row: VolumeSet, lost: Sequence[Switch]) -> str:
     return app_title(view, row, MAX_SENTENCE - len(rest)) + rest
 
 
-def way_back(view: View, row: VolumeSet) -> Prospect | None:
+def way_back(view: View, row: VolumeGroup) -> Prospect | None:
     """Return how to undo a takeover after which the tasks fail; None if that does not apply."""
     if (lost := way_back_of(view, row)) is None or not is_failing(view, row):
         return None
@@ -128,7 +130,7 @@ def way_back(view: View, row: VolumeSet) -> Prospect | None:
     return Prospect(text, f"meshswarm volume takeover {row.main_volume} --back")
 
 
-def return_in_words(view: View, row: VolumeSet, lost: Switch) -> str:
+def return_in_words(view: View, row: VolumeGroup, lost: Switch) -> str:
     """Return what a failback gives up, and whether the services work without it."""
     said = (
         f"{row.title} returns to the data that {name_of(view, lost.source)} had before "

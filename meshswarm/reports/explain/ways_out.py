@@ -16,12 +16,12 @@ from meshswarm.formats.wording import listed, utc_time
 from meshswarm.model.backup import Backup
 from meshswarm.model.file import FileForm
 from meshswarm.model.job import RunPhase
-from meshswarm.model.standby import CopyState, Switch, VolumeSet
+from meshswarm.model.standby import CopyState, Switch, VolumeGroup
 from meshswarm.reports.explain.outages import Outage
 from meshswarm.reports.explain.standby_losses import lack_of
 from meshswarm.reports.problems.problem import Remedy
 from meshswarm.store.lookups import backups
-from meshswarm.store.lookups.standby import set_among
+from meshswarm.store.lookups.standby import group_among
 from meshswarm.store.lookups.standby_prospects import doubt_of_fence, prospect_of_data
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
@@ -35,7 +35,9 @@ def ways_out(view: View, outage: Outage) -> list[Remedy]:
     if not outage.data:
         return [*ways, Remedy("wait", "add a node that fits, or change the service's placement")]
     forget = forget_command(view, outage.data, (outage.node_id,))
-    row = set_among(view, outage.data, (outage.node_id,)) if is_lost(view, outage.node_id) else None
+    row = (
+        group_among(view, outage.data, (outage.node_id,)) if is_lost(view, outage.node_id) else None
+    )
     if row is not None:
         if crowded := without_room(view, row):
             step = "free capacity on its standby, or let the service ask for less"
@@ -64,14 +66,14 @@ def ways_out(view: View, outage: Outage) -> list[Remedy]:
     return [*ways, *restores, Remedy("empty", _new_start(view, outage), harm, forget)]
 
 
-def failback(view: View, row: VolumeSet, lost: Switch) -> Remedy:
+def failback(view: View, row: VolumeGroup, lost: Switch) -> Remedy:
     """Return the remedy that starts from the data which the source of this takeover retains."""
     step = f"use the data that {lost.source_name} has retained"
     harm = f"it lacks {writes_since(lost)}"
     return Remedy("failback", step, harm, prospect_of(view, row).command, row.main_volume)
 
 
-def _once_there_is_room(view: View, row: VolumeSet) -> str:
+def _once_there_is_room(view: View, row: VolumeGroup) -> str:
     if command := prospect_of_data(view, row).command:
         return f"you must then confirm with `{command}`"
     best = best_offer(view, row)

@@ -8,7 +8,7 @@ from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.reports.problems.codes import ADVICE, WARNING, Code, Severity
 from meshswarm.reports.problems.problem import Problem, run
 from meshswarm.store.lookups import backups
-from meshswarm.store.lookups.standby import sets_by_volume
+from meshswarm.store.lookups.standby import groups_by_volume
 from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.view import View
 
@@ -68,7 +68,7 @@ def _of_databases(view: View) -> Iterator[Problem]:
     dumps = filter(None, (job.spec.service.backup for job in view.jobs.values()))
     dumped = {one.service for one in dumps if one.before}
     data = [one for one in backups.data_in(view) if not one.is_excluded]
-    live = {name for one in data if one.name not in sets_by_volume(view) for name in one.services}
+    live = {name for one in data if one.name not in groups_by_volume(view) for name in one.services}
     parts = [one for row in backups.newest_first(view)[:1] for one in row.parts]
     torn = {slot.rpartition(".")[0] for one in parts if one.is_torn for slot in one.slots}
     live |= {one.slots[0].rpartition(".")[0] for one in parts if one.target and one.size_bytes}

@@ -20,7 +20,7 @@ from meshswarm.reports.overlay import Overlay
 from meshswarm.reports.problems.codes import NOTE, Code
 from meshswarm.reports.problems.problem import Problem, Remedy, run
 from meshswarm.reports.wording import is_restarting
-from meshswarm.store.lookups.standby import sorted_sets
+from meshswarm.store.lookups.standby import sorted_groups
 from meshswarm.store.view import View
 
 _CURES = {
@@ -136,7 +136,7 @@ def _margin(view: View, node: Node) -> str:
 
 def _taken_over(view: View, node: Node) -> Iterator[str]:
     """Yield the takeovers from a lost node that have lost nothing. A loss is a problem itself."""
-    for row in sorted_sets(view):
+    for row in sorted_groups(view):
         for one in row.history:
             if one.source == node.id and one.at_ms >= node.since_ms and lost_ms_of(one) == 0:
                 yield switched(view, row, one)
@@ -156,7 +156,7 @@ def _of_drain(view: View, node: Node) -> Iterator[Problem]:
 
 def _of_health(node: Node) -> Iterator[Problem]:
     if node.sickness and not node.restart_ms:
-        more = [] if node.is_sick_for_sets else ["no node is better off, so nothing moves"]
+        more = [] if node.is_sick_for_groups else ["no node is better off, so nothing moves"]
         if node.suffers(AilmentKind.ENGINE) and RuntimeKind.PROCESS in node.description.runtimes:
             more.append("plain processes run on; for only those, set `agent.runtimes`")
         yield Problem(

@@ -25,7 +25,7 @@ from meshswarm.model.standby import (
     Switch,
     Takeover,
     TakeoverKind,
-    VolumeSet,
+    VolumeGroup,
 )
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.reports.explain import standby_losses as losses
@@ -37,8 +37,13 @@ from meshswarm.reports.problems.codes import ADVICE, NOTE, WARNING, Code
 from meshswarm.reports.problems.measures import START
 from meshswarm.reports.problems.nodes import after_old_data
 from meshswarm.reports.problems.problem import Problem, Remedy, run
-from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
-from meshswarm.store.lookups.standby import can_start_sets, needs_room, sets_by_volume, sorted_sets
+from meshswarm.store.handlers.standby.volume_groups import MAX_VOLUME_GROUPS, MAX_VOLUMES
+from meshswarm.store.lookups.standby import (
+    can_start_groups,
+    groups_by_volume,
+    needs_room,
+    sorted_groups,
+)
 from meshswarm.store.lookups.standby_prospects import (
     IF_ROOM,
     failed_checks,
@@ -63,7 +68,7 @@ HELP = Code.STANDBY_MISSING.command
 
 
 @frozen
-class SetFinding(Problem):
+class GroupFinding(Problem):
     """A problem of a group. Its subject is the group's main volume."""
 
     @property
@@ -77,46 +82,46 @@ class SetFinding(Problem):
         return self.text
 
 
-def findings(view: View, now_ms: int, service: str | None = None) -> Iterator[SetFinding]:
+def findings(view: View, now_ms: int, service: str | None = None) -> Iterator[GroupFinding]:
     """Yield the problems of all volume groups, or of those that move with the named service."""
 
-    def of(names: tuple[str, ...], found: Iterator[SetFinding]) -> Iterator[SetFinding]:
+    def of(names: tuple[str, ...], found: Iterator[GroupFinding]) -> Iterator[GroupFinding]:
         if service in (None, *names):
             stacks = (row.spec.stack for row in filter(None, map(view.service_named, names)))
             app = next(filter(None, (*stacks, *names)), "")
             yield from (evolve(one, services=names, app=app or one.subject) for one in found)
 
-    for row in (one for one in sorted_sets(view) if not one.is_ended):
-        yield from of(tuple(row.services), _of_set(view, row, now_ms))
+    for row in (one for one in sorted_groups(view) if not one.is_ended):
+        yield from of(tuple(row.services), _of_volume_group(view, row, now_ms))
     for held in (x for x in view.held_volumes.values() if x.unnamed_of or x.unnamed_left):
         yield from of((held.service,), _of_unnamed(view, held))
     wishes = wishes_in(view)
-    for wanted in wishes.sets:
+    for wanted in wishes.groups:
         yield from of(tuple(one.name for one in wanted.members), _unformed(view, wanted))
     for unit in wishes.units:
         divided = (_divided(view, *one) for one in divisions(view, unit, wishes))
         yield from of(tuple(one.name for one in unit.members), divided)
 
 
-def findings_of(view: View, service: Service, now_ms: int) -> list[SetFinding]:
+def findings_of(view: View, service: Service, now_ms: int) -> list[GroupFinding]:
     """Return the problems of a service's volume groups."""
     if not view.volume_sets and service.spec.standby is None:
         return []
     return list(findings(view, now_ms, owner_of(view, service)))
 
 
-def _divided(view: View, volume: str, text: str, is_trouble: bool) -> SetFinding:
+def _divided(view: View, volume: str, text: str, is_trouble: bool) -> GroupFinding:
     code = Code.STANDBY_WEAK if is_trouble else Code.VOLUME_CHANGING
     # Groups fail over one by one, so the loss of their host parts them for a while.
-    node = _lost(view) if is_trouble and volume in sets_by_volume(view) else ""
-    return SetFinding(code, volume, f"{volume} is copied separately", text, node=node)
+    node = _lost(view) if is_trouble and volume in groups_by_volume(view) else ""
+    return GroupFinding(code, volume, f"{volume} is copied separately", text, node=node)
 
 
-def _of_unnamed(view: View, held: HeldVolumes) -> Iterator[SetFinding]:
+def _of_unnamed(view: View, held: HeldVolumes) -> Iterator[GroupFinding]:
     """Yield the slot's unnamed volumes that a takeover would leave behind, or has left behind."""
-    row = next(filter(None, map(sets_by_volume(view).get, sorted(places_of(held)))), None)
+    row = next(filter(None, map(groups_by_volume(view).get, sorted(places_of(held)))), None)
     severity = NOTE if row and row.policy.streams else WARNING
-    found = partial(SetFinding, subject=held.key, severity=severity)
+    found = partial(GroupFinding, subject=held.key, severity=severity)
     if row and unnamed_home(view, held):
         said = f"the unnamed volumes of {held.key} would be empty after a takeover"
         yield found(Code.UNNAMED_VOLUMES, headline=said, reason="a standby copies only named ones")
@@ -127,13 +132,13 @@ def _of_unnamed(view: View, held: HeldVolumes) -> Iterator[SetFinding]:
         yield found(Code.UNNAMED_LEFT, headline=said, reason=f"{listed(left)} retains their data")
 
 
-def _of_set(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
+def _of_volume_group(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFinding]:
     volume, owner = row.main_volume, name_of(view, row.owner)
     yield from _of_history(view, row, now_ms)
     if back := losses.way_back(view, row):
         said, harm = f"{volume} can return to its former primary", "later writes are lost"
         remedies = (Remedy("failback", "fail back", harm, back.command, volume),)
-        found = SetFinding(Code.FAILBACK_OFFERED, volume, said, back.text, remedies=remedies)
+        found = GroupFinding(Code.FAILBACK_OFFERED, volume, said, back.text, remedies=remedies)
         yield after_old_data(found, view.nodes[row.owner]) if row.owner in view.nodes else found
     if row.takeover is not None:
         yield under_way(view, row, row.takeover)
@@ -142,11 +147,11 @@ def _of_set(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
         yield from _of_full_owner(view, row)
     if row.obstacle:
         said = f"{owner} cannot set up or copy {short_title(row)}"
-        yield SetFinding(Code.VOLUME_BLOCKED, volume, said, row.obstacle, node=owner)
+        yield GroupFinding(Code.VOLUME_BLOCKED, volume, said, row.obstacle, node=owner)
     if row.failure and now_ms < row.failed_ms + losses.LOSS_TOLD_MS:
         said = f"{volume} stays on {owner}, since its move failed"
         failure = in_words(row.failure)
-        yield SetFinding(Code.VOLUME_STRANDED, volume, said, failure, since_ms=row.failed_ms)
+        yield GroupFinding(Code.VOLUME_STRANDED, volume, said, failure, since_ms=row.failed_ms)
     if view.nodes.keys() == {row.owner}:
         yield from _of_only_node(row)
     elif not is_lost(view, row.owner):
@@ -155,7 +160,7 @@ def _of_set(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
         yield from (_weak(row, one) for one in _weak_policy(row))
 
 
-def _of_places(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
+def _of_places(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFinding]:
     """Yield the problems that depend on which nodes have the group's data.
 
     The loss of a host changes those nodes, so it is the cause of all that name no other.
@@ -165,18 +170,18 @@ def _of_places(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
     if why := tuple(failed_checks(view, row)):
         said = f"{short_title(row)} lacks a standby that can take over"
         code, is_due = Code.STANDBY_MISSING, not _gets_new_copy(view, row)
-        yield SetFinding(code, row.main_volume, said, why[0], more=why[1:], is_due=is_due)
+        yield GroupFinding(code, row.main_volume, said, why[0], more=why[1:], is_due=is_due)
 
 
-def _weak(row: VolumeSet, why: str) -> SetFinding:
+def _weak(row: VolumeGroup, why: str) -> GroupFinding:
     said = f"{short_title(row)} is not protected"
-    return SetFinding(Code.STANDBY_WEAK, row.main_volume, said, why)
+    return GroupFinding(Code.STANDBY_WEAK, row.main_volume, said, why)
 
 
-def _of_only_node(row: VolumeSet) -> Iterator[SetFinding]:
+def _of_only_node(row: VolumeGroup) -> Iterator[GroupFinding]:
     """Yield the problems of a volume group in a cluster of one node."""
     yield from _remarks(row)
-    yield SetFinding(
+    yield GroupFinding(
         Code.STANDBY_MISSING,
         row.main_volume,
         f"{short_title(row)} has no copy yet",
@@ -187,12 +192,14 @@ def _of_only_node(row: VolumeSet) -> Iterator[SetFinding]:
     )
 
 
-def _remarks(row: VolumeSet) -> Iterator[SetFinding]:
+def _remarks(row: VolumeGroup) -> Iterator[GroupFinding]:
     said = f"PostgreSQL in {row.main_volume} needs your attention"
-    return (SetFinding(Code.DATABASE_REMARK, row.main_volume, said, x) for x in row.stream.remarks)
+    return (
+        GroupFinding(Code.DATABASE_REMARK, row.main_volume, said, x) for x in row.stream.remarks
+    )
 
 
-def _of_history(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
+def _of_history(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFinding]:
     """Yield what the takeovers and the failback of the last day have lost."""
     volume, name, last = row.main_volume, short_title(row), row.last_switch
     recent = [one for one in row.history if now_ms < one.at_ms + losses.LOSS_TOLD_MS]
@@ -208,13 +215,13 @@ def _of_history(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]
     if last and last in recent and last.kind is TakeoverKind.LOST and losses.lost_ms_of(last) == 0:
         said, source = f"{name} has failed over", name_of(view, last.source)
         how = losses.switched(view, row, last)
-        yield SetFinding(Code.TAKEN_OVER, volume, said, how, since_ms=last.at_ms, node=source)
+        yield GroupFinding(Code.TAKEN_OVER, volume, said, how, since_ms=last.at_ms, node=source)
 
 
 def _of_loss(
-    view: View, row: VolumeSet, last: Switch, headline: str, reason: str, now_ms: int
-) -> SetFinding:
-    source, is_well = name_of(view, last.source), can_start_sets(view, last.source)
+    view: View, row: VolumeGroup, last: Switch, headline: str, reason: str, now_ms: int
+) -> GroupFinding:
+    source, is_well = name_of(view, last.source), can_start_groups(view, last.source)
     more = []
     if last.is_measured or (is_well and (not last.epoch or last.cause == WAY_BACK)):
         more = [f"{source} retains the lost writes that reached its disk, unless you remove them"]
@@ -223,7 +230,7 @@ def _of_loss(
     elif last.source in view.nodes and not is_well and last.cause != WAY_BACK:
         more = [f"once {source} works again, it retains those that reached its disk"]
     is_new = now_ms < last.at_ms + losses.LOSS_ALERT_MS
-    return SetFinding(
+    return GroupFinding(
         Code.WRITES_LOST,
         row.main_volume,
         headline,
@@ -243,10 +250,10 @@ def _is_away_since(view: View, switch: Switch) -> bool:
     return switch.source in view.nodes and view.nodes[switch.source].since_ms <= switch.at_ms
 
 
-def _of_sick_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:
+def _of_sick_owner(view: View, row: VolumeGroup) -> Iterator[GroupFinding]:
     """Yield why the volume group has not left an unhealthy primary."""
     owner, volume = view.nodes[row.owner], row.main_volume
-    if not owner.is_sick_for_sets or owner.suffers(AilmentKind.STOPPING):
+    if not owner.is_sick_for_groups or owner.suffers(AilmentKind.STOPPING):
         return
     why, remedies = "no node that could run it has a copy that is in sync", run(HELP)
     if crowded := without_room(view, row):
@@ -256,17 +263,19 @@ def _of_sick_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:
         harm = "nothing is lost" if row.stream.sync else "it may lack the last writes"
         remedies = (Remedy("wait", f"repair {owner.name}"), _take_over(row, takers, harm))
     said = f"{short_title(row)} is still on {owner.name}, which is unhealthy"
-    found = SetFinding(Code.VOLUME_STRANDED, volume, said, why, remedies=remedies, node=owner.name)
+    found = GroupFinding(
+        Code.VOLUME_STRANDED, volume, said, why, remedies=remedies, node=owner.name
+    )
     yield after_old_data(found, owner)
 
 
-def _take_over(row: VolumeSet, takers: str, harm: str) -> Remedy:
+def _take_over(row: VolumeGroup, takers: str, harm: str) -> Remedy:
     volume = row.main_volume
     step, command = f"take the standby on {takers}", f"meshswarm volume takeover {volume}"
     return Remedy("standby", step, harm, command, volume)
 
 
-def _of_full_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:
+def _of_full_owner(view: View, row: VolumeGroup) -> Iterator[GroupFinding]:
     """Yield what helps if the volume group's tasks wait for capacity on its own node."""
     if lack := lack_on_owner(view, row):
         where = owner = name_of(view, row.owner)
@@ -275,7 +284,7 @@ def _of_full_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:
         elif row.stream.sync and has_sync(view, row):
             where += f" or {name_of(view, row.stream.sync)}"
         step = f"free capacity on {where}"
-        yield SetFinding(
+        yield GroupFinding(
             Code.VOLUME_STRANDED,
             row.main_volume,
             f"the tasks with {short_title(row)} cannot start",
@@ -285,12 +294,12 @@ def _of_full_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:
         )
 
 
-def _crowding(view: View, row: VolumeSet) -> Iterator[str]:
+def _crowding(view: View, row: VolumeGroup) -> Iterator[str]:
     if lack := lack_everywhere(any_lack(view, row, x.node_id) for x in takers_of(view, row)):
         yield f"the tasks with {row.title} fit on no standby, since {lack}"
 
 
-def _weak_policy(row: VolumeSet) -> Iterator[str]:
+def _weak_policy(row: VolumeGroup) -> Iterator[str]:
     if row.policy.max_loss_s < LEAST_LOSS_S:
         yield (
             f"after a power cut, the takeover of {row.title} may wait for you: a silent host can "
@@ -298,7 +307,7 @@ def _weak_policy(row: VolumeSet) -> Iterator[str]:
         )
 
 
-def _weak_votes(view: View, row: VolumeSet, title: str = "the data") -> Iterator[str]:
+def _weak_votes(view: View, row: VolumeGroup, title: str = "the data") -> Iterator[str]:
     cure = "use three managers, of which one may be a witness"
     managers = [one for one in view.sorted_nodes() if one.role is NodeRole.MANAGER]
     is_on_manager = any(one.id == row.owner for one in managers)
@@ -316,10 +325,10 @@ def _weak_votes(view: View, row: VolumeSet, title: str = "the data") -> Iterator
             )
 
 
-def under_way(view: View, row: VolumeSet, takeover: Takeover) -> SetFinding:
+def under_way(view: View, row: VolumeGroup, takeover: Takeover) -> GroupFinding:
     """Return what the takeover waits for."""
     volume, name, owner = row.main_volume, short_title(row), name_of(view, row.owner)
-    found = partial(SetFinding, subject=volume, since_ms=takeover.began_ms, node=owner)
+    found = partial(GroupFinding, subject=volume, since_ms=takeover.began_ms, node=owner)
     takers = takers_in_words(view, row)
     if takeover.target is not None:
         target = name_of(view, takeover.target)
@@ -355,7 +364,7 @@ def under_way(view: View, row: VolumeSet, takeover: Takeover) -> SetFinding:
     return found(Code.TAKEOVER_RUNNING, headline=said, more=(when,))
 
 
-def _awaiting_person(view: View, row: VolumeSet, wait: Wait) -> tuple[str, tuple[Remedy, ...]]:
+def _awaiting_person(view: View, row: VolumeGroup, wait: Wait) -> tuple[str, tuple[Remedy, ...]]:
     """Return why a takeover waits for a person, and what helps apart from the primary's return."""
     best = best_offer(view, row)
     if wait is Wait.CONSENT and best is not None:
@@ -375,7 +384,7 @@ def _awaiting_person(view: View, row: VolumeSet, wait: Wait) -> tuple[str, tuple
     return way.text, run(way.command)
 
 
-def _of_copies(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
+def _of_copies(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFinding]:
     present = 0
     for one in (one for one in row.standbys if one.node_id in view.nodes):
         node = view.nodes[one.node_id]
@@ -385,18 +394,18 @@ def _of_copies(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
         has = f"only {present} of {row.policy.copies} standbys" if present else "no standby"
         needs = "an active node that can run its services and has space in its volume pool"
         said, more = f"{short_title(row)} has {has}", (f"a copy needs {needs}",)
-        yield SetFinding(Code.STANDBY_MISSING, row.main_volume, said, more=more)
+        yield GroupFinding(Code.STANDBY_MISSING, row.main_volume, said, more=more)
 
 
 def _lost(view: View) -> str:
     """Return the name of a node that could keep copies if it were not down; else ""."""
     down = (one for one in view.sorted_nodes() if is_lost(view, one.id))
-    return next((one.name for one in down if one.description.keeps_sets), "")
+    return next((one.name for one in down if one.description.keeps_volume_groups), "")
 
 
-def _of_copy(view: View, row: VolumeSet, one: Standby, now_ms: int) -> Iterator[SetFinding]:
+def _of_copy(view: View, row: VolumeGroup, one: Standby, now_ms: int) -> Iterator[GroupFinding]:
     node, state = view.nodes[one.node_id], copy_state(view, row, one)
-    found = partial(SetFinding, subject=row.main_volume, node=node.name)
+    found = partial(GroupFinding, subject=row.main_volume, node=node.name)
     copy, away = f"the copy of {short_title(row)} on {node.name}", Code.STANDBY_AWAY
     if is_lost(view, node.id) or node.sickness:
         state = "unhealthy" if node.sickness else "down"
@@ -426,20 +435,20 @@ def _of_copy(view: View, row: VolumeSet, one: Standby, now_ms: int) -> Iterator[
         yield found(away, headline=said, remedies=remedies)
 
 
-def _lost_primary(view: View, row: VolumeSet, one: Standby) -> str:
+def _lost_primary(view: View, row: VolumeGroup, one: Standby) -> str:
     """Return the name of the former primary, if the copy is behind since its loss; else ""."""
     last = row.last_switch
     is_since = last is not None and one.since_ms <= last.at_ms + CATCH_UP_MS
     return name_of(view, last.source) if last and is_since and _is_away_since(view, last) else ""
 
 
-def _gets_new_copy(view: View, row: VolumeSet) -> bool:
+def _gets_new_copy(view: View, row: VolumeGroup) -> bool:
     copying = (x.node_id for x in row.standbys if x.state is CopyState.COPYING and not x.obstacle)
     nodes = (view.nodes[one] for one in copying if not is_lost(view, one))
     return any(one.availability is Availability.ACTIVE and not one.sickness for one in nodes)
 
 
-def _of_stream(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
+def _of_stream(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFinding]:
     """Yield the problems of the copies of a streamed volume group."""
     volume, stream = row.main_volume, row.stream
     sync, found = row.standby(stream.sync), list(_of_copies(view, row, now_ms))
@@ -449,7 +458,7 @@ def _of_stream(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
     why = [one.text for one in found]
     if not tasks_using(view, row.owner, row.names):
         why = ["a copy becomes synchronous only while PostgreSQL runs"]
-    yield SetFinding(
+    yield GroupFinding(
         Code.STANDBY_MISSING,
         volume,
         f"only the disk of {name_of(view, row.owner)} has the newest commits of {volume}",
@@ -462,10 +471,10 @@ def _of_stream(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
     )
 
 
-def _unformed(view: View, wanted: Wanted) -> Iterator[SetFinding]:
+def _unformed(view: View, wanted: Wanted) -> Iterator[GroupFinding]:
     """Yield why volumes with data are in no group, unless the leader is about to put them there."""
-    sets = sets_by_volume(view)
-    if not (outside := sorted(wanted.names - sets.keys())):
+    groups = groups_by_volume(view)
+    if not (outside := sorted(wanted.names - groups.keys())):
         return
     places = (pair for held in view.held_volumes.values() for pair in places_of(held).items())
     nodes = {node_id for name, node_id in places if name in wanted.names}
@@ -481,8 +490,8 @@ def _unformed(view: View, wanted: Wanted) -> Iterator[SetFinding]:
         why = f"{where} has no volume pool" + (f" ({lack})" if lack else "")
     elif wanted.policy.streams and len(wanted.names) > 1:
         why = "`standby: postgres` copies only one volume"
-    elif len(wanted.names) > MAX_VOLUMES or len(view.volume_sets) >= MAX_SETS:
-        why = f"the limits are {MAX_SETS} volume groups of {MAX_VOLUMES} volumes"
+    elif len(wanted.names) > MAX_VOLUMES or len(view.volume_sets) >= MAX_VOLUME_GROUPS:
+        why = f"the limits are {MAX_VOLUME_GROUPS} volume groups of {MAX_VOLUMES} volumes"
     if why:
         said = f"{listed(outside, most=2)} cannot get a standby"
-        yield SetFinding(Code.STANDBY_MISSING, outside[0], said, why)
+        yield GroupFinding(Code.STANDBY_MISSING, outside[0], said, why)

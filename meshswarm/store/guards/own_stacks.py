@@ -22,7 +22,7 @@ from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Revision, Service
 from meshswarm.model.stack import Stack, StackSpec
 from meshswarm.model.stack_revision import StackRevision
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import Task
 from meshswarm.model.vitals import Observation
 from meshswarm.model.volume import HeldVolumes
@@ -132,7 +132,7 @@ class _Reader:
                 return self._has("secret", row.name)
             case HeldVolumes():
                 return self._owners.of_slot(row) in self._stacks
-            case VolumeSet():
+            case VolumeGroup():
                 return self._has(VOLUME, *row.volumes)
             case Restore(opening=Opening(stack=stack)) if row.rehearsal:
                 return stack in self._stacks

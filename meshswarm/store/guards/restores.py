@@ -12,7 +12,7 @@ from meshswarm.errors import Denied
 from meshswarm.model.backup import Opening, OriginKind, Part, PartKind, Restore, trial_name
 from meshswarm.model.volume_backup import VOLUME_NAME, name_parts
 from meshswarm.store.lookups.owners import STACK, VOLUME, Named
-from meshswarm.store.lookups.standby import sets_by_volume
+from meshswarm.store.lookups.standby import groups_by_volume
 from meshswarm.store.lookups.volume_transfers import tasks_using
 from meshswarm.store.view import View
 
@@ -73,7 +73,7 @@ def used_by_restore(view: View, row: Restore) -> Iterator[Named]:
     else:
         volumes.update(row.names)
         services.update(task.service_name for task in tasks_using(view, row.node_id, row.names))
-    for ended in filter(None, map(sets_by_volume(view).get, row.names if row.replaces else ())):
+    for ended in filter(None, map(groups_by_volume(view).get, row.names if row.replaces else ())):
         volumes |= ended.volumes
     yield from ((VOLUME, name) for name in sorted(volumes))
     yield from (("service", name) for name in sorted(services))

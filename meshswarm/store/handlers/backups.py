@@ -25,7 +25,7 @@ from meshswarm.model.backup import (
 from meshswarm.model.postgres import Goal
 from meshswarm.model.volume_transfer import TransferKind, VolumeTransfer
 from meshswarm.store.handlers import volume_transfers as transfers
-from meshswarm.store.handlers.standby.volume_sets import put_set, without_volumes
+from meshswarm.store.handlers.standby.volume_groups import put_group, without_volumes
 from meshswarm.store.lookups.backups import (
     RESUME,
     backup_under_way,
@@ -330,7 +330,7 @@ def _swap(transaction: Transaction, row: Restore) -> None:
     if row.replaces is not None:
         names = {name for one in view.volume_sets.values() for name in _of(one.volumes, row)}
         for ended in without_volumes(view, row.replaces, names, deletes=False, force=True):
-            put_set(transaction, ended)
+            put_group(transaction, ended)
     transfer = VolumeTransfer(
         id=row.staging,
         kind=TransferKind.RESTORE,

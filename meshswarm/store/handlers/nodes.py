@@ -14,7 +14,7 @@ from meshswarm.model.volume import MountKind
 from meshswarm.store.commands import MoveTasks, UpdateNode
 from meshswarm.store.handlers.volumes import forget_node_volumes
 from meshswarm.store.lookups.last_words import next_to_go
-from meshswarm.store.lookups.standby_prospects import sets_keeping
+from meshswarm.store.lookups.standby_prospects import groups_keeping
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.last_words import KeepLastWords
 from meshswarm.store.topics.nodes import ForgetNode, RecordNodeEvent, SetAilments
@@ -95,7 +95,7 @@ def remove_node(transaction: Transaction, node: Node, keeps_results: bool = Fals
     :raises Conflict: if one of these tasks is live and has volumes on the node, or if a volume
         group needs the node.
     """
-    for reason in sets_keeping(transaction.view, node.id):
+    for reason in groups_keeping(transaction.view, node.id):
         hint = reason.command or "try again then; `meshswarm doctor` names any obstacle"
         raise Conflict(reason.statement, hint=hint)
     refuse_live_volumes(transaction.view, node)

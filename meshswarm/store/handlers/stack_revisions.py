@@ -46,7 +46,7 @@ from meshswarm.store.lookups.stack_revisions import (
     task_after,
     task_in,
 )
-from meshswarm.store.lookups.standby import find_set
+from meshswarm.store.lookups.standby import find_volume_group
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.stack_revisions import RevertStack, RollBackStack, SettleRevision
 from meshswarm.store.topics.standby import RestoreSnapshot
@@ -181,11 +181,14 @@ def roll_back_stack(transaction: Transaction, command: RollBackStack) -> Effects
     check_latest(transaction.view, command.name, command.builds_on)
     with_data = bool(command.snapshots)
     effects, revision = _restore(transaction, target, command.message, with_data=with_data)
-    for set_id, name in sorted(command.snapshots.items()):
+    for group_id, name in sorted(command.snapshots.items()):
         takeovers.restore(
-            transaction, RestoreSnapshot(id=set_id, name=name, empties_newer=command.empties_newer)
+            transaction,
+            RestoreSnapshot(id=group_id, name=name, empties_newer=command.empties_newer),
         )
-        effects += tuple((one, "data restored") for one in find_set(transaction.view, set_id).names)
+        effects += tuple(
+            (one, "data restored") for one in find_volume_group(transaction.view, group_id).names
+        )
     if _is_news(transaction.view, revision, effects):
         _record(transaction, revision)
     return effects

@@ -16,7 +16,7 @@ from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.store.handlers.standby import streams
 from meshswarm.store.handlers.volumes import bound_by
-from meshswarm.store.lookups.standby import set_among, sets_by_volume
+from meshswarm.store.lookups.standby import group_among, groups_by_volume
 from meshswarm.store.lookups.standby_prospects import check_restore
 from meshswarm.store.lookups.volume_transfers import (
     name_of,
@@ -125,10 +125,10 @@ def _check_users(view: View, new: VolumeTransfer) -> None:
                 f"the job {task.service_name} is using {names}",
                 hint="wait until its run has ended, or cancel the run: meshswarm job ls",
             )
-    in_sets = [name for name in new.names if name in sets_by_volume(view)]
-    if in_sets and new.kind is TransferKind.MOVE:
-        raise Conflict(f"{in_sets[0]} has a standby, and moves only with its volume group")
-    for name in in_sets:
+    in_groups = [name for name in new.names if name in groups_by_volume(view)]
+    if in_groups and new.kind is TransferKind.MOVE:
+        raise Conflict(f"{in_groups[0]} has a standby, and moves only with its volume group")
+    for name in in_groups:
         check_restore(view, name, new.target)
     if new.kind is TransferKind.MOVE:
         there = [row.key for row in bound_by(view, new.target, set(new.names))]
@@ -249,7 +249,7 @@ def _enter(transaction: Transaction, row: VolumeTransfer, phase: TransferPhase) 
     _put(transaction, evolve(row, phase=phase, attempt=0, obstacle="", advanced_at_ms=now_ms))
     if row.kind is TransferKind.RESTORE and phase is TransferPhase.COPYING:
         for name in row.names:
-            if (own := set_among(transaction.view, [name], [row.target])) and own.policy.streams:
+            if (own := group_among(transaction.view, [name], [row.target])) and own.policy.streams:
                 streams.replace_data(transaction, own)
     return tuple((name, phase.value) for name in row.names)
 

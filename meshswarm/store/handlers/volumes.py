@@ -11,8 +11,8 @@ from meshswarm.model.host_data import is_path, path_of
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.task import Task, TaskState
 from meshswarm.model.volume import OF_COMPOSE, HeldVolumes, MountKind
-from meshswarm.store.handlers.standby.volume_sets import put_set, without_volumes
-from meshswarm.store.lookups.standby import set_among
+from meshswarm.store.handlers.standby.volume_groups import put_group, without_volumes
+from meshswarm.store.lookups.standby import group_among
 from meshswarm.store.lookups.volumes import name_for, names_on, places_of, slot_of
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.volumes import BindPaths, ForgetVolumes, HoldVolumes
@@ -89,7 +89,7 @@ def forget_volumes(transaction: Transaction, command: ForgetVolumes) -> Effects:
     node = view.nodes.get(command.node_id)
     where = node.name if node is not None else command.node_id
     unknown = names - {name for row in bound for name in _names_on(row, command.node_id)}
-    unknown -= {name for name in unknown if set_among(view, (name,), (command.node_id,))}
+    unknown -= {name for name in unknown if group_among(view, (name,), (command.node_id,))}
     if unknown or not names:
         raise NotFound(
             f"no slot is bound to {where} by a volume {', '.join(sorted(unknown))}",
@@ -106,7 +106,7 @@ def forget_volumes(transaction: Transaction, command: ForgetVolumes) -> Effects:
             raise Conflict(f"{task.name} is on {where} with one of these volumes")
     deletes, force = command.if_unused, command.force
     for changed in without_volumes(view, command.node_id, names, deletes=deletes, force=force):
-        put_set(transaction, changed)
+        put_group(transaction, changed)
     for row in bound:
         freed = _without(row, command.node_id, names)
         if freed.node_id or freed.elsewhere or freed.unnamed_removed or _exists(view, row):

@@ -28,7 +28,7 @@ from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.standby import CopyState
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.model.volume_backup import BackupSpec
-from meshswarm.store.lookups.standby import sets_by_volume, sorted_sets
+from meshswarm.store.lookups.standby import groups_by_volume, sorted_groups
 from meshswarm.store.lookups.streams import newest_base
 from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.lookups.volume_transfers import name_of
@@ -247,8 +247,8 @@ def check_target(view: View, row: Restore) -> None:
         rows = filter(None, map(view.held_volumes.get, row.slots))
         if moved := {places_of(held).get(name) for held in rows} - {None, source, row.node_id}:
             raise Conflict(f"{name} is on {name_of(view, min(filter(None, moved)))} by now")
-        in_set = sets_by_volume(view).get(name) if row.replaces else None
-        for standby in in_set.standbys if in_set else ():
+        group = groups_by_volume(view).get(name) if row.replaces else None
+        for standby in group.standbys if group else ():
             if standby.state is not CopyState.COPYING and not is_lost(view, standby.node_id):
                 raise Conflict(
                     f"the standby on {name_of(view, standby.node_id)} has a copy of {name}",
@@ -295,7 +295,7 @@ def troubles(view: View, now_ms: int) -> Iterator[Trouble]:
 
 
 def _troubles_of_wal(view: View, now_ms: int) -> Iterator[Trouble]:
-    for row in (one for one in sorted_sets(view) if one.names):
+    for row in (one for one in sorted_groups(view) if one.names):
         archive, command = row.stream.archive, "meshswarm backup run"
         is_based = archive.gap_ms and newest_base(view, row) is not None
         if archive.failure:
@@ -315,7 +315,7 @@ def _troubles_of_wal(view: View, now_ms: int) -> Iterator[Trouble]:
 
 def _piles_of_wal(view: View, last_backup_ms: int) -> Iterator[Trouble]:
     late_ms, since = last_backup_ms + UNTIDIED_DAYS * 86_400_000, utc_time(last_backup_ms)
-    for row in (x for x in sorted_sets(view) if x.names and x.stream.archive.until_ms > late_ms):
+    for row in (x for x in sorted_groups(view) if x.names and x.stream.archive.until_ms > late_ms):
         yield Trouble(
             kind="old",
             subject=row.names[0],

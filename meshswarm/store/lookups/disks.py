@@ -18,7 +18,7 @@ from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Task
 from meshswarm.model.volume import MountKind
 from meshswarm.model.volume_transfer import ASIDE, staged_name
-from meshswarm.store.lookups.standby import set_among
+from meshswarm.store.lookups.standby import group_among
 from meshswarm.store.lookups.volume_transfers import title_of, transfer_using
 from meshswarm.store.lookups.volumes import names_on
 from meshswarm.store.view import Table, View
@@ -96,7 +96,7 @@ def claims(view: View, node_id: NodeId, volume: str) -> list[str]:
     for restore in view.restores.values():
         if not restore.is_over and volume.endswith(staged_name("", restore.staging)):
             return [f"the restore of {restore.title}"]
-    if (row := set_among(view, (volume,), (node_id,))) is not None and row.takeover is not None:
+    if (row := group_among(view, (volume,), (node_id,))) is not None and row.takeover is not None:
         return [f"the takeover of {row.title}"]
     tasks = (one for one in tasks_with(view, node_id, volume) if not one.status.state.is_terminal)
     return sorted({f"{one.service_name}.{one.slot or node_id}" for one in tasks})

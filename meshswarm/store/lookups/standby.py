@@ -12,18 +12,18 @@ from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.resources import Resources
 from meshswarm.model.service import ServiceSpec, TaskSpec
-from meshswarm.model.standby import Offer, SetPeer, Switch, TakeoverKind, VolumeSet, order_of
+from meshswarm.model.standby import GroupPeer, Offer, Switch, TakeoverKind, VolumeGroup, order_of
 from meshswarm.model.task import Task
 from meshswarm.model.volume import MountKind
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase
 from meshswarm.store.versions import WITH_START_CHECKS, is_earlier
 from meshswarm.store.view import View
 
-_recent: tuple[object, Mapping[str, VolumeSet]] = (None, {})
+_recent: tuple[object, Mapping[str, VolumeGroup]] = (None, {})
 """The last table that was indexed, with its index. Each task with a volume asks for its group."""
 
 
-def sets_by_volume(view: View) -> Mapping[str, VolumeSet]:
+def groups_by_volume(view: View) -> Mapping[str, VolumeGroup]:
     """Return the group of each volume that is in one."""
     global _recent
     table, found = _recent
@@ -33,61 +33,63 @@ def sets_by_volume(view: View) -> Mapping[str, VolumeSet]:
     return found
 
 
-def sorted_sets(view: View) -> list[VolumeSet]:
+def sorted_groups(view: View) -> list[VolumeGroup]:
     """Return all volume groups, by id."""
     return [view.volume_sets[key] for key in sorted(view.volume_sets)]
 
 
-def sets_of(view: View, service: str) -> list[VolumeSet]:
+def volume_groups_of(view: View, service: str) -> list[VolumeGroup]:
     """Return the volume groups that move with the named service or job."""
-    return [row for row in sorted_sets(view) if row.names and service in row.services]
+    return [row for row in sorted_groups(view) if row.names and service in row.services]
 
 
-def find_set(view: View, set_id: str) -> VolumeSet:
+def find_volume_group(view: View, group_id: str) -> VolumeGroup:
     """Return the volume group with this id. Raises `NotFound`."""
-    row = view.volume_sets.get(set_id)
+    row = view.volume_sets.get(group_id)
     if row is None:
-        raise NotFound(f"there is no volume group {set_id:.100}", hint="meshswarm volume ls")
+        raise NotFound(f"there is no volume group {group_id:.100}", hint="meshswarm volume ls")
     return row
 
 
-def set_of(view: View, task: Task) -> VolumeSet | None:
+def volume_group_of(view: View, task: Task) -> VolumeGroup | None:
     """Return the group whose volumes the task mounts on its node; None if it mounts none."""
     if not view.volume_sets:
         return None
-    sets, values = sets_by_volume(view), {".Service.Name": task.service_name}
+    groups, values = groups_by_volume(view), {".Service.Name": task.service_name}
     values[".Task.Slot"] = str(task.slot)
     for mount in view.spec_of(task).task.mounts:
         if mount.kind is MountKind.VOLUME and mount.source:
-            row = sets.get(partly_filled(mount.source, values))
+            row = groups.get(partly_filled(mount.source, values))
             if row is not None and row.owner == task.node_id:
                 return row
     return None
 
 
-def set_among(view: View, volumes: Iterable[str], nodes: Collection[NodeId]) -> VolumeSet | None:
+def group_among(
+    view: View, volumes: Iterable[str], nodes: Collection[NodeId]
+) -> VolumeGroup | None:
     """Return the first group that has one of these volumes on one of these nodes, if any."""
-    rows = filter(None, map(sets_by_volume(view).get, volumes))
+    rows = filter(None, map(groups_by_volume(view).get, volumes))
     return next((row for row in rows if row.owner in nodes), None)
 
 
-def is_switching(row: VolumeSet) -> bool:
+def is_switching(row: VolumeGroup) -> bool:
     """Return whether a takeover is under way, or the new primary has yet to set up its data."""
     return row.takeover is not None or (bool(row.base) and row.started_epoch < row.epoch)
 
 
-def copied_ms(row: VolumeSet, snapshot: str) -> int:
+def copied_ms(row: VolumeGroup, snapshot: str) -> int:
     """Return when the present primary took this snapshot, by its wall clock; 0 if another did."""
     revision, _, taken_ms = order_of(snapshot)
     return taken_ms if revision == row.revision else 0
 
 
-def is_bearable(view: View, row: VolumeSet, offer: Offer) -> bool:
+def is_bearable(view: View, row: VolumeGroup, offer: Offer) -> bool:
     """Return whether the offer may take over without a user's word."""
     return row.policy.bears(offer.lacks_ms) and not undone_by(view, row, offer)
 
 
-def undone_by(view: View, row: VolumeSet, offer: Offer) -> str:
+def undone_by(view: View, row: VolumeGroup, offer: Offer) -> str:
     """Return the "takeover", "move" or "restore" that the offered copy predates; "" if none.
 
     Such a copy has nothing of the present data, however young it is. Tasks start only once the
@@ -111,7 +113,7 @@ def undone_by(view: View, row: VolumeSet, offer: Offer) -> str:
     return "restore" if is_restored_since else ""
 
 
-def can_start_sets(view: View, node_id: NodeId) -> bool:
+def can_start_groups(view: View, node_id: NodeId) -> bool:
     """Return whether the node is not down, and has a working engine and pool."""
     node = view.nodes.get(node_id)
     if node is None or node.state is NodeState.DOWN:
@@ -119,7 +121,7 @@ def can_start_sets(view: View, node_id: NodeId) -> bool:
     return not node.suffers(AilmentKind.ENGINE, AilmentKind.BROKEN_POOL)
 
 
-def why_cannot_start(view: View, row: VolumeSet, node_id: NodeId) -> str:
+def why_cannot_start(view: View, row: VolumeGroup, node_id: NodeId) -> str:
     """Return why the node could not start the volume group's services, as a clause with what helps.
 
     The result is "" unless the node has reported an obstacle. Only standbys begin to check.
@@ -131,13 +133,13 @@ def why_cannot_start(view: View, row: VolumeSet, node_id: NodeId) -> str:
     return f"{node.name} cannot start {obstacle}"
 
 
-def is_candidate(view: View, row: VolumeSet, node_id: NodeId) -> bool:
+def is_candidate(view: View, row: VolumeGroup, node_id: NodeId) -> bool:
     """Return whether the node is a standby, or has failed its check and so keeps checking."""
     has_failed = not row.is_ended and bool(why_cannot_start(view, row, node_id))
     return has_failed or row.standby(node_id) is not None
 
 
-def gives_no_snapshot(owner: Node, row: VolumeSet) -> bool:
+def gives_no_snapshot(owner: Node, row: VolumeGroup) -> bool:
     """Return whether the primary is unable to take the last snapshot of a planned takeover."""
     return row.is_gone or owner.suffers(AilmentKind.BROKEN_POOL)
 
@@ -154,14 +156,14 @@ def drain_by_ms(view: View, node: Node, service: str) -> int:
     return node.drain_by_ms
 
 
-def way_back_of(view: View, row: VolumeSet) -> Switch | None:
+def way_back_of(view: View, row: VolumeGroup) -> Switch | None:
     """Return the takeover that can be undone now: the tasks have not worked since, and the lost
     primary is back with its data."""
     lost = next((one for one in row.history if one.epoch == row.way_back and one.is_measured), None)
-    return lost if lost and row.takeover is None and can_start_sets(view, lost.source) else None
+    return lost if lost and row.takeover is None and can_start_groups(view, lost.source) else None
 
 
-def spare_epochs(row: VolumeSet, node_id: NodeId) -> tuple[int, ...]:
+def spare_epochs(row: VolumeGroup, node_id: NodeId) -> tuple[int, ...]:
     """Return the epochs whose old data the node may delete when it needs the space.
 
     Only PostgreSQL's stream proves that the present data has every commit of such an epoch. The
@@ -177,7 +179,7 @@ def spare_epochs(row: VolumeSet, node_id: NodeId) -> tuple[int, ...]:
     return tuple(one.epoch for one in moves if one.source == node_id)
 
 
-def members_of(view: View, row: VolumeSet) -> list[ServiceSpec]:
+def members_of(view: View, row: VolumeGroup) -> list[ServiceSpec]:
     """Return the specs of the services and jobs that move with the volume group."""
     found = []
     for name in row.services:
@@ -194,7 +196,7 @@ def takes_capacity(spec: TaskSpec) -> bool:
     return bool(takes_some or (spec.ports and any(map(spec.host_port, spec.ports))))
 
 
-def needs_room(view: View, row: VolumeSet) -> bool:
+def needs_room(view: View, row: VolumeGroup) -> bool:
     """Return whether other tasks could keep those of the volume group off a node."""
     if any(takes_capacity(one.task) for one in members_of(view, row)):
         return True
@@ -204,11 +206,11 @@ def needs_room(view: View, row: VolumeSet) -> bool:
 
 def specs_standing_by(view: View, node_id: NodeId) -> list[TaskSpec]:
     """Return the specs whose images a node needs because it is a failover candidate."""
-    rows = (row for row in sorted_sets(view) if is_candidate(view, row, node_id))
+    rows = (row for row in sorted_groups(view) if is_candidate(view, row, node_id))
     return [spec.task for row in rows for spec in members_of(view, row)]
 
 
-def peers_of(view: View, row: VolumeSet) -> tuple[SetPeer, ...]:
+def peers_of(view: View, row: VolumeGroup) -> tuple[GroupPeer, ...]:
     """Return the volume group's primary and standbys, as far as they are in the overlay."""
     found = (_peer(view, one) for one in (row.owner, *(one.node_id for one in row.standbys)))
     return tuple(filter(None, found))
@@ -219,7 +221,7 @@ def follower_addresses(view: View) -> list[str]:
     return [one for row in view.volume_sets.values() for one in row.stream.addresses.values()]
 
 
-def addresses_in(view: View, row: VolumeSet, name: str) -> dict[NodeId, str]:
+def addresses_in(view: View, row: VolumeGroup, name: str) -> dict[NodeId, str]:
     """Return the addresses that the volume group's present standbys have in the named network."""
     network = view.networks.get(name)
     return {
@@ -234,9 +236,9 @@ def has_moved(before: View, after: View, node_id: str) -> bool:
     return bool(after.volume_sets) and len({_peer(v, NodeId(node_id)) for v in (before, after)}) > 1
 
 
-def _peer(view: View, node_id: NodeId) -> SetPeer | None:
+def _peer(view: View, node_id: NodeId) -> GroupPeer | None:
     node, member = view.nodes.get(node_id), view.members.get(node_id)
     if node is None or member is None or not node.is_wired:
         return None
     address = node_address(node.description.wire.pool, node.number)
-    return SetPeer(public_key=member.public_key, address=address)
+    return GroupPeer(public_key=member.public_key, address=address)

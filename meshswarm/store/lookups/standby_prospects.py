@@ -9,14 +9,14 @@ from meshswarm.errors import Conflict
 from meshswarm.formats.wording import count, listed
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability
-from meshswarm.model.standby import CopyState, VolumeSet
+from meshswarm.model.standby import CopyState, VolumeGroup
 from meshswarm.store.lookups.standby import (
-    can_start_sets,
+    can_start_groups,
+    groups_by_volume,
     is_switching,
     members_of,
     needs_room,
-    sets_by_volume,
-    sorted_sets,
+    sorted_groups,
     undone_by,
     why_cannot_start,
 )
@@ -50,7 +50,7 @@ class Prospect:
         return f"{self.statement}: {self.command}" if self.command else self.text
 
 
-def prospect_of_data(view: View, row: VolumeSet) -> Prospect:
+def prospect_of_data(view: View, row: VolumeGroup) -> Prospect:
     """Return how the group gets another primary, assuming that its tasks fit on its standbys.
 
     Only the controllers can judge that capacity; see `control.standby.prospects`.
@@ -63,7 +63,7 @@ def prospect_of_data(view: View, row: VolumeSet) -> Prospect:
         return Prospect("no node that is up keeps a copy", "meshswarm help standby", "see")
     if not active:
         return Prospect("its standby takes no tasks", f"meshswarm node activate {nodes[0].name}")
-    if all(view.nodes[one].is_sick_for_sets for one in active):
+    if all(view.nodes[one].is_sick_for_groups for one in active):
         return Prospect(
             f"its standby on {_names(view, active)} is unhealthy", "meshswarm doctor", "see"
         )
@@ -79,7 +79,7 @@ def prospect_of_data(view: View, row: VolumeSet) -> Prospect:
     return Prospect(f"the standby on {_names(view, active)} takes over{when}")
 
 
-def _without_owner(view: View, row: VolumeSet) -> Prospect:
+def _without_owner(view: View, row: VolumeGroup) -> Prospect:
     whole, volume = whole_copies(view, row), row.main_volume
     offers = [one.offer.lacks_ms for one in row.standbys if one.offer is not None]
     if not whole:
@@ -87,7 +87,7 @@ def _without_owner(view: View, row: VolumeSet) -> Prospect:
     if all(is_lost(view, one) for one in whole):
         text = f"it waits for the copy on {_names(view, whole)}, which is down too"
         return Prospect(text, f"{_forget(view, row)} --force", "to give the data up")
-    if not any(can_start_sets(view, one) for one in whole):
+    if not any(can_start_groups(view, one) for one in whole):
         text = f"it waits for the copy on {_names(view, whole)}, which is unhealthy"
         return Prospect(text, "meshswarm doctor", "see")
     command = f"meshswarm volume takeover {volume}"
@@ -105,7 +105,7 @@ def _without_owner(view: View, row: VolumeSet) -> Prospect:
     return Prospect(f"the standby on {_names(view, whole)} takes over")
 
 
-def prospect_if_room(view: View, row: VolumeSet) -> Prospect:
+def prospect_if_room(view: View, row: VolumeGroup) -> Prospect:
     """Return the prospect of the data, and name capacity as a condition if it could be lacking."""
     way = prospect_of_data(view, row)
     if way.command or not needs_room(view, row):
@@ -113,13 +113,13 @@ def prospect_if_room(view: View, row: VolumeSet) -> Prospect:
     return Prospect(f"{way.text}, {IF_ROOM}")
 
 
-def start_warnings(view: View, row: VolumeSet) -> list[str]:
+def start_warnings(view: View, row: VolumeGroup) -> list[str]:
     """Return a sentence for each of the `failed_checks`."""
     said = f"{row.title} lacks a standby that can take over"
     return [f"{said}, since {cause}" for cause in failed_checks(view, row)]
 
 
-def failed_checks(view: View, row: VolumeSet) -> list[str]:
+def failed_checks(view: View, row: VolumeGroup) -> list[str]:
     """Return the causes if failed checks leave the group with too few copies that can take over."""
     copies = [one.node_id for one in row.standbys if one.state is not CopyState.COPYING]
     if sum(not why_cannot_start(view, row, one) for one in copies) >= row.policy.copies:
@@ -130,7 +130,7 @@ def failed_checks(view: View, row: VolumeSet) -> list[str]:
     return list(islice(causes, MOST_CAUSES))
 
 
-def doubt_of_fence(view: View, row: VolumeSet) -> str:
+def doubt_of_fence(view: View, row: VolumeGroup) -> str:
     """Return what a person must do before a takeover, if a writer may not be fenced; else ""."""
     owner = view.nodes.get(row.owner)
     name = name_of(view, row.owner)
@@ -146,14 +146,14 @@ def doubt_of_fence(view: View, row: VolumeSet) -> str:
     return ""
 
 
-def sets_keeping(
+def groups_keeping(
     view: View,
     node_id: NodeId,
-    prospect_of: Callable[[View, VolumeSet], Prospect] = prospect_if_room,
+    prospect_of: Callable[[View, VolumeGroup], Prospect] = prospect_if_room,
 ) -> Iterator[Prospect]:
     """Yield a sentence for each group that would lose its data if the node left the cluster now."""
     name = name_of(view, node_id)
-    for row in (row for row in sorted_sets(view) if row.names):
+    for row in (row for row in sorted_groups(view) if row.names):
         if row.owner == node_id:
             way = prospect_of(view, row)
             yield evolve(way, text=f"{name} has {row.title}, and {way.text}")
@@ -171,7 +171,7 @@ def sets_keeping(
 
 def check_restore(view: View, volume: str, node_id: NodeId) -> None:
     """Raise `Conflict` if a backup that is restored on this node would miss the volume's group."""
-    row = sets_by_volume(view).get(volume)
+    row = groups_by_volume(view).get(volume)
     if row is not None and (row.owner != node_id or is_switching(row)):
         said = f"{volume} has a standby, so it is restored only on its node, between takeovers"
         if not is_lost(view, row.owner):
@@ -181,27 +181,27 @@ def check_restore(view: View, volume: str, node_id: NodeId) -> None:
         raise Conflict(said, details=details, hint=way.command or "try again then")
 
 
-def copies_in_words(view: View, row: VolumeSet) -> str:
+def copies_in_words(view: View, row: VolumeGroup) -> str:
     """Return what is deleted when a group ends, as a part of a sentence; "" if nothing is."""
     copies = _names(view, [one.node_id for one in row.standbys], " and ")
     parts = copies and f"the copy on {copies}", row.kept and count(len(row.kept), "snapshot")
     return " and ".join(str(part) for part in parts if part)
 
 
-def released_copies_in_words(view: View, row: VolumeSet) -> str:
+def released_copies_in_words(view: View, row: VolumeGroup) -> str:
     """Return what is deleted when a group's volumes become plain ones, like `copies_in_words`."""
     if not row.policy.streams and managers_know(view, WITH_SAFE_DEFAULTS):
         row = evolve(row, kept=tuple(kept for kept in row.kept if not kept.is_of_user))
     return copies_in_words(view, row)
 
 
-def whole_copies(view: View, row: VolumeSet) -> list[NodeId]:
+def whole_copies(view: View, row: VolumeGroup) -> list[NodeId]:
     """Return the nodes of the cluster that have a complete copy, even if they are down."""
     whole = (one.node_id for one in row.standbys if one.state is not CopyState.COPYING)
     return [one for one in whole if one in view.nodes]
 
 
-def _forget(view: View, row: VolumeSet) -> str:
+def _forget(view: View, row: VolumeGroup) -> str:
     volumes = " ".join(sorted(row.volumes))
     return f"meshswarm volume forget {volumes} --node {name_of(view, row.owner)}"
 

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from meshswarm.model.backup import PLAN, Backup, Part
 from meshswarm.model.node import Node
 from meshswarm.model.service import ServiceSpec
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.store.view import View
 
 ARCHIVING_MS = 60_000
@@ -17,7 +17,7 @@ def streamed(specs: Iterable[ServiceSpec]) -> list[ServiceSpec]:
     return [spec for spec in specs if spec.standby is not None and spec.standby.streams]
 
 
-def why_no_sets(node: Node, *, streams: bool) -> str:
+def why_no_groups(node: Node, *, streams: bool) -> str:
     """Return why the node cannot keep sets of this kind; "" if it can."""
     pool = node.description.volume_pool
     if pool is None:
@@ -28,12 +28,12 @@ def why_no_sets(node: Node, *, streams: bool) -> str:
 
 def can_keep(node: Node, specs: Iterable[ServiceSpec]) -> bool:
     """Return whether the node can keep the kind of volume group that these services ask for."""
-    return not why_no_sets(node, streams=bool(streamed(specs)))
+    return not why_no_groups(node, streams=bool(streamed(specs)))
 
 
 def has_pool(node: Node) -> bool:
     """Return whether the node can keep any kind of volume group."""
-    return node.description.keeps_sets or not why_no_sets(node, streams=True)
+    return node.description.keeps_volume_groups or not why_no_groups(node, streams=True)
 
 
 def is_archiving(view: View) -> bool:
@@ -42,7 +42,7 @@ def is_archiving(view: View) -> bool:
     return plan is not None and plan.is_enabled and not plan.is_held
 
 
-def archived_by_ms(view: View, row: VolumeSet) -> int:
+def archived_by_ms(view: View, row: VolumeGroup) -> int:
     """Return until when a move waits for the archive; 0 if it need not wait.
 
     A new copy may lack the WAL from before its start. As the primary, it could never archive that.
@@ -53,7 +53,7 @@ def archived_by_ms(view: View, row: VolumeSet) -> int:
     return sync.since_ms + ARCHIVING_MS if archive.until_ms < sync.since_ms else 0
 
 
-def newest_base(view: View, row: VolumeSet) -> tuple[Backup, Part] | None:
+def newest_base(view: View, row: VolumeGroup) -> tuple[Backup, Part] | None:
     """Return the newest backup from which the volume group's archive leads to its present data."""
     for backup in sorted(view.backups.values(), key=lambda one: one.order, reverse=True):
         for part in backup.parts:

@@ -7,7 +7,7 @@ from meshswarm.ids import NodeId
 from meshswarm.model.databases import program_of
 from meshswarm.model.host_data import is_within, path_of
 from meshswarm.model.service import TaskSpec
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import Task, TaskState
 from meshswarm.model.volume import MountKind
 from meshswarm.model.volume_transfer import (
@@ -115,7 +115,7 @@ def specs_moving_to(view: View, node_id: NodeId) -> list[TaskSpec]:
     return moved + specs_standing_by(view, node_id)
 
 
-def is_being_restored(view: View, row: VolumeSet) -> bool:
+def is_being_restored(view: View, row: VolumeGroup) -> bool:
     """Return whether a backup is being put in place of a volume of the group."""
     return any(transfer_using(view, row.owner, name) for name in row.names)
 

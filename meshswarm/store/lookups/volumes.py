@@ -15,7 +15,7 @@ from meshswarm.model.node import NodeState
 from meshswarm.model.service import Service, ServiceSpec, TaskSpec
 from meshswarm.model.task import Task
 from meshswarm.model.volume import OF_COMPOSE, HeldVolumes, LostNode
-from meshswarm.store.lookups.standby import set_of, sets_by_volume
+from meshswarm.store.lookups.standby import groups_by_volume, volume_group_of
 from meshswarm.store.view import View
 
 RESTORED = "restored"
@@ -65,7 +65,7 @@ def kept_for(view: View, task: Task) -> tuple[str, ...]:
 def running_spec(view: View, task: Task) -> TaskSpec:
     """Return the spec by which the task runs: its revision's, with the `stop_after` it may need."""
     spec = view.spec_of(task).task
-    if spec.mounts and (row := set_of(view, task)) is not None:
+    if spec.mounts and (row := volume_group_of(view, task)) is not None:
         lease_s = row.policy.lease_s
         return evolve(spec, stop_after_s=min(lease_s, spec.stop_after_s or lease_s))
     service = view.services.get(task.service_id) if spec.mounts else None
@@ -124,7 +124,7 @@ def retains_unnamed(view: View, held: HeldVolumes) -> bool:
 
     It does for a database, and for a service that a takeover may take along.
     """
-    if not sets_by_volume(view).keys().isdisjoint(places_of(held)):
+    if not groups_by_volume(view).keys().isdisjoint(places_of(held)):
         return True
     if (service := view.service_named(held.service)) is None:
         return False

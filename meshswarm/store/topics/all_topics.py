@@ -20,7 +20,7 @@ from meshswarm.store.topics.owners import RecordOwners
 from meshswarm.store.topics.pools import PoolCommand
 from meshswarm.store.topics.registries import RegistryCommand
 from meshswarm.store.topics.stack_revisions import StackRevisionCommand
-from meshswarm.store.topics.standby import VolumeSetCommand
+from meshswarm.store.topics.standby import VolumeGroupCommand
 from meshswarm.store.topics.vitals import JudgeRollout, Observe
 from meshswarm.store.topics.volume_transfers import TransferCommand
 from meshswarm.store.topics.volumes import VolumeCommand
@@ -44,7 +44,7 @@ TopicCommand = (
     | PoolCommand
     | RegistryCommand
     | StackRevisionCommand
-    | VolumeSetCommand
+    | VolumeGroupCommand
     | TransferCommand
     | VolumeCommand
     | Observe

@@ -4,14 +4,16 @@ from collections.abc import Mapping
 
 from attrs import Factory, frozen
 
+from meshswarm.formats.codec import stored_as
 from meshswarm.ids import NodeId
 from meshswarm.model.standby import Archive, Change, CopyState, StandbyPolicy, Switch, TakeoverKind
 
 # --- users --------------------------------------------------------------------------------------
 
 
+@stored_as("MoveSet")
 @frozen(kw_only=True)
-class MoveSet:
+class MoveVolumeGroup:
     """Move a volume group to a node without loss. Without a node, cancel the move."""
 
     id: str
@@ -26,16 +28,18 @@ class AcceptLoss:
     takeover: int
 
 
+@stored_as("SeizeSet")
 @frozen(kw_only=True)
-class SeizeSet:
+class SeizeVolumeGroup:
     """Fence an unhealthy primary's tasks, and let a standby take over, however old its copy is."""
 
     id: str
     epoch: int
 
 
+@stored_as("ReturnSet")
 @frozen(kw_only=True)
-class ReturnSet:
+class ReturnVolumeGroup:
     """Return to the data of this epoch on its former primary. The present data is retained."""
 
     id: str
@@ -74,8 +78,9 @@ class RestoreSnapshot:
 # --- controllers --------------------------------------------------------------------------------
 
 
+@stored_as("ShapeSet")
 @frozen(kw_only=True)
-class ShapeSet:
+class ShapeVolumeGroup:
     """Create a volume group on `node_id`, or change its volumes, services or policy."""
 
     id: str
@@ -271,10 +276,16 @@ class ReportArchive:
     archive: Archive
 
 
-UserSetCommand = (
-    MoveSet | AcceptLoss | KeepSnapshot | DropSnapshot | RestoreSnapshot | SeizeSet | ReturnSet
+UserGroupCommand = (
+    MoveVolumeGroup
+    | AcceptLoss
+    | KeepSnapshot
+    | DropSnapshot
+    | RestoreSnapshot
+    | SeizeVolumeGroup
+    | ReturnVolumeGroup
 )
-SetReport = (
+GroupReport = (
     ReportOwner
     | ReportStandby
     | ReportStartCheck
@@ -285,10 +296,10 @@ SetReport = (
     | ReportServer
     | ReportArchive
 )
-VolumeSetCommand = (
-    UserSetCommand
-    | SetReport
-    | ShapeSet
+VolumeGroupCommand = (
+    UserGroupCommand
+    | GroupReport
+    | ShapeVolumeGroup
     | SetStandbys
     | GuideStream
     | DoubtStreams

@@ -15,7 +15,7 @@ from meshswarm.errors import Invalid, MeshswarmError, Unavailable
 from meshswarm.features.images.holders import Holders
 from meshswarm.model.image import Blob, Manifest
 from meshswarm.model.node import NodeState
-from meshswarm.model.standby import Standby, VolumeSet
+from meshswarm.model.standby import Standby, VolumeGroup
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.store.lookups.images import image_named
 from meshswarm.store.persistent_map import Map
@@ -163,7 +163,7 @@ async def test_a_build_prefers_a_node_without_data_and_then_one_with_a_copy(
     volume = HeldVolumes(service="db", slot="1", node_id=f"id{busy}", names=("data",))
     owner, standby = (busy, free) if held == "primary" else ("c", busy)
     standbys = (Standby(node_id=f"id{standby}"),)
-    group = VolumeSet(id="g", names=("data",), owner=f"id{owner}", standbys=standbys)
+    group = VolumeGroup(id="g", names=("data",), owner=f"id{owner}", standbys=standbys)
     if held == "volume":
         cluster.view = evolve(cluster.view, held_volumes=Map({volume.key: volume}))
     else:

@@ -1,4 +1,4 @@
-"""`standby: auto` gives all data of a stack one set, and a later deploy keeps that choice."""
+"""`standby: auto` gives all data of a stack one group, and a later deploy keeps that choice."""
 
 import pytest
 
@@ -16,7 +16,7 @@ from meshswarm.store.commands import PutService, PutStack, RemoveStack
 from meshswarm.store.topics.cluster_defaults import SetDefaults
 from tests.control.standby.test_findings import describe
 from tests.control.standby.test_joins import World
-from tests.support.set_world import A, B, C
+from tests.support.standby_world import A, B, C
 
 AUTO = "x-meshswarm: {standby: auto}"
 DB = "image: postgres:17, volumes: ['rows:/var/lib/postgresql/data']"
@@ -58,9 +58,9 @@ def new_cluster():
     return shop
 
 
-def test_one_line_makes_one_set_that_takes_over_together():
+def test_one_line_makes_one_volume_group_that_takes_over_together():
     shop = Shop().up(db=DB, web=WEB, cache=CACHE)
-    assert (ALL_THREE, True) == (shop.sets(), shop.survives_together())
+    assert (ALL_THREE, True) == (shop.groups(), shop.survives_together())
 
 
 def test_services_without_data_still_spread():
@@ -79,7 +79,7 @@ def test_postgres_that_cannot_stream_gets_snapshots():
 
 def test_a_key_on_a_service_overrides_the_line():
     shop = Shop().up(db=keyed(DB, "postgres"), web=keyed(WEB, 2), cache=CACHE)
-    assert {("shop_rows",), ("shop_cache", "shop_files")} == shop.sets()
+    assert {("shop_rows",), ("shop_cache", "shop_files")} == shop.groups()
     assert 2 == shop.of("shop_cache").policy.copies
 
 
@@ -88,7 +88,7 @@ def test_a_later_release_never_changes_the_kind():
     assert {"db": "postgres", "web": "true"} == streaming.kinds()
     assert {"db": "true"} == Shop().up(db=DB, web=WEB).up(db=DB).kinds()
     streaming.up(db=keyed(DB, "true"), web=WEB)
-    assert {("shop_files", "shop_rows")} == streaming.sets()
+    assert {("shop_files", "shop_rows")} == streaming.groups()
 
 
 def test_the_same_file_again_changes_nothing():
@@ -100,15 +100,15 @@ def test_the_same_file_again_changes_nothing():
 
 def test_the_line_gathers_plain_volumes_from_three_nodes():
     shop = Shop().up("", db=DB, web=WEB, cache=CACHE)
-    assert (set(), 3) == (shop.sets(), len(set(shop.running().values())))
+    assert (set(), 3) == (shop.groups(), len(set(shop.running().values())))
     shop.up(db=DB, web=WEB, cache=CACHE)
-    assert (ALL_THREE, True) == (shop.sets(), shop.survives_together())
+    assert (ALL_THREE, True) == (shop.groups(), shop.survives_together())
 
 
 def test_the_line_replaces_the_keys_of_each_service():
     shop = Shop().up("", db=keyed(DB, "postgres"), web=keyed(WEB, "true"), cache=CACHE)
     shop.up(db=DB, web=WEB, cache=CACHE)
-    assert (ALL_THREE, True) == (shop.sets(), shop.survives_together())
+    assert (ALL_THREE, True) == (shop.groups(), shop.survives_together())
 
 
 def test_removing_the_line_ends_the_standby_with_a_warning():
@@ -129,22 +129,22 @@ def test_removing_the_line_ends_the_standby_with_a_warning():
 )
 def test_what_cannot_be_protected_runs_as_before_and_is_named(web, why):
     shop = Shop().up(db=DB, web=web, cache=CACHE)
-    assert {("shop_cache", "shop_rows")} == shop.sets()
+    assert {("shop_cache", "shop_rows")} == shop.groups()
     assert (True, True) == (shop.has_told("shop_web gets no standby"), shop.has_told(why))
     assert "shop_web.1" in shop.running()
 
 
-def test_services_that_cannot_share_a_node_get_a_set_each():
+def test_services_that_cannot_share_a_node_get_a_volume_group_each():
     db = f"{DB}, deploy: {{placement: {{constraints: [node.hostname != a]}}}}"
     apart = "x-meshswarm: {placement: {anti_affinity: [db]}}"
     shop = Shop().up(db=db, web=f"{WEB}, {apart}")
-    assert ({("shop_rows",), ("shop_files",)}, True) == (shop.sets(), shop.has_told("one moment"))
+    assert ({("shop_rows",), ("shop_files",)}, True) == (shop.groups(), shop.has_told("one moment"))
 
 
-def test_services_that_fit_no_node_together_get_a_set_each():
+def test_services_that_fit_no_node_together_get_a_volume_group_each():
     large = "deploy: {resources: {reservations: {memory: 5g}}}"
     shop = Shop().up(db=f"{DB}, {large}", web=f"{WEB}, {large}")
-    assert (2, 2, True) == (len(shop.sets()), len(shop.running()), shop.has_told("capacity"))
+    assert (2, 2, True) == (len(shop.groups()), len(shop.running()), shop.has_told("capacity"))
 
 
 def test_a_change_that_would_end_what_the_file_asks_for_is_refused():
@@ -154,14 +154,14 @@ def test_a_change_that_would_end_what_the_file_asks_for_is_refused():
 
 
 def test_the_default_protects_a_new_stack_unless_its_file_refuses():
-    assert {("shop_files", "shop_rows")} == new_cluster().up("", db=DB, web=WEB).sets()
-    assert set() == new_cluster().up("x-meshswarm: {standby: false}", db=DB, web=WEB).sets()
+    assert {("shop_files", "shop_rows")} == new_cluster().up("", db=DB, web=WEB).groups()
+    assert set() == new_cluster().up("x-meshswarm: {standby: false}", db=DB, web=WEB).groups()
 
 
 def test_the_default_changes_no_stack_that_exists():
     shop = Shop().up("", db=DB, web=WEB)
     shop.do(SetDefaults(standby=True))
-    assert set() == shop.up("", db=DB, web=WEB).sets()
+    assert set() == shop.up("", db=DB, web=WEB).groups()
 
 
 def test_a_run_before_the_first_deploy_leaves_the_stack_new():
@@ -169,17 +169,17 @@ def test_a_run_before_the_first_deploy_leaves_the_stack_new():
     request = PipeRequest(kind=PipeKind.RUN, argv=("migrate",))
     shop.do(PutService(spec=one_off_spec(shop.view, web, request)))
     assert "true" == shop.up("", db=DB, web=WEB).kinds()["db"]
-    assert {("shop_files", "shop_rows")} == shop.sets()
+    assert {("shop_files", "shop_rows")} == shop.groups()
 
 
-def test_services_that_are_deployed_one_by_one_get_one_set():
+def test_services_that_are_deployed_one_by_one_get_one_volume_group():
     shop = new_cluster()
     for name in ("shop_db", "shop_web", "shop_cache"):
         whole = protected(shop.view, project("", db=DB, web=WEB, cache=CACHE), ignore)
         part = narrowed(shop.view, whole, {name})
         shop.do(PutStack(spec=checked_stack(shop.view, part, USUAL, ignore)))
         shop.wait(300_000)
-    assert (ALL_THREE, True) == (shop.sets(), shop.survives_together())
+    assert (ALL_THREE, True) == (shop.groups(), shop.survives_together())
 
 
 def test_a_plan_shows_the_line_in_a_few_words():
@@ -203,19 +203,19 @@ def test_only_the_file_ends_a_standby_of_the_default(change):
     with pytest.raises(Conflict) as refused:
         shop.up("", db=DB, web=f"{WEB}, {change}")
     assert "standby: false" in str((refused.value.details, refused.value.hint))
-    assert {("shop_files", "shop_rows")} == shop.sets()
+    assert {("shop_files", "shop_rows")} == shop.groups()
     shop.up("", db=DB, web=keyed(f"{WEB}, {change}", "false"))
-    assert {("shop_rows",)} == shop.sets()
+    assert {("shop_rows",)} == shop.groups()
 
 
 def test_the_default_refuses_no_first_deploy():
     shop = new_cluster().up("", db=DB, web=f"{WEB}, network_mode: host")
-    assert ({("shop_rows",)}, 2) == (shop.sets(), len(shop.running()))
+    assert ({("shop_rows",)}, 2) == (shop.groups(), len(shop.running()))
     bare = new_cluster()
     for node in (A, B, C):
         describe(bare, node, volume_pool=PoolFacts(obstacle="no btrfs"))
     bare.up("", web=WEB, cache=CACHE)
-    assert (set(), 2, True) == (bare.sets(), len(bare.running()), bare.has_told("no btrfs"))
+    assert (set(), 2, True) == (bare.groups(), len(bare.running()), bare.has_told("no btrfs"))
 
 
 def without_engines(shop):
@@ -226,7 +226,7 @@ def without_engines(shop):
 
 def test_the_default_ends_no_standby_while_no_node_can_keep_it():
     shop = without_engines(new_cluster().up("", db=DB, web=WEB)).up("", db=DB, web=WEB)
-    assert {("shop_files", "shop_rows")} == shop.sets()
+    assert {("shop_files", "shop_rows")} == shop.groups()
     shop.do(RemoveStack(name="shop"))
     with pytest.raises(Conflict, match="no node can run"):
         shop.up("", db=DB, web=WEB)

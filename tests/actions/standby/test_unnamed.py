@@ -33,11 +33,11 @@ from meshswarm.store.commands import (
 )
 from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.topics.stack_revisions import RollBackStack
-from meshswarm.store.topics.standby import MoveSet
+from meshswarm.store.topics.standby import MoveVolumeGroup
 from meshswarm.store.topics.volumes import BindPaths, ForgetVolumes
 from meshswarm.store.view import Table
 from tests.actions.standby.test_protection import AUTO, WEB, Shop, keyed, project
-from tests.support.set_world import A, B, C
+from tests.support.standby_world import A, B, C
 
 MARIA, ROWS = "image: mariadb", "shop_db_var-lib-mysql_1"
 LOGGING = "image: mariadb, volumes: ['cache:/logs']"
@@ -107,10 +107,10 @@ def test_names_differ_for_each_path():
 @pytest.mark.parametrize(("top", "db"), [(AUTO, MARIA), ("", keyed(MARIA, "true"))])
 def test_the_volume_of_an_image_takes_over(top, db):
     shop = Images().up(top, db=db)
-    assert ({(ROWS,)}, {}, True) == (shop.sets(), shop.codes(), shop.survives_together())
+    assert ({(ROWS,)}, {}, True) == (shop.groups(), shop.codes(), shop.survives_together())
 
 
-def test_unnamed_volumes_and_folders_of_the_project_join_the_set(tmp_path):
+def test_unnamed_volumes_and_folders_of_the_project_join_the_volume_group(tmp_path):
     (tmp_path / "uploads").mkdir()
     file = tmp_path / "compose.yaml"
     file.write_text(f"{AUTO}\nservices: {{web: {{image: web, volumes: [/data, './uploads:/up']}}}}")
@@ -129,7 +129,7 @@ def test_a_service_without_a_standby_keeps_its_unnamed_volumes(top, db):
 
 def test_each_replica_has_its_own():
     shop = Images().up("", db=keyed(f"{MARIA}, deploy: {{replicas: 2}}", "true"))
-    assert {(ROWS,), ("shop_db_var-lib-mysql_2",)} == shop.sets()
+    assert {(ROWS,), ("shop_db_var-lib-mysql_2",)} == shop.groups()
 
 
 def test_a_protected_service_can_be_scaled():
@@ -148,7 +148,7 @@ def test_the_first_task_with_the_name_runs_where_the_unnamed_data_is(web, db, fi
     assert 2 == len(set(before.values()))
     shop.up(db=db, **{web: first})
     assert before["shop_db.1"] == shop.first_place(ROWS)
-    assert (1, {}, True) == (len(shop.sets()), shop.codes(), shop.survives_together())
+    assert (1, {}, True) == (len(shop.groups()), shop.codes(), shop.survives_together())
 
 
 @pytest.mark.parametrize("node", [A, B, C])
@@ -190,7 +190,7 @@ def test_a_rollback_of_the_stack_keeps_the_name():
     shop = Images()
     shop.up("", db=MARIA).up(db=MARIA).do(RollBackStack(name="shop", to=1))
     shop.wait(300_000)
-    assert ([GIVEN], set(), 1) == (shop.sources(), shop.sets() - {()}, len(shop.running()))
+    assert ([GIVEN], set(), 1) == (shop.sources(), shop.groups() - {()}, len(shop.running()))
 
 
 @pytest.mark.parametrize("db", [MARIA, keyed(MARIA, "false"), f"{MARIA}, deploy: {{replicas: 2}}"])
@@ -215,7 +215,7 @@ def test_a_stack_is_not_gathered_without_its_unnamed_volumes():
     shop.up(known={}, db=LOGGING, web=keyed(WEB, "true"))
     assert (before, True) == (shop.running(), shop.has_told("one moment"))
     shop.up(db=LOGGING, web=keyed(WEB, "true"))
-    assert (before["shop_db.1"], 1) == (shop.first_place(ROWS), len(shop.sets()))
+    assert (before["shop_db.1"], 1) == (shop.first_place(ROWS), len(shop.groups()))
 
 
 @pytest.mark.parametrize("top", [AUTO, ""])
@@ -272,7 +272,7 @@ def test_the_former_primary_retains_unnamed_volumes(is_planned):
     place = ((shop.view.service_ids["shop_db"], 1),)
     assert (["unnamed_volumes"], place) == ([*shop.codes()], shop.retained_on("a"))
     if is_planned:
-        shop.do(MoveSet(id=shop.row.id, node_id=B.id))
+        shop.do(MoveVolumeGroup(id=shop.row.id, node_id=B.id))
         shop.wait(120_000)
     else:
         assert shop.survives_together()
@@ -283,7 +283,7 @@ def test_the_former_primary_retains_unnamed_volumes(is_planned):
     assert ({}, None) == (shop.codes(), shop.retained_on("a"))
 
 
-def test_the_former_primary_retains_those_of_a_service_that_follows_the_set():
+def test_the_former_primary_retains_those_of_a_service_that_follows_the_volume_group():
     follower = f"{MARIA}, x-meshswarm: {{placement: {{affinity: [web]}}}}"
     shop = Images().up("", web=keyed(WEB, "true"), db=follower)
     shop.kill(A)

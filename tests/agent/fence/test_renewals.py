@@ -24,9 +24,9 @@ LEASED = spec(stop_after_s=10.0, stop_grace_period_s=5.0)
 NFS = Mount(kind=MountKind.VOLUME, source="v", target="/v", driver_options={"type": "nfs"})
 
 
-def running(volume_set: str = "", runs: TaskSpec = LEASED) -> TaskRecord:
+def running(volume_group: str = "", runs: TaskSpec = LEASED) -> TaskRecord:
     toy = Toy()
-    toy.tell(full(evolve(assignment(runs=runs), volume_set=volume_set)))
+    toy.tell(full(evolve(assignment(runs=runs), volume_group=volume_group)))
     toy.settle()
     return toy.records[T1]
 
@@ -96,7 +96,7 @@ def test_the_deadline_is_one_lease_after_the_last_renewal() -> None:
 
 
 @pytest.mark.parametrize(
-    ("volume_set", "mount", "grace_s"),
+    ("volume_group", "mount", "grace_s"),
     [
         ("s", NFS, 0),
         ("s", Mount(kind=MountKind.BIND, source="/mnt/nfs", target="/v"), 0),
@@ -106,10 +106,10 @@ def test_the_deadline_is_one_lease_after_the_last_renewal() -> None:
         ("", NFS, 5),
     ],
 )
-def test_a_task_of_a_set_that_writes_to_shared_storage_is_killed_at_its_deadline(
-    volume_set: str, mount: Mount, grace_s: float
+def test_a_task_of_a_volume_group_that_writes_to_shared_storage_is_killed_at_its_deadline(
+    volume_group: str, mount: Mount, grace_s: float
 ) -> None:
-    task = leased_of(running(volume_set, evolve(LEASED, mounts=(mount,))), 0)
+    task = leased_of(running(volume_group, evolve(LEASED, mounts=(mount,))), 0)
     assert task is not None
     assert grace_s == task.grace_s
 
@@ -178,7 +178,7 @@ async def test_a_start_that_the_fence_has_killed_is_no_failure_of_the_task(is_cu
     assert is_cut != isinstance(await runner.perform(record, Start()), Failure)
 
 
-async def test_without_a_kernel_fence_a_task_warns_and_one_of_a_volume_set_waits() -> None:
+async def test_without_a_kernel_fence_a_task_warns_and_one_of_a_volume_group_waits() -> None:
     notes = Notes(running())
     notes.why_not = "its node does not run as root"
     await notes.renewals.renew()
@@ -188,7 +188,7 @@ async def test_without_a_kernel_fence_a_task_warns_and_one_of_a_volume_set_waits
     assert notes.renewals.why_wait(running("s1")).endswith(notes.why_not)
 
 
-async def test_without_a_watchdog_only_a_task_of_a_volume_set_does_not_start() -> None:
+async def test_without_a_watchdog_only_a_task_of_a_volume_group_does_not_start() -> None:
     notes = Notes(running())
     notes.is_broken = True
     await notes.renewals.before_start(running())

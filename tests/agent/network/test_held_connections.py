@@ -24,7 +24,7 @@ async def test_a_pass_may_take_longer_than_the_wait_for_the_other_nodes(monkeypa
     task = mock.Mock(id="task", service_id="db", desired=DesiredState.SHUTDOWN)
 
     async with asyncio.TaskGroup() as tasks:
-        draining = tasks.create_task(node.drain(mock.Mock(task=task, volume_set="set")))
+        draining = tasks.create_task(node.drain(mock.Mock(task=task, volume_group="set")))
         await asyncio.wait([draining], timeout=0.1)
         assert not draining.done()
         node._outlook = outlook(Standing.LEAVING, "db")

@@ -28,8 +28,8 @@ from tests.support.dev import dev_cluster, process_service
 from tests.support.following import source_spec
 from tests.support.git_world import GitWorld
 from tests.support.http_api import free_address, login_path
-from tests.support.set_world import A, SetWorld
 from tests.support.stage import staged
+from tests.support.standby_world import A, StandbyWorld
 
 MARKUP = '<img src=x id=taken>"<!--/part-->'
 ADMIN, VIEWER = Access(), Access(role=AccessRole.VIEW)
@@ -38,7 +38,7 @@ OTHER_STACK = Access(role=AccessRole.DEPLOY, stacks=("blog",))
 
 def shop() -> View:
     """Return a volume with a standby and a backup, a secret, and a stack with two revisions."""
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     for number, names in enumerate((["shop_web"], ["shop_web", "shop_api"]), start=1):
         task = {"image": f"shop:{number}", "environment": {"KEY": f"hunter{number}"}}
         login = f"middlewares.m.basicauth.users=ada:hunter{number}"
@@ -150,7 +150,7 @@ def test_a_stack_whose_first_commit_was_refused_has_a_page_and_is_on_the_overvie
 def test_a_volume_names_its_copies_its_backup_and_a_lost_node():
     (row,) = sections(shop(), "volumes")["Volumes"].rows
     assert str(row).endswith(" a db b (in sync)  ago, 812 B")
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.kill(A)
     world.wait(60_000)
     (row,) = sections(world.view, "volumes")["Volumes"].rows

@@ -10,7 +10,7 @@ from meshswarm.actions.waiting.slots import Goal, SlotProgress, progress
 from meshswarm.cli.terminal.progress import drawn
 from meshswarm.model.node import Availability
 from meshswarm.store.commands import UpdateNode
-from tests.support.set_world import A, SetWorld
+from tests.support.standby_world import A, StandbyWorld
 
 
 def slots(service: str, *states: str) -> list[SlotProgress]:
@@ -156,7 +156,7 @@ def test_a_replica_that_has_moved_is_not_called_gone():
 
 
 def test_a_database_that_a_drain_stops_at_once_is_not_called_gone():
-    world, lines = SetWorld.with_db(), Lines(most=20)
+    world, lines = StandbyWorld.with_db(), Lines(most=20)
     world.propose(UpdateNode(node_id=A.id, availability=Availability.DRAIN))
     world.control()
     lines.after(progress(world.view, Goal(empty=frozenset([A.id]))))

@@ -1,4 +1,4 @@
-"""A cluster in memory with the real controllers, whose agents keep volume sets at once."""
+"""A cluster in memory with the real controllers, whose agents keep volume groups at once."""
 
 import asyncio
 import json
@@ -24,7 +24,7 @@ from meshswarm.model.standby import CopyState, PoolFacts, snapshot_name
 from meshswarm.model.task import DesiredState, TaskState, TaskStatus
 from meshswarm.store.apply import apply_command
 from meshswarm.store.commands import Batch, ReportTasks, TaskReport
-from meshswarm.store.lookups.standby import set_of
+from meshswarm.store.lookups.standby import volume_group_of
 from meshswarm.store.topics.standby import ReportDropped, ReportOwner, ReportStandby
 from meshswarm.store.view import Table, View
 from tests.support.fake_cluster import SINCE_MS, FakeClient, cluster_of
@@ -77,13 +77,13 @@ class Cluster(FakeClient):
             self.view = self._second(self.view)
 
     @property
-    def set(self):
+    def group(self):
         (row,) = self.view.volume_sets.values()
         return row
 
     @property
     def owner(self):
-        return self.view.nodes[self.set.owner].name
+        return self.view.nodes[self.group.owner].name
 
     # --- the client ---------------------------------------------------------------------------
 
@@ -123,7 +123,7 @@ class Cluster(FakeClient):
         self.view = apply_command(evolve(self.view, index=Index(self.view.index + 1)), command).view
 
     def _supervise(self, task):
-        row, spec = set_of(self.view, task), self.view.spec_of(task).task
+        row, spec = volume_group_of(self.view, task), self.view.spec_of(task).task
         state = TaskState.RUNNING
         if task.desired > DesiredState.RUNNING:
             state = TaskState.SHUTDOWN

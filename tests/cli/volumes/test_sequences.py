@@ -123,10 +123,10 @@ def test_a_pause_by_hand_does_not_fail_a_later_deploy(cluster):
 def test_data_rolls_back_after_a_release_has_added_a_volume(guarded):
     assert 0 == guarded.deploy(db=DB.replace("'data:/data'", "'data:/data', 'more:/m'"))
     guarded.settle()
-    epoch = guarded.set.epoch
+    epoch = guarded.group.epoch
     assert 0 == guarded.run("stack rollback t --with-data --yes"), guarded.err
     assert "t_more came later, and will be empty" in guarded.err
-    assert (epoch + 1, {"t_db": "n1"}) == (guarded.set.epoch, running(guarded))
+    assert (epoch + 1, {"t_db": "n1"}) == (guarded.group.epoch, running(guarded))
 
 
 def test_a_volume_is_listed_once_after_its_service_is_renamed(cluster):
@@ -270,7 +270,9 @@ def test_why_says_whether_a_lost_volume_would_start_empty(cluster, source):
 def test_after_down_a_takeover_is_planned_although_the_standby_makes_no_offer(guarded, monkeypatch):
     """A standby offers nothing while it hears the deputy of a stopped node."""
     lose_the_node_after_down(guarded)
-    row = evolve(guarded.set, standbys=tuple(evolve(x, offer=None) for x in guarded.set.standbys))
+    row = evolve(
+        guarded.group, standbys=tuple(evolve(x, offer=None) for x in guarded.group.standbys)
+    )
     guarded.view = evolve(guarded.view, volume_sets=guarded.view.volume_sets.set(row.id, row))
 
     async def statuses(*_):

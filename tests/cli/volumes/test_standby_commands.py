@@ -53,14 +53,14 @@ def test_the_name_of_a_slot_leads_to_its_volumes(guarded, command):
     assert "name one of its volumes: t_data" in guarded.err
 
 
-def test_a_set_of_several_volumes_is_singular_in_sentences(cluster):
+def test_a_volume_group_of_several_volumes_is_singular_in_sentences(cluster):
     assert 0 == cluster.deploy(db=DB, side="image: 's:1', volumes: ['data:/a', 'more:/b']")
     assert CONFLICT == cluster.run("volume takeover t_more")
     assert "t_data (with t_more) is on n1" in cluster.err
 
 
 @pytest.mark.parametrize("target", ["n2", "n3"])
-def test_a_set_moves_to_its_standby_or_to_another_node(guarded, target):
+def test_a_volume_group_moves_to_its_standby_or_to_another_node(guarded, target):
     effects = guarded.rows(f"volume move t_data --to {target}")
     assert [{"name": "t_data", "effect": "moved"}] == effects
     assert target == guarded.owner
@@ -108,9 +108,9 @@ def test_snapshots_are_created_restored_and_removed(guarded):
     name = created["name"]
     assert (name, "import", True) == (row["name"], row["message"], row["taken"])
     assert 0 != guarded.run(f"volume snapshot restore t_data {name}")
-    assert 1 == guarded.set.epoch
+    assert 1 == guarded.group.epoch
     assert "restored" == guarded.rows(f"volume snapshot restore t_data {name} -y")[0]["effect"]
-    assert (TakeoverKind.RESTORE, name) == (guarded.set.last_switch.kind, guarded.set.base)
+    assert (TakeoverKind.RESTORE, name) == (guarded.group.last_switch.kind, guarded.group.base)
     assert ("t_db", "db:1", 2) == guarded.started[-1]
     assert 0 == guarded.run(f"volume snapshot rm t_data {name}")
     assert [] == guarded.rows("volume snapshot ls")
@@ -123,14 +123,14 @@ def test_people_get_one_name_for_a_snapshot_and_can_restore_and_remove_by_it(gua
     assert name.startswith("snapshot-")
     assert 0 == guarded.run(f"volume snapshot restore t_data {name} -y")
     assert 0 == guarded.run(f"volume snapshot rm t_data {name}")
-    assert () == guarded.set.kept
+    assert () == guarded.group.kept
 
 
 def test_a_restore_that_is_given_up_is_an_error(guarded):
     name = guarded.rows("volume snapshot create t_data")[0]["name"]
 
     def give_up(_):
-        guarded.apply(CancelTakeover(id=guarded.set.id, takeover=1, message="it stalled"))
+        guarded.apply(CancelTakeover(id=guarded.group.id, takeover=1, message="it stalled"))
         return guarded.view
 
     guarded.on_change = give_up
@@ -139,7 +139,7 @@ def test_a_restore_that_is_given_up_is_an_error(guarded):
 
 
 def test_data_that_is_kept_aside_is_saved_only_as_a_whole_and_removed(cluster):
-    aside = Aside(id="s.1.5", set_id="s", epoch=1, volumes=("t_data",), at_ms=5)
+    aside = Aside(id="s.1.5", group_id="s", epoch=1, volumes=("t_data",), at_ms=5)
     pieces = [Chunk(None, (b"ta",)), Chunk(None, (b"r",))]
     cluster.asides, cluster.down = {"n2": (aside, pieces)}, {"n3"}
     assert [("s.1.5", "n2")] == [(r["name"], r["node"]) for r in cluster.rows("volume aside ls")]
@@ -172,7 +172,7 @@ def test_forget_gives_a_whole_copy_up_only_with_force(guarded):
 
 
 @pytest.mark.parametrize("is_removed", [False, True])
-def test_a_drain_waits_for_the_set_even_without_its_stack(guarded, is_removed):
+def test_a_drain_waits_for_the_volume_group_even_without_its_stack(guarded, is_removed):
     assert not is_removed or 0 == guarded.run("stack rm t")
     assert 0 == guarded.run("node drain n1"), guarded.err
     assert "n2" == guarded.owner
@@ -185,7 +185,7 @@ def test_a_drain_ends_if_no_standby_can_take_over(guarded):
     assert "meshswarm node activate n2" in guarded.err
 
 
-def test_a_node_with_a_set_or_its_last_copy_is_not_removed(guarded):
+def test_a_node_with_a_volume_group_or_its_last_copy_is_not_removed(guarded):
     assert 0 == guarded.run("stack rm t")
     assert "standby copy" in kept_nodes.why_node_stays(guarded.view, "idn2")
     lose_owner_beyond_max_loss(guarded)

@@ -66,14 +66,14 @@ def test_a_standby_that_could_not_take_over_is_refused(cluster, services, said):
     assert not cluster.view.services
 
 
-def test_replicas_with_their_own_volumes_get_their_own_sets(cluster):
+def test_replicas_with_their_own_volumes_get_their_own_volume_groups(cluster):
     volumes = "data: {name: 'data-{{.Task.Slot}}'}"
     assert 0 == cluster.deploy(volumes=volumes, db=f"{DB}, deploy: {{replicas: 2}}"), cluster.err
     assert {("data-1",), ("data-2",)} == {one.names for one in cluster.view.volume_sets.values()}
 
 
 def test_the_limits_are_refused(cluster, monkeypatch):
-    monkeypatch.setattr(checks, "MAX_SETS", 1)
+    monkeypatch.setattr(checks, "MAX_VOLUME_GROUPS", 1)
     assert CONFLICT == cluster.deploy(db=DB, two=DB.replace("data:", "more:"))
     assert "more than 1 volume groups" in cluster.err
     monkeypatch.setattr(checks, "MAX_VOLUMES", 1)
@@ -112,13 +112,13 @@ NEAR = TWO.replace("{volumes:", "{placement: {affinity: [db]}, volumes:")
 
 
 @pytest.mark.parametrize("services", [{"two": TWO, "web": BOTH}, {"two": NEAR}])
-def test_one_deploy_joins_the_sets_of_two_nodes_and_waits_for_that(cluster, services):
+def test_one_deploy_joins_the_volume_groups_of_two_nodes_and_waits_for_that(cluster, services):
     assert 0 == cluster.deploy(db=DB, two=TWO)
     assert 2 == len({row.owner for row in cluster.view.volume_sets.values()})
     assert 0 == cluster.deploy(db=DB, **services), cluster.err
     assert re.search(r"t_\w+ joins t_\w+ on n\d: t_\w+ will be restarted once", cluster.err)
     assert "no node can take them over until their common copy is in sync" in cluster.err
-    assert ("t_data", "t_more") == cluster.set.names
+    assert ("t_data", "t_more") == cluster.group.names
     assert 2 + len(services) == len(cluster.started)
     assert CONFLICT == cluster.run("stack rollback t --with-data --yes")
     assert "changed its volume group after revision 1, and would be empty" in cluster.err
@@ -142,7 +142,7 @@ def test_a_join_that_would_leave_unnamed_volumes_behind_is_refused(cluster):
     assert "t_more would move without the unnamed volumes of t_two.1" in cluster.err
 
 
-def test_a_set_that_follows_another_does_not_move_alone(cluster):
+def test_a_volume_group_that_follows_another_does_not_move_alone(cluster):
     assert 0 == cluster.deploy(db=DB, two=TWO)
     for volume in ("t_data", "t_more"):
         assert 0 == cluster.run(f"volume snapshot create {volume}")
@@ -177,7 +177,7 @@ def test_a_running_set_is_not_scaled_but_can_be_deployed_without_its_nodes(guard
     assert 0 == guarded.deploy(db=DB), guarded.err
 
 
-def test_a_set_needs_only_one_node_that_can_keep_it(cluster):
+def test_a_volume_group_needs_only_one_node_that_can_keep_it(cluster):
     pinned = f"{DB}, deploy: {{placement: {{constraints: [node.hostname==n1]}}}}"
     assert 0 == cluster.deploy(db=pinned), cluster.err
     assert [()] == [one.standbys for one in cluster.view.volume_sets.values()]
@@ -225,11 +225,11 @@ def test_the_keys_survive_config_updates_and_rollbacks(cluster):
 
 def test_only_a_deploy_that_starts_other_tasks_takes_a_snapshot_first(guarded):
     assert 0 == guarded.deploy(db=DB)
-    assert () == guarded.set.kept
+    assert () == guarded.group.kept
     guarded.proposed.clear()
     assert 0 == guarded.deploy(db=DB, migrate="image: app, command: [finish], restart: 'no'")
     assert [KeepSnapshot, PutStack] == [type(one) for one in guarded.proposed]
-    assert [("t", 1, True)] == [(k.stack, k.stack_revision, k.is_taken) for k in guarded.set.kept]
+    assert [("t", 1, True)] == [(k.stack, k.stack_revision, k.is_taken) for k in guarded.group.kept]
 
 
 def test_a_snapshot_of_code_that_was_changed_by_hand_belongs_to_no_revision(guarded):
@@ -243,7 +243,7 @@ def test_without_a_snapshot_a_deploy_is_refused_and_an_update_warns(guarded, mon
     guarded.takes_snapshots = False
     assert CONFLICT == guarded.deploy(db=NEW_DB)
     assert "--no-snapshot" in guarded.err
-    assert ("db:1", ()) == (guarded.view.find_service("t_db").spec.task.image, guarded.set.kept)
+    assert ("db:1", ()) == (guarded.view.find_service("t_db").spec.task.image, guarded.group.kept)
     assert 0 == guarded.deploy("deploy --no-snapshot", db=NEW_DB)
     assert 0 == guarded.run("service update t_db --env-add A=1")
     assert "warning: t_data gets no snapshot" in guarded.err
@@ -294,11 +294,11 @@ def test_after_a_rollback_the_data_returns_to_the_moment_before_the_failed_relea
         assert 0 == cluster.run("stack rollback t"), cluster.err
     else:
         assert cluster.err.endswith("meshswarm rollback -p t --with-data")
-    newest = cluster.set.kept[-1]
+    newest = cluster.group.kept[-1]
 
     assert 0 == cluster.run("rollback -p t --with-data --yes"), cluster.err
 
-    assert {cluster.set.id: newest.name} == cluster.proposed[-1].snapshots
+    assert {cluster.group.id: newest.name} == cluster.proposed[-1].snapshots
     assert "app:2" == cluster.view.find_service("t_web").spec.task.image
 
 
@@ -336,7 +336,7 @@ def test_a_rollback_does_not_take_the_data_of_a_removed_stack_of_the_same_name(g
 
 
 def test_a_rollback_of_one_stack_cannot_restore_the_data_of_another(guarded):
-    command = RollBackStack(name="other", to=1, snapshots={guarded.set.id: "kept-1-1"})
+    command = RollBackStack(name="other", to=1, snapshots={guarded.group.id: "kept-1-1"})
     with pytest.raises(Denied, match="t_data belongs to stack t"):
         check_command(
             command, "ci", Access(role=AccessRole.DEPLOY, stacks=("other",)), guarded.view

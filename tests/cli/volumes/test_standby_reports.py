@@ -22,7 +22,7 @@ def test_simulate_says_what_the_present_lag_would_lose(guarded):
     assert f"{loss}; the service is back after about" in " ".join(guarded.out.split())
 
 
-def test_events_of_a_service_include_those_of_its_set(guarded):
+def test_events_of_a_service_include_those_of_its_volume_group(guarded):
     guarded.down = {"n1"}
     guarded.settle()
     assert 0 == guarded.run("service events t_db --since 9000d"), guarded.err
@@ -53,7 +53,7 @@ def test_metrics_and_the_dashboard_have_the_lag_of_a_node_that_answers(guarded):
 def test_commands_say_that_no_standby_could_start_the_service(guarded):
     for node in ("idn3", "idn2"):
         obstacle = "t_db: there is no /etc/site.conf"
-        guarded.apply(ReportStartCheck(id=guarded.set.id, node_id=node, obstacle=obstacle))
+        guarded.apply(ReportStartCheck(id=guarded.group.id, node_id=node, obstacle=obstacle))
     started, cause = list(guarded.started), "n2 cannot start t_db: there is no /etc/site.conf"
 
     def said(line):
@@ -69,4 +69,4 @@ def test_commands_say_that_no_standby_could_start_the_service(guarded):
     assert "is back" not in guarded.out
     assert 0 != said("volume move t_data --to n2")
     assert 0 != said("node drain n1")
-    assert ("n1", 0, started) == (guarded.owner, guarded.set.takeovers, guarded.started)
+    assert ("n1", 0, started) == (guarded.owner, guarded.group.takeovers, guarded.started)

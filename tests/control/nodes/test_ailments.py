@@ -15,7 +15,7 @@ from meshswarm.model.task import TaskState
 from meshswarm.network.link_health import LinkHealth
 from meshswarm.reports.why import why
 from tests.support.builders import service_spec
-from tests.support.set_world import A, B, C, SetWorld, pooled, symptoms_report
+from tests.support.standby_world import A, B, C, StandbyWorld, pooled, symptoms_report
 
 WIRE = Wire(address="192.0.2.1", pool="10.200.0.0/16")
 
@@ -52,7 +52,7 @@ def test_only_the_word_of_most_others_makes_a_link_sick(reports, verdicts):
 
 
 def with_web(**fields):
-    world = SetWorld()
+    world = StandbyWorld()
     world.deploy(service_spec("web", replicas=3, **fields))
     world.wait(60_000)
     return world
@@ -75,7 +75,7 @@ def test_tasks_leave_once_and_do_not_move_back():
     assert ["sick", "well"] == [one.event for one in world.view.nodes[A.id].events]
 
 
-def test_a_sick_pool_moves_no_task_without_a_set():
+def test_a_sick_pool_moves_no_task_without_a_volume_group():
     world = with_web()
     world.sicken(A, AilmentKind.BROKEN_POOL)
     world.wait(30_000)
@@ -106,7 +106,7 @@ def test_a_task_that_fits_only_a_sick_node_is_restarted_there():
 
 
 def test_only_a_bad_link_costs_the_leadership():
-    world = SetWorld()
+    world = StandbyWorld()
     world.sicken(A, AilmentKind.LINK)
     world.sicken(B, AilmentKind.ENGINE)
     assert [[C.id], [], []] == [better_leaders(world.view, one.id) for one in (A, B, C)]
@@ -137,7 +137,7 @@ def without_engines(*others):
     """Return a world of plain processes, in which a and then these nodes report a dead engine."""
     only = (RuntimeKind.PROCESS,)
     nodes = [pooled(x, runtimes=only) if x in ("a", *others) else pooled(x) for x in "abc"]
-    world = SetWorld(*nodes)
+    world = StandbyWorld(*nodes)
     world.deploy(service_spec("web", replicas=3, runtime=RuntimeKind.PROCESS))
     tasks = world.running()
     for one in nodes:

@@ -15,7 +15,7 @@ from tests.actions.hosts.test_whole_clusters import Cluster
 from tests.control.nodes.test_ailments import loses, wired
 from tests.forecast.test_verdicts import judged, with_db
 from tests.support.builders import node, service_spec, view
-from tests.support.set_world import A, B, SetWorld
+from tests.support.standby_world import A, B, StandbyWorld
 
 FIRST, SECOND = (evolve(one, role=NodeRole.MANAGER) for one in (A, B))
 PLAIN = node("z", role=NodeRole.MANAGER)
@@ -45,7 +45,7 @@ def test_a_leader_with_a_bad_link_does_not_choose_the_witness():
 
 
 def test_a_global_service_has_no_slot_on_the_witness():
-    world = SetWorld(FIRST, SECOND, WITNESS)
+    world = StandbyWorld(FIRST, SECOND, WITNESS)
     world.deploy(service_spec("agent", mode=Mode.GLOBAL))
     assert [FIRST.id, SECOND.id] == sorted(one.node_id for one in world.view.tasks.values())
     assert ["all is well", "3 of 3 nodes ready (z is a witness), 1 service"] == summary(

@@ -11,7 +11,7 @@ from meshswarm.model.task import Health, TaskState
 from meshswarm.store.commands import UpdateNode
 from tests.control.standby.test_findings import said
 from tests.support.builders import service_spec
-from tests.support.set_world import A, B, SetWorld, stateful
+from tests.support.standby_world import A, B, StandbyWorld, stateful
 
 PLAIN = service_spec("db")
 CONTAINER = service_spec("db", runtime=RuntimeKind.DOCKER, image="db", priority=1)
@@ -34,7 +34,7 @@ def reserving(spec, gibibytes):
 
 def _held_up(*specs):
     """Return a world in which the last of these services has a release that fits nowhere."""
-    world = SetWorld(A, B)
+    world = StandbyWorld(A, B)
     world.deploy(*(reserving(one, 1) for one in specs))
     world.deploy(reserving(specs[-1], 9))
     assert ["a: 1"] * len(specs) == _serving(world)
@@ -98,7 +98,7 @@ def test_a_task_stays_on_its_silent_node_if_neither_version_finds_another():
 
 
 def test_the_release_goes_on_once_there_is_room():
-    world, other = SetWorld(A), reserving(service_spec("other"), 6)
+    world, other = StandbyWorld(A), reserving(service_spec("other"), 6)
     world.deploy(reserving(WITH_VOLUME, 1), other)
     world.deploy(reserving(WITH_VOLUME, 4))
     _report(world, TaskState.FAILED)
@@ -107,7 +107,7 @@ def test_the_release_goes_on_once_there_is_room():
 
 
 def test_a_broken_slot_gets_a_new_version_for_which_others_make_way():
-    world, spec = SetWorld(A), evolve(PLAIN, priority=1)
+    world, spec = StandbyWorld(A), evolve(PLAIN, priority=1)
     world.deploy(reserving(spec, 2), reserving(service_spec("other"), 6))
     _report(world, TaskState.RUNNING, health=Health.NOT_READY)
     world.deploy(reserving(spec, 7))
@@ -115,7 +115,7 @@ def test_a_broken_slot_gets_a_new_version_for_which_others_make_way():
 
 
 def test_a_crashed_task_still_goes_where_the_new_version_of_its_follower_fits():
-    world, pause = SetWorld(A, B), UpdateNode(node_id=B.id, availability=Availability.PAUSE)
+    world, pause = StandbyWorld(A, B), UpdateNode(node_id=B.id, availability=Availability.PAUSE)
     world.do(pause)
     other = service_spec("other", priority=1)
     world.deploy(reserving(CONTAINER, 1), reserving(EXPORTER, 1), reserving(other, 4))

@@ -12,7 +12,7 @@ from meshswarm.model.service import Mode
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase
 from meshswarm.reports.why import why
 from meshswarm.store.lookups.volume_transfers import unfinished
-from meshswarm.store.topics.standby import MoveSet
+from meshswarm.store.topics.standby import MoveVolumeGroup
 from meshswarm.store.topics.volume_transfers import (
     BeginTransfer,
     CancelTransfer,
@@ -22,7 +22,7 @@ from meshswarm.store.topics.volume_transfers import (
 from tests.control.standby.test_priorities import _after
 from tests.control.standby.test_room_holds import EagerWorld, _app, _database, _only_on, _two_nodes
 from tests.control.standby.test_ways_out import _SlowCopies, _vip
-from tests.support.set_world import A, B, SetWorld
+from tests.support.standby_world import A, B, StandbyWorld
 
 TO_START = "has less than 5 GiB of memory unreserved because db claims it to start there"
 TO_MOVE = "has less than 5 GiB of memory unreserved because db claims it for its move"
@@ -98,9 +98,9 @@ def test_a_preempted_database_claims_its_standby_until_the_copy_is_complete(kind
 
 @pytest.mark.parametrize("kind", ["replicated", "global"])
 def test_a_database_returns_to_its_owner_if_the_target_of_its_move_is_lost(kind):
-    world = _two_nodes([_database("db", 5)], [], SetWorld)
+    world = _two_nodes([_database("db", 5)], [], StandbyWorld)
     world.deploy(rival(A, kind))
-    world.do(MoveSet(id=world.row.id, node_id=B.id))
+    world.do(MoveVolumeGroup(id=world.row.id, node_id=B.id))
     assert {} == world.running()
     assert TO_START in why_rival_waits(world)
     world.kill(B)

@@ -17,13 +17,13 @@ from meshswarm.reports.explain.ways_out import ways_out
 from meshswarm.reports.problems.codes import Code
 from meshswarm.reports.problems.problem import MAX_SENTENCE
 from meshswarm.reports.problems.standby import findings
-from meshswarm.store.set_assignments import set_assignments_of
+from meshswarm.store.group_assignments import group_assignments_of
 from meshswarm.store.topics.standby import ReportLastWrite, ReportServer
 from tests.control.standby.test_findings import describe
 from tests.control.standby.test_sick_owners import COPIED_MS, after_a_power_cut, crash, summary
 from tests.control.standby.test_streams import STREAMS, naming
 from tests.features.backup.test_decisions import World
-from tests.support.set_world import A, B, C, SetWorld, stateful
+from tests.support.standby_world import A, B, C, StandbyWorld, stateful
 
 BACK = "meshswarm volume takeover data --back"
 
@@ -57,7 +57,7 @@ def test_a_figure_that_release_0_5_has_corrected_is_not_believed(lost_ms):
 
 def just_taken_over():
     """Return a world in which b has taken PostgreSQL over from a, and no new copy gets ready."""
-    world = SetWorld.with_db(STREAMS)
+    world = StandbyWorld.with_db(STREAMS)
     world.do(naming(world, B))
     world.slow |= {A.id, C.id}
     world.kill(A)
@@ -73,7 +73,9 @@ def lose_successor(world):
 
 
 def spare(world, node=A):
-    return [epoch for one in set_assignments_of(world.view, node.id) for epoch in one.spare_epochs]
+    return [
+        epoch for one in group_assignments_of(world.view, node.id) for epoch in one.spare_epochs
+    ]
 
 
 def test_old_data_is_spare_only_while_the_present_data_is_safe():
@@ -164,7 +166,7 @@ def test_why_has_one_list_of_ways_out_even_if_a_backup_is_among_them():
 
 @pytest.mark.parametrize("named", ["shop_data", "shop_data_1"])
 def test_messages_name_a_group_after_a_volume_that_the_user_has_named(named):
-    world = SetWorld()
+    world = StandbyWorld()
     world.deploy(stateful("shop_app", "shop_app_scratch_1", named))
     world.slow |= {A.id, C.id}
     world.kill(A)
@@ -191,7 +193,7 @@ def test_a_refused_failback_says_what_is_in_the_way():
     def refusal():
         return _no_way_back(world.view, world.row).message
 
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     assert "no node was lost" in refusal()
     world = just_taken_over()
     assert "is on a, which is down" in refusal()

@@ -13,18 +13,18 @@ from meshswarm.reports.explain.ways_out import ways_out
 from meshswarm.store.topics.standby import (
     AcceptLoss,
     KeepSnapshot,
-    MoveSet,
+    MoveVolumeGroup,
     ReportFenced,
     RestoreSnapshot,
 )
 from tests.control.standby.test_streams import STREAMS, naming
-from tests.support.set_world import TWO_COPIES, A, B, C, SetWorld, standby_report
+from tests.support.standby_world import TWO_COPIES, A, B, C, StandbyWorld, standby_report
 
 TAKEOVER = "meshswarm volume takeover data"
 
 
 def after_a_takeover(slow=()):
-    world = SetWorld.with_db(TWO_COPIES)
+    world = StandbyWorld.with_db(TWO_COPIES)
     world.slow.update(slow)
     world.kill(A)
     world.wait(15_000)
@@ -34,21 +34,21 @@ def after_a_takeover(slow=()):
 
 
 def after_a_move(world=None):
-    world = world or SetWorld.with_db()
-    world.do(MoveSet(id=world.row.id, node_id=B.id))
+    world = world or StandbyWorld.with_db()
+    world.do(MoveVolumeGroup(id=world.row.id, node_id=B.id))
     world.take_last_snapshot()
     world.offer(B)
     return world, B, A
 
 
 def after_a_move_of_postgres():
-    world = SetWorld.with_db(STREAMS)
+    world = StandbyWorld.with_db(STREAMS)
     world.do(naming(world, B))
     return after_a_move(world)
 
 
 def after_a_return_to_a_snapshot():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.do(KeepSnapshot(id=world.row.id))
     world.do(RestoreSnapshot(id=world.row.id, name=world.row.kept[0].name))
     return world, A, B
@@ -113,7 +113,7 @@ def test_nothing_is_given_up_if_the_new_primary_never_began():
 
 
 def after_the_restore_of_a_backup(**changes):
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.wait(60_000)
     restore = VolumeTransfer(
         id="t",

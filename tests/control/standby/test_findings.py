@@ -1,4 +1,4 @@
-"""`why`, events, alerts, `doctor` and metrics tell the same story about a volume set."""
+"""`why`, events, alerts, `doctor` and metrics tell the same story about a volume group."""
 
 import math
 
@@ -13,16 +13,24 @@ from meshswarm.model.alert import AlertChange, AlertKind
 from meshswarm.model.standby import CopyState, PoolFacts
 from meshswarm.model.standby_messages import CopyStatus
 from meshswarm.reports.event_history import changes, concerns, past
-from meshswarm.reports.explain import standby as sets
+from meshswarm.reports.explain import standby as standby
 from meshswarm.reports.explain.standby_losses import LOSS_ALERT_MS, LOSS_TOLD_MS
 from meshswarm.reports.problems.standby import CATCH_UP_MS, HELP
 from meshswarm.reports.why import why
 from meshswarm.store.persistent_map import Map
-from meshswarm.store.topics.standby import AcceptLoss, MoveSet
+from meshswarm.store.topics.standby import AcceptLoss, MoveVolumeGroup
 from tests.api.test_metrics import has, scraped
 from tests.support.builders import only
 from tests.support.doctor_checks import check_standbys
-from tests.support.set_world import A, B, SetWorld, owner_report, pooled, standby_report, stateful
+from tests.support.standby_world import (
+    A,
+    B,
+    StandbyWorld,
+    owner_report,
+    pooled,
+    standby_report,
+    stateful,
+)
 
 
 def said(world):
@@ -39,7 +47,7 @@ def alerts(world):
 
 
 def doctor(world, **facts):
-    view = only(world.view, frozenset(sets.TABLES))
+    view = only(world.view, frozenset(standby.TABLES))
     known = ClusterFacts(answers=(), client_version="", view=view, now_ms=world.now_ms, **facts)
     return [(one.level.value, one.what, one.hint) for one in check_standbys(known)]
 
@@ -49,7 +57,7 @@ def events(before, world):
 
 
 def lost(*others):
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     for node in (A, *others):
         world.kill(node)
     world.wait(15_000)
@@ -57,7 +65,7 @@ def lost(*others):
 
 
 def pair():
-    world = SetWorld(A, B)
+    world = StandbyWorld(A, B)
     world.deploy(stateful("db", "data"))
     return world
 
@@ -69,7 +77,7 @@ def describe(world, node, **facts):
 
 
 def test_a_whole_copy_is_named_with_its_lag_and_is_no_trouble():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     assert ("1 of 1 tasks of db run and are healthy", {}) == (said(world), alerts(world))
     copies = {(world.row.id, B.id): CopyStatus(lag_ms=1_500)}
     assert [("ok", "data is on a; standby: b in sync, lag 1.5 s", "")] == doctor(
@@ -80,7 +88,7 @@ def test_a_whole_copy_is_named_with_its_lag_and_is_no_trouble():
 
 
 def test_why_says_what_a_takeover_waits_for_and_not_the_times_of_stop_after():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     before = world.view
     world.kill(A)
     world.wait(3_000)
@@ -127,7 +135,7 @@ def test_an_old_copy_waits_for_a_person_who_is_not_told_to_give_data_up(age_ms, 
 
 
 def test_a_takeover_whose_copy_is_down_too_waits():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     for node in (B, A):
         world.kill(node)
         world.wait(15_000)
@@ -155,7 +163,7 @@ def test_a_reboot_is_no_missing_standby_but_a_long_absence_is():
 
 
 def test_a_first_copy_is_an_alert_only_from_an_obstacle_until_it_is_whole():
-    world = SetWorld(A, B)
+    world = StandbyWorld(A, B)
     world.slow.add(B.id)
     world.deploy(stateful("db", "data"))
     world.now_ms += 3_600_000
@@ -185,22 +193,22 @@ def test_a_copy_may_be_behind_for_a_minute():
 def test_a_move_says_its_steps_and_its_failure():
     world = pair()
     before = world.view
-    world.do(MoveSet(id=world.row.id, node_id=B.id))
+    world.do(MoveVolumeGroup(id=world.row.id, node_id=B.id))
     assert "data moves from a to b once b has the last writes" in said(world)
     assert ["move begun"] == list(events(before, world))
     before = world.view
     world.wait(200_000)
     assert ["move failed"] == list(events(before, world))
     assert "since its move failed: it did not end within" in said(world)
-    world.do(MoveSet(id=world.row.id, node_id=B.id))
+    world.do(MoveVolumeGroup(id=world.row.id, node_id=B.id))
     world.take_last_snapshot()
     world.offer(B)
     assert "b has taken data over from a, without loss" == events(before, world)["moved"]
     assert {} == alerts(world)
 
 
-def test_volumes_that_cannot_form_a_set_lack_their_standby():
-    world = SetWorld(pooled("a", "the kernel has no btrfs"))
+def test_volumes_that_cannot_form_a_volume_group_lack_their_standby():
+    world = StandbyWorld(pooled("a", "the kernel has no btrfs"))
     world.deploy(stateful("db", "data"))
     text = "data cannot get a standby: a has no volume pool (the kernel has no btrfs)"
     assert text in said(world)
@@ -242,7 +250,7 @@ def test_the_alert_of_a_lost_node_names_a_takeover_without_loss(lost_ms):
 
 
 def test_a_node_with_a_standby_copy_is_not_said_to_lack_the_volume():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     db = world.view.find_service("db")
     without_tasks = evolve(world.view, tasks=Map(), tasks_by_service=Map(), tasks_by_node=Map())
     [slot] = why(without_tasks, db, world.now_ms).slots

@@ -1,4 +1,4 @@
-"""Services that must share a node take over together, and their sets become one."""
+"""Services that must share a node take over together, and their volume groups become one."""
 
 from functools import partial
 
@@ -14,14 +14,22 @@ from meshswarm.model.standby import Change, CopyState, StandbyPolicy, TakeoverKi
 from meshswarm.model.task import TaskState
 from meshswarm.reports.problems.standby import findings
 from meshswarm.store.commands import RestartService
-from meshswarm.store.lookups.standby import sets_by_volume
-from meshswarm.store.topics.standby import KeepSnapshot, MoveSet, ReportSync
-from tests.support.set_world import A, B, C, SetWorld, owner_report, standby_report, stateful
+from meshswarm.store.lookups.standby import groups_by_volume
+from meshswarm.store.topics.standby import KeepSnapshot, MoveVolumeGroup, ReportSync
+from tests.support.standby_world import (
+    A,
+    B,
+    C,
+    StandbyWorld,
+    owner_report,
+    standby_report,
+    stateful,
+)
 
 STREAM = StandbyPolicy(streams=True)
 DB, APP = stateful("db", "rows"), stateful("app", "files")
 ON_DB = Dependency(service="db")
-ONE_SET = {("files", "rows")}
+ONE_GROUP = {("files", "rows")}
 
 
 def needing(spec, *names):
@@ -29,7 +37,7 @@ def needing(spec, *names):
     return evolve(spec, task=evolve(spec.task, placement=placement))
 
 
-class World(SetWorld):
+class World(StandbyWorld):
     """The agents also carry takeovers out, and all starts of tasks are on record."""
 
     def __init__(self, *specs):
@@ -65,16 +73,16 @@ class World(SetWorld):
         return [*super()._reports(), *(one for one in found if one.node_id not in silent)]
 
     def of(self, volume):
-        return sets_by_volume(self.view)[volume]
+        return groups_by_volume(self.view)[volume]
 
     def put(self, **nodes):
         for volume, node in nodes.items():
             if self.of(volume).owner != node.id:
-                self.do(MoveSet(id=self.of(volume).id, node_id=node.id))
+                self.do(MoveVolumeGroup(id=self.of(volume).id, node_id=node.id))
                 self.wait(60_000)
         return self
 
-    def sets(self):
+    def groups(self):
         return {row.names for row in self.view.volume_sets.values()}
 
     def started_by(self, change):
@@ -103,25 +111,25 @@ JOINS = {
 
 
 @pytest.mark.parametrize("way", JOINS)
-def test_new_services_get_one_set(way):
+def test_new_services_get_one_volume_group(way):
     world = World(DB, *JOINS[way][0])
-    assert (ONE_SET, True) == (world.sets(), world.survives_together())
+    assert (ONE_GROUP, True) == (world.groups(), world.survives_together())
 
 
 @pytest.mark.parametrize("node", [A, C], ids=["one node", "two nodes"])
 @pytest.mark.parametrize("way", JOINS)
-def test_two_sets_become_one_with_one_restart(way, node):
+def test_two_volume_groups_become_one_with_one_restart(way, node):
     world = World(DB, APP).put(rows=A, files=node)
     started = world.started_by(lambda: world.deploy(*JOINS[way][0]))
     assert (1, True) == (started.count("app"), started.count("db") <= (way != "affinity"))
-    assert (ONE_SET, "", True) == (world.sets(), world.said(), world.survives_together())
+    assert (ONE_GROUP, "", True) == (world.groups(), world.said(), world.survives_together())
 
 
-def test_a_service_without_data_joins_the_sets_of_the_services_that_it_needs():
+def test_a_service_without_data_joins_the_volume_groups_of_the_services_that_it_needs():
     world = World(DB, APP).put(rows=A, files=C)
     web = needing(stateful("web", standby=None), "app", "db")
     assert 2 == len(world.started_by(lambda: world.deploy(web)))
-    assert (ONE_SET, 3, True) == (world.sets(), len(world.running()), world.survives_together())
+    assert (ONE_GROUP, 3, True) == (world.groups(), len(world.running()), world.survives_together())
 
 
 def test_a_takeover_takes_the_target_of_an_affinity_along():
@@ -143,7 +151,7 @@ def test_the_leading_set_does_not_count_twice_on_its_node():
     most = Resources(memory_bytes=A.description.resources.memory_bytes * 2 // 3)
     world = World(stateful("db", "rows", reservations=most), APP).put(rows=A, files=C)
     assert ["app"] == world.started_by(lambda: world.deploy(needing(APP, "db")))
-    assert ONE_SET == world.sets()
+    assert ONE_GROUP == world.groups()
 
 
 def test_a_power_cut_during_the_release_starts_nothing_without_its_data():
@@ -154,7 +162,7 @@ def test_a_power_cut_during_the_release_starts_nothing_without_its_data():
     assert ["db"] == world.started_by(lambda: world.kill(A))
     world.slow = set()
     assert ["app"] == world.started_by(lambda: world.revive(A))
-    assert (ONE_SET, 1) == (world.sets(), len(set(world.running().values())))
+    assert (ONE_GROUP, 1) == (world.groups(), len(set(world.running().values())))
 
 
 def test_snapshots_that_users_took_are_never_deleted():
@@ -167,15 +175,15 @@ def test_snapshots_that_users_took_are_never_deleted():
     assert world.survives_together()
 
 
-def test_a_further_member_that_does_not_start_takes_no_volume_out_of_the_set():
+def test_a_further_member_that_does_not_start_takes_no_volume_out_of_the_volume_group():
     world = World(DB, needing(evolve(APP, standby=None), "db"))
     idle = needing(stateful("idle", "more", standby=None, replicas=0), "db")
     assert [] == world.started_by(lambda: world.deploy(idle))
-    assert {("files", "more", "rows")} == world.sets()
+    assert {("files", "more", "rows")} == world.groups()
 
 
 def _upgraded(monkeypatch, *specs):
-    """Return a world whose sets were formed without regard to affinities, as in release 0.5."""
+    """Return a world whose groups were formed without regard to affinities, as in release 0.5."""
     with monkeypatch.context() as old:
         old.setattr(wanted, "units_of", partial(units_of, by_affinity=False))
         world = World(*specs)
@@ -187,24 +195,26 @@ def _indifferent(view, row, nodes):
     return {node.id: () for node in nodes}
 
 
-def test_the_sets_of_an_earlier_release_take_over_together_without_a_restart(monkeypatch):
+def test_the_volume_groups_of_an_earlier_release_take_over_together_without_a_restart(monkeypatch):
     world = _upgraded(monkeypatch, DB, needing(APP, "db"))
     assert 2 == len({row.standbys[0].node_id for row in world.view.volume_sets.values()})
-    assert [] == world.started_by(lambda: world.do(MoveSet(id=world.of("rows").id, node_id=None)))
+    assert [] == world.started_by(
+        lambda: world.do(MoveVolumeGroup(id=world.of("rows").id, node_id=None))
+    )
     assert 1 == len({row.standbys[0].node_id for row in world.view.volume_sets.values()})
     assert "their next release or restart makes them one volume group" in world.said()
     assert world.survives_together()
 
 
-def test_a_restart_joins_the_sets_of_an_earlier_release(monkeypatch):
+def test_a_restart_joins_the_volume_groups_of_an_earlier_release(monkeypatch):
     world = _upgraded(monkeypatch, DB, needing(APP, "db"))
     restart = RestartService(service_id=world.view.service_ids["app"])
-    assert (["app"], ONE_SET) == (world.started_by(lambda: world.do(restart)), world.sets())
+    assert (["app"], ONE_GROUP) == (world.started_by(lambda: world.do(restart)), world.groups())
 
 
 def test_a_plain_volume_of_an_earlier_release_is_named_and_not_restarted(monkeypatch):
     world = _upgraded(monkeypatch, DB, needing(evolve(APP, standby=None), "db"))
-    assert [] == world.started_by(lambda: world.do(MoveSet(id=world.row.id, node_id=None)))
+    assert [] == world.started_by(lambda: world.do(MoveVolumeGroup(id=world.row.id, node_id=None)))
     assert "files cannot follow a takeover" in world.said()
 
 
@@ -218,7 +228,7 @@ def test_a_plain_volume_of_an_earlier_release_is_named_and_not_restarted(monkeyp
     ids=["files need postgres", "postgres needs files", "two postgres"],
 )
 @pytest.mark.parametrize("has_one_standby", [True, False])
-def test_postgres_keeps_its_set_and_ends_on_the_node_of_the_others(
+def test_postgres_keeps_its_volume_group_and_ends_on_the_node_of_the_others(
     monkeypatch, specs, has_one_standby
 ):
     if not has_one_standby:
@@ -226,4 +236,4 @@ def test_postgres_keeps_its_set_and_ends_on_the_node_of_the_others(
     world = World(*specs)
     standbys = {row.standbys[0].node_id for row in world.view.volume_sets.values()}
     assert has_one_standby == (len(standbys) == 1)
-    assert ({("files",), ("rows",)}, True) == (world.sets(), world.survives_together())
+    assert ({("files",), ("rows",)}, True) == (world.groups(), world.survives_together())

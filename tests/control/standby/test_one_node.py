@@ -1,4 +1,4 @@
-"""A set may have no copy yet, and that costs its service nothing."""
+"""A volume group may have no copy yet, and that costs its service nothing."""
 
 import pytest
 from attrs import evolve
@@ -14,7 +14,7 @@ from meshswarm.reports.problems.codes import ADVICE, WARNING, Code
 from meshswarm.reports.problems.listing import problems_in
 from meshswarm.store.commands import RegisterNode, UpdateNode
 from meshswarm.store.topics.nodes import AnnounceShutdown
-from tests.support.set_world import ONE_COPY, A, B, SetWorld, pooled, stateful
+from tests.support.standby_world import ONE_COPY, A, B, StandbyWorld, pooled, stateful
 
 STREAM = StandbyPolicy(streams=True)
 BARE = pooled("0", "it lacks btrfs")
@@ -25,7 +25,7 @@ both_kinds = pytest.mark.parametrize("policy", [ONE_COPY, STREAM], ids=["snapsho
 
 
 def world_of(*nodes, policy=ONE_COPY):
-    world = SetWorld(*nodes)
+    world = StandbyWorld(*nodes)
     world.deploy(stateful("db", "data", standby=policy))
     return world
 
@@ -85,7 +85,7 @@ def test_the_task_is_kept_while_its_node_is_silent(policy):
     assert (before, None) == ([task.id for task in live(world)], world.row.takeover)
 
 
-def test_sets_join_without_a_standby():
+def test_volume_groups_join_without_a_standby():
     world = world_of(A)
     world.deploy(stateful("web", "files"))
     world.deploy(stateful("web", "files", "data"))
@@ -94,7 +94,7 @@ def test_sets_join_without_a_standby():
     assert {"db.1": "a", "web.1": "a"} == world.running()
 
 
-def test_a_set_changes_its_kind_without_a_standby():
+def test_a_volume_group_changes_its_kind_without_a_standby():
     world = world_of(A)
     for policy in (STREAM, ONE_COPY):
         world.deploy(stateful("db", "data", standby=policy))
@@ -113,19 +113,19 @@ def test_a_set_changes_its_kind_without_a_standby():
     ids=["affinity", "shared volume", "affinity with a volume", "namespace"],
 )
 def test_new_services_start_on_the_node_that_can_keep_their_set(other):
-    world = SetWorld(BARE, A)
+    world = StandbyWorld(BARE, A)
     world.deploy(other, stateful("db", "data"))
     assert ({"app.1": "a", "db.1": "a"}, A.id) == (world.running(), world.row.owner)
 
 
 def test_a_service_whose_sidecar_has_the_standby_starts_there_too():
-    world = SetWorld(BARE, A)
+    world = StandbyWorld(BARE, A)
     sidecar = stateful("db", "data", network_service="app", depends_on=(Dependency(service="app"),))
     world.deploy(stateful("app", standby=None), sidecar)
     assert {"app.1": "a", "db.1": "a"} == world.running()
 
 
-def test_of_two_nodes_the_only_manager_gets_the_set_and_keeps_it_in_a_reboot():
+def test_of_two_nodes_the_only_manager_gets_the_volume_group_and_keeps_it_in_a_reboot():
     world = world_of(evolve(A, role=NodeRole.WORKER), B)
     assert ({"db.1": "b"}, "a") == (world.running(), world.standbys())
     world.do(AnnounceShutdown(node_id=B.id, incarnation=B.incarnation))

@@ -13,7 +13,7 @@ from meshswarm.model.stack import StackSpec
 from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.task import TaskState
 from meshswarm.store.commands import UpdateNode
-from meshswarm.store.topics.standby import MoveSet
+from meshswarm.store.topics.standby import MoveVolumeGroup
 from tests.control.rollouts.test_held_back import reserving
 from tests.control.standby.test_room import DRAIN
 from tests.control.standby.test_room_holds import (
@@ -25,7 +25,7 @@ from tests.control.standby.test_room_holds import (
     _only_on,
     _two_nodes,
 )
-from tests.support.set_world import A, B, stateful
+from tests.support.standby_world import A, B, stateful
 
 STANDBYS = pytest.mark.parametrize(
     "standby", [StandbyPolicy(), StandbyPolicy(streams=True)], ids=["files", "postgres"]
@@ -140,12 +140,12 @@ def _priorities(*specs):
     return {one.spec.name: priority_of(world.view, one) for one in world.view.services.values()}
 
 
-@pytest.mark.parametrize(("own", "of_set"), [(0, 10), (-1, 0)])
-def test_all_of_a_set_inherit_unless_its_database_is_dispensable(own, of_set):
+@pytest.mark.parametrize(("own", "of_group"), [(0, 10), (-1, 0)])
+def test_all_of_a_volume_group_inherit_unless_its_database_is_dispensable(own, of_group):
     worker = stateful("s_worker", "s_db", "s_media", standby=None, stack="s")
     thumbs = stateful("s_thumbs", "s_media", standby=None, stack="s")
     found = _priorities(_database("s_db", 1, stack="s", priority=own), worker, thumbs, _web(1))
-    assert {"s_db": own or 10, "s_worker": of_set, "s_thumbs": of_set, "s_web": 10} == found
+    assert {"s_db": own or 10, "s_worker": of_group, "s_thumbs": of_group, "s_web": 10} == found
 
 
 def test_the_same_template_for_a_volume_passes_no_priority_to_another_stack():
@@ -206,7 +206,7 @@ def test_a_database_keeps_its_old_room_until_its_move_has_ended(standby, priorit
     world = _two_nodes([_database("s_db", 5, stack="s", standby=standby)], [], _World)
     world.deploy(_web(5, constraints=_only_on(A), priority=priority))
     world.is_stuck = target != "works"
-    world.do(MoveSet(id=world.row.id, node_id=B.id))
+    world.do(MoveVolumeGroup(id=world.row.id, node_id=B.id))
     if target == "is lost":
         assert world.row.takeover.is_stopped
         world.kill(B)
@@ -219,7 +219,7 @@ def test_a_database_keeps_its_old_room_until_its_move_has_ended(standby, priorit
 def test_the_old_room_attracts_no_task_but_keeps_off_those_that_must_run_apart(is_apart):
     world = _two_nodes([_database("db", 2)], [_app(1, "x")], _World)
     world.is_stuck = True
-    world.do(MoveSet(id=world.row.id, node_id=B.id))
+    world.do(MoveVolumeGroup(id=world.row.id, node_id=B.id))
     rule = Affinity(service="db", is_apart=is_apart)
     world.deploy(_app(1, placement=Placement(affinities=(rule,))))
     assert "a" != world.running().get("app.1")

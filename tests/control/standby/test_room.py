@@ -1,4 +1,4 @@
-"""A set does not go to a node that has no room for its tasks."""
+"""A volume group does not go to a node that has no room for its tasks."""
 
 from unittest.mock import AsyncMock
 
@@ -23,18 +23,18 @@ from meshswarm.reports.explain.standby import copies_in_lines
 from meshswarm.reports.problems.listing import problems_in
 from meshswarm.reports.problems.standby import findings
 from meshswarm.store.commands import RegisterNode, UpdateNode
-from meshswarm.store.lookups.standby_prospects import sets_keeping
+from meshswarm.store.lookups.standby_prospects import groups_keeping
 from meshswarm.store.topics.nodes import AnnounceShutdown
-from meshswarm.store.topics.standby import AcceptLoss, MoveSet
+from meshswarm.store.topics.standby import AcceptLoss, MoveVolumeGroup
 from tests.control.standby.test_findings import said
 from tests.control.standby.test_streams import STREAMS, naming
 from tests.support.builders import service_spec
-from tests.support.set_world import (
+from tests.support.standby_world import (
     TWO_COPIES,
     A,
     B,
     C,
-    SetWorld,
+    StandbyWorld,
     standby_report,
     stateful,
     symptoms_report,
@@ -59,7 +59,7 @@ def _exporter(reservations):
 
 def _crowded(*full, specs=(), **needs):
     """Return a world in which `db` runs on a and has a copy on b, before these nodes fill up."""
-    world = SetWorld()
+    world = StandbyWorld()
     world.deploy(stateful("db", "data", **needs or {"reservations": HALF}), *specs)
     assert (A.id, "b") == (world.row.owner, world.standbys())
     world.deploy(*map(_filler, reversed(full)))
@@ -125,7 +125,7 @@ def test_tasks_are_not_stopped_for_a_standby_without_room(command):
     assert (None, "a") == (world.row.takeover, world.running().get("db.1"))
 
 
-def test_a_drain_says_what_keeps_the_set_and_goes_on_once_there_is_room():
+def test_a_drain_says_what_keeps_the_volume_group_and_goes_on_once_there_is_room():
     world = _crowded(B, C)
     world.do(DRAIN)
     stays = f"a has data, and its standby cannot start the tasks, since {LACKS}; see"
@@ -146,7 +146,7 @@ def test_a_move_to_a_node_without_room_is_refused():
 def test_a_move_is_given_up_if_a_more_important_task_takes_its_target():
     world = _crowded()
     world.slow = {C.id}
-    world.do(MoveSet(id=world.row.id, node_id=C.id))
+    world.do(MoveVolumeGroup(id=world.row.id, node_id=C.id))
     world.deploy(_filler(C))
     assert (C.id, {"db.1": "a"}) == (world.row.moves_to, world.running())
     world.deploy(_filler(C, priority=1))
@@ -154,7 +154,7 @@ def test_a_move_is_given_up_if_a_more_important_task_takes_its_target():
     assert "c has less than 4 GiB of memory unreserved" == world.row.failure
 
 
-def test_a_lost_owner_keeps_a_set_that_its_standby_cannot_run():
+def test_a_lost_owner_keeps_a_volume_group_that_its_standby_cannot_run():
     world = _crowded(B, C)
     _lose_owner(world)
     assert A.id == world.row.owner
@@ -174,7 +174,7 @@ def test_a_waiting_takeover_goes_on_once_there_is_room():
     assert "b" == world.running()["db.1"]
 
 
-async def test_a_user_may_take_a_set_over_to_a_node_without_room_and_is_warned():
+async def test_a_user_may_take_a_volume_group_over_to_a_node_without_room_and_is_warned():
     world = _crowded(B, C)
     _lose_owner(world)
     plan = await plan_takeover(AsyncMock(read=AsyncMock(return_value=world.view)), "data")
@@ -206,7 +206,7 @@ def test_a_shutdown_during_such_a_release_starts_the_old_version():
 @pytest.mark.parametrize("priority", [0, 1])
 @pytest.mark.parametrize("is_lost", [False, True])
 def test_other_tasks_of_the_owner_do_not_take_the_room_on_the_standby(is_lost, priority):
-    world = SetWorld()
+    world = StandbyWorld()
     world.deploy(_filler(C, replicas=0, priority=priority))
     world.deploy(stateful("db", "data", reservations=HALF))
     pauses = [UpdateNode(node_id=one.id, availability=Availability.PAUSE) for one in (B, C)]
@@ -238,7 +238,7 @@ def test_a_shutdown_saves_the_last_writes_even_without_room():
     assert (B.id, 0) == (world.row.owner, world.row.last_switch.lost_ms)
 
 
-def test_a_crash_on_a_drained_node_does_not_send_the_set_to_a_full_one():
+def test_a_crash_on_a_drained_node_does_not_send_the_volume_group_to_a_full_one():
     world = _crowded(B, C)
     world.do(DRAIN)
     (crashing,) = world.view.tasks_of(world.view.find_service("db").id)
@@ -255,9 +255,9 @@ def test_a_lost_set_is_taken_over_if_only_a_service_beside_the_database_does_not
     assert "service_down/worker" in {x.key for x in problems_in(world.view, world.now_ms)}
 
 
-def _with_two_sets():
-    """Return a world with two sets on a, of which only one fits on b."""
-    world = SetWorld(A, B)
+def _with_two_groups():
+    """Return a world with two volume groups on a, of which only one fits on b."""
+    world = StandbyWorld(A, B)
     world.do(UpdateNode(node_id=B.id, availability=Availability.PAUSE))
     world.deploy(*(stateful(name, f"{name}-data", reservations=HALF) for name in ("one", "two")))
     world.do(UpdateNode(node_id=B.id, availability=Availability.ACTIVE))
@@ -265,8 +265,8 @@ def _with_two_sets():
     return world
 
 
-def test_of_two_sets_only_as_many_leave_a_drained_node_as_fit_their_standby():
-    world = _with_two_sets()
+def test_of_two_volume_groups_only_as_many_leave_a_drained_node_as_fit_their_standby():
+    world = _with_two_groups()
     world.do(DRAIN)
     assert 1 == sum(row.takeover is not None for row in world.view.volume_sets.values())
 
@@ -279,13 +279,13 @@ def test_the_old_version_takes_over_if_the_owner_is_lost_while_it_fetches_a_larg
     assert "b" == world.running()["db.1"]
 
 
-def test_a_standby_with_room_for_only_one_of_two_sets_is_no_protection_for_the_other():
-    (warning,) = (one for one in _found(_with_two_sets()) if "three managers" not in one)
+def test_a_standby_with_room_for_only_one_of_two_volume_groups_is_no_protection_for_the_other():
+    (warning,) = (one for one in _found(_with_two_groups()) if "three managers" not in one)
     assert f"fit on no standby, since {LACKS} after a takeover of" in warning
 
 
-def test_two_sets_that_do_not_fit_one_standby_get_different_ones():
-    world = _with_two_sets()
+def test_two_volume_groups_that_do_not_fit_one_standby_get_different_ones():
+    world = _with_two_groups()
     same = {key: getattr(C, key) for key in ("name", "role", "address", "labels", "description")}
     world.do(RegisterNode(node_id=C.id, incarnation=1, **same))
     standbys = [one.node_id for row in world.view.volume_sets.values() for one in row.standbys]
@@ -308,8 +308,8 @@ def test_status_names_a_release_that_fits_nowhere():
     assert "the new version cannot start: its volume data is on a, which" in trouble
 
 
-def test_a_rollback_with_data_needs_room_for_all_sets_of_the_node():
-    world = _with_two_sets()
+def test_a_rollback_with_data_needs_room_for_all_volume_groups_of_the_node():
+    world = _with_two_groups()
 
     def check(*amounts):
         pairs = zip(("one", "two"), amounts, strict=True)
@@ -322,7 +322,7 @@ def test_a_rollback_with_data_needs_room_for_all_sets_of_the_node():
         check(MOST, HALF)
 
 
-def test_a_set_without_room_returns_to_its_node_after_a_reboot():
+def test_a_volume_group_without_room_returns_to_its_node_after_a_reboot():
     world = _crowded(B, C)
     _shut_owner_down(world)
     world.kill(A)
@@ -337,7 +337,7 @@ def test_a_set_without_room_returns_to_its_node_after_a_reboot():
 
 
 def test_the_newest_copy_goes_on_from_a_full_standby_to_one_with_room():
-    world = SetWorld()
+    world = StandbyWorld()
     world.deploy(stateful("db", "data", standby=TWO_COPIES, reservations=HALF))
     world.deploy(_filler(B))
     _lose_owner(world)
@@ -375,15 +375,15 @@ def test_a_more_important_task_leaves_the_target_alone_if_it_fits_elsewhere():
     assert {"db.1": "b", "app.1": "c"} == world.running()
 
 
-def test_a_set_that_has_made_way_moves_to_its_standby():
+def test_a_volume_group_that_has_made_way_moves_to_its_standby():
     world = _crowded()
     world.deploy(_filler(A, priority=1))
     _hand_over(world, B)
     assert {"db.1": "b", "on-a.1": "a"} == world.running()
 
 
-def test_of_two_lost_sets_the_one_without_room_waits_for_its_node():
-    world = _with_two_sets()
+def test_of_two_lost_volume_groups_the_one_without_room_waits_for_its_node():
+    world = _with_two_groups()
     world.kill(A)
     world.wait(15_000)
     for row in world.view.volume_sets.values():
@@ -437,5 +437,5 @@ def test_room_is_not_said_to_suffice_for_a_copy_that_is_too_old():
 def test_the_refused_removal_of_an_owner_promises_no_takeover_without_room():
     world = _crowded(B, C)
     _lose_owner(world)
-    (reason,) = sets_keeping(world.view, A.id)
+    (reason,) = groups_keeping(world.view, A.id)
     assert reason.text.endswith("takes over, provided that it has capacity for the tasks")

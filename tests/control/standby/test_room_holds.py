@@ -15,21 +15,34 @@ from meshswarm.model.standby import CopyState, StandbyPolicy
 from meshswarm.model.task import Health, TaskState
 from meshswarm.reports.why import why
 from meshswarm.store.commands import RegisterNode, RollBackService, UpdateNode
-from meshswarm.store.lookups.standby import is_switching, sorted_sets
+from meshswarm.store.lookups.standby import is_switching, sorted_groups
 from meshswarm.store.lookups.volume_transfers import tasks_using
 from meshswarm.store.topics.nodes import AnnounceShutdown
-from meshswarm.store.topics.standby import KeepSnapshot, MoveSet, ReportSync, RestoreSnapshot
+from meshswarm.store.topics.standby import (
+    KeepSnapshot,
+    MoveVolumeGroup,
+    ReportSync,
+    RestoreSnapshot,
+)
 from tests.control.rollouts.test_held_back import reserving
 from tests.control.standby.test_room import DRAIN, HOST_PORT
 from tests.support.builders import service_spec
 from tests.support.seeds import sampled
-from tests.support.set_world import A, B, C, SetWorld, owner_report, standby_report, stateful
+from tests.support.standby_world import (
+    A,
+    B,
+    C,
+    StandbyWorld,
+    owner_report,
+    standby_report,
+    stateful,
+)
 
 NODES = (A, B, C)
 DATABASES = ("one", "two")
 
 
-class EagerWorld(SetWorld):
+class EagerWorld(StandbyWorld):
     """Its agents also take last snapshots, make offers, and name synchronous copies."""
 
     names_copies = True
@@ -245,11 +258,11 @@ def test_a_waiting_replica_leaves_a_rebooted_host_to_the_database_that_had_to_go
     assert {"one.1": "a", "app.1": "b"} == world.running()
 
 
-def test_a_set_that_is_never_set_up_does_not_hold_back_the_release_of_one_that_was_there():
+def test_a_volume_group_that_is_never_set_up_does_not_hold_back_the_release_of_one_that_was_there():
     world = _two_nodes([_database("one", 1)], [_database("two", 1)])
     world.deploy(_database("one", 1, replicas=0))
     (row,) = (one for one in world.view.volume_sets.values() if one.owner == A.id)
-    world.propose(MoveSet(id=row.id, node_id=B.id))
+    world.propose(MoveVolumeGroup(id=row.id, node_id=B.id))
     while not just_arrived(world.view):
         for report in world._reports():
             world.propose(report)
@@ -316,7 +329,7 @@ def test_the_worker_of_a_stopped_database_takes_its_room_only_once():
 
 
 def test_a_drain_that_has_turned_back_pauses_before_it_stops_the_database_again():
-    world = SetWorld(A, B)
+    world = StandbyWorld(A, B)
     world.deploy(_database("one", 4, priority=1))
     world.deploy(_app(3, replicas=2, max_unavailable=1, constraints=_only_on(B)))
     world.do(DRAIN)
@@ -409,7 +422,7 @@ def test_a_stream_without_a_working_standby_makes_way_for_a_more_important_one()
     assert {"one.1"} == _on_b_without_a(world)
 
 
-def test_an_owner_that_never_sets_its_set_up_counts_its_room_only_once():
+def test_an_owner_that_never_prepares_its_volume_group_counts_its_room_only_once():
     world = _two_nodes([_database("one", 4), _app(3, lost_after_s=120)], [_app(1, "x")])
     world.slow.add(B.id)
     world.kill(A)
@@ -428,4 +441,4 @@ def test_a_stream_whose_standby_is_drained_makes_way():
 
 def just_arrived(view):
     """Return the groups whose takeover has ended, and whose primary has yet to set up the data."""
-    return [row for row in sorted_sets(view) if row.takeover is None and is_switching(row)]
+    return [row for row in sorted_groups(view) if row.takeover is None and is_switching(row)]

@@ -1,4 +1,4 @@
-"""A set leaves a sick owner, without loss if it can, and each loss stays on record."""
+"""A volume group leaves a sick owner, without loss if it can, and each loss stays on record."""
 
 import pytest
 from attrs import evolve
@@ -10,26 +10,26 @@ from meshswarm.model.standby import CopyState, PoolFacts
 from meshswarm.model.task import TaskState
 from meshswarm.reports.explain.standby_losses import return_in_words
 from meshswarm.reports.problems.standby import findings
-from meshswarm.reports.standby_events import set_changes
+from meshswarm.reports.standby_events import group_changes
 from meshswarm.reports.why import why
 from meshswarm.store.commands import RegisterNode, RemoveService
 from meshswarm.store.lookups.standby_prospects import doubt_of_fence
 from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown
 from meshswarm.store.topics.standby import (
-    MoveSet,
+    MoveVolumeGroup,
     ReportFenced,
     ReportLastWrite,
-    ReturnSet,
-    SeizeSet,
+    ReturnVolumeGroup,
+    SeizeVolumeGroup,
     SetStandbys,
 )
 from meshswarm.store.view import View
 from tests.support.doctor_checks import check_services
-from tests.support.set_world import (
+from tests.support.standby_world import (
     A,
     B,
     C,
-    SetWorld,
+    StandbyWorld,
     owner_report,
     pooled,
     standby_report,
@@ -63,7 +63,7 @@ def crash(world, times):
 
 @pytest.mark.parametrize("kind", sorted({*AilmentKind} - {AilmentKind.BROKEN_POOL}, key=str))
 def test_a_sick_owner_hands_over_and_a_third_node_gets_the_copy(kind):
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.sicken(A, kind)
     world.wait(2_000)
     hand_over(world, B)
@@ -71,8 +71,8 @@ def test_a_sick_owner_hands_over_and_a_third_node_gets_the_copy(kind):
     assert 0 == world.row.last_switch.lost_ms
 
 
-def test_a_set_is_not_seized_while_it_has_no_service():
-    world = SetWorld.with_db()
+def test_a_volume_group_is_not_seized_while_it_has_no_service():
+    world = StandbyWorld.with_db()
     world.do(RemoveService(service_id=world.view.service_named("db").id))
     world.sicken(A, AilmentKind.BROKEN_POOL)
     world.wait(5_000)
@@ -82,8 +82,8 @@ def test_a_set_is_not_seized_while_it_has_no_service():
     assert (True, "") == (world.row.is_seized, doubt_of_fence(world.view, world.row))
 
 
-def test_a_set_is_seized_only_after_its_owner_has_reported_the_fence():
-    world = SetWorld.with_db()
+def test_a_volume_group_is_seized_only_after_its_owner_has_reported_the_fence():
+    world = StandbyWorld.with_db()
     world.sicken(A, AilmentKind.BROKEN_POOL)
     world.wait(30_000)
     world.offer(B)
@@ -109,7 +109,7 @@ def test_a_set_is_seized_only_after_its_owner_has_reported_the_fence():
 def test_an_owner_that_cannot_send_its_last_snapshot_is_seized_before_the_copy_is_too_old(
     kind, state, obstacle, is_seized
 ):
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.sicken(A, kind)
     world.take_last_snapshot()
     world.do(standby_report(world.row, B.id, state, obstacle=obstacle))
@@ -119,7 +119,7 @@ def test_an_owner_that_cannot_send_its_last_snapshot_is_seized_before_the_copy_i
 
 @pytest.mark.parametrize("later", [AilmentKind.POOL, AilmentKind.BROKEN_POOL])
 def test_a_long_grace_period_does_not_let_the_copy_grow_too_old(later):
-    world, spec = SetWorld(), stateful("db", "data")
+    world, spec = StandbyWorld(), stateful("db", "data")
     world.deploy(evolve(spec, task=evolve(spec.task, stop_grace_period_s=120)))
     world.sicken(A, AilmentKind.POOL)
     world.sicken(A, later)
@@ -128,8 +128,8 @@ def test_a_long_grace_period_does_not_let_the_copy_grow_too_old(later):
     assert world.row.is_seized
 
 
-def test_an_owner_that_sends_no_last_snapshot_is_seized_and_keeps_the_set_if_it_recovers():
-    world = SetWorld.with_db()
+def test_an_owner_that_sends_no_last_snapshot_is_seized_and_keeps_the_volume_group_if_it_recovers():
+    world = StandbyWorld.with_db()
     world.sicken(A, AilmentKind.ENGINE)
     world.wait(26_000)
     assert world.row.is_seized
@@ -140,15 +140,15 @@ def test_an_owner_that_sends_no_last_snapshot_is_seized_and_keeps_the_set_if_it_
 
 
 def test_only_a_user_takes_an_old_copy_from_a_sick_owner():
-    world = SetWorld.with_db()
-    assert world.propose(SeizeSet(id=world.row.id, epoch=1)).error is not None
+    world = StandbyWorld.with_db()
+    assert world.propose(SeizeVolumeGroup(id=world.row.id, epoch=1)).error is not None
     world.sicken(A, AilmentKind.BROKEN_POOL)
     fence(world)
     world.offer(B, age_ms=90_000)
     assert (A.id, None) == (world.row.owner, world.row.takeover)
     assert any(line.endswith("meshswarm volume takeover data") for line in summary(world))
 
-    world.do(SeizeSet(id=world.row.id, epoch=1))
+    world.do(SeizeVolumeGroup(id=world.row.id, epoch=1))
     fence(world)
     world.offer(B, age_ms=90_000)
 
@@ -156,7 +156,7 @@ def test_only_a_user_takes_an_old_copy_from_a_sick_owner():
 
 
 def test_a_standby_without_an_engine_does_not_take_over():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.slow.add(C.id)
     world.sicken(B, AilmentKind.ENGINE)
     world.kill(A)
@@ -167,7 +167,7 @@ def test_a_standby_without_an_engine_does_not_take_over():
 
 
 def test_a_failing_task_tries_the_other_node_once():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     crash(world, 4)
     hand_over(world, B)
     crash(world, 8)
@@ -176,7 +176,7 @@ def test_a_failing_task_tries_the_other_node_once():
 
 
 def test_a_bad_release_does_not_move():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.deploy(stateful("db", "data", environment={"BAD": "1"}))
     world.report(next(one for one in world.view.tasks.values() if one.is_healthy), TaskState.FAILED)
     crash(world, 8)
@@ -184,7 +184,7 @@ def test_a_bad_release_does_not_move():
 
 
 def test_a_standby_whose_host_has_shut_down_is_replaced_within_a_minute():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.do(AnnounceShutdown(node_id=B.id, incarnation=B.incarnation))
     world.do(AnnounceRestart(node_id=B.id, incarnation=B.incarnation, restart_ms=600_000))
     world.kill(B)
@@ -195,7 +195,7 @@ def test_a_standby_whose_host_has_shut_down_is_replaced_within_a_minute():
 
 
 def test_a_stuck_copy_moves():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.do(standby_report(world.row, B.id, CopyState.BEHIND, obstacle="no answer"))
     world.wait(59_000)
     assert "c" == world.standbys()
@@ -203,7 +203,7 @@ def test_a_stuck_copy_moves():
 
 def after_a_power_cut():
     """Return a world in which b has taken over, with a copy that was 2 s old."""
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.kill(A)
     world.wait(20_000)
     offer = {"snapshot": f"1-7-{COPIED_MS}", "age_ms": 22_000, "silent_ms": 20_000}
@@ -222,18 +222,18 @@ def test_the_loss_outlasts_the_return_and_a_move():
     assert summary(world)[1].startswith(said.format("15 s"))
 
     come_back(world)
-    world.do(MoveSet(id=world.row.id, node_id=C.id))
+    world.do(MoveVolumeGroup(id=world.row.id, node_id=C.id))
     hand_over(world, C)
 
     (alert,) = (one for one in findings(world.view, world.now_ms) if one.alert)
     assert summary(world)[0] == str(alert)
     assert said.format("15 s") == alert.sentence
-    events = [word for _, word, _ in set_changes(View(), world.view, world.row)]
+    events = [word for _, word, _ in group_changes(View(), world.view, world.row)]
     assert ["taken over", "moved"] == events[:2]
 
 
 def test_the_way_back_is_not_offered_for_a_crash_before_the_takeover():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     crash(world, 1)
     world.kill(A)
     world.wait(30_000)
@@ -252,7 +252,7 @@ def test_the_way_back_is_offered_if_the_service_cannot_start():
     crash(world, 2)
     assert "meshswarm volume takeover data --back" in str(summary(world))
 
-    world.do(ReturnSet(id=world.row.id, epoch=1))
+    world.do(ReturnVolumeGroup(id=world.row.id, epoch=1))
 
     world.wait(10_000)
     assert ({"db.1": "a"}, "aside-1") == (world.running(), world.row.base)
@@ -268,7 +268,7 @@ def test_the_way_back_names_the_writes_that_it_gives_up_before_and_after():
     crash(world, 2)
     assert f"can return, giving up {since}" in str(summary(world))
 
-    world.do(ReturnSet(id=world.row.id, epoch=1))
+    world.do(ReturnVolumeGroup(id=world.row.id, epoch=1))
     world.wait(10_000)
 
     said = f"data has returned to the data that a had retained, giving up {since}; b retains"
@@ -286,7 +286,7 @@ def test_there_is_no_way_back_once_the_service_has_worked():
     world.wait(130_000)
     crash(world, 2)
     assert "--back" not in str(summary(world))
-    assert world.propose(ReturnSet(id=world.row.id, epoch=1)).error is not None
+    assert world.propose(ReturnVolumeGroup(id=world.row.id, epoch=1)).error is not None
 
 
 def fall_behind(world, node=B):
@@ -294,7 +294,7 @@ def fall_behind(world, node=B):
 
 
 def with_a_copy_behind():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.slow.add(C.id)
     fall_behind(world)
     return world
@@ -317,17 +317,17 @@ def test_a_host_that_shuts_down_hands_over_to_a_copy_that_is_behind():
 
 
 def test_a_sick_owner_does_not_wait_for_the_target_of_a_move():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.slow.add(C.id)
-    world.do(MoveSet(id=world.row.id, node_id=C.id))
+    world.do(MoveVolumeGroup(id=world.row.id, node_id=C.id))
     world.sicken(A, AilmentKind.ENGINE)
     hand_over(world, B)
     assert {"db.1": "b"} == world.running()
 
 
-def test_a_set_that_lacks_room_everywhere_does_not_fill_all_pools():
+def test_a_volume_group_that_lacks_room_everywhere_does_not_fill_all_pools():
     nodes = [pooled(name) for name in "abcde"]
-    world = SetWorld(*nodes)
+    world = StandbyWorld(*nodes)
     world.deploy(stateful("db", "data"))
     world.slow |= {node.id for node in nodes}
     for node in nodes[1:3]:
@@ -338,7 +338,7 @@ def test_a_set_that_lacks_room_everywhere_does_not_fill_all_pools():
     assert "bc" == world.standbys()
 
 
-def test_the_way_back_ends_the_loss_also_where_the_set_has_moved_back_before():
+def test_the_way_back_ends_the_loss_also_where_the_volume_group_has_moved_back_before():
     world = after_a_power_cut()
     come_back(world)
     world.do(SetStandbys(id=world.row.id, node_ids=(A.id,)))
@@ -346,14 +346,14 @@ def test_the_way_back_ends_the_loss_also_where_the_set_has_moved_back_before():
     hand_over(world, A)
     crash(world, 2)
 
-    world.do(ReturnSet(id=world.row.id, epoch=1))
+    world.do(ReturnVolumeGroup(id=world.row.id, epoch=1))
 
     assert "lost at most" not in str(summary(world))
-    assert "had retained" in str(list(set_changes(View(), world.view, world.row)))
+    assert "had retained" in str(list(group_changes(View(), world.view, world.row)))
 
 
 def test_nothing_moves_if_the_standby_is_stopped_just_after_the_owner():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.slow.add(C.id)
     world.sicken(A, AilmentKind.STOPPING)
     world.wait(1_000)
@@ -363,8 +363,8 @@ def test_nothing_moves_if_the_standby_is_stopped_just_after_the_owner():
 
 
 @pytest.mark.parametrize(("obstacle", "is_seized"), [(f"{DATA_GONE} data", True), ("", False)])
-def test_only_the_set_whose_data_is_gone_is_seized_at_once(obstacle, is_seized):
-    world = SetWorld.with_db()
+def test_only_the_volume_group_whose_data_is_gone_is_seized_at_once(obstacle, is_seized):
+    world = StandbyWorld.with_db()
     world.do(owner_report(world.row, obstacle=obstacle))
     assert is_seized is needs_takeover(world.row, A.id)
     assert not needs_takeover(evolve(world.row, services=()), A.id)
@@ -375,7 +375,7 @@ def test_only_the_set_whose_data_is_gone_is_seized_at_once(obstacle, is_seized):
 
 @pytest.mark.parametrize("kind", [AilmentKind.POOL, AilmentKind.BROKEN_POOL, AilmentKind.ENGINE])
 def test_an_owner_that_cannot_serve_tries_again_soon_after_its_standby_has_returned(kind):
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.slow = {C.id}
     if kind is AilmentKind.POOL:
         world.do(owner_report(world.row, obstacle=f"{DATA_GONE} data"))

@@ -13,17 +13,17 @@ from meshswarm.reports.problems.standby import findings
 from meshswarm.store.commands import ReportTasks, TaskReport, UpdateNode
 from meshswarm.store.lookups.standby import why_cannot_start
 from meshswarm.store.topics.nodes import AnnounceShutdown
-from meshswarm.store.topics.standby import MoveSet, ReportFenced, ReportSync
-from tests.support.set_world import TWO_COPIES, A, B, C, SetWorld, owner_report
+from meshswarm.store.topics.standby import MoveVolumeGroup, ReportFenced, ReportSync
+from tests.support.standby_world import TWO_COPIES, A, B, C, StandbyWorld, owner_report
 
 DRAIN = UpdateNode(node_id=A.id, availability=Availability.DRAIN)
 STREAMS = StandbyPolicy(streams=True)
 CAUSE = "cannot start db: there is no /etc/site.conf"
 
 
-def without_heir() -> SetWorld:
+def without_heir() -> StandbyWorld:
     """Return a world in which no other node could start `db`. Only `b` has a copy."""
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.check(C)
     world.check(B)
     return world
@@ -35,7 +35,7 @@ def name_sync(world, node):
 
 
 def test_a_standby_that_fails_the_check_keeps_its_copy_until_another_is_whole():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.slow = {C.id}
     world.check(B)
     assert "bc" == world.standbys()
@@ -46,7 +46,7 @@ def test_a_standby_that_fails_the_check_keeps_its_copy_until_another_is_whole():
 
 
 def test_if_all_nodes_fail_one_copy_stays_until_a_node_passes():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.slow = {C.id}
     world.check(B)
     world.check(C)
@@ -62,7 +62,7 @@ def test_if_all_nodes_fail_one_copy_stays_until_a_node_passes():
 
 
 def test_a_lost_host_is_the_cause_if_the_remaining_node_fails_its_check():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.kill(A)
     world.wait(15_000)
     world.offer(B)
@@ -73,7 +73,7 @@ def test_a_lost_host_is_the_cause_if_the_remaining_node_fails_its_check():
 
 
 def test_the_synchronous_copy_goes_to_a_node_that_passes():
-    world = SetWorld.with_db(STREAMS)
+    world = StandbyWorld.with_db(STREAMS)
     name_sync(world, B)
     world.check(B)
     assert ("bc", C.id) == (world.standbys(), world.row.stream.heir)
@@ -83,7 +83,7 @@ def test_the_synchronous_copy_goes_to_a_node_that_passes():
 
 @pytest.mark.parametrize("policy", [StandbyPolicy(), STREAMS])
 def test_a_drain_stops_nothing_until_a_node_passes(policy):
-    world = SetWorld.with_db(policy)
+    world = StandbyWorld.with_db(policy)
     if policy.streams:
         name_sync(world, B)
     world.check(C)
@@ -96,16 +96,16 @@ def test_a_drain_stops_nothing_until_a_node_passes(policy):
 
 
 def test_a_move_is_given_up_when_its_target_fails_the_check():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.slow = {C.id}
-    world.do(MoveSet(id=world.row.id, node_id=C.id))
+    world.do(MoveVolumeGroup(id=world.row.id, node_id=C.id))
     world.check(C)
     assert (f"c {CAUSE}", 0, "b") == (world.row.failure, world.row.takeovers, world.standbys())
 
 
 def test_a_late_report_ends_a_move_that_has_begun():
-    world = SetWorld.with_db()
-    world.do(MoveSet(id=world.row.id, node_id=B.id))
+    world = StandbyWorld.with_db()
+    world.do(MoveVolumeGroup(id=world.row.id, node_id=B.id))
     assert {} == world.running()
     world.check(B)
     assert (f"b {CAUSE}", {"db.1": "a"}) == (world.row.failure, world.running())
@@ -113,7 +113,7 @@ def test_a_late_report_ends_a_move_that_has_begun():
 
 @pytest.mark.parametrize(("age_ms", "heir"), [(2_000, C), (100_000, B)])
 def test_a_takeover_prefers_a_copy_that_can_start_within_max_loss(age_ms, heir):
-    world = SetWorld.with_db(TWO_COPIES)
+    world = StandbyWorld.with_db(TWO_COPIES)
     world.check(B)
     world.kill(A)
     world.wait(15_000)
@@ -122,7 +122,7 @@ def test_a_takeover_prefers_a_copy_that_can_start_within_max_loss(age_ms, heir):
     assert heir.id == world.row.owner
 
 
-def test_a_set_that_was_saved_from_a_shutdown_moves_on_at_its_first_failure():
+def test_a_volume_group_that_was_saved_from_a_shutdown_moves_on_at_its_first_failure():
     world = without_heir()
     world.do(AnnounceShutdown(node_id=A.id, incarnation=1))
     world.take_last_snapshot()

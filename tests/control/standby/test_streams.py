@@ -1,4 +1,4 @@
-"""Only the synchronous copy of a streamed set takes over by itself."""
+"""Only the synchronous copy of a streamed volume group takes over by itself."""
 
 import pytest
 from attrs import evolve
@@ -19,24 +19,24 @@ from meshswarm.model.task import TaskState
 from meshswarm.raft.types import ConfState
 from meshswarm.reports.problems.standby import findings
 from meshswarm.store.commands import RemoveService, UpdateNode
-from meshswarm.store.lookups.standby_prospects import sets_keeping
+from meshswarm.store.lookups.standby_prospects import groups_keeping
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.members import RemoveMember
 from meshswarm.store.topics.standby import (
     AcceptLoss,
     DoubtStreams,
     KeepSnapshot,
-    MoveSet,
+    MoveVolumeGroup,
     ReportArchive,
     ReportFenced,
     ReportServer,
     ReportSync,
 )
-from tests.support.set_world import (
+from tests.support.standby_world import (
     A,
     B,
     C,
-    SetWorld,
+    StandbyWorld,
     owner_report,
     pooled,
     standby_report,
@@ -53,7 +53,7 @@ def naming(world, node):
 
 @pytest.fixture
 def world():
-    made = SetWorld.with_db(STREAMS)
+    made = StandbyWorld.with_db(STREAMS)
     assert CopyState.BEHIND is made.row.standbys[0].state
     made.do(naming(made, B))
     return made
@@ -93,7 +93,7 @@ def test_a_late_report_and_one_during_a_takeover_change_nothing(world):
 
 
 def test_a_move_begins_once_its_target_is_synchronous_and_holds_connections_for_a_while(world):
-    world.do(MoveSet(id=world.row.id, node_id=C.id))
+    world.do(MoveVolumeGroup(id=world.row.id, node_id=C.id))
     assert (None, C.id, B.id) == (world.row.takeover, world.row.stream.heir, world.row.stream.sync)
     world.do(naming(world, C))
     assert C.id == world.row.takeover.target
@@ -106,7 +106,7 @@ def test_connections_wait_until_the_routes_have_the_server_that_answers(world):
     def answer():
         world.propose(ReportServer(id=world.row.id, node_id=B.id, revision=world.row.revision))
 
-    world.do(MoveSet(id=world.row.id, node_id=B.id))
+    world.do(MoveVolumeGroup(id=world.row.id, node_id=B.id))
     world.take_last_snapshot()
     world.slow = {B.id}
     world.offer(B)
@@ -120,12 +120,12 @@ def test_connections_wait_until_the_routes_have_the_server_that_answers(world):
 
 
 def test_it_needs_no_btrfs():
-    world = SetWorld(*(pooled(name, "the kernel lacks btrfs") for name in "ab"))
+    world = StandbyWorld(*(pooled(name, "the kernel lacks btrfs") for name in "ab"))
     world.deploy(stateful("db", "data", standby=STREAMS))
     assert "b" == world.standbys()
 
 
-def test_another_kind_of_standby_gets_another_set(world):
+def test_another_kind_of_standby_gets_another_volume_group(world):
     before = world.row
     world.deploy(stateful("db", "data"))
     assert (("data",), False) == (world.row.names, world.row.policy.streams)
@@ -145,7 +145,7 @@ def test_a_move_to_a_new_copy_waits_until_the_archive_has_the_earlier_wal(world)
     plan = BackupPlan(repository="", repository_id="", series="", sealed=b"", key_id="")
     world.view = evolve(world.view, backup_plans=Map({PLAN: plan}))
     archive(world.row.standbys[0].since_ms - 1)
-    world.do(MoveSet(id=world.row.id, node_id=B.id))
+    world.do(MoveVolumeGroup(id=world.row.id, node_id=B.id))
     world.wait(1_000)
     assert world.row.takeover is None
     archive(world.view.clock_ms)
@@ -159,7 +159,7 @@ def remove_service(world):
 
 @pytest.mark.parametrize("policy", [STREAMS, StandbyPolicy()], ids=["postgres", "snapshots"])
 def test_after_down_compose_may_write_on_a_silent_host_so_a_person_decides(policy):
-    world = SetWorld.with_db(policy)
+    world = StandbyWorld.with_db(policy)
     if policy.streams:
         world.do(naming(world, B))
     remove_service(world)
@@ -269,7 +269,7 @@ def test_nobody_is_told_to_activate_a_standby_that_is_being_replaced(world):
 
 
 def test_two_standbys_that_leave_do_not_count_on_each_other():
-    world = SetWorld(A, B, C, fourth := pooled("d"))
+    world = StandbyWorld(A, B, C, fourth := pooled("d"))
     world.slow = {fourth.id}
     world.deploy(stateful("db", "data", standby=StandbyPolicy(copies=2)))
     for node in (B, C):
@@ -303,7 +303,7 @@ def test_an_expelled_standby_stays_for_its_takeover(world, kind):
 
 def test_the_last_copy_of_data_that_is_gone_keeps_its_node_in_the_cluster(world):
     world.do(owner_report(world.row, obstacle=f"{DATA_GONE} data"))
-    (reason,) = sets_keeping(world.view, B.id)
+    (reason,) = groups_keeping(world.view, B.id)
     assert "b has the last copy of data" in reason.text
 
 

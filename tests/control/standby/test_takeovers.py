@@ -1,4 +1,4 @@
-"""When a standby takes a set over, and when it must not."""
+"""When a standby takes a volume group over, and when it must not."""
 
 import pytest
 
@@ -14,23 +14,23 @@ from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown
 from meshswarm.store.topics.standby import (
     AcceptLoss,
     KeepSnapshot,
-    MoveSet,
+    MoveVolumeGroup,
     RestoreSnapshot,
     SwitchOwner,
 )
 from tests.support.deciding import decided
-from tests.support.set_world import TWO_COPIES, A, B, C, SetWorld, symptoms_report
+from tests.support.standby_world import TWO_COPIES, A, B, C, StandbyWorld, symptoms_report
 
 DRAIN = UpdateNode(node_id=A.id, availability=Availability.DRAIN)
 
 
-def _lose_owner(world: SetWorld, silent_ms: int = 15_000) -> SetWorld:
+def _lose_owner(world: StandbyWorld, silent_ms: int = 15_000) -> StandbyWorld:
     world.kill(A)
     world.wait(silent_ms)
     return world
 
 
-def _lost_ms(world: SetWorld) -> int | None:
+def _lost_ms(world: StandbyWorld) -> int | None:
     assert world.row.last_switch is not None
     return world.row.last_switch.lost_ms
 
@@ -39,7 +39,7 @@ def _lost_ms(world: SetWorld) -> int | None:
 
 
 def test_a_lost_owner_is_replaced_only_after_its_lease() -> None:
-    world = _lose_owner(SetWorld.with_db(), 5_000)
+    world = _lose_owner(StandbyWorld.with_db(), 5_000)
     world.offer(B, age_ms=2_000)
     waits_ms = patience_ms(world.view, world.row, world.policy)
     assert 1_000 * LEASE_S < waits_ms < 15_000
@@ -51,7 +51,7 @@ def test_a_lost_owner_is_replaced_only_after_its_lease() -> None:
 
 
 def test_without_an_offer_the_task_stays_with_its_node() -> None:
-    world = _lose_owner(SetWorld.with_db(), 3_600_000)
+    world = _lose_owner(StandbyWorld.with_db(), 3_600_000)
     assert (A.id, True, 1) == (world.row.owner, world.row.is_lost, len(world.view.tasks))
 
 
@@ -62,7 +62,7 @@ def _leave_out(world):
 
 @pytest.mark.parametrize("has_begun", [False, True])
 def test_a_manager_that_missed_a_recovery_is_replaced_only_by_a_person(has_begun):
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     if has_begun:
         _lose_owner(world, 5_000).offer(B)
     _leave_out(world)
@@ -75,7 +75,7 @@ def test_a_manager_that_missed_a_recovery_is_replaced_only_by_a_person(has_begun
 
 
 def test_a_manager_that_has_rejoined_is_replaced_as_usual():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     _leave_out(world)
     node = world.view.nodes[A.id]
     same = {key: getattr(node, key) for key in ("name", "role", "address", "labels", "description")}
@@ -86,7 +86,7 @@ def test_a_manager_that_has_rejoined_is_replaced_as_usual():
 
 @pytest.mark.parametrize("age_ms", [60_000, None])
 def test_a_loss_that_is_too_great_or_unknown_waits_for_a_user(age_ms: int | None) -> None:
-    world = _lose_owner(SetWorld.with_db())
+    world = _lose_owner(StandbyWorld.with_db())
     world.offer(B, age_ms=age_ms)
     world.wait(600_000)
     assert A.id == world.row.owner
@@ -96,7 +96,7 @@ def test_a_loss_that_is_too_great_or_unknown_waits_for_a_user(age_ms: int | None
 
 @pytest.mark.parametrize("is_accepted", [False, True])
 def test_the_newest_copy_wins_even_if_its_offer_comes_last(is_accepted: bool) -> None:
-    world = _lose_owner(SetWorld.with_db(TWO_COPIES))
+    world = _lose_owner(StandbyWorld.with_db(TWO_COPIES))
     if is_accepted:
         world.do(AcceptLoss(id=world.row.id, takeover=1))
     world.offer(C, 7)
@@ -106,7 +106,7 @@ def test_the_newest_copy_wins_even_if_its_offer_comes_last(is_accepted: bool) ->
 
 
 def test_an_accepted_takeover_does_not_wait_for_ever_for_another_offer() -> None:
-    world = _lose_owner(SetWorld.with_db(TWO_COPIES))
+    world = _lose_owner(StandbyWorld.with_db(TWO_COPIES))
     world.offer(C)
     world.do(AcceptLoss(id=world.row.id, takeover=1))
     world.wait(OFFERS_MS)
@@ -114,15 +114,15 @@ def test_an_accepted_takeover_does_not_wait_for_ever_for_another_offer() -> None
 
 
 def test_a_standby_that_is_down_is_not_awaited() -> None:
-    world = _lose_owner(SetWorld.with_db(TWO_COPIES))
+    world = _lose_owner(StandbyWorld.with_db(TWO_COPIES))
     world.offer(C)
     world.kill(B)
     world.wait(5_000)
     assert C.id == world.row.owner
 
 
-def test_an_owner_that_returns_in_time_keeps_its_set_and_its_task() -> None:
-    world = _lose_owner(SetWorld.with_db(), 8_000)
+def test_an_owner_that_returns_in_time_keeps_its_volume_group_and_its_task() -> None:
+    world = _lose_owner(StandbyWorld.with_db(), 8_000)
     world.offer(B)
     world.revive(A)
     world.wait(60_000)
@@ -131,7 +131,7 @@ def test_an_owner_that_returns_in_time_keeps_its_set_and_its_task() -> None:
 
 
 def test_an_owner_that_returns_too_late_keeps_its_data_aside() -> None:
-    world = _lose_owner(SetWorld.with_db())
+    world = _lose_owner(StandbyWorld.with_db())
     world.offer(B)
     world.revive(A)
     world.wait(60_000)
@@ -139,7 +139,7 @@ def test_an_owner_that_returns_too_late_keeps_its_data_aside() -> None:
 
 
 def test_a_new_leader_waits_for_a_whole_lease_of_its_own() -> None:
-    world = _lose_owner(SetWorld.with_db(), 5_000)
+    world = _lose_owner(StandbyWorld.with_db(), 5_000)
     world.offer(B)
 
     def switches(leading_ms: int) -> bool:
@@ -153,7 +153,7 @@ def test_a_new_leader_waits_for_a_whole_lease_of_its_own() -> None:
 
 def test_the_time_for_an_announced_restart_is_awaited_and_counts_as_lost() -> None:
     """The node has ended, but its tasks have answered clients for all that time."""
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.propose(AnnounceRestart(node_id=A.id, incarnation=1, restart_ms=30_000))
     _lose_owner(world, 35_000).offer(B, age_ms=2_000)
     world.wait(5_000)
@@ -166,8 +166,8 @@ def test_the_time_for_an_announced_restart_is_awaited_and_counts_as_lost() -> No
 
 
 @pytest.mark.parametrize("command", [DRAIN, AnnounceShutdown(node_id=A.id, incarnation=1)])
-def test_a_set_leaves_its_node_with_the_last_snapshot(command: Command) -> None:
-    world = SetWorld.with_db()
+def test_a_volume_group_leaves_its_node_with_the_last_snapshot(command: Command) -> None:
+    world = StandbyWorld.with_db()
     world.do(command)
     assert world.row.takeover is not None
     assert ({}, True) == (world.running(), world.row.takeover.is_stopped)
@@ -183,7 +183,7 @@ def test_a_set_leaves_its_node_with_the_last_snapshot(command: Command) -> None:
 
 @pytest.mark.parametrize("command", [DRAIN, symptoms_report(A, AilmentKind.ENGINE)])
 def test_the_former_owner_keeps_its_data_until_another_copy_is_whole(command: Command) -> None:
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.slow = {C.id}
     world.do(command)
     world.wait(2_000)
@@ -197,9 +197,9 @@ def test_the_former_owner_keeps_its_data_until_another_copy_is_whole(command: Co
 
 
 def test_a_move_first_makes_its_target_a_whole_standby() -> None:
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.slow = {C.id}
-    world.do(MoveSet(id=world.row.id, node_id=C.id))
+    world.do(MoveVolumeGroup(id=world.row.id, node_id=C.id))
     assert ("bc", {"db.1": "a"}) == (world.standbys(), world.running())
     world.slow = set()
     world.work()
@@ -209,7 +209,7 @@ def test_a_move_first_makes_its_target_a_whole_standby() -> None:
 
 
 def test_a_drain_leaves_the_task_running_until_a_copy_is_whole() -> None:
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.kill(B)
     world.wait(5_000)
     world.do(DRAIN)
@@ -218,8 +218,8 @@ def test_a_drain_leaves_the_task_running_until_a_copy_is_whole() -> None:
 
 
 def test_a_move_whose_target_goes_down_is_given_up() -> None:
-    world = SetWorld.with_db()
-    world.do(MoveSet(id=world.row.id, node_id=B.id))
+    world = StandbyWorld.with_db()
+    world.do(MoveVolumeGroup(id=world.row.id, node_id=B.id))
     world.kill(B)
     world.wait(5_000)
     assert ("b went down", None) == (world.row.failure, world.row.moves_to)
@@ -227,7 +227,7 @@ def test_a_move_whose_target_goes_down_is_given_up() -> None:
 
 
 def test_a_stalled_takeover_is_given_up_and_tried_again_after_a_pause() -> None:
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.do(DRAIN)
     world.wait(STALL_MS + 10_000)
     assert (None, 1) == (world.row.takeover, world.row.takeovers)
@@ -237,17 +237,17 @@ def test_a_stalled_takeover_is_given_up_and_tried_again_after_a_pause() -> None:
 
 
 def test_a_host_that_shuts_down_does_not_wait_for_the_pause_after_a_failed_move() -> None:
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.kill(C)
     world.wait(5_000)
-    world.do(MoveSet(id=world.row.id, node_id=C.id))
+    world.do(MoveVolumeGroup(id=world.row.id, node_id=C.id))
     assert "c went down" == world.row.failure
     world.do(AnnounceShutdown(node_id=A.id, incarnation=1))
     assert (1, ["data"]) == (world.row.takeovers, awaited_tasks(world.view, A.id))
 
 
 def test_a_task_whose_drain_has_failed_runs_again_where_its_data_is() -> None:
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.do(DRAIN)
     world.kill(B)
     world.wait(20_000)
@@ -255,7 +255,7 @@ def test_a_task_whose_drain_has_failed_runs_again_where_its_data_is() -> None:
 
 
 def test_an_owner_that_is_lost_during_a_move_is_replaced_like_any_other() -> None:
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.do(DRAIN)
     _lose_owner(world).offer(B)
     assert world.row.last_switch is not None
@@ -263,7 +263,7 @@ def test_an_owner_that_is_lost_during_a_move_is_replaced_like_any_other() -> Non
 
 
 def test_a_restore_restarts_the_task_in_a_new_epoch_on_the_same_node() -> None:
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.do(KeepSnapshot(id=world.row.id))
     (kept,) = world.row.kept
     world.do(RestoreSnapshot(id=world.row.id, name=kept.name))

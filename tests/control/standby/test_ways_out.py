@@ -12,7 +12,7 @@ from meshswarm.store.topics.standby import ReportStandby
 from tests.control.rollouts.test_held_back import reserving
 from tests.control.standby.test_priorities import _after, _World
 from tests.control.standby.test_room_holds import EagerWorld, _app, _database, _only_on, _two_nodes
-from tests.support.set_world import A, B, C, owner_report, stateful
+from tests.support.standby_world import A, B, C, owner_report, stateful
 
 
 class _SlowCopies(EagerWorld):
@@ -66,7 +66,7 @@ def test_no_room_is_kept_on_a_node_that_cannot_get_a_copy():
     assert {"vip.1": "a", "app.1": "b"} == world.running()
 
 
-def test_no_room_is_kept_for_a_set_that_moves_only_as_a_whole():
+def test_no_room_is_kept_for_a_volume_group_that_moves_only_as_a_whole():
     worker = reserving(stateful("worker", "db", standby=None, priority=1), 3)
     world = _two_nodes([_database("db", 3), worker], [_vip(4, B, "x"), _app(3)])
     world.deploy(_vip(4, priority=1))

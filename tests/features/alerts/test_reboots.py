@@ -9,7 +9,7 @@ from meshswarm.model.task import Reason, TaskState
 from meshswarm.reports.problems.services import DOWN_MS
 from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown
 from tests.support.builders import NOW_MS, node, service, task, view
-from tests.support.set_world import A, SetWorld
+from tests.support.standby_world import A, StandbyWorld
 
 
 def kinds(state, now_ms):
@@ -17,7 +17,7 @@ def kinds(state, now_ms):
 
 
 def test_a_database_that_stays_with_its_host_raises_no_alert_until_the_host_is_late():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.do(AnnounceShutdown(node_id=A.id, incarnation=1))
     world.wait(60_000)
     world.do(AnnounceRestart(node_id=A.id, incarnation=1, restart_ms=100_000))

@@ -31,7 +31,7 @@ from tests.features.backup.test_decisions import World
 from tests.features.backup.test_restic import PART, stand_in
 from tests.features.backup.test_wal import BASE
 from tests.support.seeds import sampled
-from tests.support.set_world import stateful
+from tests.support.standby_world import stateful
 from tools.bench._aged_repository import SHIPMENTS_A_DAY, AgedRepository, shipment
 
 restic, store = test_listings.restic, test_listings.store

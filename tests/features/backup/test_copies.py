@@ -27,7 +27,7 @@ from meshswarm.store.command_access import Touched, check_command, check_stacks
 from meshswarm.store.topics.backups import BeginRestores, CloseRestore, RenewOpening
 from tests.features.backup.test_decisions import DAY_MS, World, plain
 from tests.features.backup.test_wal import BASE
-from tests.support.set_world import A, B
+from tests.support.standby_world import A, B
 
 SHOP = Access(role=AccessRole.DEPLOY, stacks=("shop", "stage"))
 

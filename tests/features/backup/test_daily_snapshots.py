@@ -9,9 +9,9 @@ from meshswarm.features.backup.decide.daily import DAY_MS, TAKE_MS, daily_snapsh
 from meshswarm.features.backup.leader.keeper import BackupKeeper
 from meshswarm.model.standby import PoolFacts
 from meshswarm.store.commands import RemoveService
-from meshswarm.store.handlers.standby.volume_sets import MAX_KEPT
+from meshswarm.store.handlers.standby.volume_groups import MAX_KEPT
 from meshswarm.store.topics.standby import KeepSnapshot
-from tests.support.set_world import A, B, SetWorld
+from tests.support.standby_world import A, B, StandbyWorld
 
 
 def after(world, duration_ms):
@@ -23,7 +23,7 @@ def after(world, duration_ms):
 
 
 def after_a_week():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     for _ in range(7):
         after(world, DAY_MS)
     return world
@@ -36,7 +36,7 @@ def described(world, node, **facts):
 
 
 def test_the_first_snapshot_comes_after_a_day():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     assert [] == after(world, DAY_MS // 2)
     assert [0] == after(world, DAY_MS // 2)
     assert not has_own_snapshots(world.row)
@@ -72,13 +72,13 @@ def test_the_oldest_goes_if_the_pool_of_a_standby_is_low():
 
 
 def test_none_is_taken_while_a_manager_runs_an_earlier_release():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     view = described(world, B, meshswarm_version="0.6.0")
     assert [] == list(daily_snapshots(view, world.now_ms + DAY_MS))
 
 
 def test_the_leader_takes_it_although_backups_are_off():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     proposals = SimpleNamespace(log_time_ms=lambda: world.now_ms + DAY_MS)
     manager = SimpleNamespace(driver=None, proposals=proposals)
     keeper = BackupKeeper(SimpleNamespace(manager=manager, propose=world.do))

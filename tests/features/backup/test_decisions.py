@@ -20,7 +20,7 @@ from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.disks import Needs, claims
 from meshswarm.store.topics import backups as commands
 from meshswarm.store.topics.volume_transfers import ClaimTransfer, ReportTransfer
-from tests.support.set_world import A, B, C, SetWorld, stateful
+from tests.support.standby_world import A, B, C, StandbyWorld, stateful
 
 DAY_MS, MIB = 86_400_000, 1 << 20
 
@@ -29,7 +29,7 @@ def plain(name, *volumes, **fields):
     return stateful(name, *volumes, standby=None, **fields)
 
 
-class World(SetWorld):
+class World(StandbyWorld):
     """A cluster with a repository, in which a test decides how each backup turns out."""
 
     def __init__(self, *specs, nodes=(), **settings):
@@ -225,7 +225,7 @@ def test_a_node_that_returns_during_the_fetch_keeps_its_newer_data():
     assert not world.view.volume_transfers
 
 
-def test_a_backup_replaces_a_set_only_if_no_standby_has_its_data():
+def test_a_backup_replaces_a_volume_group_only_if_no_standby_has_its_data():
     world = World(stateful("db", "data"))
     world.back_up()
     world.lose(A)
@@ -236,7 +236,7 @@ def test_a_backup_replaces_a_set_only_if_no_standby_has_its_data():
     assert world.row.is_ended
 
 
-def test_the_takeovers_stay_in_the_events_after_a_restore_has_replaced_the_set():
+def test_the_takeovers_stay_in_the_events_after_a_restore_has_replaced_the_volume_group():
     world = World(stateful("db", "data"))
     world.back_up()
     world.slow.add(C.id)

@@ -23,7 +23,7 @@ from meshswarm.store.topics.backups import BeginRestores, CloseRestore, MarkOpen
 from meshswarm.store.topics.standby import KeepSnapshot
 from tests.features.backup.test_copies import SHOP, of
 from tests.features.backup.test_decisions import World
-from tests.support.set_world import A, SetWorld
+from tests.support.standby_world import A, StandbyWorld
 
 DB, WEB = of("shop"), of("shop", "web", "files")
 
@@ -37,7 +37,7 @@ def bind(path, **fields):
 
 
 def world_with(*specs, nodes=()):
-    world = SetWorld(*nodes)
+    world = StandbyWorld(*nodes)
     world.deploy(*specs)
     return world
 
@@ -46,7 +46,7 @@ def planned(world, *specs, copy=None):
     return rehearsals.plan_rehearsal(world.view, "abc", "shop", Rehearsal(specs=specs), copy)
 
 
-def test_the_data_comes_from_one_set_or_else_from_a_backup():
+def test_the_data_comes_from_one_volume_group_or_else_from_a_backup():
     joint = [evolve(one, standby=StandbyPolicy(is_joint=True)) for one in (DB, WEB)]
     protected, saved = world_with(*joint), World(DB, WEB)
     night = saved.back_up()
@@ -73,7 +73,7 @@ def test_a_renamed_service_gets_the_data_of_its_volume():
 
 
 def test_a_first_deploy_runs_on_empty_volumes_without_a_repository():
-    world = SetWorld()
+    world = StandbyWorld()
     assert rehearsals.source_for(world.view, [DB]) is None
     world.do(BeginRestores(restores=(row := planned(world, DB),)))
     assert ((), ("shop_data",)) == (row.parts, row.empties)
@@ -87,7 +87,7 @@ def test_a_trial_reaches_nothing_of_production():
     )
     networks, ports = (NetworkUse(name="proxy", external=True),), (Port(target=80, published=80),)
     web = changed(WEB, mounts=mounts, networks=networks, ports=ports)
-    task = trial_spec(web, "shop_web.1", planned(SetWorld(), web)).task
+    task = trial_spec(web, "shop_web.1", planned(StandbyWorld(), web)).task
     assert ["outside.restore-abc-0", None, None] == [one.source for one in task.mounts]
     assert ([("trial-abc", True)], ()) == (
         [(x.name, x.internal) for x in task.networks],
@@ -97,7 +97,7 @@ def test_a_trial_reaches_nothing_of_production():
 
 def test_a_sidecar_shares_the_network_of_its_main_containers_trial():
     sidecar = changed(WEB, network_service="shop_db")
-    world = SetWorld()
+    world = StandbyWorld()
     world.do(BeginRestores(restores=(row := planned(world, DB, sidecar),)))
     world.deploy(trial_spec(DB, "shop_db.1", row), trial_spec(sidecar, "shop_web.1", row))
     assert {"shop_db-trial-abc", "shop_web-trial-abc"} == {
@@ -133,7 +133,7 @@ def test_services_that_need_the_host_and_stopped_ones_are_left_out():
         evolve(WEB, name="shop_idle", replicas=0),
     )
     stack = StackSpec(name="shop", services=(DB, *others))
-    assert (DB,) == release_of(SetWorld().view, stack, set()).specs
+    assert (DB,) == release_of(StandbyWorld().view, stack, set()).specs
 
 
 def test_a_database_starts_first_and_a_proxy_without_dependencies_last():
@@ -152,7 +152,7 @@ def test_a_service_that_started_too_early_is_repeated_but_a_migration_is_not():
 
 
 def test_the_leader_drops_only_the_snapshot_that_a_dead_client_has_left():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     for label in ("mine", REHEARSAL):
         world.do(KeepSnapshot(id=world.row.id, label=label))
     assert [] == rehearsals.unused_snapshots(world.view, world.now_ms)

@@ -11,7 +11,7 @@ from meshswarm.store.lookups.backups import backup_under_way
 from meshswarm.store.topics.backups import BeginBackup, EndBackup
 from tests.features.backup.test_decisions import World
 from tests.support.fake_cluster import FakeClient, then
-from tests.support.set_world import stateful
+from tests.support.standby_world import stateful
 
 
 class Outrun(FakeClient):

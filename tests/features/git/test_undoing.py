@@ -86,7 +86,7 @@ def test_the_snapshot_before_a_commit_belongs_to_the_stack_as_it_ran(monkeypatch
     world.push("b")
     others = (evolve(due, name="other", at_ms=due.at_ms + ms) for ms in (-9_000, 9_000))
     row = SimpleNamespace(kept=(due, *others), services=(), names=())
-    monkeypatch.setattr(snapshots, "sets_of_stack", lambda *_: [row])
+    monkeypatch.setattr(snapshots, "volume_groups_of_stack", lambda *_: [row])
     target = revision_before(world.view, "shop")
     assert target.spec.services[0].task.command == ("hand",)
     assert snapshots.snapshots_for(world.view, target.spec, target.number) == [(row, due)]

@@ -18,7 +18,7 @@ from meshswarm.features.standby.agent.btrfs.pool_copies import PoolCopies
 from meshswarm.features.standby.agent.btrfs.pool_health import UNREADABLE
 from meshswarm.model.backup import Origin, OriginKind
 from tests.features.standby import test_btrfs_pool
-from tests.support.btrfs_pools import MIB, SET, sh
+from tests.support.btrfs_pools import GROUP, MIB, sh
 from tests.support.patience import PATIENCE_S
 from tests.support.seeds import sampled
 
@@ -30,7 +30,7 @@ host = test_btrfs_pool.host
 async def test_a_pool_that_takes_writes_but_cannot_read_them_is_sick(host):
     pool, marker = await host.owner(), secrets.token_bytes(MIB)
     (host.data(pool) / "table").write_bytes(marker)
-    await pool.snapshot(SET, "1.1")
+    await pool.snapshot(GROUP, "1.1")
     with pool.root.with_suffix(".img").open("r+b") as file, mmap.mmap(file.fileno(), 0) as disk:
         disk[disk.find(marker[:64])] ^= 1
         disk.flush()
@@ -38,7 +38,7 @@ async def test_a_pool_that_takes_writes_but_cannot_read_them_is_sick(host):
     seen = []
     for _ in range(2):
         with pytest.raises(MeshswarmError, match="Input/output error"):
-            async with pool.sending(SET, "1.1", None) as pieces:
+            async with pool.sending(GROUP, "1.1", None) as pieces:
                 _ = [one async for one in pieces]
         seen.append(pool.health.ailment())
 
@@ -47,7 +47,7 @@ async def test_a_pool_that_takes_writes_but_cannot_read_them_is_sick(host):
 
 async def test_retained_data_does_not_expire_even_if_release_0_6_has_marked_it(host):
     pool = await host.owner()
-    await pool.retire(SET, keeps=True)
+    await pool.retire(GROUP, keeps=True)
     (new,) = (pool.root / "asides").iterdir()
     (old := new.with_name("old.1.1")).mkdir()
     (old / "expires").touch()
@@ -58,14 +58,14 @@ async def test_retained_data_does_not_expire_even_if_release_0_6_has_marked_it(h
 async def test_a_retained_snapshot_outlasts_its_group_and_can_be_opened(host):
     pool = await host.owner()
     (host.data(pool) / "table").write_text("then")
-    await pool.snapshot(SET, "kept-7-1000")
+    await pool.snapshot(GROUP, "kept-7-1000")
     for _ in range(2):
-        await pool.retain(SET, "kept-7-1000", "keepme")
-    await pool.retire(SET, keeps=False)
-    await pool.delete(SET, ["kept-7-1000"])
+        await pool.retain(GROUP, "kept-7-1000", "keepme")
+    await pool.retire(GROUP, keeps=False)
+    await pool.delete(GROUP, ["kept-7-1000"])
 
     (aside,) = asides_in(pool.root / "asides")
-    assert (SET, 1000, "keepme") == (aside.set_id, aside.at_ms, aside.snapshot_label)
+    assert (GROUP, 1000, "keepme") == (aside.group_id, aside.at_ms, aside.snapshot_label)
     origin = Origin(kind=OriginKind.ASIDE, node_id="a", key=aside.id, at_ms=aside.at_ms)
     assert await PoolCopies(pool).open(origin, host.name, "staging", host.name)
     assert b"then" == host.shell("cat /data/table", remove=True)
@@ -104,7 +104,7 @@ async def test_three_times_as_many_copies_leave_both_pools_as_large_as_before(ho
         table.with_name(f"upload-{number - 10}").unlink(missing_ok=True)
         await test_btrfs_pool.copy(owner, standby, name := f"1.{number}", parent)
         for pool in (owner, standby):
-            await pool.delete(SET, [parent] if parent else [])
+            await pool.delete(GROUP, [parent] if parent else [])
             await pool._tend()
         parent = name
         if number in (rounds, 3 * rounds):

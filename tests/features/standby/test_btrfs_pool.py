@@ -30,10 +30,10 @@ from meshswarm.model.standby import (
     KeptSnapshot,
     PoolFacts,
     Standby,
-    VolumeSet,
+    VolumeGroup,
 )
 from meshswarm.model.volume import ARCHIVE_ROOT, Mount, MountKind
-from tests.support.btrfs_pools import MIB, SET, Host, device, sh
+from tests.support.btrfs_pools import GROUP, MIB, Host, device, sh
 from tests.support.dev import eventually
 from tests.support.docker_engine import IMAGE
 from tests.support.images import tar_of
@@ -56,23 +56,23 @@ async def each(*pieces):
 
 
 async def stream(pool, name, parent=None):
-    async with pool.sending(SET, name, parent) as pieces:
+    async with pool.sending(GROUP, name, parent) as pieces:
         return b"".join([piece async for piece in pieces])
 
 
 async def copy(source, target, name, parent=None):
     """Take a snapshot and copy it. Return the length of the stream."""
-    await source.snapshot(SET, name)
+    await source.snapshot(GROUP, name)
     sent = await stream(source, name, parent)
     pieces = (sent[at : at + MIB] for at in range(0, len(sent), MIB))
-    await target.receive(SET, name, parent, each(*pieces))
+    await target.receive(GROUP, name, parent, each(*pieces))
     return len(sent)
 
 
-async def test_a_node_without_sets_has_no_pool(host):
+async def test_a_node_without_volume_groups_has_no_pool(host):
     pool = host.pool()
-    assert (PoolFacts(), Contents()) == (await pool.look(), await pool.contents(SET))
-    await pool.delete(SET, [])
+    assert (PoolFacts(), Contents()) == (await pool.look(), await pool.contents(GROUP))
+    await pool.delete(GROUP, [])
     assert [] == list(host.folder.iterdir())
 
 
@@ -81,12 +81,12 @@ async def test_a_missing_program_is_named_with_its_package(host, monkeypatch):
     assert "a program is missing: install btrfs-progs" == (await host.pool().look()).obstacle
 
 
-async def test_a_disk_without_room_is_an_obstacle_and_keeps_no_volume_in_a_set(host):
+async def test_a_disk_without_room_is_an_obstacle_and_keeps_no_volume_in_a_volume_group(host):
     sh("mount", "--mkdir", "-t", "tmpfs", "-o", "size=100M", "tmpfs", str(host.folder / "small"))
     pool = host.pool(volume_pool_dir=str(host.folder / "small/pools"))
     assert "no space for a volume pool" in (await pool.look()).obstacle
     owner = Owner("a", pool, dict, int)
-    row = VolumeSet(id=SET, names=(host.name,), owner="a", changes={host.name: Change.ADOPT})
+    row = VolumeGroup(id=GROUP, names=(host.name,), owner="a", changes={host.name: Change.ADOPT})
     with pytest.raises(Conflict, match="no space for a volume pool"):
         await owner.work(row)
     report = await owner.work(
@@ -98,10 +98,10 @@ async def test_a_disk_without_room_is_an_obstacle_and_keeps_no_volume_in_a_set(h
 async def test_nodes_that_share_an_engine_take_a_volume_over_from_each_other(host):
     owner, standby = await host.owner(), host.pool("b")
     await copy(owner, standby, "1-1-0")
-    await standby.check_absent(SET, [host.name])
-    await standby.begin(SET, 2, "1-1-0")
-    await standby.attach(SET, host.name, adopts=False, must_exist=True)
-    await owner.retire(SET, keeps=True)
+    await standby.check_absent(GROUP, [host.name])
+    await standby.begin(GROUP, 2, "1-1-0")
+    await standby.attach(GROUP, host.name, adopts=False, must_exist=True)
+    await owner.retire(GROUP, keeps=True)
     assert str(host.data(standby)) == host.volume()["Options"]["device"]
 
 
@@ -113,37 +113,37 @@ async def test_the_image_fills_a_new_volume_and_a_missing_pool_starts_nothing(ho
     host.unmount()
     with pytest.raises(docker.errors.APIError, match="no such file"):
         host.shell("true")
-    assert Contents(epoch=1) == await host.pool().contents(SET), "as after a reboot"
+    assert Contents(epoch=1) == await host.pool().contents(GROUP), "as after a reboot"
     assert b"" != host.shell("ls /data")
 
 
-async def test_only_differences_are_sent_whichever_node_owns_the_set(host):
+async def test_only_differences_are_sent_whichever_node_owns_the_volume_group(host):
     owner, standby = await host.owner(), host.pool("b")
     fill(host.data(owner))
     assert await copy(owner, standby, "1-1-0") > 2 * MIB
     parent = "1-1-0"
     for epoch in (2, 3, 4):
-        await owner.retire(SET, keeps=False)
+        await owner.retire(GROUP, keeps=False)
         owner, standby = standby, owner
-        await owner.begin(SET, epoch, parent)
-        await owner.attach(SET, host.name, adopts=False, must_exist=True)
+        await owner.begin(GROUP, epoch, parent)
+        await owner.attach(GROUP, host.name, adopts=False, must_exist=True)
         host.shell(f"echo {epoch} >> /data/epochs", remove=True)
         sh("cp", "--reflink", str(host.data(owner) / "big"), str(host.data(owner) / str(epoch)))
         name = f"{epoch}-1-0"
         assert await copy(owner, standby, name, parent) < 10_000
-        copied = standby.root / "sets" / SET / "snapshots" / name / "data/volumes" / host.name
+        copied = standby.root / "sets" / GROUP / "snapshots" / name / "data/volumes" / host.name
         assert facts_of(host.data(owner)) == facts_of(copied)
         for pool in (owner, standby):
-            await pool.delete(SET, [parent])
+            await pool.delete(GROUP, [parent])
         parent = name
     assert "2\n3\n4\n" == (host.data(owner) / "epochs").read_text()
-    assert Contents(snapshots=frozenset({parent})) == await standby.contents(SET)
+    assert Contents(snapshots=frozenset({parent})) == await standby.contents(GROUP)
 
 
 async def test_cut_and_damaged_streams_leave_nothing(host):
     owner, standby = await host.owner(), host.pool("b")
     fill(host.data(owner))
-    await owner.snapshot(SET, "1-1-0")
+    await owner.snapshot(GROUP, "1-1-0")
     whole = await stream(owner, "1-1-0")
     flipped = whole[:MIB] + bytes([whole[MIB] ^ 1]) + whole[MIB + 1 :]
 
@@ -155,11 +155,11 @@ async def test_cut_and_damaged_streams_leave_nothing(host):
     bad = [each(one) for one in (b"", whole[:17], whole[:MIB], whole[:-10], flipped)]
     for pieces in (*bad, broken()):
         with pytest.raises(MeshswarmError):
-            await standby.receive(SET, "1-1-0", None, pieces)
-        assert Contents() == await standby.contents(SET)
+            await standby.receive(GROUP, "1-1-0", None, pieces)
+        assert Contents() == await standby.contents(GROUP)
         assert "" == sh("btrfs", "subvolume", "list", str(standby.root))
-    await standby.receive(SET, "1-1-0", None, each(whole))
-    assert {"1-1-0"} == (await standby.contents(SET)).snapshots
+    await standby.receive(GROUP, "1-1-0", None, each(whole))
+    assert {"1-1-0"} == (await standby.contents(GROUP)).snapshots
 
 
 async def test_each_write_counts_as_a_change_and_nothing_else_does(host):
@@ -176,19 +176,19 @@ async def test_each_write_counts_as_a_change_and_nothing_else_does(host):
         ]
         for number, write in enumerate(writes):
             name = f"1-{number}-0"
-            await pool.snapshot(SET, name)
-            await pool.delete(SET, [f"1-{number - 1}-0"])
+            await pool.snapshot(GROUP, name)
+            await pool.delete(GROUP, [f"1-{number - 1}-0"])
             path.read_bytes()
             await stream(pool, name)
-            assert set() == await pool.changed({SET: name})
+            assert set() == await pool.changed({GROUP: name})
             write()
-            assert {SET} == await pool.changed({SET: name})
+            assert {GROUP} == await pool.changed({GROUP: name})
 
 
 async def test_a_pool_that_broke_before_its_next_commit_does_not_count_as_unchanged(host):
     with device(host.folder) as loop:
         pool = await host.owner(volume_pool_device=loop)
-        await pool.snapshot(SET, "1-1-0")
+        await pool.snapshot(GROUP, "1-1-0")
         with (host.data(pool) / "file").open("wb", buffering=0) as file:
             file.write(b"confirmed")
             os.fsync(file.fileno())
@@ -196,7 +196,7 @@ async def test_a_pool_that_broke_before_its_next_commit_does_not_count_as_unchan
         sh("losetup", "--set-capacity", loop)
         with pytest.raises(OSError, match="Input/output error"):
             system.sync(pool.root)
-        assert {SET} == await pool.changed({SET: "1-1-0"})
+        assert {GROUP} == await pool.changed({GROUP: "1-1-0"})
         host.unmount()
 
 
@@ -218,14 +218,14 @@ async def test_a_file_grows_for_a_copy_until_its_limit_and_then_spares_some_room
     with pytest.raises(Conflict, match="no space for the copy"):
         await copy(owner, standby, "1-2-0", "1-1-0")
     assert "free" in standby.facts.low_space
-    assert {"1-1-0"} == (await standby.contents(SET)).snapshots
+    assert {"1-1-0"} == (await standby.contents(GROUP)).snapshots
 
 
 async def test_the_use_of_a_pool_tells_live_data_snapshots_and_old_data_apart(host):
     owner, standby = await host.owner(), host.pool("b")
     for name, size_mib in (("deleted", 40), ("live", 20)):
         (host.data(owner) / name).write_bytes(os.urandom(size_mib * MIB))
-    await owner.snapshot(SET, "1-1-0")
+    await owner.snapshot(GROUP, "1-1-0")
     (host.data(owner) / "deleted").unlink()
     await copy(owner, standby, "1-2-0")
     (owner.root / "asides" / "old").write_bytes(os.urandom(60 * MIB))
@@ -279,14 +279,14 @@ async def test_a_move_between_engine_and_pool_may_end_after_any_step(host, left,
     plain = Path(host.api.volumes.create(host.name, labels={"old": "yes"}).attrs["Mountpoint"])
     fill(plain)
     facts = facts_of(plain)
-    await pool.begin(SET, 1, None)
+    await pool.begin(GROUP, 1, None)
 
     async def move(how, steps=-1):
         left[0] = steps
         if how == "adopt":
-            await pool.attach(SET, host.name, adopts=True, must_exist=True)
+            await pool.attach(GROUP, host.name, adopts=True, must_exist=True)
         else:
-            await pool.release(SET, host.name, keeps=True)
+            await pool.release(GROUP, host.name, keeps=True)
         assert facts == facts_of(host.data(pool) if how == "adopt" else plain)
         assert (how == "adopt") == bool(host.volume()["Options"]) == host.data(pool).exists()
         assert {"old": "yes"} == host.volume()["Labels"]
@@ -307,20 +307,20 @@ async def test_a_move_between_engine_and_pool_may_end_after_any_step(host, left,
 
 async def test_volumes_that_are_used_foreign_or_too_large_stay_as_they_are(host):
     pool = host.pool()
-    await pool.begin(SET, 1, None)
+    await pool.begin(GROUP, 1, None)
     with pytest.raises(Conflict, match="is gone"):
-        await pool.attach(SET, host.name, adopts=True, must_exist=True)
+        await pool.attach(GROUP, host.name, adopts=True, must_exist=True)
     container = host.start("sleep 1000")
     with pytest.raises(Unavailable, match="still runs"):
-        await pool.attach(SET, host.name, adopts=True, must_exist=True)
+        await pool.attach(GROUP, host.name, adopts=True, must_exist=True)
     container.remove(force=True)
     with pytest.raises(Conflict, match="another volume"):
-        await pool.attach(SET, host.name, adopts=False, must_exist=False)
+        await pool.attach(GROUP, host.name, adopts=False, must_exist=False)
     with pytest.raises(Conflict, match="another volume"):
-        await pool.check_absent(SET, [host.name])
+        await pool.check_absent(GROUP, [host.name])
     sh("fallocate", "--length=400M", f"{host.volume()['Mountpoint']}/large")
     with pytest.raises(Conflict, match="no space"):
-        await pool.attach(SET, host.name, adopts=True, must_exist=True)
+        await pool.attach(GROUP, host.name, adopts=True, must_exist=True)
     assert not host.volume()["Options"]
 
 
@@ -329,7 +329,7 @@ async def test_a_pruned_volume_returns_and_a_backup_is_restored_into_the_pool(ho
     fill(host.data(pool))
     facts, staged = facts_of(host.data(pool)), f"{host.name}-staged"
     host.api.volumes.get(host.name).remove()
-    await pool.show(SET, [host.name, "other"])
+    await pool.show(GROUP, [host.name, "other"])
     await data.check_plain(host.name)
     await data.create(staged, {})
     async with data.reading(host.name) as pieces:
@@ -348,8 +348,8 @@ async def test_a_pruned_volume_returns_and_a_backup_is_restored_into_the_pool(ho
 async def test_data_stays_aside_until_it_is_removed_and_then_the_pool_goes(host, monkeypatch):
     pool = await host.owner()
     (host.data(pool) / "last").write_text("words")
-    await pool.retire(SET, keeps=True)
-    await pool.delete(SET, [])
+    await pool.retire(GROUP, keeps=True)
+    await pool.delete(GROUP, [])
     assert [] == host.api.volumes.list(filters={"name": host.name})
     asides = Asides(pool)
 
@@ -357,7 +357,7 @@ async def test_data_stays_aside_until_it_is_removed_and_then_the_pool_goes(host,
         return SimpleNamespace(body={"id": aside_id, "volumes": list(volumes)})
 
     (aside,) = (await asides.listed(SimpleNamespace())).body
-    assert (SET, 1, [host.name]) == (aside["set_id"], aside["epoch"], list(aside["volumes"]))
+    assert (GROUP, 1, [host.name]) == (aside["set_id"], aside["epoch"], list(aside["volumes"]))
     *chunks, end = [one async for one in asides.read(order(aside["id"], host.name))]
     archive = b"".join(one.payloads[0] for one in chunks)
     with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
@@ -379,7 +379,7 @@ async def test_only_a_blank_device_is_formatted(host):
     with device(host.folder) as loop:
         await host.owner(volume_pool_device=loop)
         host.unmount()
-        assert Contents(epoch=1) == await host.pool(volume_pool_device=loop).contents(SET)
+        assert Contents(epoch=1) == await host.pool(volume_pool_device=loop).contents(GROUP)
         host.unmount()
         other = host.pool("b", volume_pool_device=loop)
         assert "is not blank" in (await other.look()).obstacle
@@ -387,7 +387,7 @@ async def test_only_a_blank_device_is_formatted(host):
         # has started meanwhile, whose namespace has a copy of the mount.
         sh("wipefs", "--all", "--force", loop)
         with pytest.raises(Conflict, match="is not blank"):
-            await other.begin(SET, 1, None)
+            await other.begin(GROUP, 1, None)
 
 
 async def test_a_folder_on_btrfs_needs_no_file(host):
@@ -400,39 +400,39 @@ async def test_a_folder_on_btrfs_needs_no_file(host):
         host.shell("echo x > /data/x", remove=True)
         await copy(owner, standby, "1-2-0", "1-1-0")
         assert [owner.root] == list(owner.root.parent.iterdir())
-        assert {"1-1-0", "1-2-0"} == (await standby.contents(SET)).snapshots
+        assert {"1-1-0", "1-2-0"} == (await standby.contents(GROUP)).snapshots
 
 
 async def test_subvolumes_in_a_volume_stop_the_copies_loudly_and_are_never_deleted(host):
     pool, standbys = await host.owner(), (Standby(node_id="b"),)
-    row = VolumeSet(id=SET, names=(host.name,), owner="a", is_ready=True, standbys=standbys)
-    owner, inner = Owner("a", pool, lambda: {SET: row}, int), str(host.data(pool) / "inner")
-    poll = {"node_id": "b", "sets": {SET: {"revision": 1, "snapshots": []}}}
+    row = VolumeGroup(id=GROUP, names=(host.name,), owner="a", is_ready=True, standbys=standbys)
+    owner, inner = Owner("a", pool, lambda: {GROUP: row}, int), str(host.data(pool) / "inner")
+    poll = {"node_id": "b", "sets": {GROUP: {"revision": 1, "snapshots": []}}}
     await owner.work(row)
     sh("btrfs", "subvolume", "create", inner)
     assert {} == (await owner.answer_poll(SimpleNamespace(body=poll))).body
     with pytest.raises(Conflict, match="subvolumes"):
         await owner.work(row)
     sh("btrfs", "subvolume", "delete", inner)
-    assert SET in (await owner.answer_poll(SimpleNamespace(body=poll))).body
+    assert GROUP in (await owner.answer_poll(SimpleNamespace(body=poll))).body
     assert await owner.work(row) is None
     sh("btrfs", "subvolume", "create", inner)
-    await pool.retire(SET, keeps=False)
+    await pool.retire(GROUP, keeps=False)
     assert list(pool.root.glob("asides/*/volumes/*/inner"))
-    await pool.begin(SET, 3, f"{ASIDE_PREFIX}1")
+    await pool.begin(GROUP, 3, f"{ASIDE_PREFIX}1")
     assert (True, []) == (system.is_subvolume(Path(inner)), list(pool.root.glob("asides/*")))
-    assert 3 == (await pool.contents(SET)).epoch
+    assert 3 == (await pool.contents(GROUP)).epoch
 
 
 async def test_the_sweep_spares_the_snapshot_of_a_backup_that_begins_meanwhile(host, monkeypatch):
     pool = await host.owner()
-    for name in ("0-earlier", f"backup-{SET}"):
+    for name in ("0-earlier", f"backup-{GROUP}"):
         (pool.root / "trash" / name).mkdir()
     destroy, snapshots = pool._destroy, []
 
     async def begin_backup_first(path):
         monkeypatch.undo()
-        snapshots.append(await backups.enter_async_context(pool.frozen(SET)))
+        snapshots.append(await backups.enter_async_context(pool.frozen(GROUP)))
         await destroy(path)
 
     monkeypatch.setattr(pool, "_destroy", begin_backup_first)
@@ -441,11 +441,13 @@ async def test_the_sweep_spares_the_snapshot_of_a_backup_that_begins_meanwhile(h
         assert [True] == [one.exists() for one in snapshots]
 
 
-async def test_a_volume_that_has_left_its_set_does_not_return_with_a_snapshot(host):
+async def test_a_volume_that_has_left_its_volume_group_does_not_return_with_a_snapshot(host):
     pool, kept = await host.owner(), KeptSnapshot(name="kept-1-1", names=(host.name, "left"))
     host.data(pool).with_name("left").mkdir()
-    await pool.snapshot(SET, kept.name)
-    row = VolumeSet(id=SET, names=(host.name,), owner="a", epoch=2, base=kept.name, kept=(kept,))
+    await pool.snapshot(GROUP, kept.name)
+    row = VolumeGroup(
+        id=GROUP, names=(host.name,), owner="a", epoch=2, base=kept.name, kept=(kept,)
+    )
     await Owner("a", pool, dict, int).work(row)
     assert [host.data(pool)] == list(host.data(pool).parent.iterdir())
 
@@ -466,17 +468,17 @@ async def test_no_snapshot_has_a_part_of_the_files_that_fill_a_volume(host):
     assert b"a\nb\n" == host.shell("ls /data", remove=True)
 
 
-async def test_a_volume_passes_from_one_set_to_another_across_a_reboot(host):
+async def test_a_volume_passes_from_one_volume_group_to_another_across_a_reboot(host):
     pool = await host.owner()
     fill(host.data(pool))
     before = facts_of(host.data(pool))
     leaving = {host.name: Change.RELEASE}
-    row = VolumeSet(id=SET, names=(), owner="a", changes=leaving, revision=2, started_epoch=1)
+    row = VolumeGroup(id=GROUP, names=(), owner="a", changes=leaving, revision=2, started_epoch=1)
     await Owner("a", pool, dict, int).work(row)
-    await pool.retire(SET, keeps=False)
+    await pool.retire(GROUP, keeps=False)
     host.unmount()
     pool = host.pool()
-    row = VolumeSet(id="other", names=(host.name,), owner="a", changes={host.name: Change.ADOPT})
+    row = VolumeGroup(id="other", names=(host.name,), owner="a", changes={host.name: Change.ADOPT})
     await Owner("a", pool, dict, int).work(row)
     folder = Path(host.volume()["Options"]["device"])
     assert ("other", before) == (folder.parents[2].name, facts_of(folder))

@@ -9,17 +9,17 @@ from pathlib import Path
 from meshswarm.features.standby.agent.datagrams import OverlayDatagrams
 from meshswarm.ids import NodeId
 from meshswarm.mesh.keys import KeyPair, generate
-from meshswarm.model.standby import SetPeer, VolumeSet
-from meshswarm.store.set_assignments import SetAssignment
+from meshswarm.model.standby import GroupPeer, VolumeGroup
+from meshswarm.store.group_assignments import GroupAssignment
 from tests.support.patience import PATIENCE_S
 
 A, B, STRANGER = generate(), generate(), generate()
 ADDRESSES = {A: "127.0.0.2", B: "127.0.0.3", STRANGER: "127.0.0.4"}
 
 
-def sets_of(*nodes: KeyPair) -> list[SetAssignment]:
-    peers = tuple(SetPeer(public_key=one.public, address=ADDRESSES[one]) for one in nodes)
-    return [SetAssignment(row=VolumeSet(id="s", names=("v",), owner=A.id), peers=peers)]
+def volume_groups_of(*nodes: KeyPair) -> list[GroupAssignment]:
+    peers = tuple(GroupPeer(public_key=one.public, address=ADDRESSES[one]) for one in nodes)
+    return [GroupAssignment(row=VolumeGroup(id="s", names=("v",), owner=A.id), peers=peers)]
 
 
 class End:
@@ -61,7 +61,7 @@ async def test_peers_reach_each_other_also_after_a_start_without_a_manager(tmp_p
     a, b = End(A, tmp_path, port), End(B, tmp_path, port)
     async with running(a, b):
         for end in (a, b):
-            end.datagrams.take(sets_of(A, B))
+            end.datagrams.take(volume_groups_of(A, B))
         await deliver(a, B, b)
         while not all((tmp_path / one.id).exists() for one in (A, B)):  # noqa: ASYNC110 -- no event
             await asyncio.sleep(0.01)
@@ -76,10 +76,10 @@ async def test_only_a_peers_own_message_is_taken(tmp_path: Path) -> None:
     with bound(B) as wire:
         port = wire.getsockname()[1]
         a, stranger = End(A, tmp_path, port), End(STRANGER, tmp_path, port)
-        a.datagrams.take(sets_of(A, B))
-        stranger.datagrams.take(sets_of(A, STRANGER))
+        a.datagrams.take(volume_groups_of(A, B))
+        stranger.datagrams.take(volume_groups_of(A, STRANGER))
         b = End(B, tmp_path, port)
-        b.datagrams.take(sets_of(A, B))
+        b.datagrams.take(volume_groups_of(A, B))
         async with running(a, stranger):
             a.datagrams.send(B.id, b"from a")
             while not (sent := await asyncio.get_running_loop().sock_recv(wire, 4_096)):

@@ -11,11 +11,11 @@ from meshswarm.model.standby import (
     StandbyPolicy,
     Takeover,
     TakeoverKind,
-    VolumeSet,
+    VolumeGroup,
 )
 from meshswarm.model.standby_messages import Listing
 
-ROW = VolumeSet(
+ROW = VolumeGroup(
     id="s", names=("data",), owner=NodeId("a"), epoch=2, started_epoch=2, revision=2, base="1-5-0"
 )
 KEEPING = evolve(ROW, kept=(KeptSnapshot(name="kept-1-0"), KeptSnapshot(name="kept-2-0")))

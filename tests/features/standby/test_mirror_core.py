@@ -273,7 +273,7 @@ def test_a_standby_that_falls_silent_while_it_catches_up_soon_stops_slowing_the_
 
 
 @given(st.lists(st.tuples(st.integers(0, 99), st.integers(1, 30))), st.integers(0, 30))
-def test_the_bitmap_is_a_set_of_regions(ranges, first):
+def test_the_bitmap_is_a_volume_group_of_regions(ranges, first):
     bitmap = Bitmap(4)
     for offset, length in ranges:
         bitmap.add(offset, length)

@@ -18,7 +18,7 @@ from meshswarm.model.volume_transfer import (
     staged_name,
 )
 from tests.features.standby import test_btrfs_pool
-from tests.support.btrfs_pools import SET, has_room, sh
+from tests.support.btrfs_pools import GROUP, has_room, sh
 
 host = test_btrfs_pool.host
 
@@ -75,7 +75,7 @@ async def test_a_write_takes_its_room_whether_it_is_cached_written_back_or_commi
         cached = await free_mib()
         assert 0 == ctypes.CDLL(None).sync_file_range(file.fileno(), whole, whole, WRITE_AND_WAIT)
         written = await free_mib()
-    await pool.changed({SET: "none"})
+    await pool.changed({GROUP: "none"})
     assert [before - 50] * 3 == pytest.approx([cached, written, await free_mib()], abs=2)
 
 
@@ -105,5 +105,5 @@ async def test_a_restored_cluster_leaves_the_pool_of_the_old_one_as_it_is(host, 
     data.close()
     assert (b"saved", None) == (host.shell("cat /data/rows"), host.volume()["Options"] or None)
     assert f"stays in {old.root} on n1" in warnings[0]
-    await host.pool().contents(SET)  # mounts it again
+    await host.pool().contents(GROUP)  # mounts it again
     assert "newer than the backup" == (host.data(old) / "rows").read_text()

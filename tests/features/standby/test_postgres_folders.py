@@ -21,10 +21,10 @@ from meshswarm.features.standby.agent.streams.copies import StreamCopies
 from meshswarm.features.standby.agent.streams.servers import copy_name
 from meshswarm.model.postgres import Server, Source
 from meshswarm.model.registry import NeededImage
-from meshswarm.model.standby import Stream, VolumeSet
+from meshswarm.model.standby import Stream, VolumeGroup
 from tests.support.managers import until
 
-ROW = VolumeSet(id="set", revision=2, names=("data",), owner="other")
+ROW = VolumeGroup(id="set", revision=2, names=("data",), owner="other")
 
 
 def server(system_id):

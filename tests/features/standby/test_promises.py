@@ -8,16 +8,18 @@ from attrs import evolve
 
 from meshswarm.features.standby.agent.promises import BINDING_MS, LEASE_MS, Promises
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import Standby, Takeover, TakeoverKind, VolumeSet
+from meshswarm.model.standby import Standby, Takeover, TakeoverKind, VolumeGroup
 
 A, B, C = map(NodeId, "abc")
-ROW = VolumeSet(id="s", names=("data",), owner=A, standbys=(Standby(node_id=B), Standby(node_id=C)))
+ROW = VolumeGroup(
+    id="s", names=("data",), owner=A, standbys=(Standby(node_id=B), Standby(node_id=C))
+)
 
 
 class Side:
     """One process, with its saved rows, its clock and the messages that it has sent."""
 
-    def __init__(self, me: NodeId, *rows: VolumeSet, incarnation: int = 1) -> None:
+    def __init__(self, me: NodeId, *rows: VolumeGroup, incarnation: int = 1) -> None:
         self.me, self.now_ms = me, 1_000
         self.sent: list[tuple[NodeId, bytes]] = []
         self.on_message: Callable[[NodeId, bytes], None] = lambda sender, data: None
@@ -93,7 +95,7 @@ def test_an_owner_without_a_standby_renews_its_lease_itself() -> None:
     assert ({"s": 1_000}, []) == (a.promises.renewed_ms, a.sent)
 
 
-def test_many_sets_are_asked_for_in_messages_that_fit_a_packet() -> None:
+def test_many_volume_groups_are_asked_for_in_messages_that_fit_a_packet() -> None:
     rows = [evolve(ROW, id=f"{number:013}", standbys=ROW.standbys[:1]) for number in range(60)]
     a, b = Side(A, *rows), Side(B, *rows)
     a.promises.ask()

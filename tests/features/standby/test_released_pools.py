@@ -31,7 +31,7 @@ COPIED = {"0.4": "3-7-1798450655066", "0.5": "3-6-1799099847589", "0.6": "2-4-17
 
 @pytest.fixture
 def released(release, tmp_path):
-    """Yield the set's row, the pools of its owner and its standby, and the engine's client."""
+    """Yield the group's row, the pools of its owner and its standby, and the engine's client."""
     unpack_volumes(release, tmp_path, "pools", "files")
     rows = asyncio.run(last_state(release, tmp_path / "data")).volume_sets.values()
     (row,) = (one for one in rows if VOLUME in one.names)

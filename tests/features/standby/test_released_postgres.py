@@ -58,7 +58,7 @@ def kept(release, tmp_path_factory):
 
 
 def servers_of(kept, node_id):
-    """Return the part of a node's agent that keeps streamed sets, and that agent."""
+    """Return the part of a node's agent that keeps streamed volume groups, and that agent."""
     images = SimpleNamespace(obtain=AsyncMock(side_effect=lambda spec, _: spec.image))
     agent = SimpleNamespace(
         identity=SimpleNamespace(cluster_id=kept.cluster_id, node_id=node_id, name=node_id),

@@ -18,5 +18,5 @@ async def test_an_image_is_asked_for_again_while_the_engine_is_silent(monkeypatc
         raise Unavailable("the Docker engine does not answer")
 
     standby = SimpleNamespace(_fetch=fetch, _images=(image,), _new_images=asyncio.Event())
-    await keeper.SetKeeper._keep_images(standby)
+    await keeper.GroupKeeper._keep_images(standby)
     assert [image, image] == asked

@@ -15,17 +15,17 @@ from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.standby_messages import Aside
 from meshswarm.model.volume_transfer import TransferPhase
 from meshswarm.store.commands import RemoveService
-from meshswarm.store.lookups.standby import sets_by_volume
+from meshswarm.store.lookups.standby import groups_by_volume
 from meshswarm.store.topics.backups import AdvanceRestore
 from meshswarm.store.topics.standby import DropSnapshot, KeepSnapshot
 from meshswarm.store.topics.volume_transfers import ClaimTransfer, ReportTransfer
 from tests.features.backup.test_decisions import World
-from tests.support.set_world import A, B, C, SetWorld, owner_report, stateful
+from tests.support.standby_world import A, B, C, StandbyWorld, owner_report, stateful
 
 
 def switched_with(*labels):
     """Return a world in which b has yet to set up the data that it has taken over."""
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     for label in labels:
         world.do(KeepSnapshot(id=world.row.id, label=label))
     world.kill(A)
@@ -57,7 +57,7 @@ async def test_only_the_snapshots_that_the_new_primary_lacks_are_retained():
 
 
 async def test_the_snapshots_of_users_outlast_the_end_of_a_standby():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.do(KeepSnapshot(id=world.row.id, label="keepme"))
     world.do(KeepSnapshot(id=world.row.id, is_daily=True))
     key, names = world.row.id, [kept.name for kept in world.row.kept]
@@ -110,14 +110,14 @@ def test_snapshots_that_are_not_on_record_stay_unless_the_primary_has_ended_the_
 
 
 def test_the_volume_of_a_removed_service_joins_the_next_group(restored):
-    row = sets_by_volume(restored.view)["db_data"]
+    row = groups_by_volume(restored.view)["db_data"]
     assert (C.id, ("db_data", "old_data")) == (row.owner, row.names)
 
 
 def test_retained_data_keeps_its_reason_after_its_group_is_gone(restored):
     view, key = restored.view, restored.before.id
     view = evolve(view, volume_sets=view.volume_sets.delete(key))
-    aside = Aside(id="x", set_id=key, epoch=1, volumes=("db_data",), at_ms=restored.now_ms)
+    aside = Aside(id="x", group_id=key, epoch=1, volumes=("db_data",), at_ms=restored.now_ms)
     snapshot = evolve(aside, id="y", epoch=0, at_ms=1, snapshot_label="keepme")
     asides = {A.id: [aside, snapshot], B.id: [evolve(aside, id="z", epoch=2)]}
     copies = (copy for copy in all_copies(view, asides, {}, {}, {}) if copy.origin)

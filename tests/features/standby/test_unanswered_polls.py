@@ -8,12 +8,12 @@ import pytest
 from meshswarm.errors import Unavailable
 from meshswarm.features.standby.agent.copies import Copies
 from meshswarm.formats import codec
-from meshswarm.model.standby import BEHIND_MS, CopyState, Standby, Switch, TakeoverKind, VolumeSet
+from meshswarm.model.standby import BEHIND_MS, CopyState, Standby, Switch, TakeoverKind, VolumeGroup
 from meshswarm.model.standby_messages import Listing
 
 
 async def test_a_first_copy_whose_owner_never_answers_gets_an_obstacle():
-    row = VolumeSet(id="s", names=("data",), owner="a", standbys=(Standby(node_id="b"),))
+    row = VolumeGroup(id="s", names=("data",), owner="a", standbys=(Standby(node_id="b"),))
     pool, clock = AsyncMock(), SimpleNamespace(ms=0)
     pool.contents.return_value = SimpleNamespace(epoch=None, snapshots=frozenset())
     reach = AsyncMock(side_effect=Unavailable("no connection"))
@@ -28,7 +28,7 @@ async def test_a_first_copy_whose_owner_never_answers_gets_an_obstacle():
 
 async def test_a_copy_falls_behind_during_a_long_fetch():
     in_sync = Standby(node_id="b", state=CopyState.WHOLE)
-    row = VolumeSet(id="s", names=("data",), owner="a", standbys=(in_sync,))
+    row = VolumeGroup(id="s", names=("data",), owner="a", standbys=(in_sync,))
     pool, link, clock = AsyncMock(), AsyncMock(), SimpleNamespace(ms=0)
     pool.contents.return_value = SimpleNamespace(epoch=None, snapshots=frozenset({"1-1-0"}))
     pool.facts.low_space = ""
@@ -46,7 +46,7 @@ async def test_a_copy_falls_behind_during_a_long_fetch():
 @pytest.mark.parametrize(("retained", "state"), [(Mock(), None), (None, CopyState.BEHIND)])
 async def test_a_lost_primary_has_no_copy_while_its_retained_data_is_newer(retained, state):
     lost = Switch(kind=TakeoverKind.LOST, source="a", target="b", at_ms=0, epoch=1)
-    row = VolumeSet(
+    row = VolumeGroup(
         id="s",
         names=("data",),
         owner="b",

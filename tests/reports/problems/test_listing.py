@@ -29,7 +29,7 @@ from tests.control.standby.test_findings import describe, lost
 from tests.features.alerts.test_decide import DOWN, UP, WEB, crashed, rolling
 from tests.support.builders import NOW_MS, node, service, task, view
 from tests.support.model_world import ModelWorld
-from tests.support.set_world import A, B, C, SetWorld, stateful
+from tests.support.standby_world import A, B, C, StandbyWorld, stateful
 
 
 def troubles(state, now_ms=NOW_MS):
@@ -47,7 +47,7 @@ def status(world):
 
 
 def test_a_lost_host_is_one_line_with_one_more_for_the_app_from_the_cut_to_its_return():
-    world = exempt(SetWorld.with_db())
+    world = exempt(StandbyWorld.with_db())
     assert "all is well" == summary(world.view, (), world.now_ms)[0]
     world.kill(A)
     world.wait(6_000)
@@ -93,7 +93,7 @@ def test_every_report_gives_the_code_and_puts_the_cause_first():
 
 
 def test_a_copy_that_the_only_manager_could_not_promote_is_a_problem():
-    world = SetWorld(A, evolve(B, role=NodeRole.WORKER), evolve(C, role=NodeRole.WORKER))
+    world = StandbyWorld(A, evolve(B, role=NodeRole.WORKER), evolve(C, role=NodeRole.WORKER))
     world.deploy(stateful("db", "data"))
     assert A.id == exempt(world).row.owner
     (problem,) = (one for one in problems_in(world.view, world.now_ms) if one.is_trouble)
@@ -102,7 +102,7 @@ def test_a_copy_that_the_only_manager_could_not_promote_is_a_problem():
 
 
 def test_status_names_all_volumes_that_one_reason_leaves_unprotected_at_once():
-    world = SetWorld(A, evolve(B, role=NodeRole.WORKER))
+    world = StandbyWorld(A, evolve(B, role=NodeRole.WORKER))
     world.deploy(*(stateful(f"db{n}", f"data{n}") for n in range(4)))
     lines = status(world)
     assert 1 == sum("the majority needs its vote" in line for line in lines)
@@ -110,14 +110,14 @@ def test_status_names_all_volumes_that_one_reason_leaves_unprotected_at_once():
 
 
 def test_all_is_not_well_until_the_first_copy_can_take_over():
-    world = SetWorld(A, B, C)
+    world = StandbyWorld(A, B, C)
     world.slow = {B.id, C.id}
     world.deploy(stateful("db", "data"))
     assert {"standby_copying/data": ""} == troubles(exempt(world).view, world.now_ms)
 
 
 def test_a_second_writer_is_an_alert():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     describe(world, A, second_writers={"shop-db-1": "db"})
     (alert,) = firing(world.view, world.now_ms)
     assert ("second_writer/db", True) == (alert.key, "docker rm -f shop-db-1" in alert.message)
@@ -243,7 +243,7 @@ def test_long_names_do_not_cut_a_sentence():
 
 
 def test_each_takeover_of_a_day_has_its_own_loss():
-    world = SetWorld()
+    world = StandbyWorld()
     world.deploy(evolve(stateful("db", "data"), stack="shop"))
     for _ in range(2):
         primary, standby = (
@@ -275,14 +275,14 @@ def test_a_second_outage_of_a_node_does_not_hit_the_app_that_left_it_in_the_firs
 
 
 def test_a_copy_on_a_lost_node_is_not_called_in_sync():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.kill(B)
     world.wait(6_000)
     assert ["b gets no writes, node is down"] == copies_in_lines(world.view, world.row, {})
 
 
 def test_data_without_a_backup_is_a_problem_unless_its_file_excludes_it():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     assert [
         "something is wrong: 1 problem",
         "  - data has no backup",
@@ -292,7 +292,7 @@ def test_data_without_a_backup_is_a_problem_unless_its_file_excludes_it():
 
 
 def test_the_volumes_without_a_backup_are_named_once():
-    world = SetWorld()
+    world = StandbyWorld()
     world.deploy(*(stateful(f"db{n}", f"data{n}") for n in range(4)))
     (said,) = (x.text for x in problems_in(world.view, world.now_ms) if "no backup" in x.text)
     assert "data0, data1, data2 and data3 have no backup" == said

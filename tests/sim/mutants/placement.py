@@ -31,7 +31,7 @@ def claims_nothing(patch: pytest.MonkeyPatch) -> None:
 
 
 def hides_a_full_standby(patch: pytest.MonkeyPatch) -> None:
-    """No report says that the tasks of a set fit on no standby."""
+    """No report says that the tasks of a volume group fit on no standby."""
     patch.setattr(standby, "_crowding", lambda view, row: ())
 
 

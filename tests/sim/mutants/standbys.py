@@ -10,11 +10,11 @@ from attrs import evolve
 from meshswarm.agent.fence.interface import Leased
 from meshswarm.control.standby import takeovers
 from meshswarm.features.standby import decide
-from meshswarm.features.standby.agent.keeper import SetKeeper
+from meshswarm.features.standby.agent.keeper import GroupKeeper
 from meshswarm.features.standby.agent.owner import Owner
 from meshswarm.features.standby.agent.promises import Promises, Question
 from meshswarm.ids import NodeId, TaskId
-from meshswarm.model.standby import Offer, VolumeSet, order_of
+from meshswarm.model.standby import Offer, VolumeGroup, order_of
 from meshswarm.reports.problems import listing, services
 from meshswarm.store.handlers.standby import takeovers as handlers
 from meshswarm.store.topics.standby import ReportLastWrite
@@ -31,14 +31,14 @@ def switches_without_waiting(patch: pytest.MonkeyPatch) -> None:
 
 def offers_while_bound(patch: pytest.MonkeyPatch) -> None:
     """A standby makes its offer while its last promise still renews the lease."""
-    patch.setattr(Promises, "binding_ms", lambda promises, set_id: 0)
+    patch.setattr(Promises, "binding_ms", lambda promises, group_id: 0)
 
 
 def goes_on_promising(patch: pytest.MonkeyPatch) -> None:
     """A standby still answers the owner during a takeover, and counts from its beginning."""
     right = Promises._promise
 
-    def promise(me: Promises, owner: NodeId, question: Question, rows: list[VolumeSet]) -> None:
+    def promise(me: Promises, owner: NodeId, question: Question, rows: list[VolumeGroup]) -> None:
         right(me, owner, question, rows)
         if epochs := {row.id: row.epoch for row in rows if row.is_lost}:
             me._send(owner, evolve(question, epochs=epochs, is_answer=True))
@@ -61,7 +61,7 @@ def moves_before_the_last_snapshot(patch: pytest.MonkeyPatch) -> None:
     """A planned takeover ends with a snapshot from before the tasks have stopped."""
     right = Owner._last_snapshot
 
-    async def last_snapshot(owner: Owner, row: VolumeSet) -> tuple[int, str]:
+    async def last_snapshot(owner: Owner, row: VolumeGroup) -> tuple[int, str]:
         have = (await owner._pool.contents(row.id)).snapshots
         number, name = await right(owner, row)
         return number, name and decide.newest_copy(row, have - {name})
@@ -72,7 +72,7 @@ def moves_before_the_last_snapshot(patch: pytest.MonkeyPatch) -> None:
 def prefers_the_older_copy(patch: pytest.MonkeyPatch) -> None:
     """The leader takes the oldest of the offers."""
 
-    def best_offer(view: View, row: VolumeSet) -> tuple[NodeId, Offer] | None:
+    def best_offer(view: View, row: VolumeGroup) -> tuple[NodeId, Offer] | None:
         offers = [(one.node_id, one.offer) for one in row.standbys if one.offer is not None]
         return min(offers, key=lambda one: order_of(one[1].snapshot), default=None)
 
@@ -86,29 +86,29 @@ def understates_the_loss(patch: pytest.MonkeyPatch) -> None:
 
 def believes_the_disk(patch: pytest.MonkeyPatch) -> None:
     """A former owner lowers the loss to the writes that it finds on its disk after a power cut."""
-    right_report, right_record = SetKeeper._last_write, handlers._on_record
+    right_report, right_record = GroupKeeper._last_write, handlers._on_record
 
-    def on_record(view: View, before: VolumeSet, after: VolumeSet) -> VolumeSet:
+    def on_record(view: View, before: VolumeGroup, after: VolumeGroup) -> VolumeGroup:
         last = evolve(after.last_switch, is_final=False)
         return right_record(view, before, evolve(after, last_switch=last))
 
-    async def last_write(keeper: SetKeeper, row: VolumeSet) -> ReportLastWrite | None:
+    async def last_write(keeper: GroupKeeper, row: VolumeGroup) -> ReportLastWrite | None:
         if (report := await right_report(keeper, row)) is None:
             return None
         asides, host = keeper._parts[False].pool._storage.asides, keeper._agent.host
-        (live,) = (one for one in asides if (one.set_id, one.epoch) == (row.id, report.epoch))
+        (live,) = (one for one in asides if (one.group_id, one.epoch) == (row.id, report.epoch))
         last_ms = max((one[-1] for one in live.data.values() if one), default=0)
         ago_ms = round(1_000 * asyncio.get_running_loop().time()) - last_ms
         return evolve(report, written_ms=host.wall_ms() - ago_ms)
 
-    patch.setattr(SetKeeper, "_last_write", last_write)
+    patch.setattr(GroupKeeper, "_last_write", last_write)
     patch.setattr(handlers, "_on_record", on_record)
     patch.setattr(ledger, "lost_ms_of", lambda switch: switch.lost_ms)
 
 
 def renews_while_seized(patch: pytest.MonkeyPatch) -> None:
     """A sick owner reports its tasks as fenced, but the leader's word still renews their leases."""
-    patch.setattr(SetKeeper, "is_given_up", lambda keeper, set_id: False)
+    patch.setattr(GroupKeeper, "is_given_up", lambda keeper, group_id: False)
 
 
 def drops_the_deputy(patch: pytest.MonkeyPatch) -> None:
@@ -120,9 +120,9 @@ def begins_empty(patch: pytest.MonkeyPatch) -> None:
     """A new owner begins with empty volumes instead of its copy."""
     right = SimPool.begin
 
-    async def begin(pool: SimPool, set_id: str, epoch: int, base: str | None) -> None:
-        await right(pool, set_id, epoch, base)
-        live = pool._live(set_id)
+    async def begin(pool: SimPool, group_id: str, epoch: int, base: str | None) -> None:
+        await right(pool, group_id, epoch, base)
+        live = pool._live(group_id)
         live.data = dict.fromkeys(live.data, ())
         live.sync()
 
@@ -132,7 +132,9 @@ def begins_empty(patch: pytest.MonkeyPatch) -> None:
 def keeps_nothing_aside(patch: pytest.MonkeyPatch) -> None:
     """A former owner deletes the writes that no other node has."""
     right = SimPool.retire
-    patch.setattr(SimPool, "retire", lambda pool, set_id, keeps: right(pool, set_id, keeps=False))
+    patch.setattr(
+        SimPool, "retire", lambda pool, group_id, keeps: right(pool, group_id, keeps=False)
+    )
 
 
 def keeps_all_snapshots(patch: pytest.MonkeyPatch) -> None:

@@ -20,7 +20,7 @@ from meshswarm.cli.contexts.connection import connect
 from meshswarm.contexts.new_cluster import NewNode, write_cluster
 from meshswarm.errors import Unavailable
 from meshswarm.model.node import NodeState
-from meshswarm.model.standby import CopyState, Takeover, VolumeSet
+from meshswarm.model.standby import CopyState, Takeover, VolumeGroup
 from meshswarm.model.standby_messages import CopyStatus
 from meshswarm.store.handlers.standby.takeovers import UNHEARD_MS
 from meshswarm.store.view import View
@@ -106,7 +106,7 @@ def cut_standby() -> None:
     expect(left.split(), ["written", "+"])
     report("the cut kept a file that was synced, and lost the text of one that was not")
     # A standby that has restarted does not know the age of its copy, so it waits for a person.
-    wait_until(lambda: _set().standbys[0].offer, f"{second.name} offers its copy")
+    wait_until(lambda: _volume_group().standbys[0].offer, f"{second.name} offers its copy")
     _command(f"volume takeover {VOLUME} --yes --timeout 15m")
     _check_rows(second, before, writer, until_s=copied_s)
 
@@ -114,27 +114,29 @@ def cut_standby() -> None:
 def cut_both() -> None:
     """Cut both machines under writes. The primary returns with every confirmed row."""
     primary, _ = protected()
-    before, epoch = _rows(primary), _set().epoch
+    before, epoch = _rows(primary), _volume_group().epoch
     with _writer(primary).writing() as writer:
         _more_writes(writer)
         _cut(*MACHINES)
     wait_until(_lost_owner, f"{primary.name} is down")
     start(*MACHINES)
     _check_rows(primary, before, writer, until_s=time.monotonic())
-    expect(_set().epoch, epoch)
+    expect(_volume_group().epoch, epoch)
 
 
 def cut_primary() -> None:
     """Cut the primary under writes. The standby takes over, and loses no more than it states."""
     primary, second = protected()
-    before, epoch = _rows(primary), _set().epoch
+    before, epoch = _rows(primary), _volume_group().epoch
     with _writer(primary).writing() as writer:
         _next_copy(_more_writes(writer))
         _more_writes(writer, 5)
-        expect(_set().epoch, epoch)  # or the primary has stalled, and is the standby now
+        expect(_volume_group().epoch, epoch)  # or the primary has stalled, and is the standby now
         cut_s = _cut(primary)
     takeover = wait_until(_lost_owner, f"{primary.name} is down")
-    switch = wait_until(lambda: _set().last_switch if _set().epoch > epoch else None, "a takeover")
+    switch = wait_until(
+        lambda: _volume_group().last_switch if _volume_group().epoch > epoch else None, "a takeover"
+    )
     assert switch.lost_ms is not None, "a takeover with an unknown loss waits for a person"
     report(f"{second.name} has taken over, and states a loss of {switch.lost_ms / 1_000:.1f} s")
     # The stated loss ends a moment after the primary's last sign of life.
@@ -155,7 +157,7 @@ def cut_stream() -> None:
             _more_writes(writer)
             _cut(*MACHINES)
         wait_until(_lost_owner, f"{primary.name} is down")
-        if _set().stream.sync is not None:
+        if _volume_group().stream.sync is not None:
             break
         report("the copy was not synchronous at this cut")
     else:
@@ -222,7 +224,7 @@ def _start_manager() -> None:
 
 
 def start(*machines: Machine) -> None:
-    """Start these machines, and wait until their nodes are ready for volume sets."""
+    """Start these machines, and wait until their nodes are ready for volume groups."""
 
     def are_ready() -> bool:
         try:
@@ -230,7 +232,7 @@ def start(*machines: Machine) -> None:
         except Unavailable:  # the manager is starting
             return False
         return {one.name for one in machines} <= {
-            one.name for one in nodes if one.description.keeps_sets
+            one.name for one in nodes if one.description.keeps_volume_groups
         }
 
     for machine in machines:
@@ -271,13 +273,13 @@ def _view() -> View:
     return asyncio.run(read())
 
 
-def _set() -> VolumeSet:
+def _volume_group() -> VolumeGroup:
     (row,) = _view().volume_sets.values()
     return row
 
 
 def _lost_owner() -> Takeover | None:
-    row = _set()
+    row = _volume_group()
     return row.takeover if row.is_lost else None
 
 
@@ -285,13 +287,13 @@ def protected() -> tuple[Machine, Machine]:
     """Start both machines, and wait for a whole copy. Return the primary and the standby."""
 
     def is_whole() -> bool:
-        row = _set()
+        row = _volume_group()
         is_settled = row.is_ready and row.takeover is None and not row.dropped
         return is_settled and [CopyState.WHOLE] == [one.state for one in row.standbys]
 
     start(*MACHINES)
     wait_until(is_whole, "the standby has a whole copy")
-    owner = _view().nodes[_set().owner].name
+    owner = _view().nodes[_volume_group().owner].name
     primary, second = sorted(MACHINES, key=lambda one: one.name != owner)
     return primary, second
 

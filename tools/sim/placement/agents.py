@@ -1,4 +1,4 @@
-"""Stand in for the agents: run tasks, copy sets, and transfer volumes. No data exists."""
+"""Stand in for the agents: run tasks, copy volume groups, and transfer volumes. No data exists."""
 
 from collections.abc import Hashable, Iterator
 
@@ -7,19 +7,19 @@ from attrs import evolve
 from meshswarm.features.standby.agent.promises import binding_of
 from meshswarm.ids import NodeId
 from meshswarm.model.service import TaskSpec
-from meshswarm.model.standby import CopyState, Standby, VolumeSet, snapshot_name
+from meshswarm.model.standby import CopyState, Standby, VolumeGroup, snapshot_name
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState, TaskStatus
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.store.commands import Command, ReportTasks, TaskReport
-from meshswarm.store.lookups.standby import is_candidate, members_of, set_of, sorted_sets
+from meshswarm.store.lookups.standby import is_candidate, members_of, sorted_groups, volume_group_of
 from meshswarm.store.lookups.volume_transfers import specs_moved_by, tasks_using, unfinished
 from meshswarm.store.topics.standby import (
+    GroupReport,
     ReportDropped,
     ReportOwner,
     ReportStandby,
     ReportStartCheck,
     ReportSync,
-    SetReport,
 )
 from meshswarm.store.topics.volume_transfers import CancelTransfer, ClaimTransfer, ReportTransfer
 from tools.sim.placement.cluster import Cluster
@@ -48,8 +48,8 @@ class Agents:
             tasks = sorted(view.tasks_on(node_id), key=lambda one: one.id)
             if reports := tuple(filter(None, map(self._of_task, tasks))):
                 found.append(ReportTasks(node_id=node_id, reports=reports))
-        for row in sorted_sets(view):
-            found += (one for one in self._of_set(row) if one.node_id not in off)
+        for row in sorted_groups(view):
+            found += (one for one in self._of_volume_group(row) if one.node_id not in off)
         for transfer in unfinished(view):
             found += self._of_transfer(transfer)
         return found
@@ -80,7 +80,7 @@ class Agents:
         view, state = self._cluster.view, task.status.state
         if state.is_terminal or (state is TaskState.RUNNING and task.is_live):
             return None
-        spec, row = view.spec_of(task).task, set_of(view, task)
+        spec, row = view.spec_of(task).task, volume_group_of(view, task)
         if not task.is_live:
             stop_ms = round(1_000 * spec.stop_grace_period_s) if state is TaskState.RUNNING else 0
             has_stopped = self._has_taken(task.id, stop_ms)
@@ -110,9 +110,9 @@ class Agents:
         )
         return TaskReport(task_id=task.id, status=status)
 
-    # --- sets -----------------------------------------------------------------------------------
+    # --- volume groups ----------------------------------------------------------------------------
 
-    def _of_set(self, row: VolumeSet) -> Iterator[SetReport]:
+    def _of_volume_group(self, row: VolumeGroup) -> Iterator[GroupReport]:
         yield from (ReportDropped(id=row.id, node_id=one) for one in row.dropped)
         yield from self._start_checks(row)
         takeover, last = row.takeover, snapshot_name(row.revision, 1, 0)
@@ -126,7 +126,7 @@ class Agents:
         if row.policy.streams and row.is_ready and not takeover and self._is_used(row, *row.names):
             yield from self._of_stream(row)
 
-    def _start_checks(self, row: VolumeSet) -> Iterator[ReportStartCheck]:
+    def _start_checks(self, row: VolumeGroup) -> Iterator[ReportStartCheck]:
         view = self._cluster.view
         for node_id in (one for one in self._cluster.hosts if is_candidate(view, row, one)):
             causes = ((x.name, self._obstacle(node_id, x.task)) for x in members_of(view, row))
@@ -134,11 +134,11 @@ class Agents:
             if obstacle != row.start_obstacles.get(node_id, ""):
                 yield ReportStartCheck(id=row.id, node_id=node_id, obstacle=obstacle)
 
-    def _is_used(self, row: VolumeSet, *names: str) -> bool:
+    def _is_used(self, row: VolumeGroup, *names: str) -> bool:
         users = tasks_using(self._cluster.view, row.owner, names)
         return any(task.status.state is TaskState.RUNNING for task in users)
 
-    def _of_standby(self, row: VolumeSet, one: Standby, last: str) -> Iterator[ReportStandby]:
+    def _of_standby(self, row: VolumeGroup, one: Standby, last: str) -> Iterator[ReportStandby]:
         takeover, off = row.takeover, self._cluster.off_since
         report = ReportStandby(
             id=row.id, node_id=one.node_id, revision=row.revision, state=one.state
@@ -161,7 +161,7 @@ class Agents:
             if self._has_taken(work, self._copy_ms):
                 yield evolve(report, state=CopyState.WHOLE)
 
-    def _of_stream(self, row: VolumeSet) -> Iterator[ReportSync]:
+    def _of_stream(self, row: VolumeGroup) -> Iterator[ReportSync]:
         """Name the synchronous standby: the one that the leader wants, or else any that follows."""
         stream, off = row.stream, self._cluster.off_since
         complete = (one.node_id for one in row.standbys if one.state is not CopyState.COPYING)

@@ -10,7 +10,7 @@ from meshswarm.model.standby import CopyState
 from meshswarm.model.task import Reason
 from meshswarm.reports.problems.standby import findings
 from meshswarm.reports.why import why
-from meshswarm.store.lookups.standby import sorted_sets
+from meshswarm.store.lookups.standby import sorted_groups
 from tools.sim.placement.capacity import (
     Apps,
     Need,
@@ -38,15 +38,15 @@ class Promise:
 
     owner: NodeId
     services: tuple[str, ...]
-    """The set's services that run."""
+    """The volume group's services that run."""
     standbys: dict[NodeId, list[Need]]
     """The nodes with a copy that is in sync, and their tasks."""
 
 
 def promises(cluster: Cluster) -> Iterator[Promise]:
-    """Yield a promise for each set with a copy in sync, of which `status` reports no problem."""
+    """Yield a promise for each group with a copy in sync, of which `status` reports no problem."""
     view, running = cluster.view, cluster.running()
-    for row in sorted_sets(view):
+    for row in sorted_groups(view):
         there = {task.service_name for task in running if task.node_id == row.owner}
         services = tuple(name for name in row.services if name in there)
         whole = [one.node_id for one in row.standbys if one.state is CopyState.WHOLE]

@@ -11,7 +11,7 @@ from attrs import evolve, fields
 from meshswarm.forecast.trace import Listener
 from meshswarm.forecast.violation import Violation, describe
 from meshswarm.reports.problems.problem import Problem, problem_row
-from meshswarm.store.lookups.standby import sorted_sets
+from meshswarm.store.lookups.standby import sorted_groups
 from meshswarm.store.lookups.volume_transfers import unfinished
 from tools.sim.checkers.problems import judged_problems, malformed, unfolded
 from tools.sim.placement import judges, survival, verdicts
@@ -179,12 +179,13 @@ class Play:
 
 
 def _state_of(cluster: Cluster) -> str:
-    """Return in one line what runs where, where the sets are, and which transfers are under way."""
+    """Return in one line what runs where, where the volume groups are, and which transfers are
+    under way."""
     running, parts = cluster.running(), []
     for node_id in cluster.hosts:
         names = " ".join(task.service_name for task in running if task.node_id == node_id)
         parts.append(f"{node_id} [{'off' if node_id in cluster.off_since else names}]")
-    for row in sorted_sets(cluster.view):
+    for row in sorted_groups(cluster.view):
         copies = "".join(f", {x.node_id} {row.state_in_words(x)}" for x in row.standbys)
         takeover = f", {row.takeover.kind.value} takeover" if row.takeover else ""
         parts.append(f"{'+'.join(row.names)} on {row.owner}{copies}{takeover}")

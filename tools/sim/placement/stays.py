@@ -11,7 +11,7 @@ from attrs import evolve, frozen
 
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability
-from meshswarm.model.standby import TakeoverKind, VolumeSet
+from meshswarm.model.standby import TakeoverKind, VolumeGroup
 from meshswarm.model.task import Reason, Task
 from tools.sim.placement.capacity import (
     Apps,
@@ -74,7 +74,7 @@ class Stays:
             assert node_id is not None
             if task in settled and all((x, node_id) in places for x in self._leaders(task)):
                 entitled = (x.need for x in self._rights.values() if x.node_id == node_id)
-                row = self._set_of(task)
+                row = self._volume_group_of(task)
                 self._rights[key] = _Right(
                     task=task,
                     need=need_of_task(view, task),
@@ -123,7 +123,7 @@ class Stays:
 
     def _after_move(self, right: _Right, present: dict[NodeId, list[Need]]) -> _Right | None:
         """Move the right with the data. If the slot cannot run there, it should have stayed."""
-        row, target = self._set_of(right.task), right.data_on
+        row, target = self._volume_group_of(right.task), right.data_on
         if target is None or (
             row and row.last_switch and row.last_switch.kind is TakeoverKind.LOST
         ):
@@ -135,7 +135,7 @@ class Stays:
 
     def _on_standby(self, right: _Right, present: dict[NodeId, list[Need]]) -> _Right | None:
         """Give a displaced database a right to its only standby, if its whole unit fits there."""
-        row, name = self._set_of(right.task), right.need.service
+        row, name = self._volume_group_of(right.task), right.need.service
         if row is None or len(row.standbys) != 1 or unit_of(self._apps, name) != {name}:
             return None
         if not self._apps[name].standby:
@@ -199,7 +199,7 @@ class Stays:
     def _data_on(self, task: Task) -> NodeId | None:
         return self._cluster.holder_of(volume) if (volume := self._volume_of(task)) else None
 
-    def _set_of(self, task: Task) -> VolumeSet | None:
+    def _volume_group_of(self, task: Task) -> VolumeGroup | None:
         volume, rows = self._volume_of(task), self._cluster.view.volume_sets.values()
         return next((row for row in rows if volume in row.names), None)
 

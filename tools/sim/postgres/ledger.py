@@ -1,13 +1,13 @@
-"""Check a streamed set against a ledger that allows no loss, unless a user has accepted it."""
+"""Check a streamed group against a ledger that allows no loss, unless a user has accepted it."""
 
 from collections.abc import Iterator
 
 from meshswarm.forecast.violation import Violation
-from meshswarm.model.standby import Switch, VolumeSet
-from meshswarm.store.lookups.standby import sets_by_volume, sorted_sets
+from meshswarm.model.standby import Switch, VolumeGroup
+from meshswarm.store.lookups.standby import groups_by_volume, sorted_groups
 from meshswarm.store.view import Key, View
 from tools.sim.postgres.servers import VOLUME
-from tools.sim.standby.hosts import SetHost
+from tools.sim.standby.hosts import StandbyHost
 from tools.sim.standby.ledger import Ledger
 from tools.sim.standby.storage import History
 
@@ -20,10 +20,10 @@ class StreamLedger(Ledger):
         confirmed = self.confirmed.get(VOLUME, ())
         return writes[: len(confirmed)] == confirmed
 
-    def check_answering(self) -> dict[str, SetHost]:
+    def check_answering(self) -> dict[str, StandbyHost]:
         """Check the server that clients can reach, and return its host."""
         hosts = [host for host in self._hosts.values() if host.answering()]
-        row = sets_by_volume(self.view).get(VOLUME)
+        row = groups_by_volume(self.view).get(VOLUME)
         for host in hosts:
             if host.id != (other := row.owner if row else hosts[0].id):
                 raise Violation(f"two copies of {VOLUME} can answer: on {host.id} and {other}")
@@ -36,7 +36,7 @@ class StreamLedger(Ledger):
         self.confirmed[VOLUME] = max(writes, self.confirmed.get(VOLUME, ()), key=len)
         self._check_sync()
 
-    def lost_power(self, host: SetHost) -> None:
+    def lost_power(self, host: StandbyHost) -> None:
         """Forget nothing: a confirmed commit is on the disk."""
 
     def entry(self, before: View, after: View, changed: frozenset[Key]) -> None:
@@ -45,13 +45,13 @@ class StreamLedger(Ledger):
         self._check_sync()
 
     def _check_sync(self) -> None:
-        for row in sorted_sets(self.view):
+        for row in sorted_groups(self.view):
             if (sync := row.stream.sync) is not None:
                 copies = self._hosts[sync].storage.snapshots.get(row.id, {}).values()
                 if not any(self.has_all(one[VOLUME]) for one in copies):
                     raise Violation(f"the synchronous copy on {sync} lacks confirmed commits")
 
-    def _switched(self, old: VolumeSet, new: VolumeSet, switch: Switch) -> None:
+    def _switched(self, old: VolumeGroup, new: VolumeGroup, switch: Switch) -> None:
         is_accepted = old.takeover is not None and old.takeover.is_accepted and switch.lost_ms != 0
         self._trace.log(f"takeover ({'accepted' if is_accepted else switch.kind.value})", new.title)
         if self._hosts[old.owner].answering():

@@ -16,9 +16,9 @@ from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.postgres import Mark, Server, Source
 from meshswarm.model.registry import NeededImage
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import Task
-from tools.sim.standby.hosts import SetHost
+from tools.sim.standby.hosts import StandbyHost
 from tools.sim.standby.storage import Data, History, Live, SimPool
 
 VOLUME = "data"
@@ -49,7 +49,7 @@ class Running:
 class Following:
     """The server on a copy."""
 
-    set_id: str
+    group_id: str
     name: str
     task_id: TaskId | None
 
@@ -58,7 +58,7 @@ class Following:
 class Postgres:
     """The state of PostgreSQL on a host. It outlives the node's process."""
 
-    host: SetHost
+    host: StandbyHost
     waiting: dict[Live, Waiting] = Factory(dict)
     forks: dict[Live, int] = Factory(dict)
     """The position at which each live data began."""
@@ -82,9 +82,9 @@ class Postgres:
         """Return the standbys for which a new server waits."""
         return self.waiting.get(live, Waiting()).names
 
-    def copy_of(self, set_id: str) -> Data:
-        """Return its copy of a set; an empty one if it has none."""
-        return next(iter(self.host.storage.snapshots.get(set_id, {}).values()), {VOLUME: ()})
+    def copy_of(self, group_id: str) -> Data:
+        """Return its copy of a volume group; an empty one if it has none."""
+        return next(iter(self.host.storage.snapshots.get(group_id, {}).values()), {VOLUME: ()})
 
 
 class SimServers(SimPool):
@@ -96,13 +96,13 @@ class SimServers(SimPool):
         self.own, self.hosts, self.loop, self.rng = hosts[me], hosts, loop, rng
         super().__init__(self.own.host.storage, loop, rng, self.own.host.in_use)
 
-    def primary(self, set_id: str) -> SimPrimary:
-        """Return the server of a set that this node owns."""
-        return SimPrimary(self, set_id)
+    def primary(self, group_id: str) -> SimPrimary:
+        """Return the server of a volume group that this node owns."""
+        return SimPrimary(self, group_id)
 
-    def follower(self, set_id: str) -> SimFollower:
-        """Return the server of a set whose standby this node is."""
-        return SimFollower(self, set_id)
+    def follower(self, group_id: str) -> SimFollower:
+        """Return the server of a volume group whose standby this node is."""
+        return SimFollower(self, group_id)
 
     async def use_engine(self) -> None:
         """Take some time, and fail if the engine is sick."""
@@ -110,31 +110,31 @@ class SimServers(SimPool):
         if AilmentKind.ENGINE in self.own.host.ailments:
             raise Unavailable("the engine does not answer")
 
-    async def begin(self, set_id: str, epoch: int, base: str | None) -> None:
+    async def begin(self, group_id: str, epoch: int, base: str | None) -> None:
         """Create the live data, and use the copy up."""
-        await super().begin(set_id, epoch, base)
-        self.own.following.pop(set_id, None)
-        self._snapshots(set_id).clear()
-        self.own.forks[self._live(set_id)] = len(self._live(set_id).data.get(VOLUME, ()))
+        await super().begin(group_id, epoch, base)
+        self.own.following.pop(group_id, None)
+        self._snapshots(group_id).clear()
+        self.own.forks[self._live(group_id)] = len(self._live(group_id).data.get(VOLUME, ()))
 
-    async def delete(self, set_id: str, snapshots: Collection[str]) -> None:
+    async def delete(self, group_id: str, snapshots: Collection[str]) -> None:
         """Delete the copy."""
-        await self.follower(set_id).stop()
-        await super().delete(set_id, snapshots)
+        await self.follower(group_id).stop()
+        await super().delete(group_id, snapshots)
 
-    async def tidy(self, row: VolumeSet) -> None:
+    async def tidy(self, row: VolumeGroup) -> None:
         """Keep everything, since the simulated disk has no size."""
 
 
 class SimPrimary:
-    """The `Primary` of one set."""
+    """The `Primary` of one volume group."""
 
-    def __init__(self, servers: SimServers, set_id: str) -> None:
-        self._servers, self._own, self._set_id = servers, servers.own, set_id
+    def __init__(self, servers: SimServers, group_id: str) -> None:
+        self._servers, self._own, self._group_id = servers, servers.own, group_id
 
     @property
     def _live(self) -> Live:
-        return self._servers._live(self._set_id)
+        return self._servers._live(self._group_id)
 
     async def waiting(self) -> Waiting:
         """Return what is stored."""
@@ -162,7 +162,7 @@ class SimPrimary:
     async def keep_wal(self, lag_bytes: int | None) -> None:
         """Keep all WAL."""
 
-    async def look(self, row: VolumeSet) -> Sight | None:
+    async def look(self, row: VolumeGroup) -> Sight | None:
         """Return the server's state."""
         await self._servers.use_engine()
         if (server := self._own.server()) is None:
@@ -187,7 +187,7 @@ class SimPrimary:
         """Refuse, since this world has no backups."""
         raise Unavailable("this world has no backups")
 
-    async def source(self, row: VolumeSet) -> Source | None:
+    async def source(self, row: VolumeGroup) -> Source | None:
         """Return how to follow the server."""
         source = Source(server=SERVER, forks=((1, self._own.forks[self._live]),))
         if (server := self._own.server()) is None:
@@ -203,23 +203,23 @@ class SimPrimary:
 
 
 class SimFollower:
-    """The `Follower` of one set."""
+    """The `Follower` of one volume group."""
 
     files = ""
 
-    def __init__(self, servers: SimServers, set_id: str) -> None:
-        self._servers, self._own, self._set_id = servers, servers.own, set_id
+    def __init__(self, servers: SimServers, group_id: str) -> None:
+        self._servers, self._own, self._group_id = servers, servers.own, group_id
 
     def _put(self, name: str, writes: History) -> None:
-        self._own.host.storage.snapshots[self._set_id] = {name: {VOLUME: writes}}
+        self._own.host.storage.snapshots[self._group_id] = {name: {VOLUME: writes}}
 
     async def demote(self, name: str) -> None:
         """Turn the live data into the copy."""
-        live = self._servers._live(self._set_id)
-        await self._servers.retire(self._set_id, keeps=False)
+        live = self._servers._live(self._group_id)
+        await self._servers.retire(self._group_id, keeps=False)
         self._put(name, live.data[VOLUME])
 
-    async def inherit(self, row: VolumeSet, source: Source) -> bool:
+    async def inherit(self, row: VolumeGroup, source: Source) -> bool:
         """Rename the copy, if the source began with all of its writes."""
         await self._servers._work()
         writes = self._own.copy_of(row.id)[VOLUME]
@@ -227,7 +227,7 @@ class SimFollower:
             self._put(copy_name(row), writes)
         return is_part
 
-    async def copy(self, row: VolumeSet, source: Source) -> None:
+    async def copy(self, row: VolumeGroup, source: Source) -> None:
         """Make a new copy. Half of the time, it needs the room of the former one."""
         servers = self._servers
         assert row.id not in self._own.following, "a copy is replaced only without its server"
@@ -245,7 +245,7 @@ class SimFollower:
     async def note(self, source: Source) -> None:
         """Store nothing, since this database has no settings."""
 
-    async def follow(self, row: VolumeSet, source: Source) -> None:
+    async def follow(self, row: VolumeGroup, source: Source) -> None:
         """Let the server run."""
         await self._servers.use_engine()
         if self._own.is_damaged:
@@ -256,7 +256,7 @@ class SimFollower:
     async def stop(self) -> None:
         """End the server."""
         await self._servers.use_engine()
-        self._own.following.pop(self._set_id, None)
+        self._own.following.pop(self._group_id, None)
 
     async def received_bytes(self) -> int:
         """Return 0, since a copy arrives at once."""

@@ -14,17 +14,17 @@ from meshswarm.forecast.violation import Violation
 from meshswarm.ids import NodeId
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.standby import StandbyPolicy
-from meshswarm.store.lookups.standby import sorted_sets
+from meshswarm.store.lookups.standby import sorted_groups
 from tools.sim.postgres.ledger import StreamLedger
 from tools.sim.postgres.servers import VOLUME, Postgres, Running, SimServers
-from tools.sim.standby.faults import RESTART_MS, Fault, SetFaults
-from tools.sim.standby.hosts import SetHost
+from tools.sim.standby.faults import RESTART_MS, Fault, StandbyFaults
+from tools.sim.standby.hosts import StandbyHost
 from tools.sim.standby.run import Cast
-from tools.sim.standby.users import SetUser
-from tools.sim.standby.world import WRITE_MS, SetWorld
+from tools.sim.standby.users import StandbyUser
+from tools.sim.standby.world import WRITE_MS, StandbyWorld
 
 
-class StreamWorld(SetWorld):
+class StreamWorld(StandbyWorld):
     """A world with one database."""
 
     ledger: StreamLedger
@@ -39,10 +39,10 @@ class StreamWorld(SetWorld):
 
     def _host(self, name: str) -> Host:
         host = super()._host(name)
-        self.postgres[host.id] = Postgres(self.set_hosts[host.id])
+        self.postgres[host.id] = Postgres(self.standby_hosts[host.id])
         return host
 
-    def servers_of(self, host: SetHost, loop: EventLoop, rng: random.Random) -> Servers | None:
+    def servers_of(self, host: StandbyHost, loop: EventLoop, rng: random.Random) -> Servers | None:
         """Return the PostgreSQL servers of a new process."""
         return SimServers(host.id, self.postgres, loop, rng)
 
@@ -53,7 +53,7 @@ class StreamWorld(SetWorld):
             self.postgres[node_id].following.clear()
 
     def _write(self) -> None:
-        for host in self.set_hosts.values():
+        for host in self.standby_hosts.values():
             host.end_overdue()
         if (serving := self.ledger.check_answering().get(VOLUME)) is not None:
             data = serving.storage.place_of(VOLUME)
@@ -64,20 +64,20 @@ class StreamWorld(SetWorld):
             raise Violation(f"{VOLUME} does not answer, although the faults are harmless")
         self.clock.after(WRITE_MS, self._write)
 
-    def _stream(self, host: SetHost, server: Running) -> int:
+    def _stream(self, host: StandbyHost, server: Running) -> int:
         """Send WAL to the copies. Return the position up to which commits are confirmed."""
         writes, is_cut = server.live.data[VOLUME], self.network.is_cut
         server.live.sync()
         links: dict[str, Link] = {}
         for node_id, other in self.postgres.items():
-            one = other.following.get(server.live.set_id)
+            one = other.following.get(server.live.group_id)
             if one is None or one.task_id != server.task_id or other.is_damaged:
                 continue
             paths = {(host.id, node_id), (node_id, host.id)} - self.post.spared
             if node_id in self.stuck or any(is_cut(*path) for path in paths):
                 links |= {one.name: server.links[one.name]} if one.name in server.links else {}
                 continue
-            copy = other.copy_of(one.set_id)
+            copy = other.copy_of(one.group_id)
             end = max(0, len(writes) - self.rng.randint(self._lag // 2, self._lag))
             copy[VOLUME] += writes[len(copy[VOLUME]) : end]
             at = len(copy[VOLUME])
@@ -88,7 +88,7 @@ class StreamWorld(SetWorld):
         return min((links[x].flushed if x in links else 0 for x in server.names), default=0)
 
 
-class StreamUser(SetUser):
+class StreamUser(StandbyUser):
     """The user of the database."""
 
     def _policy(self) -> StandbyPolicy:
@@ -99,7 +99,7 @@ class StreamUser(SetUser):
         return {"db": evolve(spec, task=evolve(spec.task, mounts=spec.task.mounts[:1]))}
 
 
-class StreamFaults(SetFaults):
+class StreamFaults(StandbyFaults):
     """Faults that hit the standby as often as the owner."""
 
     _world: StreamWorld
@@ -108,14 +108,14 @@ class StreamFaults(SetFaults):
     def _deadly(self) -> list[Fault]:
         return [*super()._deadly(), self.stall, self.stall, self.damage]
 
-    def _victim(self) -> SetHost:
-        rows = sorted_sets(self._world.ledger.view)
+    def _victim(self) -> StandbyHost:
+        rows = sorted_groups(self._world.ledger.view)
         copies = [one.node_id for row in rows for one in row.standbys]
         if copies and self._rng.random() < 0.4:
-            return self._world.set_hosts[self._rng.choice(copies)]
+            return self._world.standby_hosts[self._rng.choice(copies)]
         return super()._victim()
 
-    async def stall(self, host: SetHost, lasts_ms: int) -> None:
+    async def stall(self, host: StandbyHost, lasts_ms: int) -> None:
         """Let all copies stall again and again, also while they join."""
         world, until_ms = self._world, self._world.clock.now_ms + lasts_ms
         try:
@@ -127,7 +127,7 @@ class StreamFaults(SetFaults):
         finally:
             world.stuck.clear()
 
-    async def damage(self, host: SetHost, lasts_ms: int) -> None:
+    async def damage(self, host: StandbyHost, lasts_ms: int) -> None:
         """Let the host's copy fail to follow, until it is made anew."""
         self._world.postgres[host.id].is_damaged = True
 

@@ -1,5 +1,6 @@
 """Simulate small clusters whose services keep their volumes on standbys.
 
-Managers, agents and the `SetKeeper` are those of production. `storage` replaces btrfs, and `hosts`
-the fence and the datagrams. `users` and `faults` keep a `world` busy, and `ledger` checks its data.
+Managers, agents and the `GroupKeeper` are those of production. `storage` replaces btrfs, and
+`hosts` the fence and the datagrams. `users` and `faults` keep a `world` busy, and `ledger` checks
+its data.
 """

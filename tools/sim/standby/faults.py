@@ -1,4 +1,4 @@
-"""Break the hosts and links of a world with volume sets.
+"""Break the hosts and links of a world with volume groups.
 
 Harsh faults overlap, and last long enough for takeovers. Gentle ones come one by one, and clients
 must notice none of them.
@@ -14,16 +14,16 @@ from meshswarm.errors import MeshswarmError
 from meshswarm.forecast.clock import Coro, EventLoop
 from meshswarm.ids import NodeId
 from meshswarm.model.ailment import AilmentKind
-from meshswarm.store.lookups.standby import sorted_sets
+from meshswarm.store.lookups.standby import sorted_groups
 from tools.sim.network import Weather
-from tools.sim.standby.hosts import SetHost
-from tools.sim.standby.world import SetWorld
+from tools.sim.standby.hosts import StandbyHost
+from tools.sim.standby.world import StandbyWorld
 
 RESTART_MS = 15_000
 """The time that a node asks for when it announces a restart."""
 
 SHUTDOWN_MS = 15_000
-"""How long a host that shuts down waits for its sets to leave."""
+"""How long a host that shuts down waits for its volume groups to leave."""
 
 HEALING_MS = 6_000
 """The time after a fault in which all nodes find each other again."""
@@ -33,17 +33,17 @@ SPANS = ((0, 10_000), (10_000, 16_000), (15_000, 22_000), (15_000, 35_000))
 """The ranges of the duration of harsh faults. Those of the second end as a takeover is decided."""
 
 
-Fault = Callable[[SetHost, int], Coro[None]]
+Fault = Callable[[StandbyHost, int], Coro[None]]
 """Makes a fault at a host, and ends it after the given milliseconds, or when it is cancelled."""
 
 
-class SetFaults:
+class StandbyFaults:
     """Makes faults until `calm` is called."""
 
     BLIP_MS, STOP_MS = 4_000, 3 * RESTART_MS
     """The longest cut, and the longest stop of a node, that must have no effect."""
 
-    def __init__(self, world: SetWorld, *, is_gentle: bool) -> None:
+    def __init__(self, world: StandbyWorld, *, is_gentle: bool) -> None:
         self._world, self._rng, self._loop = world, world.rng, EventLoop(world.clock)
         self._ending: set[EventLoop] = set()
         """The processes that have announced their end."""
@@ -53,7 +53,7 @@ class SetFaults:
     def calm(self) -> None:
         """End all faults, and start all nodes."""
         self._loop.end()
-        for host in self._world.set_hosts.values():
+        for host in self._world.standby_hosts.values():
             if host.loop in self._ending:
                 self._world.kill(host.id)
             self._start(host)
@@ -94,13 +94,15 @@ class SetFaults:
             await self._make(fault, self._victim(), rng.randint(longest_ms // 2, longest_ms))
             await self._loop.sleep(HEALING_MS + rng.randrange(2_000))
 
-    def _victim(self) -> SetHost:
-        """Return a host, most often the owner of a set."""
-        owners = [row.owner for row in sorted_sets(self._world.ledger.view)]
+    def _victim(self) -> StandbyHost:
+        """Return a host, most often the owner of a volume group."""
+        owners = [row.owner for row in sorted_groups(self._world.ledger.view)]
         is_aimed = owners and self._rng.random() < 0.8
-        return self._world.set_hosts[self._rng.choice(owners if is_aimed else [*self._world.hosts])]
+        return self._world.standby_hosts[
+            self._rng.choice(owners if is_aimed else [*self._world.hosts])
+        ]
 
-    async def _make(self, fault: Fault, host: SetHost, lasts_ms: int) -> None:
+    async def _make(self, fault: Fault, host: StandbyHost, lasts_ms: int) -> None:
         world, name = self._world, fault.__name__.replace("_", " ")
         world.trace.log("fault", f"{name} at {host.id} for {lasts_ms} ms")
         world.trace.counts[f"of {name}"] += 1
@@ -109,24 +111,24 @@ class SetFaults:
 
     # --- hosts and nodes --------------------------------------------------------------------------
 
-    def _start(self, host: SetHost) -> None:
+    def _start(self, host: StandbyHost) -> None:
         if not host.is_up:
             self._world.start(host.id)
 
-    async def _stay_down(self, host: SetHost, lasts_ms: int, *, power: bool) -> None:
+    async def _stay_down(self, host: StandbyHost, lasts_ms: int, *, power: bool) -> None:
         self._world.kill(host.id, power=power)
         await self._loop.sleep(lasts_ms)
         self._start(host)
 
-    async def power(self, host: SetHost, lasts_ms: int) -> None:
+    async def power(self, host: StandbyHost, lasts_ms: int) -> None:
         """Cut the host's power."""
         await self._stay_down(host, lasts_ms, power=True)
 
-    async def kill(self, host: SetHost, lasts_ms: int) -> None:
+    async def kill(self, host: StandbyHost, lasts_ms: int) -> None:
         """Kill the node's process. Its tasks run on."""
         await self._stay_down(host, lasts_ms, power=False)
 
-    async def freeze(self, host: SetHost, lasts_ms: int) -> None:
+    async def freeze(self, host: StandbyHost, lasts_ms: int) -> None:
         """Stop the node's process, as SIGSTOP does."""
         if (loop := host.loop) is not None:
             loop.pause()
@@ -135,7 +137,7 @@ class SetFaults:
             finally:
                 loop.resume()
 
-    async def _announces(self, host: SetHost, announce: Callable[[], Coro[None]]) -> bool:
+    async def _announces(self, host: StandbyHost, announce: Callable[[], Coro[None]]) -> bool:
         """Let the node announce something. Return whether the same process runs afterwards."""
         if (loop := host.loop) is None or loop.is_paused:
             return False
@@ -152,7 +154,7 @@ class SetFaults:
             await self._loop.sleep(50)
         return host.loop is loop
 
-    async def stop(self, host: SetHost, lasts_ms: int) -> None:
+    async def stop(self, host: StandbyHost, lasts_ms: int) -> None:
         """End the node's process after it has announced a restart, which may take too long."""
         world = self._world
         announce = partial(world.agents[host.id].announce_restart, RESTART_MS, 2.0)
@@ -161,8 +163,8 @@ class SetFaults:
                 world.leave_deputy(host)
             await self._stay_down(host, lasts_ms, power=False)
 
-    async def shutdown(self, host: SetHost, lasts_ms: int) -> None:
-        """Reboot the host, after its sets have had the time to leave."""
+    async def shutdown(self, host: StandbyHost, lasts_ms: int) -> None:
+        """Reboot the host, after its volume groups have had the time to leave."""
         world, agent = self._world, self._world.agents[host.id]
         if await self._announces(host, agent.session.announce_shutdown):
             until_ms = world.clock.now_ms + SHUTDOWN_MS
@@ -172,17 +174,17 @@ class SetFaults:
                 await self._announces(host, partial(agent.announce_restart, RESTART_MS, 2.0))
             await self._stay_down(host, lasts_ms, power=True)
 
-    async def elect(self, host: SetHost, lasts_ms: int) -> None:
+    async def elect(self, host: StandbyHost, lasts_ms: int) -> None:
         """Kill the leader's process for a moment."""
         for leader in [one for one in self._world.managers() if one.leads]:
-            await self.kill(self._world.set_hosts[leader.id], self._rng.randrange(self.BLIP_MS))
+            await self.kill(self._world.standby_hosts[leader.id], self._rng.randrange(self.BLIP_MS))
 
-    async def set_clock(self, host: SetHost, lasts_ms: int) -> None:
+    async def set_clock(self, host: StandbyHost, lasts_ms: int) -> None:
         """Let the host's wall clock jump, and run at another speed."""
         host.set_clock_rate(self._rng.choice((0.9, 1.0, 1.1)))
         host.skew_ms += self._rng.choice((-1, 1)) * self._rng.choice((500, 20_000, 3_600_000))
 
-    async def bad_pool(self, host: SetHost, lasts_ms: int) -> None:
+    async def bad_pool(self, host: StandbyHost, lasts_ms: int) -> None:
         """Make the host's pool slow, failing or full."""
         storage, kind = host.storage, self._rng.choice(("slow", "failing", "full"))
         storage.is_slow, storage.is_failing = kind == "slow", kind == "failing"
@@ -193,7 +195,7 @@ class SetFaults:
             storage.is_slow = storage.is_failing = False
             self._describe(host, "")
 
-    async def ailment(self, host: SetHost, lasts_ms: int) -> None:
+    async def ailment(self, host: StandbyHost, lasts_ms: int) -> None:
         """Make the host sick, while its node runs and is heard."""
         kinds = (AilmentKind.ENGINE, AilmentKind.BROKEN_POOL) * 2 + (AilmentKind.DISK,)
         kind = self._rng.choice(kinds)
@@ -208,17 +210,17 @@ class SetFaults:
             host.ailments.clear()
             host.storage.is_broken = False
 
-    def _describe(self, host: SetHost, low_space: str) -> None:
+    def _describe(self, host: StandbyHost, low_space: str) -> None:
         host.storage.facts = evolve(host.storage.facts, low_space=low_space)
         if host.loop is not None:
             host.loop.after(0, self._world.agents[host.id].session.describe_again)
 
     # --- the network ------------------------------------------------------------------------------
 
-    def _others(self, host: SetHost) -> list[NodeId]:
+    def _others(self, host: StandbyHost) -> list[NodeId]:
         return [one for one in self._world.hosts if one != host.id]
 
-    def _some_others(self, host: SetHost) -> list[NodeId]:
+    def _some_others(self, host: StandbyHost) -> list[NodeId]:
         others = self._others(host)
         return self._rng.sample(others, self._rng.randint(1, len(others)))
 
@@ -234,33 +236,33 @@ class SetFaults:
             cuts.difference_update(paths)
             spared.difference_update(paths)
 
-    async def isolate(self, host: SetHost, lasts_ms: int) -> None:
+    async def isolate(self, host: StandbyHost, lasts_ms: int) -> None:
         """Cut the host off from all others."""
         await self._cut(_both_ways([host.id], self._others(host)), lasts_ms)
 
-    async def unlink(self, host: SetHost, lasts_ms: int) -> None:
+    async def unlink(self, host: StandbyHost, lasts_ms: int) -> None:
         """Cut the host off from some others."""
         await self._cut(_both_ways([host.id], self._some_others(host)), lasts_ms)
 
-    async def one_way(self, host: SetHost, lasts_ms: int) -> None:
+    async def one_way(self, host: StandbyHost, lasts_ms: int) -> None:
         """Lose what the host sends to some others, or what they send to it."""
         is_mute, others = self._rng.random() < 0.5, self._some_others(host)
         await self._cut({(host.id, one) if is_mute else (one, host.id) for one in others}, lasts_ms)
 
-    async def block_mesh(self, host: SetHost, lasts_ms: int) -> None:
+    async def block_mesh(self, host: StandbyHost, lasts_ms: int) -> None:
         """Cut the host off from the mesh, while its promises pass."""
         await self._cut(_both_ways([host.id], self._others(host)), lasts_ms, only_mesh=True)
 
-    async def lose_majority(self, host: SetHost, lasts_ms: int) -> None:
+    async def lose_majority(self, host: StandbyHost, lasts_ms: int) -> None:
         """Cut all managers off from each other, or kill the only one if it has no pool."""
         world = self._world
         first, *others = managers = [NodeId(one) for one in world.shape.manager_ids]
         if others:
             await self._cut(_both_ways(managers, managers), lasts_ms, only_mesh=True)
-        elif world.set_hosts[first].storage.facts.obstacle:
-            await self.power(world.set_hosts[first], lasts_ms)
+        elif world.standby_hosts[first].storage.facts.obstacle:
+            await self.power(world.standby_hosts[first], lasts_ms)
 
-    async def clog(self, host: SetHost, lasts_ms: int) -> None:
+    async def clog(self, host: StandbyHost, lasts_ms: int) -> None:
         """Hold back what the host sends to some others, and then deliver it at once."""
         network, lasts_ms = self._world.network, lasts_ms // 2
         for other in self._some_others(host):
@@ -270,7 +272,7 @@ class SetFaults:
         finally:
             network.forget_clogs()
 
-    async def storm(self, host: SetHost, lasts_ms: int) -> None:
+    async def storm(self, host: StandbyHost, lasts_ms: int) -> None:
         """Lose, delay, repeat and reorder the messages of all hosts."""
         network, rng = self._world.network, self._rng
         network.weather = Weather(

@@ -1,30 +1,30 @@
-"""Begin with sets that have no standby, and let other nodes become able to keep them."""
+"""Begin with volume groups that have no standby, and let other nodes become able to keep them."""
 
 import random
 
 from meshswarm.forecast.shape import Shape
 from meshswarm.forecast.trace import Listener
 from meshswarm.model.standby import PoolFacts
-from meshswarm.store.lookups.standby import sorted_sets
-from tools.sim.standby.faults import HEALING_MS, Fault, SetFaults
-from tools.sim.standby.hosts import SetHost
+from meshswarm.store.lookups.standby import sorted_groups
+from tools.sim.standby.faults import HEALING_MS, Fault, StandbyFaults
+from tools.sim.standby.hosts import StandbyHost
 from tools.sim.standby.run import Cast
-from tools.sim.standby.users import SetUser
-from tools.sim.standby.world import SetWorld
+from tools.sim.standby.users import StandbyUser
+from tools.sim.standby.world import StandbyWorld
 
 NO_POOL = PoolFacts(obstacle="it lacks btrfs", stream_obstacle="it lacks btrfs")
 
 
-class GrowingWorld(SetWorld):
+class GrowingWorld(StandbyWorld):
     """A world in which only the last host has a volume pool at first."""
 
     def __init__(self, rng: random.Random, shape: Shape, listener: Listener | None = None) -> None:
         super().__init__(rng, shape, listener)
-        for host in list(self.set_hosts.values())[:-1]:
+        for host in list(self.standby_hosts.values())[:-1]:
             host.storage.facts = NO_POOL
 
 
-class GrowthFaults(SetFaults):
+class GrowthFaults(StandbyFaults):
     """Strikes the owner before it has a standby, and again as soon as the first copy exists."""
 
     async def _gently(self) -> None:
@@ -49,24 +49,24 @@ class GrowthFaults(SetFaults):
         await self._make(rng.choice((self.kill, self.freeze)), owner, 30_000)
         await super()._harshly()
 
-    def _copied_owner(self) -> SetHost | None:
-        hosts = self._world.set_hosts
-        for row in sorted_sets(self._world.ledger.view):
+    def _copied_owner(self) -> StandbyHost | None:
+        hosts = self._world.standby_hosts
+        for row in sorted_groups(self._world.ledger.view):
             if any(hosts[one.node_id].storage.snapshots.get(row.id) for one in row.standbys):
                 return hosts[row.owner]
         return None
 
     def _give_pools(self) -> None:
-        for host in self._world.set_hosts.values():
+        for host in self._world.standby_hosts.values():
             if host.storage.facts == NO_POOL:
                 host.storage.facts = PoolFacts()
                 self._describe(host, "")
 
     def calm(self) -> None:
-        """End all faults, and give each host its pool. A set may then leave an unstable owner."""
+        """End all faults, and give each host its pool. A group may then leave an unstable owner."""
         self._world.ledger.is_gentle = False
         self._give_pools()
         super().calm()
 
 
-GROWTH = Cast("growth", GrowingWorld, SetUser, GrowthFaults, ((1, 0), (1, 1), (3, 0), (3, 0)))
+GROWTH = Cast("growth", GrowingWorld, StandbyUser, GrowthFaults, ((1, 0), (1, 1), (3, 0), (3, 0)))

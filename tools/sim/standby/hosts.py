@@ -1,4 +1,4 @@
-"""Add to a simulated host what volume sets need: storage, a boot clock, a fence and datagrams."""
+"""Add to a simulated host what volume groups need: storage, a boot clock, a fence and datagrams."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 
@@ -24,7 +24,7 @@ HOLD_MS = 5
 
 
 @define(eq=False)
-class SetHost(Host):
+class StandbyHost(Host):
     """A host with a volume pool and a fence."""
 
     storage: Storage = Factory(Storage)
@@ -98,7 +98,7 @@ class SetHost(Host):
 class SickRuntime(SimRuntime):
     """An engine that starts nothing while it is sick, and may not be able to stop anything."""
 
-    _host: SetHost
+    _host: StandbyHost
 
     def _refuse_if_sick(self) -> None:
         if AilmentKind.ENGINE in self._host.ailments:
@@ -119,7 +119,7 @@ class SickRuntime(SimRuntime):
 class SimFence:
     """The `Fence` of one process. The deadlines belong to the host."""
 
-    def __init__(self, host: SetHost, loop: EventLoop) -> None:
+    def __init__(self, host: StandbyHost, loop: EventLoop) -> None:
         self._host, self._loop = host, loop
 
     def obstacle(self, spec: TaskSpec) -> str:

@@ -1,4 +1,4 @@
-"""Join services that have sets of their own, by an affinity, a namespace or a volume."""
+"""Join services that have volume groups of their own, by an affinity, a namespace or a volume."""
 
 from collections.abc import Iterator
 
@@ -10,19 +10,19 @@ from meshswarm.model.placement import Affinity, Placement
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.commands import Command, PutService, RestartService
-from meshswarm.store.lookups.standby import sets_by_volume, sorted_sets
+from meshswarm.store.lookups.standby import groups_by_volume, sorted_groups
 from meshswarm.store.topics.standby import DropSnapshot
 from meshswarm.store.view import View
-from tools.sim.standby.faults import SetFaults
+from tools.sim.standby.faults import StandbyFaults
 from tools.sim.standby.run import Cast
-from tools.sim.standby.users import SetUser
-from tools.sim.standby.world import SetWorld
+from tools.sim.standby.users import StandbyUser
+from tools.sim.standby.world import StandbyWorld
 
 
-class JoiningUser(SetUser):
-    """Begins with three sets, and joins the other services to `db` while the faults go on."""
+class JoiningUser(StandbyUser):
+    """Begins with three groups, and joins the other services to `db` while the faults go on."""
 
-    def __init__(self, world: SetWorld) -> None:
+    def __init__(self, world: StandbyWorld) -> None:
         super().__init__(world)
         self._think_ms = self._rng.choice((4_000, 12_000))
         self._joined, self._had_snapshots = {"db"}, False
@@ -34,7 +34,7 @@ class JoiningUser(SetUser):
 
     def _wish(self, view: View) -> Command | None:
         rng, apart = self._rng, sorted(self.specs.keys() - self._joined)
-        self._had_snapshots |= sum(bool(row.kept) for row in sorted_sets(view)) > 1
+        self._had_snapshots |= sum(bool(row.kept) for row in sorted_groups(view)) > 1
         if not apart or rng.random() < 0.4:
             return self._wish_without_changes(view)
         name, way = rng.choice(apart), rng.choice(("affinity", "namespace", "volume"))
@@ -59,25 +59,25 @@ class JoiningUser(SetUser):
         return None if isinstance(command, PutService) else command
 
     def next_chore(self, view: View) -> Command | None:
-        """Also remove the snapshots that keep sets apart, and then restart `db` to join them."""
-        if (command := super().next_chore(view)) is not None or len(self._sets(view)) < 2:
+        """Also remove the snapshots that keep groups apart, and then restart `db` to join them."""
+        if (command := super().next_chore(view)) is not None or len(self._groups(view)) < 2:
             return command
-        rows = [row for row in sorted_sets(view) if row.kept]
+        rows = [row for row in sorted_groups(view) if row.kept]
         self._had_snapshots |= len(rows) > 1
         if rows:
             return DropSnapshot(id=rows[0].id, name=rows[0].kept[0].name)
-        is_apart = any(one not in wishes_in(view).sets for one in wishes_in(view).units)
+        is_apart = any(one not in wishes_in(view).groups for one in wishes_in(view).units)
         is_due = is_apart and self._had_snapshots
         return RestartService(service_id=view.service_ids["db"]) if is_due else None
 
-    def _sets(self, view: View) -> set[str]:
+    def _groups(self, view: View) -> set[str]:
         names = (name for one in self._joined for name in volumes_in(self.specs[one], 1))
-        return {row.id for row in map(sets_by_volume(view).get, names) if row}
+        return {row.id for row in map(groups_by_volume(view).get, names) if row}
 
     def unsettled(self, view: View) -> Iterator[str]:
-        """Yield whether the joined services still have several sets."""
-        if len(self._sets(view)) > 1:
+        """Yield whether the joined services still have several volume groups."""
+        if len(self._groups(view)) > 1:
             yield f"{sorted(self._joined)} have several sets"
 
 
-JOINS = Cast("joins", SetWorld, JoiningUser, SetFaults)
+JOINS = Cast("joins", StandbyWorld, JoiningUser, StandbyFaults)

@@ -1,4 +1,4 @@
-"""Check the data of volume sets against a ledger of the writes that clients have seen confirmed.
+"""Check the data of volume groups against a ledger of the writes that clients have seen confirmed.
 
 The ledger loses writes in three ways only: by the switch to a copy, by the return to a snapshot,
 and by a power cut before they are durable. Each is checked when it happens. If a takeover follows
@@ -11,12 +11,12 @@ from collections.abc import Iterator, Mapping
 from meshswarm.forecast.trace import Trace
 from meshswarm.forecast.violation import Violation
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import CopyState, Switch, TakeoverKind, VolumeSet
+from meshswarm.model.standby import CopyState, Switch, TakeoverKind, VolumeGroup
 from meshswarm.reports.explain.standby_losses import lost_ms_of
-from meshswarm.store.lookups.standby import can_start_sets, sets_by_volume, sorted_sets
+from meshswarm.store.lookups.standby import can_start_groups, groups_by_volume, sorted_groups
 from meshswarm.store.view import Key, Table, View
 from tools.sim.checkers.control import ControlChecker
-from tools.sim.standby.hosts import SetHost
+from tools.sim.standby.hosts import StandbyHost
 from tools.sim.standby.storage import Data, History, Live
 
 FRESH_MS = 5_000
@@ -29,7 +29,7 @@ SPARE_SNAPSHOTS = 2
 class Ledger(ControlChecker):
     """Watches each committed entry, each start of a task, and each write."""
 
-    def __init__(self, hosts: Mapping[NodeId, SetHost], trace: Trace) -> None:
+    def __init__(self, hosts: Mapping[NodeId, StandbyHost], trace: Trace) -> None:
         super().__init__()
         self.view = View()
         self.confirmed: Data = {}
@@ -42,18 +42,18 @@ class Ledger(ControlChecker):
         """The writes that a power cut has taken from an owner that is not back yet."""
         self._spans: dict[tuple[str, int], int] = {}
         """The time between the first and the last lost write, by set and lost epoch."""
-        self._given_up: list[tuple[SetHost, Live]] = []
+        self._given_up: list[tuple[StandbyHost, Live]] = []
         self._earlier: dict[str, set[str]] = {}
-        """The snapshots of each set that any host had when the present epoch began."""
+        """The snapshots of each volume group that any host had when the present epoch began."""
 
     # --- tasks ------------------------------------------------------------------------------------
 
-    def check_answering(self) -> dict[str, SetHost]:
+    def check_answering(self) -> dict[str, StandbyHost]:
         """Check the tasks that clients can reach. Return the host that answers for each volume."""
-        found: dict[str, SetHost] = {}
+        found: dict[str, StandbyHost] = {}
         for host in self._hosts.values():
             for name in (name for task in host.answering() for name in host.volumes_of(task)):
-                row, place = sets_by_volume(self.view).get(name), host.storage.place_of(name)
+                row, place = groups_by_volume(self.view).get(name), host.storage.place_of(name)
                 other = found.setdefault(name, host).id if row is None else row.owner
                 if other != host.id:
                     raise Violation(f"two copies of {name} can answer: on {host.id} and {other}")
@@ -69,7 +69,7 @@ class Ledger(ControlChecker):
     def write(self, now_ms: int) -> None:
         """Let a client write to each volume that answers."""
         found = self.check_answering()
-        for row in sorted_sets(self.view) if self._unsynced else ():
+        for row in sorted_groups(self.view) if self._unsynced else ():
             if self._hosts[row.owner].is_up and not row.is_lost:
                 self._unsynced = {x: one for x, one in self._unsynced.items() if x not in row.names}
         for name, host in found.items():
@@ -78,9 +78,9 @@ class Ledger(ControlChecker):
         if self.is_gentle and (silent := sorted(self.confirmed.keys() - found)):
             raise Violation(f"{silent[0]} does not answer, although the faults are harmless")
 
-    def lost_power(self, host: SetHost) -> None:
-        """Forget the writes that a power cut has taken from the present data of a set."""
-        for row in sorted_sets(self.view):
+    def lost_power(self, host: StandbyHost) -> None:
+        """Forget the writes that a power cut has taken from the present data of a volume group."""
+        for row in sorted_groups(self.view):
             live = host.storage.live.get(row.id)
             if row.owner == host.id and live is not None and live.epoch == row.epoch:
                 for name, writes in live.data.items():
@@ -108,7 +108,7 @@ class Ledger(ControlChecker):
             if old and new and old.history != new.history:
                 self._check_record(new)
 
-    def _check_record(self, row: VolumeSet) -> None:
+    def _check_record(self, row: VolumeGroup) -> None:
         """Check the losses that users are told after their former owners have returned."""
         for one in (one for one in row.history if one.is_measured):
             span_ms, told_ms = self._spans.get((row.id, one.epoch), 0), lost_ms_of(one)
@@ -117,7 +117,7 @@ class Ledger(ControlChecker):
                 if told_ms < span_ms:
                     raise Violation(f"{row.title} lost {span_ms} ms, but the return says {told_ms}")
 
-    def _switched(self, old: VolumeSet, new: VolumeSet, switch: Switch) -> None:
+    def _switched(self, old: VolumeGroup, new: VolumeGroup, switch: Switch) -> None:
         kind = f"{switch.kind.value}, from a sick host" if switch.cause else switch.kind.value
         self._trace.log(f"takeover ({kind})", f"{new.title}: {switch}")
         source = self._hosts[old.owner]
@@ -141,17 +141,19 @@ class Ledger(ControlChecker):
         if switch.kind is not TakeoverKind.PLANNED and live and live.epoch == old.epoch:
             self._given_up.append((source, live))
 
-    def _check_going_back(self, old: VolumeSet, new: VolumeSet, name: str, lost: History) -> None:
+    def _check_going_back(
+        self, old: VolumeGroup, new: VolumeGroup, name: str, lost: History
+    ) -> None:
         assert old.takeover is not None, "a switch ends a takeover"
         if lost and new.base in self._earlier.get(new.id, ()):
             if not old.takeover.is_accepted:
                 raise Violation(f"{name} goes back to data from before epoch {old.epoch} by itself")
             self._trace.counts["accepted return to earlier data"] += 1
 
-    def _check_loss(self, old: VolumeSet, switch: Switch, name: str, lost: History) -> None:
+    def _check_loss(self, old: VolumeGroup, switch: Switch, name: str, lost: History) -> None:
         assert old.takeover is not None, "a switch ends a takeover"
         for one in old.standbys:
-            if one.offer is not None and can_start_sets(self.view, one.node_id):
+            if one.offer is not None and can_start_groups(self.view, one.node_id):
                 offered = self._snapshot(one.node_id, old, one.offer.snapshot)[name]
                 if lost and lost[0] in offered:
                     raise Violation(f"an older copy of {name} wins over that on {one.node_id}")
@@ -167,7 +169,7 @@ class Ledger(ControlChecker):
             if stated_ms < lost[-1] - lost[0]:
                 raise Violation(f"{name} loses {lost[-1] - lost[0]} ms, but {stated_ms} are stated")
 
-    def _snapshot(self, node_id: NodeId, row: VolumeSet, name: str) -> Data:
+    def _snapshot(self, node_id: NodeId, row: VolumeGroup, name: str) -> Data:
         found = self._hosts[node_id].storage.snapshots.get(row.id, {}).get(name)
         if found is None or not found.keys() >= set(row.names):
             raise Violation(f"{node_id} has no whole snapshot {name} of {row.title}")
@@ -180,7 +182,7 @@ class Ledger(ControlChecker):
         for host, live in self._given_up:
             if live not in host.storage.asides:
                 yield f"{host.id} has not kept the writes of epoch {live.epoch} aside"
-        for row in sorted_sets(self.view):
+        for row in sorted_groups(self.view):
             if row.takeover or row.moves_to or row.dropped or row.obstacle or not row.is_ready:
                 yield f"not done: {_in_words(row)}"
             whole = [one for one in row.standbys if one.state is CopyState.WHOLE]
@@ -188,16 +190,16 @@ class Ledger(ControlChecker):
             if not len(whole) == len(row.standbys) == min(row.policy.copies, pools - 1):
                 yield f"other standbys than wanted: {_in_words(row)}"
         for host in self._hosts.values():
-            for set_id in sorted(host.storage.snapshots):
-                yield from self._leftovers(host, set_id)
+            for group_id in sorted(host.storage.snapshots):
+                yield from self._leftovers(host, group_id)
 
-    def _leftovers(self, host: SetHost, set_id: str) -> Iterator[str]:
-        row, have = self.view.volume_sets.get(set_id), host.storage.snapshots[set_id]
-        if set_id in host.storage.live and (row is None or row.owner != host.id):
-            yield f"{host.id} has live data of {set_id}"
+    def _leftovers(self, host: StandbyHost, group_id: str) -> Iterator[str]:
+        row, have = self.view.volume_sets.get(group_id), host.storage.snapshots[group_id]
+        if group_id in host.storage.live and (row is None or row.owner != host.id):
+            yield f"{host.id} has live data of {group_id}"
         if row is None or not row.concerns(host.id):
             if have:
-                yield f"{host.id} has a copy of {set_id}"
+                yield f"{host.id} has a copy of {group_id}"
             return
         kept = {one.name for one in row.kept}
         if missing := sorted(kept - have.keys()):
@@ -214,7 +216,7 @@ def _begins(whole: History, beginning: History) -> bool:
     return whole[: len(beginning)] == beginning
 
 
-def _in_words(row: VolumeSet) -> str:
+def _in_words(row: VolumeGroup) -> str:
     copies = (
         f"{one.node_id} {one.state.value} {one.obstacle} {one.offer or ''}".strip()
         for one in row.standbys

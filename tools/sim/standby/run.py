@@ -1,4 +1,4 @@
-"""Run one seed: until the sets are whole, then with faults, then until they are whole again."""
+"""Run one seed: until the groups are whole, then with faults, then until they are whole again."""
 
 import asyncio
 import logging
@@ -12,13 +12,13 @@ from meshswarm.forecast.shape import Shape
 from meshswarm.forecast.trace import Listener
 from meshswarm.forecast.violation import Violation, describe
 from meshswarm.model.standby import PoolFacts
-from meshswarm.store.lookups.standby import sets_by_volume
+from meshswarm.store.lookups.standby import groups_by_volume
 from tools.sim.checkers.control import slot_faults
 from tools.sim.run import SAFETY_MS, STEP_MS, Result, result_of
-from tools.sim.standby.faults import SetFaults
-from tools.sim.standby.users import SetUser
+from tools.sim.standby.faults import StandbyFaults
+from tools.sim.standby.users import StandbyUser
 from tools.sim.standby.verdicts import Verdicts
-from tools.sim.standby.world import SetWorld
+from tools.sim.standby.world import StandbyWorld
 
 SIZES = ((1, 2), (1, 2), (1, 3), (1, 3), (3, 0), (3, 0), (3, 1))
 """The numbers of managers and workers from which a seed chooses."""
@@ -37,13 +37,13 @@ class Cast(NamedTuple):
     """The classes that make one kind of world."""
 
     name: str
-    world: type[SetWorld]
-    user: type[SetUser]
-    faults: type[SetFaults]
+    world: type[StandbyWorld]
+    user: type[StandbyUser]
+    faults: type[StandbyFaults]
     sizes: tuple[tuple[int, int], ...] = SIZES
 
 
-SNAPSHOTS = Cast("standby", SetWorld, SetUser, SetFaults)
+SNAPSHOTS = Cast("standby", StandbyWorld, StandbyUser, StandbyFaults)
 
 
 def run(
@@ -70,9 +70,9 @@ def run(
     return result_of(seed, cast.name, world, violation, whole_after_ms)
 
 
-def _all_phases(world: SetWorld, safety_ms: int, cast: Cast) -> int:
+def _all_phases(world: StandbyWorld, safety_ms: int, cast: Cast) -> int:
     """Return how long the cluster took to become whole after the faults."""
-    is_gentle, (first, *others) = world.rng.random() < GENTLE_SHARE, world.set_hosts.values()
+    is_gentle, (first, *others) = world.rng.random() < GENTLE_SHARE, world.standby_hosts.values()
     has_spare = world.shape.managers == 1 and len(others) > 1
     if has_spare and world.rng.random() < (0.9 if len(others) > 2 else 0.7):
         first.storage.facts = PoolFacts(obstacle="it is not root", stream_obstacle="it is not root")
@@ -91,7 +91,7 @@ def _all_phases(world: SetWorld, safety_ms: int, cast: Cast) -> int:
     return whole_after_ms
 
 
-def _await_whole(world: SetWorld, user: SetUser, verdicts: Verdicts) -> int:
+def _await_whole(world: StandbyWorld, user: StandbyUser, verdicts: Verdicts) -> int:
     began_ms = world.clock.now_ms
     while True:
         verdicts.watch(2 * STEP_MS)
@@ -103,13 +103,13 @@ def _await_whole(world: SetWorld, user: SetUser, verdicts: Verdicts) -> int:
             raise Violation(f"not whole after {waited_ms} ms: {reason}")
 
 
-def _unsettled(world: SetWorld, user: SetUser) -> Iterator[str]:
+def _unsettled(world: StandbyWorld, user: StandbyUser) -> Iterator[str]:
     view, answering = world.ledger.view, world.ledger.check_answering()
     for spec in user.specs.values():
         for name in volumes_in(spec, 1):
             if name not in answering:
                 yield f"{name} does not answer"
-            if spec.standby and name not in sets_by_volume(view):
+            if spec.standby and name not in groups_by_volume(view):
                 yield f"{name} has no standby"
     if (command := user.next_chore(view)) is not None:
         yield f"the user has yet to send {command}"

@@ -1,12 +1,12 @@
 """Lose a primary soon after its epoch has begun, while other hosts still have earlier data."""
 
-from meshswarm.model.standby import VolumeSet
-from meshswarm.store.lookups.standby import sorted_sets
+from meshswarm.model.standby import VolumeGroup
+from meshswarm.store.lookups.standby import sorted_groups
 from tools.sim.postgres.world import StreamFaults, StreamUser, StreamWorld
-from tools.sim.standby.faults import SetFaults
+from tools.sim.standby.faults import StandbyFaults
 from tools.sim.standby.run import Cast
-from tools.sim.standby.users import SetUser
-from tools.sim.standby.world import SetWorld
+from tools.sim.standby.users import StandbyUser
+from tools.sim.standby.world import StandbyWorld
 
 STUCK_SHARE = 0.5
 """The share of the episodes in which no standby can store a copy of the new primary's data."""
@@ -15,17 +15,17 @@ FIRST_LOSS_MS = 25_000
 """How long the first primary stays off if no standby takes over."""
 
 
-class SecondLosses(SetFaults):
+class SecondLosses(StandbyFaults):
     """Waits for a takeover, move or restore, lets the new primary serve, and cuts its power."""
 
     async def _harshly(self) -> None:
         world, rng = self._world, self._rng
         while True:
             await self._loop.sleep(rng.randrange(4_000))
-            if not (rows := sorted_sets(world.ledger.view)):
+            if not (rows := sorted_groups(world.ledger.view)):
                 continue
             before = rng.choice(rows)
-            first = world.set_hosts[before.owner]
+            first = world.standby_hosts[before.owner]
             if rng.random() < 0.7:  # otherwise the user may begin the next epoch
                 world.trace.log("fault", f"first loss at {first.id}")
                 world.kill(first.id, power=True)
@@ -35,10 +35,10 @@ class SecondLosses(SetFaults):
             self._start(first)
             if row is not None:
                 await self._make(
-                    self.power, world.set_hosts[row.owner], rng.randint(20_000, 35_000)
+                    self.power, world.standby_hosts[row.owner], rng.randint(20_000, 35_000)
                 )
 
-    async def _next_epoch(self, before: VolumeSet) -> VolumeSet | None:
+    async def _next_epoch(self, before: VolumeGroup) -> VolumeGroup | None:
         """Return the group once its next epoch has begun; None if that takes too long."""
         world = self._world
         until_ms = world.clock.now_ms + FIRST_LOSS_MS
@@ -49,10 +49,10 @@ class SecondLosses(SetFaults):
             await self._loop.sleep(10)
         return None
 
-    async def _serve_alone(self, row: VolumeSet, lasts_ms: int) -> None:
+    async def _serve_alone(self, row: VolumeGroup, lasts_ms: int) -> None:
         """Let the new primary serve. In some episodes, its standbys can store nothing meanwhile."""
         is_stuck = self._rng.random() < STUCK_SHARE
-        hosts = self._world.set_hosts.values()
+        hosts = self._world.standby_hosts.values()
         others = [host.storage for host in hosts if is_stuck and host.id != row.owner]
         for storage in others:
             storage.is_broken = True
@@ -67,5 +67,5 @@ class SecondStreamLosses(SecondLosses, StreamFaults):
     """The same for a database that streams its WAL."""
 
 
-SECOND_LOSS = Cast("second-loss", SetWorld, SetUser, SecondLosses)
+SECOND_LOSS = Cast("second-loss", StandbyWorld, StandbyUser, SecondLosses)
 SECOND_STREAM_LOSS = Cast("second-loss-postgres", StreamWorld, StreamUser, SecondStreamLosses)

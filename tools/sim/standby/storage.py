@@ -28,11 +28,11 @@ FAILING_SHARE = 0.5
 
 @define(eq=False)
 class Live:
-    """The data of a set to which tasks write."""
+    """The data of a volume group to which tasks write."""
 
     epoch: int
     data: Data
-    set_id: str = ""
+    group_id: str = ""
     durable: dict[str, int] = Factory(dict)
     """How many writes to each volume survive a power cut."""
 
@@ -49,12 +49,12 @@ class Storage:
     plain: Data = Factory(dict)
     """The volumes that the engine keeps itself."""
     shown: dict[str, str] = Factory(dict)
-    """The set of each volume that shows live data."""
+    """The volume group of each volume that shows live data."""
     live: dict[str, Live] = Factory(dict)
     snapshots: dict[str, dict[str, Data]] = Factory(dict)
     asides: list[Live] = Factory(list)
     retained: dict[tuple[str, str], Data] = Factory(dict)
-    """The former kept snapshots, by their sets and names."""
+    """The former kept snapshots, by their volume groups and names."""
     is_slow: bool = False
     is_failing: bool = False
     is_broken: bool = False
@@ -92,53 +92,57 @@ class SimPool:
         if fails or self._storage.is_broken:
             raise Unavailable("the pool fails")
 
-    def _snapshots(self, set_id: str) -> dict[str, Data]:
-        return self._storage.snapshots.setdefault(set_id, {})
+    def _snapshots(self, group_id: str) -> dict[str, Data]:
+        return self._storage.snapshots.setdefault(group_id, {})
 
-    def _snapshot(self, set_id: str, name: str | None) -> Data:
-        if name is not None and name not in self._snapshots(set_id):
+    def _snapshot(self, group_id: str, name: str | None) -> Data:
+        if name is not None and name not in self._snapshots(group_id):
             raise Unavailable(f"there is no snapshot {name}")
-        return {} if name is None else dict(self._snapshots(set_id)[name])
+        return {} if name is None else dict(self._snapshots(group_id)[name])
 
-    def _live(self, set_id: str) -> Live:
-        if set_id not in self._storage.live:
+    def _live(self, group_id: str) -> Live:
+        if group_id not in self._storage.live:
             raise Unavailable("there is no live data")
-        return self._storage.live[set_id]
+        return self._storage.live[group_id]
 
     def _refuse_used(self, volumes: Collection[str]) -> None:
         if used := self._in_use().intersection(volumes):
             raise Unavailable(f"a container uses {min(used)}")
 
-    async def contents(self, set_id: str) -> Contents:
-        """Return the host's data of a set."""
-        live, names = self._storage.live.get(set_id), frozenset(self._snapshots(set_id))
+    async def contents(self, group_id: str) -> Contents:
+        """Return the host's data of a volume group."""
+        live, names = self._storage.live.get(group_id), frozenset(self._snapshots(group_id))
         return Contents(epoch=live.epoch if live else None, snapshots=names)
 
-    async def begin(self, set_id: str, epoch: int, base: str | None) -> None:
+    async def begin(self, group_id: str, epoch: int, base: str | None) -> None:
         """Create the live data."""
         await self._work()
-        assert set_id not in self._storage.live, "live data is never replaced"
-        self._storage.live[set_id] = Live(epoch, self._snapshot(set_id, base), set_id)
-        self._storage.live[set_id].sync()
+        assert group_id not in self._storage.live, "live data is never replaced"
+        self._storage.live[group_id] = Live(epoch, self._snapshot(group_id, base), group_id)
+        self._storage.live[group_id].sync()
 
-    async def retire(self, set_id: str, *, keeps: bool) -> None:
+    async def retire(self, group_id: str, *, keeps: bool) -> None:
         """End the live data."""
         await self._work()
         storage = self._storage
-        self._refuse_used([name for name, one in storage.shown.items() if one == set_id])
-        storage.shown = {name: one for name, one in storage.shown.items() if one != set_id}
-        if (live := storage.live.pop(set_id, None)) is not None and keeps:
+        self._refuse_used([name for name, one in storage.shown.items() if one == group_id])
+        storage.shown = {name: one for name, one in storage.shown.items() if one != group_id}
+        if (live := storage.live.pop(group_id, None)) is not None and keeps:
             storage.asides.append(live)
 
-    async def aside(self, set_id: str, epoch: int) -> Aside | None:
+    async def aside(self, group_id: str, epoch: int) -> Aside | None:
         """Return the data of this epoch that is kept aside, without the time of its last write."""
-        is_kept = any((one.set_id, one.epoch) == (set_id, epoch) for one in self._storage.asides)
-        return Aside(id="", set_id=set_id, epoch=epoch, volumes=(), at_ms=0) if is_kept else None
+        is_kept = any(
+            (one.group_id, one.epoch) == (group_id, epoch) for one in self._storage.asides
+        )
+        return (
+            Aside(id="", group_id=group_id, epoch=epoch, volumes=(), at_ms=0) if is_kept else None
+        )
 
-    async def attach(self, set_id: str, volume: str, *, adopts: bool, must_exist: bool) -> None:
+    async def attach(self, group_id: str, volume: str, *, adopts: bool, must_exist: bool) -> None:
         """Let the volume show live data."""
         await self._work()
-        storage, live = self._storage, self._live(set_id)
+        storage, live = self._storage, self._live(group_id)
         if volume in storage.plain:
             if not adopts:
                 raise Conflict(f"the engine has a volume {volume}")
@@ -148,27 +152,27 @@ class SimPool:
         if must_exist and volume not in live.data:
             raise Conflict(f"the volume {volume} is gone")
         live.data.setdefault(volume, ())
-        storage.shown[volume] = set_id
+        storage.shown[volume] = group_id
 
-    async def release(self, set_id: str, volume: str, *, keeps: bool) -> None:
+    async def release(self, group_id: str, volume: str, *, keeps: bool) -> None:
         """Take the volume out of the live data."""
         await self._work()
-        if (live := self._storage.live.get(set_id)) is not None and volume in live.data:
+        if (live := self._storage.live.get(group_id)) is not None and volume in live.data:
             self._refuse_used([volume])
             self._storage.shown.pop(volume, None)
             writes = live.data.pop(volume)
             if keeps:
                 self._storage.plain[volume] = writes
 
-    async def hide(self, set_id: str, volume: str) -> None:
+    async def hide(self, group_id: str, volume: str) -> None:
         """Remove the engine's volume if it points at the live folder, even a missing one."""
-        if self._storage.shown.get(volume) == set_id:
+        if self._storage.shown.get(volume) == group_id:
             del self._storage.shown[volume]
 
-    async def check_absent(self, set_id: str, volumes: Collection[str]) -> None:
+    async def check_absent(self, group_id: str, volumes: Collection[str]) -> None:
         """Raise `Conflict` if the engine has other data under one of these names."""
         for name in volumes:
-            if name in self._storage.plain or self._storage.shown.get(name, set_id) != set_id:
+            if name in self._storage.plain or self._storage.shown.get(name, group_id) != group_id:
                 raise Conflict(f"the engine has a volume {name}")
 
     async def check_unused(self, volumes: Collection[str]) -> None:
@@ -177,38 +181,38 @@ class SimPool:
         self._refuse_used(volumes)
 
     async def changed(self, snapshots: Mapping[str, str]) -> set[str]:
-        """Return the sets whose live data differs from their snapshots."""
+        """Return the volume groups whose live data differs from their snapshots."""
         return {
-            set_id
-            for set_id, name in snapshots.items()
-            if self._live(set_id).data != self._snapshots(set_id).get(name)
+            group_id
+            for group_id, name in snapshots.items()
+            if self._live(group_id).data != self._snapshots(group_id).get(name)
         }
 
-    async def snapshot(self, set_id: str, name: str) -> None:
+    async def snapshot(self, group_id: str, name: str) -> None:
         """Take a snapshot, which makes the live data durable."""
         await self._work()
-        live = self._live(set_id)
-        assert name not in self._snapshots(set_id), f"the snapshot {name} is taken twice"
+        live = self._live(group_id)
+        assert name not in self._snapshots(group_id), f"the snapshot {name} is taken twice"
         live.sync()
-        self._snapshots(set_id)[name] = dict(live.data)
+        self._snapshots(group_id)[name] = dict(live.data)
 
-    async def retain(self, set_id: str, name: str, label: str) -> None:
+    async def retain(self, group_id: str, name: str, label: str) -> None:
         """Create retained data from a kept snapshot."""
         await self._work()
-        self._storage.retained[set_id, name] = self._snapshot(set_id, name)
+        self._storage.retained[group_id, name] = self._snapshot(group_id, name)
 
-    async def delete(self, set_id: str, snapshots: Collection[str]) -> None:
+    async def delete(self, group_id: str, snapshots: Collection[str]) -> None:
         """Delete these snapshots."""
         await self._work()
         for name in snapshots:
-            self._snapshots(set_id).pop(name, None)
+            self._snapshots(group_id).pop(name, None)
 
     @asynccontextmanager
     async def sending(
-        self, set_id: str, name: str, parent: str | None
+        self, group_id: str, name: str, parent: str | None
     ) -> AsyncIterator[AsyncIterator[bytes]]:
         """Yield a piece for each volume: how many of the parent's writes stay, and the new ones."""
-        data, known = self._snapshot(set_id, name), self._snapshot(set_id, parent)
+        data, known = self._snapshot(group_id, name), self._snapshot(group_id, parent)
 
         async def pieces() -> AsyncIterator[bytes]:
             for volume, writes in data.items():
@@ -220,14 +224,14 @@ class SimPool:
         yield pieces()
 
     async def receive(
-        self, set_id: str, name: str, parent: str | None, pieces: AsyncIterable[bytes]
+        self, group_id: str, name: str, parent: str | None, pieces: AsyncIterable[bytes]
     ) -> None:
         """Create a snapshot from this host's own copy of the parent, and from the pieces."""
-        known, data = self._snapshot(set_id, parent), Data()
+        known, data = self._snapshot(group_id, parent), Data()
         async for piece in pieces:
             volume, same, new = json.loads(piece)
             data[volume] = (*known.get(volume, ())[:same], *new)
         await self._work()
         if self.facts.low_space:
             raise Unavailable("the pool is full")
-        self._snapshots(set_id)[name] = data
+        self._snapshots(group_id)[name] = data

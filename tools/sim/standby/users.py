@@ -9,25 +9,25 @@ from meshswarm.errors import Unavailable
 from meshswarm.forecast.clock import EventLoop
 from meshswarm.model.node import Availability, NodeState
 from meshswarm.model.service import ServiceSpec, TaskSpec
-from meshswarm.model.standby import StandbyPolicy, VolumeSet
+from meshswarm.model.standby import StandbyPolicy, VolumeGroup
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.commands import Command, PutService, RestartService, UpdateNode
-from meshswarm.store.lookups.standby import sorted_sets
+from meshswarm.store.lookups.standby import sorted_groups
 from meshswarm.store.topics import standby as commands
 from meshswarm.store.view import View
-from tools.sim.standby.world import SetWorld
+from tools.sim.standby.world import StandbyWorld
 
 VOLUMES = {"db": ("data", "wal"), "dump": ("data",), "queue": ("mail",), "web": ("files",)}
-"""The volumes of each service. The first two share one, so they form one set."""
+"""The volumes of each service. The first two share one, so they form one volume group."""
 
 LOOK_MS = 500
 """The time between two looks of a user who waits for something."""
 
 
-class SetUser:
+class StandbyUser:
     """The only user of a world. While `is_resting`, the user only puts things in order."""
 
-    def __init__(self, world: SetWorld) -> None:
+    def __init__(self, world: StandbyWorld) -> None:
         self.is_resting = True
         self._world, self._rng, self._caller = world, world.rng, world.operator
         self._think_ms = self._rng.choice((6_000, 15_000, 40_000))
@@ -85,12 +85,12 @@ class SetUser:
         return ()
 
     def _wish(self, view: View) -> Command | None:
-        rng, rows = self._rng, sorted_sets(view)
+        rng, rows = self._rng, sorted_groups(view)
         for row in rows:
             if row.takeover and row.is_lost and rng.random() < 0.7:
                 return commands.AcceptLoss(id=row.id, takeover=row.takeover.number)
             if view.nodes[row.owner].sickness and rng.random() < 0.5:
-                return commands.SeizeSet(id=row.id, epoch=row.epoch)
+                return commands.SeizeVolumeGroup(id=row.id, epoch=row.epoch)
         node, name = rng.choice(view.sorted_nodes()), rng.choice(sorted(self.specs))
         service = view.service_named(name)
         match rng.choice(("drain", "policy", "restart", *["set"] * 5)):
@@ -106,14 +106,14 @@ class SetUser:
         self.specs[name] = evolve(self.specs[name], standby=policy)
         return PutService(spec=self.specs[name])
 
-    def _wish_for(self, row: VolumeSet, view: View) -> Command:
+    def _wish_for(self, row: VolumeGroup, view: View) -> Command:
         rng = self._rng
-        able = [node.id for node in view.sorted_nodes() if node.description.keeps_sets]
+        able = [node.id for node in view.sorted_nodes() if node.description.keeps_volume_groups]
         match (
             "move" if row.policy.streams else rng.choice(("move", "move", "snapshot", "snapshot"))
         ):
             case "move":
-                return commands.MoveSet(id=row.id, node_id=rng.choice([*able, *able, None]))
+                return commands.MoveVolumeGroup(id=row.id, node_id=rng.choice([*able, *able, None]))
             case _ if row.kept and rng.random() < 0.8:
                 kind = commands.RestoreSnapshot if rng.random() < 0.8 else commands.DropSnapshot
                 return kind(id=row.id, name=rng.choice(row.kept).name)

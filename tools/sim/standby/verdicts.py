@@ -6,10 +6,10 @@ from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.forecast.violation import Violation
 from meshswarm.model.node import NodeRole
 from meshswarm.model.standby import StandbyPolicy
-from meshswarm.store.lookups.standby import sorted_sets
+from meshswarm.store.lookups.standby import sorted_groups
 from tools.sim.checkers.problems import Row, key_of, malformed, rows_in, troubles, unfolded
-from tools.sim.standby.hosts import SetHost
-from tools.sim.standby.world import SetWorld
+from tools.sim.standby.hosts import StandbyHost
+from tools.sim.standby.world import StandbyWorld
 
 LOOK_MS = 1_000
 """The time between two looks at the list."""
@@ -24,7 +24,7 @@ TAKEOVER_MS = 45_000
 class Verdicts:
     """Reads the list of problems every second, as a user of `status` could."""
 
-    def __init__(self, world: SetWorld) -> None:
+    def __init__(self, world: StandbyWorld) -> None:
         self._world = world
         self._hidden_since: dict[tuple[str, str], int] = {}
         """For each leader and each fault: since when all is said to be well in spite of it."""
@@ -73,9 +73,9 @@ class Verdicts:
                 elif spec.standby is not None and is_promised and len(world.hosts) > 1:
                     yield from self._unprotected(name, answering[name], spec.standby)
 
-    def _unprotected(self, name: str, primary: SetHost, policy: StandbyPolicy) -> Iterator[str]:
+    def _unprotected(self, name: str, primary: StandbyHost, policy: StandbyPolicy) -> Iterator[str]:
         world = self._world
-        others = [one for one in world.set_hosts.values() if one is not primary and one.is_up]
+        others = [one for one in world.standby_hosts.values() if one is not primary and one.is_up]
         if 2 * sum(one.role is NodeRole.MANAGER for one in others) <= world.shape.managers:
             yield f"no majority would be left without {primary.id}, the primary of {name}"
         confirmed = world.ledger.confirmed.get(name, ())
@@ -92,7 +92,7 @@ class Verdicts:
 
     def lose_a_primary(self) -> None:
         """If all is well, cut the power of a primary, expect a takeover, and follow the remedy."""
-        world, rows = self._world, sorted_sets(self._world.ledger.view)
+        world, rows = self._world, sorted_groups(self._world.ledger.view)
         earlier = self.rows()
         if not rows or _present(earlier) or len(world.hosts) == 1:
             return

@@ -25,12 +25,12 @@ from tools.sim.journal import CLUSTER
 from tools.sim.network import Weather
 from tools.sim.postgres.world import StreamFaults, StreamUser, StreamWorld
 from tools.sim.process import Process
-from tools.sim.standby.faults import SetFaults
+from tools.sim.standby.faults import StandbyFaults
 from tools.sim.standby.growth import NO_POOL
-from tools.sim.standby.hosts import SetHost
+from tools.sim.standby.hosts import StandbyHost
 from tools.sim.standby.run import Cast
-from tools.sim.standby.users import SetUser
-from tools.sim.standby.world import RAFT_HEARTBEAT_MS, SetWorld
+from tools.sim.standby.users import StandbyUser
+from tools.sim.standby.world import RAFT_HEARTBEAT_MS, StandbyWorld
 
 WITNESS = NodeId("m3")
 
@@ -46,13 +46,13 @@ AFTER_FAULTS_MS = 8_000
 """How long it may lead on after a change of the faults, which may have spoilt a transfer."""
 
 
-class WitnessWorld(SetWorld):
+class WitnessWorld(StandbyWorld):
     """A world of two servers, a witness, and perhaps workers."""
 
     def __init__(self, rng: random.Random, shape: Shape, listener: Listener | None = None) -> None:
         super().__init__(rng, shape, listener)
         self.network.distances_ms[WITNESS] = ONE_WAY_MS
-        self.set_hosts[WITNESS].storage.facts = NO_POOL
+        self.standby_hosts[WITNESS].storage.facts = NO_POOL
         self.reigns_ms: dict[int, int] = {}
         """How long the witness has led, by term."""
         self._faults: object = None
@@ -66,7 +66,7 @@ class WitnessWorld(SetWorld):
             return _WitnessProcess(self, host, loop, failed)
         return super()._new_process(host, loop, failed)
 
-    def leave_deputy(self, host: SetHost) -> None:
+    def leave_deputy(self, host: StandbyHost) -> None:
         """End the node's process. A witness has no promises for a deputy to keep."""
         if host.id == WITNESS:
             self.kill(host.id)
@@ -103,7 +103,7 @@ class _WitnessProcess(Process):
     """A manager whose agent has no runtime."""
 
     def __init__(
-        self, world: SetWorld, host: Host, loop: EventLoop, failed: Callable[[Exception], None]
+        self, world: StandbyWorld, host: Host, loop: EventLoop, failed: Callable[[Exception], None]
     ) -> None:
         self._world = world
         super().__init__(host, loop, world.shared, failed)
@@ -119,7 +119,7 @@ class _WitnessProcess(Process):
     def _agent(
         self, me: Peer, managers: Sequence[Peer], on_roster: Callable[[Roster], None] | None = None
     ) -> Agent:
-        host = self._world.set_hosts[self.id]
+        host = self._world.standby_hosts[self.id]
         agent = self._world.agents[host.id] = Agent(
             self.endpoint,
             AgentSettings(beat_ms=HEARTBEAT_MS, files_dir=str(host.data_dir / "files")),
@@ -147,5 +147,5 @@ class _WitnessProcess(Process):
 
 SIZES = ((3, 0), (3, 0), (3, 0), (3, 1))
 
-WITH_SNAPSHOTS = Cast("witness", WitnessWorld, SetUser, SetFaults, SIZES)
+WITH_SNAPSHOTS = Cast("witness", WitnessWorld, StandbyUser, StandbyFaults, SIZES)
 WITH_STREAMS = Cast("witness-postgres", WitnessStreamWorld, StreamUser, StreamFaults, SIZES)

@@ -1,4 +1,4 @@
-"""Join the production `SetKeeper` to simulated nodes, and let clients write all the time."""
+"""Join the production `GroupKeeper` to simulated nodes, and let clients write all the time."""
 
 import random
 from collections.abc import Callable, Sequence
@@ -13,7 +13,7 @@ from meshswarm.agent.task_record import Start
 from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.features.standby import access
 from meshswarm.features.standby.agent.deputy import stand_in
-from meshswarm.features.standby.agent.keeper import SetKeeper
+from meshswarm.features.standby.agent.keeper import GroupKeeper
 from meshswarm.features.standby.agent.streams.servers import Servers
 from meshswarm.forecast.clock import EventLoop
 from meshswarm.forecast.hosts import Host
@@ -29,7 +29,7 @@ from tools.sim.endpoint import SimEndpoint
 from tools.sim.journal import CLUSTER
 from tools.sim.network import Destination
 from tools.sim.process import Process, SharedParts
-from tools.sim.standby.hosts import Post, SetHost, SickRuntime, SimDatagrams, SimFence
+from tools.sim.standby.hosts import Post, SickRuntime, SimDatagrams, SimFence, StandbyHost
 from tools.sim.standby.ledger import Ledger
 from tools.sim.standby.storage import SimPool
 from tools.sim.world import World
@@ -47,43 +47,45 @@ RAFT_HEARTBEAT_MS = 330
 """The time between a leader's heartbeats. Production's would take most of a run's time."""
 
 
-class SetWorld(World):
-    """A world whose nodes keep volume sets."""
+class StandbyWorld(World):
+    """A world whose nodes keep volume groups."""
 
     LEDGER = Ledger
 
     def __init__(self, rng: random.Random, shape: Shape, listener: Listener | None = None) -> None:
-        self.set_hosts: dict[NodeId, SetHost] = {}
+        self.standby_hosts: dict[NodeId, StandbyHost] = {}
         self.agents: dict[NodeId, Agent] = {}
         """The agent of each node's latest process."""
-        self.keepers: dict[NodeId, SetKeeper] = {}
+        self.keepers: dict[NodeId, GroupKeeper] = {}
         super().__init__(rng, shape, listener)
         self.clock.after(WRITE_MS, self._write)
 
     def _host(self, name: str) -> Host:
         plain = super()._host(name)
         given = (one.name for one in fields(Host) if one.init and not one.name.startswith("_"))
-        host = self.set_hosts[plain.id] = SetHost(**{one: getattr(plain, one) for one in given})
+        host = self.standby_hosts[plain.id] = StandbyHost(
+            **{one: getattr(plain, one) for one in given}
+        )
         host.boot_rate += self.rng.choice((-DRIFT, 0, DRIFT))
         return host
 
     def _shared_parts(self, destinations: dict[str, Destination[SimEndpoint]]) -> SharedParts:
         self.post = Post(self.network)
-        self.ledger = self.checkers.states.control = self.LEDGER(self.set_hosts, self.trace)
+        self.ledger = self.checkers.states.control = self.LEDGER(self.standby_hosts, self.trace)
         return super()._shared_parts(destinations)
 
     def _new_process(
         self, host: Host, loop: EventLoop, failed: Callable[[Exception], None]
     ) -> Process:
-        return _SetProcess(self, self.set_hosts[host.id], loop, failed)
+        return _StandbyProcess(self, self.standby_hosts[host.id], loop, failed)
 
-    def servers_of(self, host: SetHost, loop: EventLoop, rng: random.Random) -> Servers | None:
+    def servers_of(self, host: StandbyHost, loop: EventLoop, rng: random.Random) -> Servers | None:
         """Return the PostgreSQL servers of a new process; None, since this world has none."""
         return None
 
     def kill(self, node_id: NodeId, *, power: bool = False) -> None:
         """End the node's process, if it runs. With `power`, the whole host ends."""
-        host = self.set_hosts[node_id]
+        host = self.standby_hosts[node_id]
         if host.is_up:
             super().kill(node_id, power=power)
         elif power:
@@ -92,7 +94,7 @@ class SetWorld(World):
         if power:
             self.ledger.lost_power(host)
 
-    def leave_deputy(self, host: SetHost) -> None:
+    def leave_deputy(self, host: StandbyHost) -> None:
         """End the node's process, and let a deputy stand in for it."""
         charge = self.keepers[host.id].charge()
         self.kill(host.id)
@@ -101,14 +103,14 @@ class SetWorld(World):
         loop.spawn(stand_in(charge, datagrams, fence, host.boot_ms, host.data_dir / "standby"))
 
     def _write(self) -> None:
-        for host in self.set_hosts.values():
+        for host in self.standby_hosts.values():
             host.end_overdue()
         self.ledger.write(self.clock.now_ms)
         self.clock.after(WRITE_MS, self._write)
 
     def carrying_out(self, node_id: NodeId, task_id: TaskId, step: Verb) -> None:
         """Note a step of an agent, just before it takes effect."""
-        host = self.set_hosts[node_id]
+        host = self.standby_hosts[node_id]
         self.trace.log("task", f"{node_id} {type(step).__name__} {task_id}")
         if isinstance(step, Start):
             if self.rng.random() < SLOW_TO_STOP_SHARE:
@@ -116,11 +118,15 @@ class SetWorld(World):
             self.clock.after(0, self.ledger.check_answering)
 
 
-class _SetProcess(Process):
+class _StandbyProcess(Process):
     """A node with the feature `standby`."""
 
     def __init__(
-        self, world: SetWorld, host: SetHost, loop: EventLoop, failed: Callable[[Exception], None]
+        self,
+        world: StandbyWorld,
+        host: StandbyHost,
+        loop: EventLoop,
+        failed: Callable[[Exception], None],
     ) -> None:
         self._world = world
         super().__init__(host, loop, world.shared, failed)
@@ -134,7 +140,7 @@ class _SetProcess(Process):
         self, me: Peer, managers: Sequence[Peer], on_roster: Callable[[Roster], None] | None = None
     ) -> Agent:
         world, loop = self._world, self.loop
-        host = world.set_hosts[self.id]
+        host = world.standby_hosts[self.id]
         rng = random.Random(host.rng.getrandbits(64))
         agent = world.agents[host.id] = Agent(
             self.endpoint,
@@ -161,11 +167,11 @@ class _SetProcess(Process):
         pool = SimPool(host.storage, loop, rng, host.in_use)
         host.dismiss_deputy()
         agent.symptoms.sources += [partial(host.ailment, kind) for kind in AilmentKind]
-        keeper = world.keepers[host.id] = SetKeeper(
+        keeper = world.keepers[host.id] = GroupKeeper(
             agent,
             pool,
             SimDatagrams(world.post, host.id, loop),
             servers=world.servers_of(host, loop, rng),
         )
-        agent.supervisor.volume_sets, agent.parts["volume groups"] = keeper, keeper.run
+        agent.supervisor.volume_groups, agent.parts["volume groups"] = keeper, keeper.run
         return agent

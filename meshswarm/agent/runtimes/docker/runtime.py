@@ -335,7 +335,7 @@ class DockerRuntime:
         host["Devices"] = [*host.get("Devices", ()), *permit]
         if permit:  # otherwise the engine does not see the node's files
             resolv_conf.add(host, assignment.spec, traits, self._files.of(self.kind, task.id))
-        if assignment.volume_set and self.adjust is not None:
+        if assignment.volume_group and self.adjust is not None:
             await self.adjust(assignment, config)
         return config
 

@@ -22,11 +22,11 @@ from meshswarm.api.dashboard.models.words import Stress, as_sentence, counted, h
 from meshswarm.formats.wording import size
 from meshswarm.ids import NodeId
 from meshswarm.model.backup import Backup, Restore
-from meshswarm.model.standby import CopyState, Switch, VolumeSet
+from meshswarm.model.standby import CopyState, Switch, VolumeGroup
 from meshswarm.reports.explain.standby_losses import lost_ms_of, switched
 from meshswarm.reports.wording import Tone
 from meshswarm.store.lookups import backups
-from meshswarm.store.lookups.standby import set_among, sorted_sets
+from meshswarm.store.lookups.standby import group_among, sorted_groups
 from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
@@ -34,17 +34,17 @@ from meshswarm.store.view import View
 
 def volumes_page(reading: Reading) -> ListPage:
     """Return the page that says whether the data is safe, with the evidence."""
-    view, sets = reading.view, sorted_sets(reading.view)
+    view, groups = reading.view, sorted_groups(reading.view)
     note = "`meshswarm backup ls` also asks the nodes for backup files, and for retained data."
     switches = sorted(
-        ((one, row) for row in sets for one in row.history), key=lambda x: -x[0].at_ms
+        ((one, row) for row in groups for one in row.history), key=lambda x: -x[0].at_ms
     )
     takeovers = [_takeover(view, row, one) for one, row in switches]
     drills = [_drill(view, one) for _, one in sorted(view.restores.items()) if one.is_drill]
     made = [_backup(one) for one in backups.newest_first(view)]
     snapshots = [
         Row((row.title, ago(one.at_ms), one.label))
-        for row in sets
+        for row in groups
         for one in reversed(row.kept)
         if one.is_taken
     ]
@@ -70,7 +70,7 @@ def _buttons(view: View) -> list[Button]:
     return found
 
 
-def _takeover(view: View, row: VolumeSet, switch: Switch) -> Row:
+def _takeover(view: View, row: VolumeGroup, switch: Switch) -> Row:
     said: Cell = f"{switched(view, row, switch)}."
     if lost_ms_of(switch) != 0:
         said = (Stress("Lost writes:"), f" {said}")
@@ -112,7 +112,7 @@ def _node(view: View, node_id: NodeId) -> Cell:
 
 def _copies(view: View, data: backups.Data) -> tuple[Tone, str]:
     """Return the standbys of a volume in words; with a warning if too few are in sync."""
-    row = set_among(view, [data.name], [data.node_id] if data.node_id else [])
+    row = group_among(view, [data.name], [data.node_id] if data.node_id else [])
     if row is None:
         return Tone.OK, "none"
     said, whole = [], 0

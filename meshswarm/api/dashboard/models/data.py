@@ -18,7 +18,7 @@ from meshswarm.reports.problems.standby import findings
 from meshswarm.reports.verdict import COSTS_DATA, Verdict, Verdicts
 from meshswarm.reports.wording import Tone
 from meshswarm.store.lookups import backups
-from meshswarm.store.lookups.standby import sets_by_volume
+from meshswarm.store.lookups.standby import groups_by_volume
 from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.view import View
 
@@ -136,7 +136,7 @@ def _limits(view: View, used: Sequence[backups.Data]) -> Iterator[Sentence]:
     """Yield what the primary has chosen not to protect."""
     if names := in_words(never_saved(view)):
         yield Sentence(Tone.OK, (), f"No backup saves the unnamed volumes of {names}.")
-    single = (one for one in used if one.node_id and one.name not in sets_by_volume(view))
+    single = (one for one in used if one.node_id and one.name not in groups_by_volume(view))
     if names := in_words(one.name for one in single if not one.is_excluded):
         yield Sentence(
             Tone.OK,

@@ -60,7 +60,7 @@ from meshswarm.reports.why import concerning, summary_of
 from meshswarm.reports.wording import Tone, node_name
 from meshswarm.store.commands import RemoveService
 from meshswarm.store.lookups.stack_revisions import revision_in_words
-from meshswarm.store.lookups.standby import sets_by_volume, sets_of
+from meshswarm.store.lookups.standby import groups_by_volume, volume_groups_of
 from meshswarm.store.view import View
 
 MAX_REPLICAS = 50
@@ -211,7 +211,7 @@ def _says(scene: Scene, state: ServiceState, replicas: Sequence[Replica]) -> Ite
         lines = [after_rejection(view, service)] if rollout and rollout.rejection else []
         lines += warnings_of(view, service)
     if lines:
-        names = {*view.service_ids, *view.node_ids, *sets_by_volume(view)}
+        names = {*view.service_ids, *view.node_ids, *groups_by_volume(view)}
         yield Sentence(Tone.OK, (), " ".join(as_sentence(line, names) for line in lines))
 
 
@@ -378,8 +378,8 @@ def _facts(view: View, service: Service, copies: Statuses) -> Iterator[Fact]:
     yield Fact("Address", list(virtual_addresses(view, service).values()), is_code=True)
     yield Fact("Networks", [use.name for use in task.networks])
     yield Fact("Volumes", [mount.target for mount in task.mounts], is_code=True)
-    for row in (sets := sets_of(view, spec.name))[:MAX_REPLICAS]:
-        title = [f"{row.title}:"] if len(sets) > 1 else []
+    for row in (groups := volume_groups_of(view, spec.name))[:MAX_REPLICAS]:
+        title = [f"{row.title}:"] if len(groups) > 1 else []
         yield Fact("Standby", [*title, *copies_in_lines(view, row, copies)])
     check = task.healthcheck
     yield Fact("Health", [f"checked every {check.interval_s:g} s"] if check else [])

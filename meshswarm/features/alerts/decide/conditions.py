@@ -25,7 +25,7 @@ from meshswarm.reports.problems.problem import Problem
 from meshswarm.store.handlers.alerts import MAX_TEXT
 from meshswarm.store.lookups.backups import restores_under_way
 from meshswarm.store.lookups.git import is_followed
-from meshswarm.store.lookups.standby import sets_by_volume
+from meshswarm.store.lookups.standby import groups_by_volume
 from meshswarm.store.view import View
 
 CALM_MS = 60_000
@@ -83,7 +83,7 @@ def _lasts(view: View, alert: Alert, now_ms: int) -> bool:
         return True
     node, row, stack = (
         view.node_named(name),
-        sets_by_volume(view).get(name),
+        groups_by_volume(view).get(name),
         view.git_stacks.get(name),
     )
     match alert.kind:

@@ -19,7 +19,7 @@ from meshswarm.features.backup.restic import Restic
 from meshswarm.model.backup import Part, PartKind
 from meshswarm.model.backup_messages import SaveOrder, ShipOrder
 from meshswarm.model.postgres import Mark, Recovery, Server
-from meshswarm.model.standby import Archive, VolumeSet
+from meshswarm.model.standby import Archive, VolumeGroup
 
 log = logging.getLogger(__name__)
 
@@ -63,7 +63,7 @@ class Archiver:
                 raise
             return databases.row_of(order.volume).stream.archive
 
-    async def _ship(self, restic: Restic, order: ShipOrder, row: VolumeSet, sent: _Sent) -> None:
+    async def _ship(self, restic: Restic, order: ShipOrder, row: VolumeGroup, sent: _Sent) -> None:
         databases, archive = self._databases, row.stream.archive
         if not archive.line and await databases.server_of(row) is None:
             raise Unavailable("PostgreSQL does not run")
@@ -84,7 +84,7 @@ class Archiver:
         sent.commits = mark.commits
 
     async def _send(
-        self, restic: Restic, order: ShipOrder, row: VolumeSet, archive: Archive, mark: Mark
+        self, restic: Restic, order: ShipOrder, row: VolumeGroup, archive: Archive, mark: Mark
     ) -> None:
         """Save batches until the archive has reached the mark."""
         databases, sent = self._databases, self._sent[order.volume]

@@ -7,38 +7,38 @@ from typing import Protocol
 
 from meshswarm.model.postgres import Goal, Mark, Recovery, Server
 from meshswarm.model.registry import NeededImage
-from meshswarm.model.standby import Archive, VolumeSet
+from meshswarm.model.standby import Archive, VolumeGroup
 
 
 class Databases(Protocol):
     """Calls raise `MeshswarmError`, `RuntimeFailure` or `OSError`."""
 
-    def row_of(self, volume: str) -> VolumeSet:
+    def row_of(self, volume: str) -> VolumeGroup:
         """Return the group of a volume. Raises `Unavailable` unless this node serves it."""
 
-    async def report(self, row: VolumeSet, archive: Archive) -> None:
+    async def report(self, row: VolumeGroup, archive: Archive) -> None:
         """Record the state of the archive, and wait until `row_of` shows it."""
 
-    async def server_of(self, row: VolumeSet) -> Server | None:
+    async def server_of(self, row: VolumeGroup) -> Server | None:
         """Return the server that runs on the volume group; None if no task runs."""
 
-    async def commits(self, row: VolumeSet) -> str:
+    async def commits(self, row: VolumeGroup) -> str:
         """Return a text that changes with each commit."""
 
-    async def mark(self, row: VolumeSet) -> Mark:
+    async def mark(self, row: VolumeGroup) -> Mark:
         """Return a position after all confirmed commits."""
 
-    def batch_of(self, row: VolumeSet) -> Path:
+    def batch_of(self, row: VolumeGroup) -> Path:
         """Return the folder for the WAL that is being sent."""
 
-    async def fill_batch(self, row: VolumeSet, start: int, mark: Mark) -> int:
+    async def fill_batch(self, row: VolumeGroup, start: int, mark: Mark) -> int:
         """Add the WAL from `start` on to the batch. Return the position that the batch reaches.
 
         :raises NotFound: if the server no longer has that WAL.
         """
 
     def basing(
-        self, row: VolumeSet
+        self, row: VolumeGroup
     ) -> AbstractAsyncContextManager[tuple[Path, int, Callable[[], Awaitable[str]]]]:
         """Yield the volume's folder, the start of its WAL, and the call that ends the base.
 
@@ -53,5 +53,7 @@ class Databases(Protocol):
     ) -> None:
         """Turn a base into a database that has shut down at the goal. The WAL must reach `end`."""
 
-    async def stage_snapshot(self, row: VolumeSet, name: str, volume: Path, server: Server) -> None:
+    async def stage_snapshot(
+        self, row: VolumeGroup, name: str, volume: Path, server: Server
+    ) -> None:
         """Copy a replayed database into the pool, so that the volume group can return to it."""

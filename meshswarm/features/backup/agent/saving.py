@@ -55,13 +55,13 @@ class Saver:
                         await run_in_task(self.runtime_of, order.before[part.name], BEFORE)
                 except MeshswarmError as error:
                     done[part.name] = _failed(part, error)
-            sets = {
-                set_id: await held.enter_async_context(self.snapshot_of(set_id))
-                for set_id in sorted(set(order.volume_sets.values()))
+            groups = {
+                group_id: await held.enter_async_context(self.snapshot_of(group_id))
+                for group_id in sorted(set(order.volume_groups.values()))
                 if self.snapshot_of is not None
             }
             for part in (one for one in order.parts if one.name not in done):
-                snapshot = sets.get(order.volume_sets.get(part.name, ""))
+                snapshot = groups.get(order.volume_groups.get(part.name, ""))
                 try:
                     with translated(self.data.node_name):
                         done[part.name] = await self._save(restic, order, part, snapshot)

@@ -11,7 +11,7 @@ from meshswarm.ids import NodeId, digest_id
 from meshswarm.model.backup import REPLACED_DAYS, Backup, Origin, OriginKind, Part, PartKind
 from meshswarm.model.backup_messages import Replaced
 from meshswarm.model.postgres import Goal, Recovery
-from meshswarm.model.standby import KeptSnapshot, TakeoverKind, VolumeSet
+from meshswarm.model.standby import KeptSnapshot, TakeoverKind, VolumeGroup
 from meshswarm.model.standby_messages import Aside
 from meshswarm.model.volume_backup import KeptBackup, name_parts
 from meshswarm.store.lookups.backups import (
@@ -23,7 +23,7 @@ from meshswarm.store.lookups.backups import (
     plan_of,
     spec_named,
 )
-from meshswarm.store.lookups.standby import sorted_sets
+from meshswarm.store.lookups.standby import sorted_groups
 from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
@@ -97,7 +97,7 @@ def all_copies(
     found = [Copy(content=row, reason="backup of the cluster") for row in view.backups.values()]
     found += (
         _of_snapshot(row, one, sizes)
-        for row in sorted_sets(view)
+        for row in sorted_groups(view)
         for one in row.kept
         if one.is_taken and one.backup in ("", *view.backups)
     )
@@ -124,7 +124,7 @@ def copy_at(origin: Origin, sizes: Mapping[str, int], reason: str) -> Copy:
 
 
 def _of_snapshot(
-    row: VolumeSet, kept: KeptSnapshot, sizes: Mapping[str, Mapping[str, int]]
+    row: VolumeGroup, kept: KeptSnapshot, sizes: Mapping[str, Mapping[str, int]]
 ) -> Copy:
     key, kind = f"{row.id}/{kept.name}", OriginKind.SNAPSHOT
     origin = Origin(kind=kind, node_id=row.owner, key=key, at_ms=kept.at_ms)
@@ -134,7 +134,7 @@ def _of_snapshot(
     return evolve(copy_at(origin, own, reason or "taken by hand"), goal=goal, base=kept.backup)
 
 
-def snapshot_name(row: VolumeSet, name: str) -> str:
+def snapshot_name(row: VolumeGroup, name: str) -> str:
     """Return the short name of a volume group's snapshot."""
     return _of_snapshot(row, KeptSnapshot(name=name), {}).name
 
@@ -150,10 +150,10 @@ def _of_aside(view: View, node_id: NodeId, aside: Aside) -> Copy:
 def _why_retained(view: View, node_id: NodeId, aside: Aside) -> str:
     if aside.snapshot_label is not None:
         return f"a former snapshot: {aside.snapshot_label or 'no message'}"
-    if (row := view.volume_sets.get(aside.set_id)) is not None:
+    if (row := view.volume_sets.get(aside.group_id)) is not None:
         switches = [switch for switch in row.history if switch.epoch == aside.epoch]
     else:  # the group that has followed it has the record, in which epochs may repeat
-        heirs = (row for row in sorted_sets(view) if not row.volumes.isdisjoint(aside.volumes))
+        heirs = (row for row in sorted_groups(view) if not row.volumes.isdisjoint(aside.volumes))
         switches = [
             switch
             for heir in heirs

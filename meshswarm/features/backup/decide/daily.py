@@ -5,8 +5,8 @@ A streamed group gets none: its archived WAL reaches every second of that week.
 
 from collections.abc import Iterator
 
-from meshswarm.model.standby import KeptSnapshot, VolumeSet
-from meshswarm.store.lookups.standby import sorted_sets
+from meshswarm.model.standby import KeptSnapshot, VolumeGroup
+from meshswarm.store.lookups.standby import sorted_groups
 from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.topics.standby import DropSnapshot, KeepSnapshot
 from meshswarm.store.versions import WITH_SAFE_DEFAULTS, managers_know
@@ -27,7 +27,7 @@ def daily_snapshots(view: View, now_ms: int) -> Iterator[KeepSnapshot | DropSnap
     An old snapshot goes only after a new one was taken. Snapshots take space as the data changes,
     so only the newest one stays while a pool of the group is low on space.
     """
-    for row in sorted_sets(view) if managers_know(view, WITH_SAFE_DEFAULTS) else ():
+    for row in sorted_groups(view) if managers_know(view, WITH_SAFE_DEFAULTS) else ():
         if row.policy.streams or row.takeover or not row.is_ready or is_lost(view, row.owner):
             continue
         daily = [snapshot for snapshot in row.kept if snapshot.is_daily]
@@ -40,12 +40,12 @@ def daily_snapshots(view: View, now_ms: int) -> Iterator[KeepSnapshot | DropSnap
             yield KeepSnapshot(id=row.id, label="daily", is_daily=True)
 
 
-def _is_low_on_space(view: View, row: VolumeSet) -> bool:
+def _is_low_on_space(view: View, row: VolumeGroup) -> bool:
     nodes = map(view.nodes.get, (row.owner, *(standby.node_id for standby in row.standbys)))
     return any(node.description.low_volume_pool for node in nodes if node)
 
 
-def _is_due(view: View, row: VolumeSet, daily: list[KeptSnapshot], now_ms: int) -> bool:
+def _is_due(view: View, row: VolumeGroup, daily: list[KeptSnapshot], now_ms: int) -> bool:
     """Return whether a day has passed since the last snapshot, or since the group's first service.
 
     The data of a removed stack does not change, so its snapshots stay as they are.

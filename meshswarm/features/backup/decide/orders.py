@@ -16,7 +16,7 @@ from meshswarm.model.task import TaskState
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_backup import TIMEOUT_S
 from meshswarm.store.lookups.backups import Data, data_in, dump_of, excluded_by, newest_with
-from meshswarm.store.lookups.standby import is_switching, set_among
+from meshswarm.store.lookups.standby import group_among, is_switching
 from meshswarm.store.lookups.streams import newest_base
 from meshswarm.store.lookups.volume_backups import is_lost, task_for
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using, title_of, transfer_using
@@ -55,9 +55,9 @@ def connected(data: Iterable[Data], ties: Callable[[Data], Iterable[str]]) -> li
     return [members for _, members in groups]
 
 
-def sets_with(view: View, data: Data) -> list[str]:
+def volume_groups_with(view: View, data: Data) -> list[str]:
     """Return the id of the volume group that has this data, if there is one."""
-    row = set_among(view, [data.name], [data.node_id]) if data.node_id else None
+    row = group_among(view, [data.name], [data.node_id]) if data.node_id else None
     return [row.id] if row else []
 
 
@@ -68,7 +68,7 @@ def to_save(view: View) -> list[list[Data]]:
     """
     data = (one for one in data_in(view) if not one.is_excluded and not _is_left(view, one))
     wanted = (one for one in data if one.services or newest_with(view, [one]))
-    return connected(wanted, lambda one: sets_with(view, one))
+    return connected(wanted, lambda one: volume_groups_with(view, one))
 
 
 def _is_left(view: View, data: Data) -> bool:
@@ -97,7 +97,7 @@ def reader_of(view: View, data: Data) -> NodeId:
         raise (Unavailable if may_return else Conflict)("the node is down")
     if (transfer := transfer_using(view, data.node_id, data.name)) is not None:
         raise Unavailable(f"{title_of(view, transfer)} is not finished")
-    row = set_among(view, [data.name], [data.node_id])
+    row = group_among(view, [data.name], [data.node_id])
     if row is not None and (is_switching(row) or not (row.is_ready or row.obstacle)):
         raise Unavailable(f"{row.title} is being moved or set up")
     return data.node_id
@@ -112,12 +112,12 @@ def with_data(view: View, order: SaveOrder, data: Data, node_id: NodeId) -> Save
         command = TaskCommand(task_id=task_id, argv=dump.before, timeout_s=timeout_s)
         before, rebuilt = {**order.before, data.name: command}, (*order.rebuilt, *dump.rebuilds)
         order = evolve(order, before=before, rebuilt=rebuilt)
-    row = set_among(view, [data.name], [node_id])
+    row = group_among(view, [data.name], [node_id])
     if row is not None and row.is_ready and row.policy.streams:
         base = newest_base(view, row)
         order = evolve(order, streamed={**order.streamed, data.name: base[1] if base else None})
     elif row is not None and row.is_ready:
-        order = evolve(order, volume_sets={**order.volume_sets, data.name: row.id})
+        order = evolve(order, volume_groups={**order.volume_groups, data.name: row.id})
     if data.skipped:
         order = evolve(order, skipped={**order.skipped, data.name: data.skipped})
     return evolve(order, parts=(*order.parts, part_of(data)))

@@ -17,7 +17,7 @@ from meshswarm.model.node import Node
 from meshswarm.store.lookups.backups import Data, data_in, newest_first, newest_with, part_for
 from meshswarm.store.lookups.images import irreplaceable
 from meshswarm.store.lookups.restored import awaits_restore, former_name, old_nodes
-from meshswarm.store.lookups.standby import sets_by_volume
+from meshswarm.store.lookups.standby import groups_by_volume
 from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.topics.volumes import ForgetVolumes
 from meshswarm.store.view import View
@@ -79,7 +79,7 @@ def _doubt(view: View, data: Data, backup: str, accepts_sizes: bool) -> str:
     saved = {row.id: part for row in newest_first(view) if (part := part_for(row, data))}
     if not saved:
         forget = forget_command(view, [data.name], filter(None, [data.node_id]))
-        force = " --force" if data.name in sets_by_volume(view) else ""
+        force = " --force" if data.name in groups_by_volume(view) else ""
         return f"no backup has {data.name}; to start it empty: {forget}{force}"
     good = next((key for key, part in saved.items() if not part.has_shrunk), None)
     command = f"meshswarm backup restore {quote(data.services[0])} --at {good or max(saved)}"

@@ -26,10 +26,10 @@ from meshswarm.model.databases import database_of
 from meshswarm.model.host_data import is_path
 from meshswarm.model.postgres import Goal
 from meshswarm.model.service import Mode, RestartCondition, RestartPolicy, RuntimeKind, ServiceSpec
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.volume_backup import VOLUME_NAME
 from meshswarm.store.lookups.backups import Data, data_name, newest_with, part_for, plan_of
-from meshswarm.store.lookups.standby import sorted_sets
+from meshswarm.store.lookups.standby import sorted_groups
 from meshswarm.store.topics.standby import DropSnapshot
 from meshswarm.store.view import View
 
@@ -99,7 +99,7 @@ def _slots(view: View, specs: Sequence[ServiceSpec]) -> dict[str, str]:
     }
 
 
-def source_for(view: View, specs: Sequence[ServiceSpec]) -> VolumeSet | Copy | None:
+def source_for(view: View, specs: Sequence[ServiceSpec]) -> VolumeGroup | Copy | None:
     """Return the group with all data that the services write, or else the newest backup of it.
 
     Return None if there is no such data. Raises `Conflict` if nothing has all of it.
@@ -109,7 +109,7 @@ def source_for(view: View, specs: Sequence[ServiceSpec]) -> VolumeSet | Copy | N
     written = {data_name(*one) for one in mounts}
     needed = [one for one in data if one.name in written and not one.is_excluded]
     names = {one.name for one in needed}
-    for row in (one for one in sorted_sets(view) if not one.policy.streams):
+    for row in (one for one in sorted_groups(view) if not one.policy.streams):
         if names <= {*row.names} and any(one.name in row.names for one in data):
             return row
     backup = newest_with(view, needed or data)
@@ -119,7 +119,7 @@ def source_for(view: View, specs: Sequence[ServiceSpec]) -> VolumeSet | Copy | N
         return None
     said = f"no single volume group or backup has {listed(sorted(names), most=5)}"
     way = f"make a backup: meshswarm backup {'run' if plan_of(view) else 'enable REPOSITORY'}"
-    if any(row.policy.streams and names & {*row.names} for row in sorted_sets(view)):
+    if any(row.policy.streams and names & {*row.names} for row in sorted_groups(view)):
         raise Conflict(f"{said}, and a streamed PostgreSQL has no snapshots of its own", hint=way)
     raise Conflict(said, hint=f"deploy `x-meshswarm: {{standby: auto}}` once, or {way}")
 
@@ -189,7 +189,7 @@ def unused_snapshots(view: View, now_ms: float) -> list[DropSnapshot]:
     used = {row.origin.key for row in view.restores.values() if row.origin and row.phase.is_open}
     return [
         DropSnapshot(id=row.id, name=one.name)
-        for row in sorted_sets(view)
+        for row in sorted_groups(view)
         for one in row.kept
         if one.label == REHEARSAL and one.at_ms + OPEN_MS < now_ms
         if f"{row.id}/{one.name}" not in used

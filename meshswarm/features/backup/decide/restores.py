@@ -12,7 +12,7 @@ from meshswarm.control.scheduling.units import ANY_SLOT, Unit
 from meshswarm.control.ties.groups import groups_in
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.features.backup.decide.architectures import foreign_arch
-from meshswarm.features.backup.decide.orders import connected, image_nodes, sets_with
+from meshswarm.features.backup.decide.orders import connected, image_nodes, volume_groups_with
 from meshswarm.features.backup.decide.trials import is_drilled, start_order
 from meshswarm.formats.wording import listed, utc_time
 from meshswarm.ids import NodeId, digest_id
@@ -91,7 +91,7 @@ def groups_of(view: View, data: Sequence[Data]) -> list[list[Data]]:
     tied = groups_in(view)
 
     def ties(one: Data) -> Iterator[str]:
-        yield from sets_with(view, one)
+        yield from volume_groups_with(view, one)
         for slot, spec in _users(view, [one]):
             yield from tied[spec.name].names if spec.name in tied else ()
             if spec.task.anchor_service:

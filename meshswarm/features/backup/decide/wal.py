@@ -13,10 +13,10 @@ from attrs import frozen
 from meshswarm.errors import Conflict, Corrupt
 from meshswarm.model.backup import Part
 from meshswarm.model.postgres import Goal, Recovery, Server
-from meshswarm.model.standby import Archive, VolumeSet
+from meshswarm.model.standby import Archive, VolumeGroup
 from meshswarm.store.lookups.backups import excluded_by, newest_first
 from meshswarm.store.lookups.disks import can_mean
-from meshswarm.store.lookups.standby import sets_by_volume, sorted_sets
+from meshswarm.store.lookups.standby import groups_by_volume, sorted_groups
 from meshswarm.store.lookups.streams import is_archiving
 from meshswarm.store.lookups.volume_transfers import tasks_using
 from meshswarm.store.view import View
@@ -123,20 +123,20 @@ def can_share(earlier: Part, server: Server, archive: Archive, batches: Sequence
     return is_short and is_whole and archive.until_ms < base.based_ms + BASE_MS
 
 
-def archived_sets(view: View) -> list[VolumeSet]:
+def archived_groups(view: View) -> list[VolumeGroup]:
     """Return the volume groups whose WAL goes to the repository."""
 
-    def is_wanted(row: VolumeSet) -> bool:
+    def is_wanted(row: VolumeGroup) -> bool:
         service = view.service_named(row.stream.service)
         if service is None:  # the WAL up to its removal is still sent
             return bool(row.stream.archive.line)
         return not any(can_mean(one, row.names[0]) for one in excluded_by(service.spec))
 
-    rows = sorted_sets(view) if is_archiving(view) else ()
+    rows = sorted_groups(view) if is_archiving(view) else ()
     return [row for row in rows if row.policy.streams and row.names and is_wanted(row)]
 
 
-def lacks_base(view: View, row: VolumeSet) -> bool:
+def lacks_base(view: View, row: VolumeGroup) -> bool:
     """Return whether the group's WAL is archived, but its newest backup cannot use it."""
     archive = row.stream.archive
     runs = archive.line and not archive.failure and tasks_using(view, row.owner, row.names)
@@ -150,7 +150,7 @@ def anchors(view: View, days: int) -> set[str]:
 
     These are the first one of each line in that time, and the last one of each volume before it.
     """
-    rows, present = newest_first(view), sets_by_volume(view)
+    rows, present = newest_first(view), groups_by_volume(view)
     first, before = dict[str, str](), dict[str, str]()
     for row in rows:
         is_recent = row.started_at_ms > rows[0].started_at_ms - days * DAY_MS

@@ -131,8 +131,14 @@ class _Run:
         for group in await asyncio.to_thread(orders.to_save, view):
             if left := [one for one in group if not self._has(orders.part_of(one))]:
                 # The volumes of a group must come from one snapshot, also after an interruption.
-                sets = {key for one in left for key in orders.sets_with(view, one)}
-                left = [x for x in group if x in left or sets & {*orders.sets_with(view, x)}]
+                volume_groups = {
+                    key for one in left for key in orders.volume_groups_with(view, one)
+                }
+                left = [
+                    x
+                    for x in group
+                    if x in left or volume_groups & {*orders.volume_groups_with(view, x)}
+                ]
                 found.setdefault(left[0].node_id, []).append(left)
         return found
 

@@ -11,7 +11,7 @@ from meshswarm.features.backup.decide.daily import daily_snapshots
 from meshswarm.features.backup.decide.orders import next_backup_ms, next_drill_ms
 from meshswarm.features.backup.decide.rehearsals import unused_snapshots
 from meshswarm.features.backup.decide.restores import plan_drills
-from meshswarm.features.backup.decide.wal import archived_sets
+from meshswarm.features.backup.decide.wal import archived_groups
 from meshswarm.features.backup.leader.backups import back_up
 from meshswarm.features.backup.leader.restores import carry_on
 from meshswarm.features.backup.leader.session import Session
@@ -81,7 +81,7 @@ class BackupKeeper:
             due[_title_of(command)] = partial(session.propose, command)
         if (plan := plan_of(view)) is None:
             return due
-        for one in archived_sets(view):
+        for one in archived_groups(view):
             due[f"the archive of {one.id}"] = partial(keep_shipping, session, one.id)
         if (backup := backup_under_way(view)) is not None:
             due[f"backup {backup.id}"] = partial(back_up, session, backup)

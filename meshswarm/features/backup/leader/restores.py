@@ -15,7 +15,7 @@ from meshswarm.features.backup.decide.trials import (
     tasks_of,
     trial_spec,
 )
-from meshswarm.features.backup.decide.wal import archived_sets
+from meshswarm.features.backup.decide.wal import archived_groups
 from meshswarm.features.backup.leader.earlier_spec import remove_files, spec_for
 from meshswarm.features.backup.leader.session import LONGEST_S, Session
 from meshswarm.features.backup.leader.shipping import ship
@@ -108,7 +108,7 @@ async def _prepare(session: Session, row: Restore) -> None:
         async with session.pruning:
             order = evolve(order, repository=session.credentials.repository)
         lines = {one.recovery.line for one in row.parts if one.recovery}
-        for one in archived_sets(session.view):
+        for one in archived_groups(session.view):
             if one.stream.archive.line in lines or (row.swaps and one.names[0] in row.names):
                 await ship(session, one, is_forced=True)
         specs = filter(None, (spec_named(session.view, x.rpartition(".")[0]) for x in row.slots))

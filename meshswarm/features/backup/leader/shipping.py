@@ -8,7 +8,7 @@ from meshswarm.features.backup.decide import wal
 from meshswarm.features.backup.decide.snapshots import MARK
 from meshswarm.features.backup.leader.session import Session
 from meshswarm.model.backup_messages import SHIP, ShipOrder
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.store.lookups.backups import backup_under_way, find_plan
 from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.lookups.volume_transfers import is_being_restored
@@ -23,7 +23,7 @@ BASE_AGAIN_S = 3_600.0
 """The time between two backups that begin because the same line lacks a base."""
 
 
-async def ship(session: Session, row: VolumeSet, *, is_forced: bool = False) -> bool:
+async def ship(session: Session, row: VolumeGroup, *, is_forced: bool = False) -> bool:
     """Let the volume group's primary send its new WAL. Return whether that has worked."""
     view = session.view
     if is_lost(view, row.owner) or is_being_restored(view, row):
@@ -47,11 +47,11 @@ async def ship(session: Session, row: VolumeSet, *, is_forced: bool = False) -> 
     return True
 
 
-async def keep_shipping(session: Session, set_id: str) -> None:
+async def keep_shipping(session: Session, group_id: str) -> None:
     """Keep the archive of one volume group current, until cancelled."""
     clock, due_s, state = asyncio.get_running_loop().time, 0.0, None
     tried, again_s, is_owed = "", 0.0, False
-    while (row := session.view.volume_sets.get(set_id)) is not None and row.names:
+    while (row := session.view.volume_sets.get(group_id)) is not None and row.names:
         # A new standby lacks the earlier WAL, and a snapshot is safe only once it is archived.
         present = (row.revision, row.stream.sync, [one.position for one in row.kept])
         if clock() >= due_s or state != present:

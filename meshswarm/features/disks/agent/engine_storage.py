@@ -95,7 +95,7 @@ class EngineStorage(EngineConnection):
         for one in usage.get("Volumes") or ():
             sizes[ItemKind.VOLUME, one["Name"]] = (one.get("UsageData") or {}).get("Size", -1)
         for one in volumes:  # the engine does not measure those with a standby
-            if folder := folders.in_set(one):
+            if folder := folders.in_group(one):
                 sizes[ItemKind.VOLUME, one["Name"]] = folders.size_of(folder)
         self.sizes = {key: size for key, size in sizes.items() if size >= 0}
         if (took_s := time.monotonic() - began_s) > QUICK_S:
@@ -171,10 +171,10 @@ class EngineStorage(EngineConnection):
                 holders=holders.get(one["Name"], ()),
                 is_own=self._is_own(one),
                 project=(one.get("Labels") or {}).get(f"{COMPOSE}.project", ""),
-                is_local=folders.is_plain(one) or bool(folders.in_set(one)),
+                is_local=folders.is_plain(one) or bool(folders.in_group(one)),
                 slot=_slot_of(one.get("Labels") or {}),
                 driver=one["Driver"],
-                path=str(folders.in_set(one) or one.get("Mountpoint", "")),
+                path=str(folders.in_group(one) or one.get("Mountpoint", "")),
                 created_at_ms=instant_ms(one.get("CreatedAt", "")) or 0,
             )
             for one in found

@@ -10,7 +10,7 @@ from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.node_pool import PoolNode, PoolPhase
 from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.store.lookups.pools import why_kept
-from meshswarm.store.lookups.standby import sorted_sets
+from meshswarm.store.lookups.standby import sorted_groups
 from meshswarm.store.topics.pools import StepPool
 from meshswarm.store.view import View
 
@@ -18,7 +18,9 @@ from meshswarm.store.view import View
 def why_node_stays(view: View, node_id: NodeId) -> str:
     """Return what the cluster would lose with this node, apart from capacity; empty if nothing."""
     node = view.nodes.get(node_id)
-    held = node and (_backups_on(view, node) or _last_image_on(view, node) or _set_on(view, node))
+    held = node and (
+        _backups_on(view, node) or _last_image_on(view, node) or _volume_group_on(view, node)
+    )
     return held or why_kept(view, node_id)
 
 
@@ -62,8 +64,8 @@ def _backups_on(view: View, node: Node) -> str:
     return ""
 
 
-def _set_on(view: View, node: Node) -> str:
-    rows = (row for row in sorted_sets(view) if row.owner == node.id or row.standby(node.id))
+def _volume_group_on(view: View, node: Node) -> str:
+    rows = (row for row in sorted_groups(view) if row.owner == node.id or row.standby(node.id))
     return next((f"it has {row.title} or its standby copy" for row in rows if row.names), "")
 
 

@@ -15,7 +15,7 @@ from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.mesh.node_links import NodeLink
 from meshswarm.mesh.requests import Chunk, whole_of
-from meshswarm.model.standby import CopyState, TakeoverKind, VolumeSet, is_snapshot_name
+from meshswarm.model.standby import CopyState, TakeoverKind, VolumeGroup, is_snapshot_name
 from meshswarm.model.standby_messages import (
     POLL,
     SEND,
@@ -77,16 +77,16 @@ class Copies:
         self.unfit: Callable[[], str] = str
         """Returns why this node could start no task right now, before the leader knows it."""
 
-    def _copy(self, row: VolumeSet) -> _Copy:
+    def _copy(self, row: VolumeGroup) -> _Copy:
         if row.id not in self._copies or self._copies[row.id].revision != row.revision:
             self._copies[row.id] = _Copy(row.revision, self._boot_ms())
         return self._copies[row.id]
 
-    def forget(self, set_id: str) -> None:
+    def forget(self, group_id: str) -> None:
         """Forget a volume group of which this node is no longer a standby."""
-        self._copies.pop(set_id, None)
+        self._copies.pop(group_id, None)
 
-    async def status(self, row: VolumeSet) -> CopyStatus:
+    async def status(self, row: VolumeGroup) -> CopyStatus:
         """Return how recent this node's copy is."""
         copy, have = self._copy(row), (await self._pool.contents(row.id)).snapshots
         return CopyStatus(
@@ -95,7 +95,7 @@ class Copies:
             received_bytes=copy.received_bytes,
         )
 
-    async def poll(self, owner: NodeId, rows: Sequence[VolumeSet]) -> None:
+    async def poll(self, owner: NodeId, rows: Sequence[VolumeGroup]) -> None:
         """Ask the primary about its groups that are not being fetched. `work` fetches them."""
         asked: dict[str, tuple[_Copy, Holding]] = {}
         for row in rows:
@@ -105,7 +105,7 @@ class Copies:
                 asked[row.id] = copy, Holding(revision=row.revision, snapshots=have)
         if not asked:
             return
-        poll = Poll(node_id=self._me, sets={key: one for key, (_, one) in asked.items()})
+        poll = Poll(node_id=self._me, groups={key: one for key, (_, one) in asked.items()})
         try:
             link, polled_ms = await self._reach(owner), self._boot_ms()
             reply = await link.call(POLL, codec.unstructure(poll), timeout_s=SILENCE_S)
@@ -114,13 +114,15 @@ class Copies:
                 copy.unanswered = f"the primary does not answer: {error.message}"
             raise
         listings: dict[str, Listing] = codec.structure(reply.body, dict[str, Listing], lenient=True)
-        for set_id in sorted(listings.keys() & asked.keys()):
-            if all(map(is_snapshot_name, (listings[set_id].newest, *listings[set_id].snapshots))):
-                self._promises.heard(set_id)
-                copy = asked[set_id][0]
-                copy.listing, copy.polled_ms, copy.unanswered = listings[set_id], polled_ms, ""
+        for group_id in sorted(listings.keys() & asked.keys()):
+            if all(
+                map(is_snapshot_name, (listings[group_id].newest, *listings[group_id].snapshots))
+            ):
+                self._promises.heard(group_id)
+                copy = asked[group_id][0]
+                copy.listing, copy.polled_ms, copy.unanswered = listings[group_id], polled_ms, ""
 
-    async def work(self, row: VolumeSet) -> ReportStandby | None:
+    async def work(self, row: VolumeGroup) -> ReportStandby | None:
         """Renew the copy. Return the report, unless the row says it already."""
         copy = self._copy(row)
         try:
@@ -137,7 +139,7 @@ class Copies:
             copy.listing, copy.received_bytes = None, 0
         return await self._report(row, copy)
 
-    def overdue(self, row: VolumeSet) -> ReportStandby | None:
+    def overdue(self, row: VolumeGroup) -> ReportStandby | None:
         """Return the report that a copy has fallen behind while `work` is still fetching."""
         known, copy = row.standby(self._me), self._copies.get(row.id)
         if known is None or known.state is not CopyState.WHOLE or row.takeover is not None:
@@ -150,13 +152,13 @@ class Copies:
             id=row.id, node_id=self._me, revision=row.revision, state=CopyState.BEHIND
         )
 
-    async def _check(self, row: VolumeSet, copy: _Copy) -> None:
+    async def _check(self, row: VolumeGroup, copy: _Copy) -> None:
         if not copy.is_checked:
             await self._retire(row)
             await self._pool.check_absent(row.id, row.names)
             copy.is_checked = True
 
-    async def _retire(self, row: VolumeSet) -> frozenset[str]:
+    async def _retire(self, row: VolumeGroup) -> frozenset[str]:
         """End the live data of a time when this node was the primary. Return the snapshots."""
         found = await self._pool.contents(row.id)
         if decide.is_ahead(row, found.epoch, found.snapshots):
@@ -169,21 +171,21 @@ class Copies:
                 await self._pool.hide(row.id, name)
         return found.snapshots
 
-    async def drop(self, row: VolumeSet) -> None:
+    async def drop(self, row: VolumeGroup) -> None:
         """Remove this node's copy. Writes and snapshots that no other node has are retained."""
         have = await self._retire(row)
         if row.started_epoch < row.epoch and any(kept.name in have for kept in row.kept):
             raise Unavailable("the new primary has yet to report which snapshots it has")
         await remove_snapshots(self._pool, row, have)
 
-    async def _fetch_all(self, row: VolumeSet, copy: _Copy, listing: Listing) -> None:
+    async def _fetch_all(self, row: VolumeGroup, copy: _Copy, listing: Listing) -> None:
         have = (await self._pool.contents(row.id)).snapshots
         # One kept snapshot in each round, so that many of them cannot hold up the newest.
         missing = decide.to_fetch(row, listing, have)
         for name in missing[: 1 + (listing.newest in missing)]:
             is_doubted = copy.failures % ATTEMPTS == ATTEMPTS - 1 and not self._pool.facts.low_space
             parent = None if is_doubted else decide.parent_for(listing, have)
-            order = SendOrder(node_id=self._me, set_id=row.id, snapshot=name, parent=parent)
+            order = SendOrder(node_id=self._me, group_id=row.id, snapshot=name, parent=parent)
             link = await self._reach(row.owner)
             async with link.stream(SEND, codec.unstructure(order)) as chunks:
                 await self._pool.receive(row.id, name, parent, _pieces(chunks, copy))
@@ -193,7 +195,7 @@ class Copies:
         if unused := decide.superfluous(row, have, {listing.newest}):
             await remove_snapshots(self._pool, row, unused)
 
-    async def _report(self, row: VolumeSet, copy: _Copy) -> ReportStandby | None:
+    async def _report(self, row: VolumeGroup, copy: _Copy) -> ReportStandby | None:
         known, now_ms = row.standby(self._me), self._boot_ms()
         assert known is not None, "only a standby renews a copy"
         have: frozenset[str] = frozenset()
@@ -228,7 +230,7 @@ class Copies:
         is_known = known.state is state and bool(known.obstacle) == bool(obstacle)
         return None if is_known else report
 
-    async def _usable(self, row: VolumeSet) -> frozenset[str]:
+    async def _usable(self, row: VolumeGroup) -> frozenset[str]:
         """Return the snapshots that count as a copy.
 
         A lost primary retains newer data than the snapshot with which its successor began. So it
@@ -240,7 +242,7 @@ class Copies:
             return have - {row.base} if is_retained else have
         return have
 
-    def _offered(self, row: VolumeSet, have: frozenset[str]) -> str:
+    def _offered(self, row: VolumeGroup, have: frozenset[str]) -> str:
         """Return the snapshot with which this node can take over now; "" if it cannot."""
         takeover = row.takeover
         if row.is_lost:
@@ -250,7 +252,7 @@ class Copies:
         needed = {takeover.snapshot, *(one.name for one in row.kept if one.is_taken)}
         return takeover.snapshot if takeover.target == self._me and needed <= have else ""
 
-    def _awaits_owner(self, row: VolumeSet) -> bool:
+    def _awaits_owner(self, row: VolumeGroup) -> bool:
         """Return whether the primary may still serve, or is about to return with all writes."""
         promises = self._promises
         if row.takeover is None or promises.binding_ms(row.id):

@@ -17,9 +17,9 @@ from meshswarm.formats.durable_file import replace_file
 from meshswarm.formats.encryption.pair_box import PairBox
 from meshswarm.ids import NodeId, node_id_of
 from meshswarm.mesh.keys import KeyPair, raw
-from meshswarm.model.standby import SetPeer
+from meshswarm.model.standby import GroupPeer
 from meshswarm.pacing.waiting import wait_at_most
-from meshswarm.store.set_assignments import SetAssignment
+from meshswarm.store.group_assignments import GroupAssignment
 
 log = logging.getLogger(__name__)
 
@@ -45,9 +45,9 @@ class OverlayDatagrams:
         self._keys, self._path, self._need_overlay, self._port = keys, path, need_overlay, port
         self._socket: socket.socket | None = None
         self._is_changed = asyncio.Event()
-        self._saved: list[SetPeer] = []
+        self._saved: list[GroupPeer] = []
         try:
-            self._saved = codec.decode(path.read_bytes(), list[SetPeer], lenient=True)
+            self._saved = codec.decode(path.read_bytes(), list[GroupPeer], lenient=True)
         except FileNotFoundError:
             pass
         except (OSError, codec.Undecodable) as error:
@@ -59,14 +59,14 @@ class OverlayDatagrams:
         """Return whether this node exchanges promises with any other."""
         return bool(self._address and self._ways)
 
-    def take(self, sets: Sequence[SetAssignment]) -> None:
+    def take(self, groups: Sequence[GroupAssignment]) -> None:
         """Note the nodes of all volume groups that concern this node."""
-        peers = sorted({peer for one in sets for peer in one.peers}, key=lambda p: p.public_key)
+        peers = sorted({peer for one in groups for peer in one.peers}, key=lambda p: p.public_key)
         if peers != self._peers:
             self._know(peers)
             self._is_changed.set()
 
-    def _know(self, peers: list[SetPeer]) -> None:
+    def _know(self, peers: list[GroupPeer]) -> None:
         self._peers, secret = peers, raw(self._keys.secret)
         self._ways = {
             node_id_of(one.public_key): (one.address, PairBox(secret, raw(one.public_key)))
@@ -128,7 +128,7 @@ class OverlayDatagrams:
                     log.warning("cannot save the peers of the volume groups: %s", error)
             await wait_at_most(KNOCK_S if self._peers else None, self._is_changed.wait())
 
-    def _save(self, peers: list[SetPeer]) -> None:
+    def _save(self, peers: list[GroupPeer]) -> None:
         self._path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        replace_file(self._path, codec.encode(peers, list[SetPeer]))
+        replace_file(self._path, codec.encode(peers, list[GroupPeer]))
         self._saved = peers

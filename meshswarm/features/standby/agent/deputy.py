@@ -28,7 +28,7 @@ from meshswarm.formats import codec
 from meshswarm.formats.linux_calls import memfd_create
 from meshswarm.ids import NodeId
 from meshswarm.mesh.keys import KeyPair
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import VolumeGroup
 
 log = logging.getLogger(__name__)
 
@@ -45,7 +45,7 @@ class Charge:
 
     node_id: NodeId
     incarnation: int
-    rows: dict[str, VolumeSet]
+    rows: dict[str, VolumeGroup]
     tasks: dict[str, list[Leased]]
     """The running tasks of each group. Other tasks with a lease have the key "", and no renewal."""
 

@@ -40,16 +40,16 @@ from meshswarm.model.ailment import Ailment, AilmentKind
 from meshswarm.model.postgres import FOLLOW
 from meshswarm.model.registry import NeededImage
 from meshswarm.model.service import RuntimeKind
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.standby_messages import POLL, SEND, STATUS, CopyStatus
 from meshswarm.pacing.waiting import wait_at_most
-from meshswarm.store.set_assignments import SetAssignment
+from meshswarm.store.group_assignments import GroupAssignment
 from meshswarm.store.topics.standby import (
+    GroupReport,
     ReportDropped,
     ReportFenced,
     ReportLastWrite,
     ReportOwner,
-    SetReport,
 )
 
 log = logging.getLogger(__name__)
@@ -86,7 +86,7 @@ class _Parts(NamedTuple):
     copies: Copies | StreamCopies
 
 
-class SetKeeper:
+class GroupKeeper:
     """The agent's part for volume groups. `fetch` gets an image onto this node.
 
     Without `servers`, the node must not offer to keep streamed groups.
@@ -107,12 +107,12 @@ class SetKeeper:
         self._agent, self._me, self._fetch, self._boot_ms = agent, me, fetch, host.boot_ms
         self._folder = agent.data_dir / "standby"
         self._disk = host.calls("volume groups", 1)
-        self._latest: dict[str, VolumeSet] = {}
+        self._latest: dict[str, VolumeGroup] = {}
         """The rows that a manager has last sent to this process."""
         self._saved = self._load()
         self._unlimited = decide.without_standby(self._saved, me)
         """The volume groups whose lease does not run out."""
-        self.on_sets: Callable[[Sequence[SetAssignment]], None] = lambda sets: None
+        self.on_groups: Callable[[Sequence[GroupAssignment]], None] = lambda groups: None
         """Is called with the volume groups that a manager sends."""
         self.spare: list[tuple[str, int]] = []
         """The groups and epochs whose old data may give way, as a manager has told this process."""
@@ -148,49 +148,50 @@ class SetKeeper:
         serve_call(agent.endpoint, FOLLOW, owner.answer)
         return _Parts(servers, owner, copies)
 
-    def rows(self) -> Mapping[str, VolumeSet]:
+    def rows(self) -> Mapping[str, VolumeGroup]:
         """Return the rows that the node has saved."""
         return self._saved
 
     # --- for the agent ----------------------------------------------------------------------------
 
-    def take(self, sets: Sequence[SetAssignment]) -> None:
+    def take(self, groups: Sequence[GroupAssignment]) -> None:
         """Note all volume groups that concern this node, as a manager has sent them."""
-        self._starts.take(sets)
-        self.spare = [(one.row.id, epoch) for one in sets for epoch in one.spare_epochs]
-        sets = [one for one in sets if one.row.concerns(self._me)]  # the others are only checked
-        self._latest = {one.row.id: one.row for one in sets}
+        self._starts.take(groups)
+        self.spare = [(one.row.id, epoch) for one in groups for epoch in one.spare_epochs]
+        # the others are only checked
+        groups = [one for one in groups if one.row.concerns(self._me)]
+        self._latest = {one.row.id: one.row for one in groups}
         self._news.set()
         self._seizures.set()
-        self.on_sets(sets)
-        images = tuple(dict.fromkeys(image for one in sets for image in one.images))
+        self.on_groups(groups)
+        images = tuple(dict.fromkeys(image for one in groups for image in one.images))
         if images != self._images:
             self._images = images
             self._new_images.set()
 
-    def why_wait(self, set_id: str) -> str:
+    def why_wait(self, group_id: str) -> str:
         """Return why no task may start with the group's volumes now; "" if tasks may start."""
-        row = self._latest.get(set_id)
+        row = self._latest.get(group_id)
         if row is None or row.owner != self._me or row.takeover is not None:
             return "it waits for the takeover of its volumes"
         owner = self._parts[row.policy.streams].owner
-        if row.is_ready and owner.prepared.get(set_id) == row.revision:
+        if row.is_ready and owner.prepared.get(group_id) == row.revision:
             return ""
         return f"it waits until {row.title} is set up{row.obstacle and f': {row.obstacle}'}"
 
-    def alone_ms(self, set_id: str) -> int | None:
+    def alone_ms(self, group_id: str) -> int | None:
         """Return how long ago the volume group's standbys last promised; None if they never did.
 
         The age is negative while the lease is renewed ahead, because the group has no standby.
         """
-        if (row := self._saved.get(set_id)) and row.owner == self._me and not row.standbys:
-            return -UNLIMITED_MS if set_id in self._unlimited else 0
-        renewed_ms = self._promises.renewed_ms.get(set_id)
+        if (row := self._saved.get(group_id)) and row.owner == self._me and not row.standbys:
+            return -UNLIMITED_MS if group_id in self._unlimited else 0
+        renewed_ms = self._promises.renewed_ms.get(group_id)
         return None if renewed_ms is None else max(0, self._boot_ms() - renewed_ms)
 
-    def is_given_up(self, set_id: str) -> bool:
+    def is_given_up(self, group_id: str) -> bool:
         """Return whether the group is being taken from this node, so that no lease is renewed."""
-        row = self._latest.get(set_id)
+        row = self._latest.get(group_id)
         return row is not None and row.is_seized
 
     def has_any(self) -> bool:
@@ -216,7 +217,7 @@ class SetKeeper:
             node_id=self._me,
             incarnation=self._agent.identity.incarnation,
             rows=dict(self._saved),
-            tasks=renewals.of_sets() if renewals else {},
+            tasks=renewals.of_volume_groups() if renewals else {},
         )
 
     async def run(self) -> None:
@@ -227,7 +228,7 @@ class SetKeeper:
             group.create_task(self._keep_telling_lags(), name="lags of copies")
             group.create_task(self._keep_images(), name="images of standbys")
             group.create_task(self._keep_giving_up(), name="seized volume groups")
-            if self._latest or self._starts.sets:
+            if self._latest or self._starts.groups:
                 self._news.set()
             while True:
                 await self._news.wait()
@@ -247,42 +248,42 @@ class SetKeeper:
     def _wanted(self) -> dict[Hashable, tuple[object, Work]]:
         """Return the coroutines that must run, each after the value whose change restarts it."""
         wanted: dict[Hashable, tuple[object, Work]] = {}
-        for set_id, row in sorted(self._saved.items()):
+        for group_id, row in sorted(self._saved.items()):
             is_standby = row.standby(self._me) is not None
             phase = row.revision, is_standby, is_standby and row.is_lost, self._me in row.dropped
-            wanted["volume group", set_id] = phase, partial(self._care_for, set_id)
+            wanted["volume group", group_id] = phase, partial(self._care_for, group_id)
             _, owner, copies = self._parts[row.policy.streams]
             if isinstance(owner, StreamOwner) and row.owner == self._me and row.names:
-                wanted["server", set_id] = phase, partial(owner.keep_watching, set_id)
+                wanted["server", group_id] = phase, partial(owner.keep_watching, group_id)
             elif isinstance(copies, StreamCopies) and is_standby and not row.is_lost:
-                nudge = self._nudges[set_id].set
-                wanted["server", set_id] = phase, partial(copies.keep_following, set_id, nudge)
+                nudge = self._nudges[group_id].set
+                wanted["server", group_id] = phase, partial(copies.keep_following, group_id, nudge)
             elif is_standby and not row.is_lost:
                 # A poll from before a planned takeover may hang, and must not delay it.
                 hurried = tuple(one.id for one in self._polled(row.owner) if one.takeover)
                 wanted["polls", row.owner] = hurried, partial(self._keep_polling, row.owner)
-        for set_id, one in sorted(self._starts.sets.items()):
+        for group_id, one in sorted(self._starts.groups.items()):
             checked = one.specs, one.row.volumes
-            wanted["start check", set_id] = checked, partial(self._starts.keep_checking, one)
+            wanted["start check", group_id] = checked, partial(self._starts.keep_checking, one)
         return wanted
 
     def _nudge_all(self) -> None:
-        for set_id in sorted(self._nudges.keys() - self._saved.keys()):
-            del self._nudges[set_id]
+        for group_id in sorted(self._nudges.keys() - self._saved.keys()):
+            del self._nudges[group_id]
             for _, owner, copies in self._parts.values():
-                owner.forget(set_id)
-                copies.forget(set_id)
+                owner.forget(group_id)
+                copies.forget(group_id)
         for nudge in self._nudges.values():
             nudge.set()
         self._agent.supervisor.look_at_leased()
 
     # --- one group --------------------------------------------------------------------------------
 
-    async def _care_for(self, set_id: str) -> None:
-        failures, nudge = 0, self._nudges[set_id]
-        while (row := self._saved.get(set_id)) is not None:
+    async def _care_for(self, group_id: str) -> None:
+        failures, nudge = 0, self._nudges[group_id]
+        while (row := self._saved.get(group_id)) is not None:
             nudge.clear()
-            report: SetReport | None = None
+            report: GroupReport | None = None
             try:
                 report, failures = await self._work(row), 0
             except MeshswarmError as error:
@@ -298,7 +299,7 @@ class SetKeeper:
             is_urgent &= (standby := row.standby(self._me)) is None or standby.offer is None
             await wait_at_most(HURRY_S if is_urgent and failures < 50 else POLL_S * 2, nudge.wait())
 
-    async def _work(self, row: VolumeSet) -> SetReport | None:
+    async def _work(self, row: VolumeGroup) -> GroupReport | None:
         _, owner, copies = self._parts[row.policy.streams]
         if self._me in row.dropped or row.owner != self._me:
             owner.forget(row.id)
@@ -318,7 +319,7 @@ class SetKeeper:
             self._agent.supervisor.look_at_leased()
         return report
 
-    async def _last_write(self, row: VolumeSet) -> ReportLastWrite | None:
+    async def _last_write(self, row: VolumeGroup) -> ReportLastWrite | None:
         """Return the report that this node has retained the data of a lost epoch, if one is due."""
         pool = self._parts[row.policy.streams].pool
         for epoch in decide.unmeasured(row, self._me):
@@ -326,13 +327,13 @@ class SetKeeper:
                 return ReportLastWrite(id=row.id, node_id=self._me, epoch=epoch, written_ms=None)
         return None
 
-    def _obstacle(self, row: VolumeSet, error: MeshswarmError) -> ReportOwner | None:
+    def _obstacle(self, row: VolumeGroup, error: MeshswarmError) -> ReportOwner | None:
         if row.owner != self._me or row.is_ended or row.obstacle.startswith(error.message[:40]):
             return None
         obstacle = f"{error.message}; {error.hint}" if error.hint else error.message
         return ReportOwner(id=row.id, node_id=self._me, revision=row.revision, obstacle=obstacle)
 
-    async def _propose(self, report: SetReport) -> None:
+    async def _propose(self, report: GroupReport) -> None:
         try:
             await self._agent.session.propose(report)
         except MeshswarmError as error:  # the row still lacks it, so the next round repeats it
@@ -340,7 +341,7 @@ class SetKeeper:
 
     # --- all groups -------------------------------------------------------------------------------
 
-    def _polled(self, owner: NodeId) -> list[VolumeSet]:
+    def _polled(self, owner: NodeId) -> list[VolumeGroup]:
         rows = (row for _, row in sorted(self._saved.items()) if row.owner == owner)
         rows = (row for row in rows if not row.policy.streams)
         return [row for row in rows if row.standby(self._me) is not None and not row.is_lost]
@@ -419,9 +420,11 @@ class SetKeeper:
 
     # --- files ------------------------------------------------------------------------------------
 
-    def _load(self) -> dict[str, VolumeSet]:
+    def _load(self) -> dict[str, VolumeGroup]:
         try:
-            rows = codec.decode((self._folder / "sets").read_bytes(), list[VolumeSet], lenient=True)
+            rows = codec.decode(
+                (self._folder / "sets").read_bytes(), list[VolumeGroup], lenient=True
+            )
         except FileNotFoundError:
             return {}
         except (OSError, codec.Undecodable) as error:  # without rows, this node promises nothing
@@ -443,7 +446,7 @@ class SetKeeper:
         if self._latest != self._saved:
             asyncio.get_running_loop().call_later(POLL_S, self._news.set)
 
-    async def _with_leases(self, rows: dict[str, VolumeSet]) -> dict[str, VolumeSet]:
+    async def _with_leases(self, rows: dict[str, VolumeGroup]) -> dict[str, VolumeGroup]:
         """Limit the leases of the groups that get their first standby, and return the rows to save.
 
         If the fence does not answer, those groups keep their saved rows, so no node gets a copy.
@@ -456,10 +459,12 @@ class SetKeeper:
         others = {key: row for key, row in rows.items() if key not in first}
         return others | {key: row for key, row in self._saved.items() if key in first}
 
-    def _save(self, rows: Mapping[str, VolumeSet]) -> None:
+    def _save(self, rows: Mapping[str, VolumeGroup]) -> None:
         self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         try:
-            replace_file(self._folder / "sets", codec.encode(list(rows.values()), list[VolumeSet]))
+            replace_file(
+                self._folder / "sets", codec.encode(list(rows.values()), list[VolumeGroup])
+            )
         except OSError as error:
             if error.errno != errno.ENOSPC:
                 raise
@@ -478,7 +483,7 @@ class SetKeeper:
 
     def _save_renewals(self, renewed_ms: Mapping[str, int]) -> None:
         try:
-            for set_id, at_ms in renewed_ms.items():
-                ContactFile(self._folder / f"{set_id}.renewed").save(at_ms)
+            for group_id, at_ms in renewed_ms.items():
+                ContactFile(self._folder / f"{group_id}.renewed").save(at_ms)
         except OSError as error:
             log.warning("cannot note the promises of standbys: %s", error)

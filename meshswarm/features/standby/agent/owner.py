@@ -16,7 +16,7 @@ from meshswarm.model.standby import (
     ASIDE_PREFIX,
     Change,
     TakeoverKind,
-    VolumeSet,
+    VolumeGroup,
     order_of,
     snapshot_name,
 )
@@ -38,7 +38,7 @@ class Owner:
         self,
         me: NodeId,
         pool: Pool,
-        rows: Callable[[], Mapping[str, VolumeSet]],
+        rows: Callable[[], Mapping[str, VolumeGroup]],
         wall_ms: Callable[[], int],
     ) -> None:
         self._me, self._pool, self._rows, self._wall_ms = me, pool, rows, wall_ms
@@ -53,12 +53,12 @@ class Owner:
         self._refusals: dict[str, Conflict] = {}
         """Why the last poll of each volume group got no snapshot."""
 
-    def forget(self, set_id: str) -> None:
+    def forget(self, group_id: str) -> None:
         """Forget a volume group that this node no longer owns."""
         for known in (self.prepared, self._locks, self._parents, self._last, self._refusals):
-            known.pop(set_id, None)
+            known.pop(group_id, None)
 
-    async def work(self, row: VolumeSet) -> ReportOwner | None:
+    async def work(self, row: VolumeGroup) -> ReportOwner | None:
         """Do what the row asks of its primary. Return the report, unless the row has it."""
         async with self._locks[row.id]:
             if self.prepared.get(row.id) != row.revision:
@@ -84,7 +84,7 @@ class Owner:
             snapshot=last,
         )
 
-    async def _last_snapshot(self, row: VolumeSet) -> tuple[int, str]:
+    async def _last_snapshot(self, row: VolumeGroup) -> tuple[int, str]:
         """Return the takeover and its last snapshot, if the cluster waits for one."""
         takeover = row.takeover
         if takeover is None or takeover.kind is not TakeoverKind.PLANNED:
@@ -96,14 +96,14 @@ class Owner:
             self._last[row.id] = takeover.number, await self._take(row)
         return self._last[row.id]
 
-    async def _take(self, row: VolumeSet) -> str:
+    async def _take(self, row: VolumeGroup) -> str:
         have = (await self._pool.contents(row.id)).snapshots
         number = 1 + max((order_of(one)[1] for one in have), default=0)
         name = snapshot_name(row.revision, number, self._wall_ms())
         await self._pool.snapshot(row.id, name)
         return name
 
-    async def _prune(self, row: VolumeSet) -> None:
+    async def _prune(self, row: VolumeGroup) -> None:
         """Delete the snapshots that no standby needs. A pool that is low on space keeps none for
         them, so that a stuck standby cannot fill it."""
         have, parents = (await self._pool.contents(row.id)).snapshots, self._parents[row.id]
@@ -119,67 +119,69 @@ class Owner:
 
     # --- the calls of standbys --------------------------------------------------------------------
 
-    def _served(self, set_id: str, node_id: NodeId) -> VolumeSet | None:
+    def _served(self, group_id: str, node_id: NodeId) -> VolumeGroup | None:
         """Return the row if this node is the ready primary, and the other node its standby."""
-        row = self._rows().get(set_id)
+        row = self._rows().get(group_id)
         if row is None or row.owner != self._me or row.standby(node_id) is None:
             return None
         # A copy of a revision exists only once the log knows that its changes are done.
-        return row if row.is_ready and self.prepared.get(set_id) == row.revision else None
+        return row if row.is_ready and self.prepared.get(group_id) == row.revision else None
 
     async def answer_poll(self, request: Request) -> Reply:
         """Snapshot the volume groups that have changed, and list the snapshots of each."""
         poll: Poll = codec.structure(request.body, Poll, lenient=True)
         newest: dict[str, str] = {}
-        for set_id, holding in poll.sets.items():
-            row = self._served(set_id, poll.node_id)
+        for group_id, holding in poll.groups.items():
+            row = self._served(group_id, poll.node_id)
             if row is not None and row.revision == holding.revision:
-                have = (await self._pool.contents(set_id)).snapshots
+                have = (await self._pool.contents(group_id)).snapshots
                 own = (one for one in have if order_of(one)[0] == row.revision)
-                newest[set_id] = max(own, key=order_of, default="")
+                newest[group_id] = max(own, key=order_of, default="")
         changed = await self._pool.changed({key: one for key, one in newest.items() if one})
         listings: dict[str, Listing] = {}
-        for set_id, name in newest.items():
-            current = "" if set_id in changed else name
+        for group_id, name in newest.items():
+            current = "" if group_id in changed else name
             try:
-                listings[set_id] = await self._list(
-                    set_id, poll.node_id, poll.sets[set_id], current
+                listings[group_id] = await self._list(
+                    group_id, poll.node_id, poll.groups[group_id], current
                 )
-                self._refusals.pop(set_id, None)
+                self._refusals.pop(group_id, None)
             except Conflict as error:  # `work` reports it
-                self._refusals[set_id] = error
+                self._refusals[group_id] = error
             except MeshswarmError as error:  # the standby falls behind, which is an alert
-                log.warning("group=%s cannot take a snapshot: %s", set_id, error.message)
+                log.warning("group=%s cannot take a snapshot: %s", group_id, error.message)
         return Reply(codec.unstructure(listings, dict[str, Listing]))
 
-    async def _list(self, set_id: str, node_id: NodeId, holding: Holding, current: str) -> Listing:
+    async def _list(
+        self, group_id: str, node_id: NodeId, holding: Holding, current: str
+    ) -> Listing:
         """Return the listing of a volume group. Without a `current` snapshot, take one."""
-        async with self._locks[set_id]:
-            row = self._served(set_id, node_id)
+        async with self._locks[group_id]:
+            row = self._served(group_id, node_id)
             if row is None or row.revision != holding.revision:
                 raise Unavailable("the volume group has changed meanwhile")
             if row.takeover and row.takeover.kind is TakeoverKind.PLANNED:
                 current = row.takeover.snapshot or current
-            have = (await self._pool.contents(set_id)).snapshots
+            have = (await self._pool.contents(group_id)).snapshots
             newest = current if current in have else await self._take(row)
-            self._parents[set_id][node_id] = frozenset((*holding.snapshots, newest))
+            self._parents[group_id][node_id] = frozenset((*holding.snapshots, newest))
             await self._prune(row)
-            have = (await self._pool.contents(set_id)).snapshots
+            have = (await self._pool.contents(group_id)).snapshots
             return Listing(newest=newest, snapshots=tuple(sorted(have)))
 
     async def send(self, request: Request) -> AsyncIterator[Chunk]:
         """Yield the pieces of a snapshot, and then their length."""
         order: SendOrder = codec.structure(request.body, SendOrder, lenient=True)
-        if self._served(order.set_id, order.node_id) is None:
+        if self._served(order.group_id, order.node_id) is None:
             raise Denied("that node is not a standby of this volume group")
-        used = Counter((order.set_id, name) for name in (order.snapshot, order.parent))
+        used = Counter((order.group_id, name) for name in (order.snapshot, order.parent))
         self._sending += used
         try:
-            have = (await self._pool.contents(order.set_id)).snapshots
+            have = (await self._pool.contents(order.group_id)).snapshots
             if not {order.snapshot, order.parent} <= {*have, None}:
                 raise Unavailable("that snapshot was deleted meanwhile")
             length = 0
-            async with self._pool.sending(order.set_id, order.snapshot, order.parent) as pieces:
+            async with self._pool.sending(order.group_id, order.snapshot, order.parent) as pieces:
                 async for piece in pieces:
                     length += len(piece)
                     yield Chunk(None, (piece,))
@@ -188,14 +190,14 @@ class Owner:
             self._sending -= used
 
 
-async def remove_snapshots(pool: Pool, row: VolumeSet, snapshots: Collection[str]) -> None:
+async def remove_snapshots(pool: Pool, row: VolumeGroup, snapshots: Collection[str]) -> None:
     """Delete these snapshots. Kept ones that nobody has given up become retained data."""
     for name, label in decide.to_retain(row, snapshots).items():
         await pool.retain(row.id, name, label)
     await pool.delete(row.id, snapshots)
 
 
-async def set_up(pool: LivePool, row: VolumeSet) -> None:
+async def set_up(pool: LivePool, row: VolumeGroup) -> None:
     """Create the live data of the row's epoch, and let volumes join and leave it."""
     found = await pool.contents(row.id)
     if decide.is_ahead(row, found.epoch, found.snapshots):
@@ -216,7 +218,7 @@ async def set_up(pool: LivePool, row: VolumeSet) -> None:
         await pool.attach(row.id, name, adopts=joining is not None, must_exist=must_exist)
 
 
-async def _begin(pool: LivePool, row: VolumeSet, found: Contents) -> None:
+async def _begin(pool: LivePool, row: VolumeGroup, found: Contents) -> None:
     """Create the live data of the row's epoch. Data that tasks have used is never made anew."""
     has_base = row.base in ("", *found.snapshots) or row.base.startswith(ASIDE_PREFIX)
     if row.started_epoch == row.epoch or not has_base:

@@ -31,26 +31,26 @@ class LivePool(Protocol):
     def facts(self) -> PoolFacts:
         """Return what was last found out about the pool."""
 
-    async def contents(self, set_id: str) -> Contents:
+    async def contents(self, group_id: str) -> Contents:
         """Return the node's data of a group. This is cheap enough to be called every second."""
 
-    async def begin(self, set_id: str, epoch: int, base: str | None) -> None:
+    async def begin(self, group_id: str, epoch: int, base: str | None) -> None:
         """Create the live data, from the snapshot `base` or empty. There must be none yet.
 
         `base` may also name retained data (`ASIDE_PREFIX`), which then becomes the live data.
         """
 
-    async def retire(self, set_id: str, *, keeps: bool) -> None:
+    async def retire(self, group_id: str, *, keeps: bool) -> None:
         """End the live data, and remove the engine's volumes that show it.
 
         If the node `keeps` it, the data is retained until a user drops it. Raises `Unavailable`
         while a running container uses the data.
         """
 
-    async def aside(self, set_id: str, epoch: int) -> Aside | None:
+    async def aside(self, group_id: str, epoch: int) -> Aside | None:
         """Return the retained data of this epoch; None if there is none."""
 
-    async def attach(self, set_id: str, volume: str, *, adopts: bool, must_exist: bool) -> None:
+    async def attach(self, group_id: str, volume: str, *, adopts: bool, must_exist: bool) -> None:
         """Let the engine's volume show its folder of the live data.
 
         If the call `adopts`, the data of a plain volume with this name is copied in first.
@@ -58,19 +58,19 @@ class LivePool(Protocol):
         the plain volume nor the folder exists.
         """
 
-    async def release(self, set_id: str, volume: str, *, keeps: bool) -> None:
+    async def release(self, group_id: str, volume: str, *, keeps: bool) -> None:
         """Take the volume out of the live data. If the node `keeps` it, it becomes a plain one."""
 
-    async def hide(self, set_id: str, volume: str) -> None:
+    async def hide(self, group_id: str, volume: str) -> None:
         """Remove the engine's volume if it points at the live folder, even a missing one."""
 
-    async def check_absent(self, set_id: str, volumes: Collection[str]) -> None:
+    async def check_absent(self, group_id: str, volumes: Collection[str]) -> None:
         """Raise `Conflict` if the engine has other data under one of these names."""
 
     async def check_unused(self, volumes: Collection[str]) -> None:
         """Raise `Unavailable` if a running container mounts one of these volumes."""
 
-    async def delete(self, set_id: str, snapshots: Collection[str]) -> None:
+    async def delete(self, group_id: str, snapshots: Collection[str]) -> None:
         """Delete these snapshots."""
 
 
@@ -80,19 +80,19 @@ class Pool(LivePool, Protocol):
     async def changed(self, snapshots: Mapping[str, str]) -> set[str]:
         """Return the groups whose live data may differ from the snapshot that is given for each."""
 
-    async def snapshot(self, set_id: str, name: str) -> None:
+    async def snapshot(self, group_id: str, name: str) -> None:
         """Take a snapshot of the live data, with all writes that were made before the call."""
 
-    async def retain(self, set_id: str, name: str, label: str) -> None:
+    async def retain(self, group_id: str, name: str, label: str) -> None:
         """Create retained data from a kept snapshot, unless that was done before."""
 
     def sending(
-        self, set_id: str, name: str, parent: str | None
+        self, group_id: str, name: str, parent: str | None
     ) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
         """Yield the pieces of a snapshot's difference to `parent`; they end with an error unless
         they are all."""
 
     async def receive(
-        self, set_id: str, name: str, parent: str | None, pieces: AsyncIterable[bytes]
+        self, group_id: str, name: str, parent: str | None, pieces: AsyncIterable[bytes]
     ) -> None:
         """Create a snapshot from the pieces of `sending`. It appears only if it is complete."""

@@ -17,7 +17,7 @@ from meshswarm.control.nodes.lost_tasks import CLOCKS_APART
 from meshswarm.control.standby.takeovers import KERNEL_SLACK_MS
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import LEASE_S, VolumeSet
+from meshswarm.model.standby import LEASE_S, VolumeGroup
 
 log = logging.getLogger(__name__)
 
@@ -26,7 +26,7 @@ LEASE_MS = round(1_000 * LEASE_S)
 BINDING_MS = LEASE_MS + LEASE_MS // CLOCKS_APART + KERNEL_SLACK_MS
 """How long a promise binds the standby that gave it, at most."""
 
-SETS_AT_ONCE = 25
+GROUPS_AT_ONCE = 25
 """How many groups one message names, so that it fits into one packet."""
 
 
@@ -55,7 +55,7 @@ class Question:
     """Whether the primary's node was stopped, and has left its tasks to `deputy`."""
 
 
-def binding_of(row: VolumeSet) -> int:
+def binding_of(row: VolumeGroup) -> int:
     """Return for how many milliseconds a promise about this volume group binds."""
     lease_ms = round(1_000 * row.policy.lease_s)
     return lease_ms + lease_ms // CLOCKS_APART + KERNEL_SLACK_MS
@@ -68,7 +68,7 @@ class Promises:
         self,
         me: NodeId,
         incarnation: int,
-        rows: Callable[[], Mapping[str, VolumeSet]],
+        rows: Callable[[], Mapping[str, VolumeGroup]],
         boot_ms: Callable[[], int],
         datagrams: Datagrams | None,
     ) -> None:
@@ -102,9 +102,9 @@ class Promises:
         self.renewed_ms |= {row.id: now_ms for row in own if not row.standbys}
         self.renewed_ms |= {row.id: now_ms for row in own if self.is_vital() and not row.is_lost}
         for node_id in sorted({node_id for _, _, node_id in keys}):
-            epochs = sorted((set_id, epoch) for set_id, epoch, one in keys if one == node_id)
-            for at in range(0, len(epochs), SETS_AT_ONCE):
-                some = dict(epochs[at : at + SETS_AT_ONCE])
+            epochs = sorted((group_id, epoch) for group_id, epoch, one in keys if one == node_id)
+            for at in range(0, len(epochs), GROUPS_AT_ONCE):
+                some = dict(epochs[at : at + GROUPS_AT_ONCE])
                 question = Question(
                     incarnation=self._incarnation,
                     asked_ms=now_ms,
@@ -114,18 +114,18 @@ class Promises:
                 )
                 self._send(node_id, question)
 
-    def heard(self, set_id: str) -> None:
+    def heard(self, group_id: str) -> None:
         """Note a sign of life of the primary. It may have renewed its lease until now."""
-        self._heard_ms[set_id] = self._boot_ms()
+        self._heard_ms[group_id] = self._boot_ms()
 
-    def silent_ms(self, set_id: str) -> int:
+    def silent_ms(self, group_id: str) -> int:
         """Return how long the primary has not been heard. An earlier process may have heard it."""
-        return self._boot_ms() - self._heard_ms.get(set_id, self._started_ms)
+        return self._boot_ms() - self._heard_ms.get(group_id, self._started_ms)
 
-    def binding_ms(self, set_id: str) -> int:
+    def binding_ms(self, group_id: str) -> int:
         """Return how much longer this node's promises keep it from taking the volume group over."""
-        row = self._rows().get(set_id)
-        return max(0, (binding_of(row) if row else BINDING_MS) - self.silent_ms(set_id))
+        row = self._rows().get(group_id)
+        return max(0, (binding_of(row) if row else BINDING_MS) - self.silent_ms(group_id))
 
     def _send(self, node_id: NodeId, message: Question) -> None:
         if self._datagrams is not None:
@@ -146,16 +146,16 @@ class Promises:
         else:
             self._promise(sender, message, [row for row in meant if row.owner == sender])
 
-    def _promise(self, owner: NodeId, question: Question, rows: list[VolumeSet]) -> None:
+    def _promise(self, owner: NodeId, question: Question, rows: list[VolumeGroup]) -> None:
         epochs = {row.id: row.epoch for row in rows if self._may_promise(row, question)}
         (self.supervised.add if question.is_supervised else self.supervised.discard)(owner)
-        for set_id in epochs:
-            self.heard(set_id)
-            self._promised_ms[set_id] = self._heard_ms[set_id]
+        for group_id in epochs:
+            self.heard(group_id)
+            self._promised_ms[group_id] = self._heard_ms[group_id]
         if epochs:
             self._send(owner, evolve(question, epochs=epochs, is_answer=True))
 
-    def _may_promise(self, row: VolumeSet, question: Question) -> bool:
+    def _may_promise(self, row: VolumeGroup, question: Question) -> bool:
         """Return whether to promise. A deputy's tasks serve on unless a user wants the takeover, or
         it loses nothing.
 
@@ -169,7 +169,7 @@ class Promises:
         is_wanted = row.takeover.is_accepted or row.is_seized or row.stream.sync is not None
         return question.is_deputy and is_bound and not is_wanted
 
-    def _note(self, standby: NodeId, answer: Question, rows: list[VolumeSet]) -> None:
+    def _note(self, standby: NodeId, answer: Question, rows: list[VolumeGroup]) -> None:
         if answer.incarnation != self._incarnation or answer.asked_ms > self._boot_ms():
             return
         for row in (row for row in rows if row.standby(standby)):

@@ -8,8 +8,8 @@ from meshswarm.errors import Unavailable
 from meshswarm.ids import NodeId
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.standby import CopyState
-from meshswarm.store.handlers.standby.volume_sets import MAX_MESSAGE
-from meshswarm.store.set_assignments import SetAssignment
+from meshswarm.store.group_assignments import GroupAssignment
+from meshswarm.store.handlers.standby.volume_groups import MAX_MESSAGE
 from meshswarm.store.topics.standby import ReportStandby, ReportStartCheck
 
 CHECK_AGAIN_S = 60
@@ -29,50 +29,51 @@ class StartChecks:
         propose: Callable[[ReportStartCheck], Awaitable[None]],
     ) -> None:
         self._me, self._check, self._propose = me, check, propose
-        self.sets: dict[str, SetAssignment] = {}
+        self.groups: dict[str, GroupAssignment] = {}
         self._checked: dict[str, Mapping[str, TaskSpec]] = {}
         """The specs of each volume group's last check."""
 
-    def take(self, sets: Sequence[SetAssignment]) -> None:
+    def take(self, groups: Sequence[GroupAssignment]) -> None:
         """Note all volume groups that a manager has sent."""
-        due = (one for one in sets if one.specs or self._me in one.row.start_obstacles)
-        self.sets = {one.row.id: one for one in due if self._check is not None}
+        due = (one for one in groups if one.specs or self._me in one.row.start_obstacles)
+        self.groups = {one.row.id: one for one in due if self._check is not None}
 
     def holds_back(self, report: ReportStandby) -> bool:
         """Return whether the report would call a new copy complete before the check has ended.
 
         A planned move could then begin too early. An offer never waits.
         """
-        if (one := self.sets.get(report.id)) is None or self._checked.get(report.id) == one.specs:
+        if (one := self.groups.get(report.id)) is None or self._checked.get(report.id) == one.specs:
             return False
         known = one.row.standby(self._me)
         is_new = known is not None and known.state is CopyState.COPYING is not report.state
         return is_new and not report.snapshot
 
-    async def keep_checking(self, one: SetAssignment) -> None:
+    async def keep_checking(self, one: GroupAssignment) -> None:
         """Check one version of a volume group's services until cancelled."""
         assert self._check is not None, "a node without the check takes no volume groups"
-        set_id = one.row.id
+        group_id = one.row.id
         try:
             while True:
                 try:
                     obstacle = (await self._check(one.specs, one.row.volumes))[:MAX_MESSAGE]
                 except Unavailable:  # the copy's own report says that the engine does not answer
-                    self._checked[set_id] = one.specs
+                    self._checked[group_id] = one.specs
                     await asyncio.sleep(RETRY_S)
                     continue
                 for _ in range(CHECK_AGAIN_S // RETRY_S):
-                    await self._report(set_id, obstacle)
-                    self._checked[set_id] = one.specs
+                    await self._report(group_id, obstacle)
+                    self._checked[group_id] = one.specs
                     await asyncio.sleep(RETRY_S)
         except asyncio.CancelledError:
-            self._checked.pop(set_id, None)
+            self._checked.pop(group_id, None)
             raise
         except Exception:
-            self._checked[set_id] = one.specs  # a fault of the check must not keep the copy unused
+            # a fault of the check must not keep the copy unused
+            self._checked[group_id] = one.specs
             raise
 
-    async def _report(self, set_id: str, obstacle: str) -> None:
-        one = self.sets.get(set_id)
+    async def _report(self, group_id: str, obstacle: str) -> None:
+        one = self.groups.get(group_id)
         if one is not None and one.row.start_obstacles.get(self._me, "") != obstacle:
-            await self._propose(ReportStartCheck(id=set_id, node_id=self._me, obstacle=obstacle))
+            await self._propose(ReportStartCheck(id=group_id, node_id=self._me, obstacle=obstacle))

@@ -143,7 +143,7 @@ class Step:
 
     async def _check_room_aside(self, name: str) -> None:
         """Check the space for a copy of a group's volume. Other volumes are kept by hard links."""
-        if self._row.keeps_aside and await self._data.is_in_set(name):
+        if self._row.keeps_aside and await self._data.is_in_volume_group(name):
             await self._require(f"the present data of {name}", await self._data.size(name) or 0)
 
     async def _set_aside(self, name: str, mark: str) -> None:

@@ -8,10 +8,20 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict
 from meshswarm.model.addresses import TASKS, free_address
-from meshswarm.model.standby import Archive, CopyState, KeptSnapshot, VolumeSet
+from meshswarm.model.standby import Archive, CopyState, KeptSnapshot, VolumeGroup
 from meshswarm.model.task import Health, TaskState
-from meshswarm.store.handlers.standby.volume_sets import MAX_MESSAGE, put_set, revised, with_sync
-from meshswarm.store.lookups.standby import addresses_in, find_set, follower_addresses, sorted_sets
+from meshswarm.store.handlers.standby.volume_groups import (
+    MAX_MESSAGE,
+    put_group,
+    revised,
+    with_sync,
+)
+from meshswarm.store.lookups.standby import (
+    addresses_in,
+    find_volume_group,
+    follower_addresses,
+    sorted_groups,
+)
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.standby import (
     DoubtStreams,
@@ -32,7 +42,7 @@ ROUNDS_OF_LOST_LOG = 1 << 32
 def guide(transaction: Transaction, command: GuideStream) -> Effects:
     """Record the failover candidate, and give each standby an address."""
     view = transaction.view
-    row = find_set(view, command.id)
+    row = find_volume_group(view, command.id)
     network = view.networks.get(command.network)
     addresses = addresses_in(view, row, command.network)
     for one in row.standbys:
@@ -48,19 +58,19 @@ def guide(transaction: Transaction, command: GuideStream) -> Effects:
         addresses=dict(sorted(addresses.items())),
         held_ms=0 if command.ends_hold else row.stream.held_ms,
     )
-    return put_set(transaction, evolve(row, stream=stream))
+    return put_group(transaction, evolve(row, stream=stream))
 
 
 def report_sync(transaction: Transaction, command: ReportSync) -> Effects:
     """Begin the next round, with or without a synchronous standby."""
     view = transaction.view
-    row = find_set(view, command.id)
+    row = find_volume_group(view, command.id)
     if (row.owner, row.stream.round) != (command.node_id, command.round) or row.takeover:
         raise Conflict(f"this report on {row.title} is outdated")
     standby = row.standby(command.sync)
     if command.sync and (standby is None or standby.state is CopyState.COPYING):
         raise Conflict(f"that node has not reported a copy of {row.title}")
-    return put_set(transaction, with_sync(view, row, command.sync))
+    return put_group(transaction, with_sync(view, row, command.sync))
 
 
 def report_server(transaction: Transaction, command: ReportServer) -> Effects:
@@ -75,7 +85,7 @@ def report_server(transaction: Transaction, command: ReportServer) -> Effects:
         remarks=tuple(one[:MAX_MESSAGE] for one in command.remarks[:MAX_REMARKS]),
         held_ms=0 if is_routed and not row.takeover else row.stream.held_ms,
     )
-    return put_set(transaction, evolve(row, stream=stream))
+    return put_group(transaction, evolve(row, stream=stream))
 
 
 def report_archive(transaction: Transaction, command: ReportArchive) -> Effects:
@@ -84,17 +94,17 @@ def report_archive(transaction: Transaction, command: ReportArchive) -> Effects:
     archive = evolve(told, line=told.line[:64], failure=told.failure[:MAX_MESSAGE])
     if archive.line != row.stream.archive.line:  # the former line will never reach these snapshots
         row = without_archive(transaction.view, row)
-    return put_set(transaction, evolve(row, stream=evolve(row.stream, archive=archive)))
+    return put_group(transaction, evolve(row, stream=evolve(row.stream, archive=archive)))
 
 
-def _owned(view: View, command: ReportServer | ReportArchive) -> VolumeSet:
-    row = find_set(view, command.id)
+def _owned(view: View, command: ReportServer | ReportArchive) -> VolumeGroup:
+    row = find_volume_group(view, command.id)
     if not row.policy.streams or (row.owner, row.revision) != (command.node_id, command.revision):
         raise Conflict(f"this report on {row.title} is outdated")
     return row
 
 
-def without_archive(view: View, row: VolumeSet) -> VolumeSet:
+def without_archive(view: View, row: VolumeGroup) -> VolumeGroup:
     """Return the row after its line has ended, without the snapshots beyond that end."""
     archive = row.stream.archive
 
@@ -107,18 +117,18 @@ def without_archive(view: View, row: VolumeSet) -> VolumeSet:
     return evolve(row, stream=stream, kept=tuple(filter(is_reached, row.kept)))
 
 
-def replace_data(transaction: Transaction, row: VolumeSet) -> None:
+def replace_data(transaction: Transaction, row: VolumeGroup) -> None:
     """Give up the copies and the line of a volume group whose data is about to be restored."""
     row = without_archive(transaction.view, revised(transaction.view, row))
-    put_set(transaction, evolve(row, base="", way_back=0))
+    put_group(transaction, evolve(row, base="", way_back=0))
 
 
 def doubt_all(transaction: Transaction, _: DoubtStreams) -> Effects:
     """Clear `sync` in all volume groups, since lost log entries may have changed it."""
     view = transaction.view
-    for row in (one for one in sorted_sets(view) if one.policy.streams):
+    for row in (one for one in sorted_groups(view) if one.policy.streams):
         alone = with_sync(view, row, None)
         stream = evolve(alone.stream, round=alone.stream.round + ROUNDS_OF_LOST_LOG)
         standbys = tuple(evolve(one, offer=None) for one in alone.standbys)
-        put_set(transaction, evolve(alone, stream=stream, standbys=standbys, takeover=None))
+        put_group(transaction, evolve(alone, stream=stream, standbys=standbys, takeover=None))
     return ()

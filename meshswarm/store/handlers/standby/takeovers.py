@@ -22,23 +22,23 @@ from meshswarm.model.standby import (
     Switch,
     Takeover,
     TakeoverKind,
-    VolumeSet,
+    VolumeGroup,
     is_snapshot_name,
     order_of,
 )
 from meshswarm.store.commands import LoseTask
 from meshswarm.store.handlers.placements import lose_task
 from meshswarm.store.handlers.standby.streams import without_archive
-from meshswarm.store.handlers.standby.volume_sets import (
+from meshswarm.store.handlers.standby.volume_groups import (
     MAX_MESSAGE,
     find_kept,
-    put_set,
+    put_group,
     revised,
     streamed_state,
     with_standbys,
 )
 from meshswarm.store.handlers.volume_transfers import rebind
-from meshswarm.store.lookups.standby import copied_ms, find_set, way_back_of
+from meshswarm.store.lookups.standby import copied_ms, find_volume_group, way_back_of
 from meshswarm.store.lookups.volume_transfers import is_being_restored, name_of, tasks_using
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.standby import (
@@ -46,14 +46,14 @@ from meshswarm.store.topics.standby import (
     BeginTakeover,
     CancelTakeover,
     CloseWayBack,
-    MoveSet,
+    MoveVolumeGroup,
     NoteStopped,
     ReportFenced,
     ReportLastWrite,
     ReportStandby,
     RestoreSnapshot,
-    ReturnSet,
-    SeizeSet,
+    ReturnVolumeGroup,
+    SeizeVolumeGroup,
     SwitchOwner,
 )
 from meshswarm.store.transaction import Transaction
@@ -63,10 +63,10 @@ UNHEARD_MS = round(1_000 * LEASE_S) // 10
 """How long a primary may have lived after its last sign of life: it gives ten in each lease."""
 
 
-def move(transaction: Transaction, command: MoveSet) -> Effects:
+def move(transaction: Transaction, command: MoveVolumeGroup) -> Effects:
     """Record where a user wants the volume group. The leader makes that node a standby first."""
     view = transaction.view
-    row = find_set(view, command.id)
+    row = find_volume_group(view, command.id)
     if row.takeover and (command.node_id or row.takeover.kind is not TakeoverKind.PLANNED):
         raise Conflict(f"a takeover of {row.title} is under way", hint="meshswarm volume ls")
     if command.node_id is not None and command.node_id not in view.nodes:
@@ -74,29 +74,29 @@ def move(transaction: Transaction, command: MoveSet) -> Effects:
     if command.node_id == row.owner:
         raise Conflict(f"{row.title} is on {name_of(view, row.owner)} already")
     row = evolve(_with_takeover(row, None), moves_to=command.node_id, failure="", failed_ms=0)
-    return put_set(transaction, row)
+    return put_group(transaction, row)
 
 
 def accept_loss(transaction: Transaction, command: AcceptLoss) -> Effects:
     """Lift the limit of `max_loss_s` for the present takeover."""
     row, takeover = _under_way(transaction.view, command.id, command.takeover)
-    return put_set(transaction, evolve(row, takeover=evolve(takeover, is_accepted=True)))
+    return put_group(transaction, evolve(row, takeover=evolve(takeover, is_accepted=True)))
 
 
-def seize(transaction: Transaction, command: SeizeSet) -> Effects:
+def seize(transaction: Transaction, command: SeizeVolumeGroup) -> Effects:
     """Begin a takeover from an unhealthy primary, whose loss is accepted."""
     view = transaction.view
-    row = find_set(view, command.id)
+    row = find_volume_group(view, command.id)
     cause = view.nodes[row.owner].sickness if row.owner in view.nodes else ""
     if row.epoch != command.epoch or row.is_lost or row.is_ended or not cause:
         raise Conflict(f"{row.title} or its node has changed meanwhile", hint="meshswarm volume ls")
     return _begin(transaction, row, TakeoverKind.LOST, None, cause=cause, is_accepted=True)
 
 
-def go_back(transaction: Transaction, command: ReturnSet) -> Effects:
+def go_back(transaction: Transaction, command: ReturnVolumeGroup) -> Effects:
     """Begin the return to the data that a lost primary has retained."""
     view = transaction.view
-    row = find_set(view, command.id)
+    row = find_volume_group(view, command.id)
     lost = way_back_of(view, row)
     if lost is None or lost.epoch != command.epoch or is_being_restored(view, row):
         raise Conflict(f"{row.title} cannot return to that data now", hint="meshswarm volume ls")
@@ -108,13 +108,15 @@ def go_back(transaction: Transaction, command: ReturnSet) -> Effects:
 
 def close_way_back(transaction: Transaction, command: CloseWayBack) -> Effects:
     """Stop offering the data that a lost primary has retained."""
-    return put_set(transaction, evolve(find_set(transaction.view, command.id), way_back=0))
+    return put_group(
+        transaction, evolve(find_volume_group(transaction.view, command.id), way_back=0)
+    )
 
 
 def restore(transaction: Transaction, command: RestoreSnapshot) -> Effects:
     """Begin the return to a kept snapshot."""
     view = transaction.view
-    row = find_set(view, command.id)
+    row = find_volume_group(view, command.id)
     kept = find_kept(row, command.name)
     owner = view.nodes.get(row.owner)
     if row.takeover is not None or not row.is_ready or not kept.is_taken:
@@ -130,7 +132,7 @@ def restore(transaction: Transaction, command: RestoreSnapshot) -> Effects:
     return _begin(transaction, row, TakeoverKind.RESTORE, row.owner, snapshot=kept.name)
 
 
-def _is_staged(view: View, row: VolumeSet, snapshot: str) -> bool:
+def _is_staged(view: View, row: VolumeGroup, snapshot: str) -> bool:
     opened = (one for one in view.restores.values() if one.is_opened and one.node_id == row.owner)
     return any(
         one.goal and one.goal.snapshot == snapshot and one.names == row.names for one in opened
@@ -139,7 +141,7 @@ def _is_staged(view: View, row: VolumeSet, snapshot: str) -> bool:
 
 def begin(transaction: Transaction, command: BeginTakeover) -> Effects:
     """Begin a takeover for the leader."""
-    row = find_set(transaction.view, command.id)
+    row = find_volume_group(transaction.view, command.id)
     if command.kind is TakeoverKind.LOST:
         is_possible = not row.is_lost
     else:
@@ -161,7 +163,7 @@ def begin(transaction: Transaction, command: BeginTakeover) -> Effects:
 
 def _begin(
     transaction: Transaction,
-    row: VolumeSet,
+    row: VolumeGroup,
     kind: TakeoverKind,
     target: NodeId | None,
     **details: Any,
@@ -177,10 +179,10 @@ def _begin(
     if row.policy.streams:
         held_ms = takeover.began_ms if kind is TakeoverKind.PLANNED else 0
         row = evolve(row, stream=evolve(row.stream, held_ms=held_ms))
-    return put_set(transaction, row)
+    return put_group(transaction, row)
 
 
-def _with_takeover(row: VolumeSet, takeover: Takeover | None) -> VolumeSet:
+def _with_takeover(row: VolumeGroup, takeover: Takeover | None) -> VolumeGroup:
     after = evolve(row, takeover=takeover)
     standbys = tuple(evolve(one, offer=None) for one in row.standbys)
     if row.policy.streams and row.may_have_other_writer != after.may_have_other_writer:
@@ -191,7 +193,7 @@ def _with_takeover(row: VolumeSet, takeover: Takeover | None) -> VolumeSet:
 def note_stopped(transaction: Transaction, command: NoteStopped) -> Effects:
     """Let the primary take the last snapshot."""
     row, takeover = _under_way(transaction.view, command.id, command.takeover)
-    return put_set(transaction, evolve(row, takeover=evolve(takeover, is_stopped=True)))
+    return put_group(transaction, evolve(row, takeover=evolve(takeover, is_stopped=True)))
 
 
 def report_fenced(transaction: Transaction, command: ReportFenced) -> Effects:
@@ -201,12 +203,12 @@ def report_fenced(transaction: Transaction, command: ReportFenced) -> Effects:
     if row.owner != command.node_id or not row.is_seized or takeover.is_stopped:
         raise Conflict(f"this report on {row.title} is outdated")
     takeover = evolve(takeover, is_stopped=True, last_seen_ms=view.clock_ms - command.cut_ago_ms)
-    return put_set(transaction, evolve(row, takeover=takeover))
+    return put_group(transaction, evolve(row, takeover=takeover))
 
 
 def report_last_write(transaction: Transaction, command: ReportLastWrite) -> Effects:
     """Record that a lost primary is back with its data. Only a loss of release 0.5 can shrink."""
-    row = find_set(transaction.view, command.id)
+    row = find_volume_group(transaction.view, command.id)
 
     def corrected(one: Switch) -> Switch:
         if (one.epoch, one.source) != (command.epoch, command.node_id):
@@ -219,26 +221,26 @@ def report_last_write(transaction: Transaction, command: ReportLastWrite) -> Eff
     if not row.history:
         raise Conflict(f"this report on {row.title} is outdated")
     *earlier, last = map(corrected, row.history)
-    return put_set(transaction, evolve(row, earlier_switches=tuple(earlier), last_switch=last))
+    return put_group(transaction, evolve(row, earlier_switches=tuple(earlier), last_switch=last))
 
 
 def cancel(transaction: Transaction, command: CancelTakeover) -> Effects:
     """End a takeover, or a move that has not begun (`takeover` is 0), and leave the primary."""
     view = transaction.view
-    row = find_set(view, command.id)
+    row = find_volume_group(view, command.id)
     if command.takeover != (row.takeover.number if row.takeover else 0):
         raise Conflict(f"takeover {command.takeover} of {row.title} is over")
     row = _with_takeover(row, None)
     if command.message:
         failure = command.message[:MAX_MESSAGE]
         row = evolve(row, moves_to=None, failure=failure, failed_ms=view.clock_ms)
-    return put_set(transaction, row)
+    return put_group(transaction, row)
 
 
 def report_standby(transaction: Transaction, command: ReportStandby) -> Effects:
     """Record the state of a copy, and its offer."""
     view = transaction.view
-    row = find_set(view, command.id)
+    row = find_volume_group(view, command.id)
     known = row.standby(command.node_id)
     if known is None or row.revision != command.revision:
         raise Conflict(f"this report on {row.title} is outdated")
@@ -251,10 +253,10 @@ def report_standby(transaction: Transaction, command: ReportStandby) -> Effects:
         offer=known.offer or _offer(view, row, command),
     )
     standbys = tuple(now if one is known else one for one in row.standbys)
-    return put_set(transaction, evolve(row, standbys=standbys))
+    return put_group(transaction, evolve(row, standbys=standbys))
 
 
-def _offer(view: View, row: VolumeSet, command: ReportStandby) -> Offer | None:
+def _offer(view: View, row: VolumeGroup, command: ReportStandby) -> Offer | None:
     takeover, snapshot = row.takeover, command.snapshot
     if takeover is None or takeover.number != command.takeover or not is_snapshot_name(snapshot):
         return None
@@ -323,10 +325,10 @@ def switch(transaction: Transaction, command: SwitchOwner) -> Effects:
         lose_task(transaction, LoseTask(task_id=task.id, message=message))
     if source != target:
         rebind(transaction, row.volumes, source, target)
-    return put_set(transaction, after)
+    return put_group(transaction, after)
 
 
-def _on_record(view: View, before: VolumeSet, after: VolumeSet) -> VolumeSet:
+def _on_record(view: View, before: VolumeGroup, after: VolumeGroup) -> VolumeGroup:
     """Return the row after a switch with the history of its takeovers."""
     assert before.takeover is not None
     assert after.last_switch is not None
@@ -352,7 +354,7 @@ def _on_record(view: View, before: VolumeSet, after: VolumeSet) -> VolumeSet:
     )
 
 
-def _offer_of(view: View, row: VolumeSet, takeover: Takeover, target: NodeId) -> Offer:
+def _offer_of(view: View, row: VolumeGroup, takeover: Takeover, target: NodeId) -> Offer:
     """Return the snapshot with which the target begins. Raises `Conflict` if it may not."""
     if takeover.kind is not TakeoverKind.LOST and tasks_using(view, row.owner, row.volumes):
         raise Conflict(f"tasks still use {row.title}")
@@ -364,8 +366,8 @@ def _offer_of(view: View, row: VolumeSet, takeover: Takeover, target: NodeId) ->
     return standby.offer
 
 
-def _under_way(view: View, set_id: str, number: int) -> tuple[VolumeSet, Takeover]:
-    row = find_set(view, set_id)
+def _under_way(view: View, group_id: str, number: int) -> tuple[VolumeGroup, Takeover]:
+    row = find_volume_group(view, group_id)
     if row.takeover is None or row.takeover.number != number:
         raise Conflict(f"takeover {number} of {row.title} is over", hint="meshswarm volume ls")
     return row, row.takeover

@@ -177,7 +177,7 @@ class Seeds:
         if not version_lt(self._engine.traits().api_version, SUBPATH_SINCE[0]):
             return [volume]
         found = self._engine.volume(str(volume.source))
-        folder = found and (folders.in_set(found) or found.get("Mountpoint"))
+        folder = found and (folders.in_group(found) or found.get("Mountpoint"))
         if not folder:
             raise RuntimeFailure(Reason.MOUNT_FAILED, "the engine does not say where it lies")
         part = Mount(

@@ -65,8 +65,8 @@ class Filling:
             if not self._is_empty():
                 return
             found = engine.volume(self._name)
-            if (folder := found and folders.in_set(found)) and not self._is_used():
-                self._fill_set(folder, pieces)
+            if (folder := found and folders.in_group(found)) and not self._is_used():
+                self._fill_in_group(folder, pieces)
                 return
             # Running tasks may write to the volume of an empty folder, so it is never undone.
             if not is_large and len(engine.containers({"volume": [self._name]})) > 1:
@@ -99,7 +99,7 @@ class Filling:
         listed = (one["Id"] for one in users if one["State"] in ("running", "paused"))
         return any(map(self._engine.is_running, listed))
 
-    def _fill_set(self, folder: Path, pieces: Callable[[], Iterator[bytes]]) -> None:
+    def _fill_in_group(self, folder: Path, pieces: Callable[[], Iterator[bytes]]) -> None:
         """Fill a folder of a group in one step, since the marker would not reach the standbys."""
         engine, helper = self._engine, f"{self._helper}-set"
         scratch = folder.parents[1] / "scratch" / helper
@@ -171,7 +171,7 @@ class Filling:
 
     def _undo(self) -> None:
         found = self._engine.volume(self._name)
-        if folder := found and folders.in_set(found):  # removing such a volume deletes no files
+        if folder := found and folders.in_group(found):  # removing such a volume deletes no files
             if len(self._engine.containers({"volume": [self._name]})) <= 1:
                 folders.empty(folder)
                 self._engine.drop_volume(self._marker)

@@ -86,7 +86,7 @@ class Volumes:
         self._node_name = node_name
         self.has_named = False
         """Whether this process has named a volume."""
-        self.show_set: Callable[[Assignment], Awaitable[None]] | None = None
+        self.show_group: Callable[[Assignment], Awaitable[None]] | None = None
         """Makes sure that the engine sees the task's volumes that have a standby."""
         self._promised: Counter[str] = Counter()
         """Volumes for which containers are just being created."""
@@ -105,8 +105,8 @@ class Volumes:
         """
         spec, paths = _with_kept_paths(assignment)
         warnings: list[str] = []
-        if assignment.volume_set and self.show_set is not None:
-            await self.show_set(assignment)
+        if assignment.volume_group and self.show_group is not None:
+            await self.show_group(assignment)
         with self._expecting(paths):
             for mount in spec.mounts:
                 if mount.kind is MountKind.BIND:
@@ -242,7 +242,7 @@ class Volumes:
 
     async def _is_any_pooled(self, sources: Iterable[str]) -> bool:
         found = [await self._looks.run(self._engine.volume, x) for x in sources if not is_path(x)]
-        return any(map(folders.in_set, filter(None, found)))
+        return any(map(folders.in_group, filter(None, found)))
 
     async def _of_compose(self, stack: str | None, service: str, *labels: str) -> list[Json]:
         """Return the containers that Compose has for the stack's service, with further labels."""
@@ -282,7 +282,7 @@ class Volumes:
                 restore = f"Restore it with `meshswarm volume restore {mount.source} FILE`"
                 raise DataGone(str(mount.source), self._node_name, restore)
             return []
-        if (folder := folders.in_set(found)) and not assignment.volume_set:
+        if (folder := folders.in_group(found)) and not assignment.volume_group:
             message = (
                 f"{name} shows {folder}, a former copy of a volume with a standby. `docker volume "
                 f"rm {mount.source}` there frees the name, and leaves that folder as it is"
@@ -407,7 +407,7 @@ def differences_of(mount: Mount, found: Json) -> list[str]:
     driver, differences = mount.driver or "local", []
     if driver != found["Driver"]:
         differences.append(f"its driver is {found['Driver']}, not {driver}")
-    present: Mapping[str, Any] = {} if folders.in_set(found) else found.get("Options") or {}
+    present: Mapping[str, Any] = {} if folders.in_group(found) else found.get("Options") or {}
     if driver != "local" and not present:  # some drivers do not report their options
         return differences
     wanted = mount.driver_options

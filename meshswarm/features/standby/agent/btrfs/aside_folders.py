@@ -21,10 +21,10 @@ LABEL_FILE = "snapshot-label"
 _ID = re.compile(r"(.+?)(\.kept-[0-9]+)?\.([0-9]+)\.([0-9]+)")
 
 
-def id_of_snapshot(set_id: str, name: str) -> str:
+def id_of_snapshot(group_id: str, name: str) -> str:
     """Return the name of the folder that retains a kept snapshot."""
     head, _, taken_ms = name.rpartition("-")
-    return f"{set_id}.{head}.0.{taken_ms}"
+    return f"{group_id}.{head}.0.{taken_ms}"
 
 
 def asides_in(folder: Path) -> list[Aside]:
@@ -33,9 +33,9 @@ def asides_in(folder: Path) -> list[Aside]:
     return sorted(filter(None, found), key=lambda one: -one.at_ms)
 
 
-def aside_of(folder: Path, set_id: str, epoch: int) -> Aside | None:
+def aside_of(folder: Path, group_id: str, epoch: int) -> Aside | None:
     """Return the data of this epoch of a volume group; None if the folder lacks it."""
-    return next(map(_described, folder.glob(f"{set_id}.{epoch}.*")), None)
+    return next(map(_described, folder.glob(f"{group_id}.{epoch}.*")), None)
 
 
 @lru_cache(maxsize=1_000)  # nothing writes to retained data
@@ -44,7 +44,7 @@ def _described(path: Path) -> Aside | None:
         return None
     aside = Aside(
         id=parts[0],
-        set_id=parts[1],
+        group_id=parts[1],
         epoch=int(parts[3]),
         volumes=tuple(sorted(one.name for one in (path / "volumes").glob("*"))),
         at_ms=int(parts[4]),
@@ -63,9 +63,9 @@ def publish(clone: Path, aside: Path, label: str) -> None:
     system.sync(aside)
 
 
-def snapshot_sizes(sets: Path) -> dict[str, dict[str, int]]:
+def snapshot_sizes(groups: Path) -> dict[str, dict[str, int]]:
     """Return the sizes of the volumes in each kept snapshot, by `SET/SNAPSHOT`."""
-    found = sets.glob("*/snapshots/kept-*/data/volumes")
+    found = groups.glob("*/snapshots/kept-*/data/volumes")
     return {f"{one.parts[-5]}/{one.parts[-3]}": _measured(one)[0] for one in found}
 
 

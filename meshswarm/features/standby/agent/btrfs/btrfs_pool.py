@@ -28,7 +28,7 @@ from meshswarm.features.standby.agent.btrfs.engine import PoolEngine, check_unmo
 from meshswarm.features.standby.agent.btrfs.live_volumes import (
     LiveVolume,
     Require,
-    is_of_set,
+    is_of_group,
     taken,
 )
 from meshswarm.features.standby.agent.btrfs.pool_health import PoolHealth
@@ -233,101 +233,101 @@ class BtrfsPool:
     # --- live data --------------------------------------------------------------------------------
 
     @asynccontextmanager
-    async def _changing(self, set_id: str, *, creates: bool = False) -> AsyncIterator[Path]:
+    async def _changing(self, group_id: str, *, creates: bool = False) -> AsyncIterator[Path]:
         """Yield the volume group's folder, and forget its contents afterwards."""
         try:
             async with self.used(creates=creates):
-                yield self.root / "sets" / set_id
+                yield self.root / "sets" / group_id
         finally:
             self._changes += 1
-            self._contents.pop(set_id, None)
+            self._contents.pop(group_id, None)
 
-    async def contents(self, set_id: str) -> Contents:
+    async def contents(self, group_id: str) -> Contents:
         """Return the node's data of a volume group."""
-        if (found := self._contents.get(set_id)) is None:
+        if (found := self._contents.get(group_id)) is None:
             async with self.used():
                 changes = self._changes
-                found = await self._do(_contents_of, self.root / "sets" / set_id)
+                found = await self._do(_contents_of, self.root / "sets" / group_id)
             if changes == self._changes and found != Contents():
-                self._contents[set_id] = found
+                self._contents[group_id] = found
         return found
 
-    async def begin(self, set_id: str, epoch: int, base: str | None) -> None:
+    async def begin(self, group_id: str, epoch: int, base: str | None) -> None:
         """Create the live data, empty or from `base`, which is a snapshot or retained data."""
-        async with self._changing(set_id, creates=True) as folder:
+        async with self._changing(group_id, creates=True) as folder:
             new = folder / "new"
             await self.discard(new)
             await self._do(lambda: folder.mkdir(exist_ok=True))
             if base and base.startswith(ASIDE_PREFIX):
-                new = await self._kept_aside(set_id, base)  # a snapshot would lack its subvolumes
+                new = await self._kept_aside(group_id, base)  # a snapshot would lack its subvolumes
             else:
-                making = ("snapshot", self._data(set_id, base)) if base else ("create",)
+                making = ("snapshot", self._data(group_id, base)) if base else ("create",)
                 await system.run("btrfs", "subvolume", *making, new)
             await self._do(_make_live, new, folder, epoch)
 
-    async def _kept_aside(self, set_id: str, base: str) -> Path:
-        if (aside := await self.aside(set_id, int(base.removeprefix(ASIDE_PREFIX)))) is None:
+    async def _kept_aside(self, group_id: str, base: str) -> Path:
+        if (aside := await self.aside(group_id, int(base.removeprefix(ASIDE_PREFIX)))) is None:
             raise Conflict("the retained data is gone", hint="meshswarm backup ls")
         return self.root / "asides" / aside.id
 
-    async def aside(self, set_id: str, epoch: int) -> Aside | None:
+    async def aside(self, group_id: str, epoch: int) -> Aside | None:
         """Return the retained data of this epoch; None if there is none."""
         async with self.used():
-            return await self._do(aside_of, self.root / "asides", set_id, epoch)
+            return await self._do(aside_of, self.root / "asides", group_id, epoch)
 
-    async def retire(self, set_id: str, *, keeps: bool) -> None:
+    async def retire(self, group_id: str, *, keeps: bool) -> None:
         """End the live data, and remove the engine's volumes that show it."""
-        epoch = (await self.contents(set_id)).epoch
-        async with self._volume_locks[set_id], self._changing(set_id) as folder:
+        epoch = (await self.contents(group_id)).epoch
+        async with self._volume_locks[group_id], self._changing(group_id) as folder:
             names = await self._do(names_in, folder / "live" / "volumes")
             for name in names:
-                await self._do(self._volume(set_id, name).hide)
+                await self._do(self._volume(group_id, name).hide)
             # No snapshot has the subvolumes that a task has created.
             if names and (keeps or await self._do(system.has_subvolumes, folder / "live")):
-                aside = self.root / "asides" / f"{set_id}.{epoch}.{time.time_ns() // 1_000_000}"
+                aside = self.root / "asides" / f"{group_id}.{epoch}.{time.time_ns() // 1_000_000}"
                 await self._do((folder / "live").rename, aside)
                 await self._do(system.sync, self.root)
             else:
                 await self.discard(folder / "live")
 
-    def _volume(self, set_id: str, name: str) -> LiveVolume:
-        return LiveVolume(self._engine, self._calls, self.root / "sets" / set_id / "live", name)
+    def _volume(self, group_id: str, name: str) -> LiveVolume:
+        return LiveVolume(self._engine, self._calls, self.root / "sets" / group_id / "live", name)
 
-    async def attach(self, set_id: str, volume: str, *, adopts: bool, must_exist: bool) -> None:
+    async def attach(self, group_id: str, volume: str, *, adopts: bool, must_exist: bool) -> None:
         """Let the engine's volume show its folder of the live data."""
         labels = {**self._labels_of(volume), **self._engine.own_labels}
-        async with self._volume_locks[set_id], self.used():
-            await self._volume(set_id, volume).attach(
+        async with self._volume_locks[group_id], self.used():
+            await self._volume(group_id, volume).attach(
                 labels, self._require_room, adopts=adopts, must_exist=must_exist
             )
 
-    async def show(self, set_id: str, volumes: Collection[str]) -> None:
+    async def show(self, group_id: str, volumes: Collection[str]) -> None:
         """Make sure that the engine sees those of these volumes that are in the volume group.
 
         A user may have pruned one, and the engine may have restarted in a new mount namespace.
         """
         async with self.used():
             await self._open(creates=False)
-            present = await self._do(names_in, self.root / "sets" / set_id / "live" / "volumes")
+            present = await self._do(names_in, self.root / "sets" / group_id / "live" / "volumes")
         for name in sorted(set(present).intersection(volumes)):
-            await self.attach(set_id, name, adopts=False, must_exist=True)
+            await self.attach(group_id, name, adopts=False, must_exist=True)
 
-    async def release(self, set_id: str, volume: str, *, keeps: bool) -> None:
+    async def release(self, group_id: str, volume: str, *, keeps: bool) -> None:
         """Take the volume out of the live data."""
-        async with self._volume_locks[set_id], self.used():
-            await self._volume(set_id, volume).release(self._require, keeps=keeps)
+        async with self._volume_locks[group_id], self.used():
+            await self._volume(group_id, volume).release(self._require, keeps=keeps)
 
-    async def hide(self, set_id: str, volume: str) -> None:
+    async def hide(self, group_id: str, volume: str) -> None:
         """Remove the engine's volume if it points at the live folder, even a missing one."""
         with translated(self._where):
-            await self._do(self._volume(set_id, volume).hide)
+            await self._do(self._volume(group_id, volume).hide)
 
-    async def check_absent(self, set_id: str, volumes: Collection[str]) -> None:
+    async def check_absent(self, group_id: str, volumes: Collection[str]) -> None:
         """Raise `Conflict` if the engine has other data under one of these names."""
         for name in volumes:
             with translated(self._where):
                 found = await self._do(self._engine.volume, name)
-            if found is not None and not is_of_set(found, set_id):
+            if found is not None and not is_of_group(found, group_id):
                 raise taken(name)
 
     def keep_logs(self, await_log: Callable[[str], None]) -> None:
@@ -347,8 +347,8 @@ class BtrfsPool:
 
     # --- snapshots --------------------------------------------------------------------------------
 
-    def _data(self, set_id: str, snapshot: str) -> Path:
-        return Path(self.root, "sets", set_id, "snapshots", snapshot, "data")
+    def _data(self, group_id: str, snapshot: str) -> Path:
+        return Path(self.root, "sets", group_id, "snapshots", snapshot, "data")
 
     async def changed(self, snapshots: Mapping[str, str]) -> set[str]:
         """Return the groups whose live data may differ from the snapshot that is given for each."""
@@ -365,10 +365,10 @@ class BtrfsPool:
             with self.health.calling(), self.health.syncing():
                 return await self._do(compare)
 
-    async def snapshot(self, set_id: str, name: str) -> None:
+    async def snapshot(self, group_id: str, name: str) -> None:
         """Take a snapshot of the live data, with all writes that were made before the call."""
-        data = self._data(set_id, name)
-        async with self._changing(set_id) as folder:
+        data = self._data(group_id, name)
+        async with self._changing(group_id) as folder:
             await self._check_flat(folder / "live")
             await self._do(lambda: data.parent.mkdir(parents=True, exist_ok=True))
             with self.health.syncing():
@@ -376,22 +376,27 @@ class BtrfsPool:
             if not await self._do(data.exists):
                 await system.run("btrfs", "subvolume", "snapshot", "-r", folder / "live", data)
 
-    async def retain(self, set_id: str, name: str, label: str) -> None:
+    async def retain(self, group_id: str, name: str, label: str) -> None:
         """Create retained data from a kept snapshot, unless that was done before."""
-        aside = self.root / "asides" / id_of_snapshot(set_id, name)
+        aside = self.root / "asides" / id_of_snapshot(group_id, name)
         clone = self.root / "trash" / secrets.token_hex(8)
         async with self.used():
             if not await self._do(aside.exists):
-                await system.run("btrfs", "subvolume", "snapshot", self._data(set_id, name), clone)
+                await system.run(
+                    "btrfs", "subvolume", "snapshot", self._data(group_id, name), clone
+                )
                 await self._do(publish, clone, aside, label)
 
     @asynccontextmanager
-    async def frozen(self, set_id: str) -> AsyncIterator[Path]:
+    async def frozen(self, group_id: str) -> AsyncIterator[Path]:
         """Yield the folder of the group's volumes in a new snapshot, which ends with the block.
 
         The snapshot lies in the trash, so that it is swept away if this process dies.
         """
-        live, copy = self.root / "sets" / set_id / "live", self.root / "trash" / f"backup-{set_id}"
+        live, copy = (
+            self.root / "sets" / group_id / "live",
+            self.root / "trash" / f"backup-{group_id}",
+        )
         async with self.used():
             await self.discard(copy)
             await self._check_flat(live)
@@ -409,31 +414,31 @@ class BtrfsPool:
                 hint=f"replace them by folders; `btrfs subvolume list -o {live}` there",
             )
 
-    async def delete(self, set_id: str, snapshots: Collection[str]) -> None:
+    async def delete(self, group_id: str, snapshots: Collection[str]) -> None:
         """Delete these snapshots, and the volume group's folder if it has no other data."""
-        async with self._changing(set_id) as folder:
+        async with self._changing(group_id) as folder:
             for name in snapshots:
                 await self.discard(folder / "snapshots" / name)
             if await self._do(_contents_of, folder) == Contents():
                 await self.discard(folder)
-                self._volume_locks.pop(set_id, None)
+                self._volume_locks.pop(group_id, None)
 
     @asynccontextmanager
     async def sending(
-        self, set_id: str, name: str, parent: str | None
+        self, group_id: str, name: str, parent: str | None
     ) -> AsyncIterator[AsyncIterator[bytes]]:
         """Yield the pieces of a snapshot's difference to `parent`."""
-        since = () if parent is None else ("-p", self._data(set_id, parent))
-        output = system.output_of("btrfs", "-q", "send", *since, self._data(set_id, name))
+        since = () if parent is None else ("-p", self._data(group_id, parent))
+        output = system.output_of("btrfs", "-q", "send", *since, self._data(group_id, name))
         async with self.used(), aclosing(output):
-            with self.health.reading(set_id):
+            with self.health.reading(group_id):
                 yield output
 
     async def receive(
-        self, set_id: str, name: str, parent: str | None, pieces: AsyncIterable[bytes]
+        self, group_id: str, name: str, parent: str | None, pieces: AsyncIterable[bytes]
     ) -> None:
         """Create a snapshot from the pieces of `sending`. They name the parent themselves."""
-        async with self._changing(set_id, creates=True) as folder:
+        async with self._changing(group_id, creates=True) as folder:
             staging = folder / "incoming"
             await self.discard(staging)
             await self._do(lambda: staging.mkdir(parents=True))

@@ -21,10 +21,10 @@ Require = Callable[[str, int], Awaitable[None]]
 """Raises unless there is space for the named data with this many bytes."""
 
 
-def is_of_set(volume: Json, set_id: str) -> bool:
+def is_of_group(volume: Json, group_id: str) -> bool:
     """Return whether the volume shows data of the group. Several nodes may share an engine."""
-    folder = folders.in_set(volume)
-    return folder is not None and folder.parents[2].name == set_id
+    folder = folders.in_group(volume)
+    return folder is not None and folder.parents[2].name == group_id
 
 
 def taken(name: str) -> Conflict:
@@ -53,7 +53,7 @@ class LiveVolume:
         """Let the engine's volume show the folder. A new volume gets these labels."""
         found, has_folder = await self._do(self._look)
         if not has_folder:
-            if found is not None and not is_of_set(found, self._live.parent.name):
+            if found is not None and not is_of_group(found, self._live.parent.name):
                 if not adopts or not folders.is_plain(found):
                     raise taken(self._name)
                 await self._copy_in(found, require)
@@ -105,11 +105,11 @@ class LiveVolume:
 
     def _point(self) -> None:
         found, is_moving = self._engine.volume(self._name), self._marker.exists()
-        if found is None or folders.in_set(found) != self._folder:
+        if found is None or folders.in_group(found) != self._folder:
             self._make_way(found)
             self._engine.point(self._name, self._folder, json.loads(self._labels.read_text()))
             found = self._engine.volume(self._name)
-            if found is None or folders.in_set(found) != self._folder:
+            if found is None or folders.in_group(found) != self._folder:
                 raise taken(self._name)
         if is_moving:
             system.sync(Path(found["Mountpoint"]).parent)  # or the plain volume could return
@@ -117,7 +117,7 @@ class LiveVolume:
             system.sync(self._live)
 
     def _check_way(self, found: Json | None) -> None:
-        if found is None or is_of_set(found, self._live.parent.name):
+        if found is None or is_of_group(found, self._live.parent.name):
             return
         if not (folders.is_plain(found) and self._marker.exists()):
             raise taken(self._name)
@@ -130,7 +130,7 @@ class LiveVolume:
     def hide(self) -> None:
         """Remove the engine's volume if it shows this folder. The call blocks."""
         found = self._engine.volume(self._name)
-        if found is not None and folders.in_set(found) == self._folder:
+        if found is not None and folders.in_group(found) == self._folder:
             self._engine.take_away(self._name)
 
     async def release(self, require: Require, *, keeps: bool) -> None:

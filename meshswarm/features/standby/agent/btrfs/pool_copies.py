@@ -19,11 +19,11 @@ class PoolCopies:
 
     async def folder_of(self, origin: Origin, volume: str) -> Path:
         """Return the folder that a volume has in a copy. Raises `Conflict` if it is gone."""
-        set_id, _, snapshot = origin.key.partition("/")
-        pool = await pool_with(self._pools, set_id)
-        top = pool.root / "asides" / set_id
+        group_id, _, snapshot = origin.key.partition("/")
+        pool = await pool_with(self._pools, group_id)
+        top = pool.root / "asides" / group_id
         if origin.kind is OriginKind.SNAPSHOT:
-            top = self._pool.root / "sets" / set_id / "snapshots" / snapshot / "data"
+            top = self._pool.root / "sets" / group_id / "snapshots" / snapshot / "data"
         async with pool.used():
             if volume not in await asyncio.to_thread(names_in, top / "volumes"):
                 raise Conflict(f"this copy of {volume} is gone", hint="meshswarm backup ls")

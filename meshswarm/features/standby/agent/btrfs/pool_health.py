@@ -71,15 +71,15 @@ class PoolHealth:
             self._calls.remove(began_s)
 
     @contextmanager
-    def reading(self, set_id: str) -> Iterator[None]:
+    def reading(self, group_id: str) -> Iterator[None]:
         """Count an I/O error in the `with` block. With damaged data, btrfs still takes writes."""
         try:
             yield
         except OSError as error:
             if os.strerror(errno.EIO) in str(error):
-                self._failed_reads[set_id] += 1
+                self._failed_reads[group_id] += 1
             raise
-        del self._failed_reads[set_id]
+        del self._failed_reads[group_id]
 
     @contextmanager
     def syncing(self) -> Iterator[None]:

@@ -46,7 +46,7 @@ def add_pool(agent: Agent, *others: AsidePool) -> BtrfsPool:
         return evolve(facts, volume_pool=await pool.look(), pool_use=use.found)
 
     docker = cast(DockerRuntime, agent.runtimes[RuntimeKind.DOCKER])
-    docker.volumes.show_set = partial(_show, pool)
+    docker.volumes.show_group = partial(_show, pool)
     pool.sees_containers = lambda: bool(docker.board.silence) and docker.board.sees_tasks
     agent.symptoms.sources.append(pool.health.ailment)
     Asides(pool, *others).serve(agent.endpoint)
@@ -68,7 +68,9 @@ def labels_of(agent: Agent, volume: str) -> Mapping[str, str]:
 
 async def _show(pool: BtrfsPool, assignment: Assignment) -> None:
     with as_failure():
-        await pool.show(assignment.volume_set, [str(one.source) for one in assignment.spec.mounts])
+        await pool.show(
+            assignment.volume_group, [str(one.source) for one in assignment.spec.mounts]
+        )
 
 
 @contextmanager

@@ -26,7 +26,7 @@ from meshswarm.features.standby.agent.postgres.follower import finish_recovery
 from meshswarm.features.standby.agent.postgres.servers import PostgresServers
 from meshswarm.model.postgres import HELP, Goal, Mark, Recovery, Server
 from meshswarm.model.registry import NeededImage
-from meshswarm.model.standby import Archive, VolumeSet
+from meshswarm.model.standby import Archive, VolumeGroup
 from meshswarm.model.task import Reason
 from meshswarm.store.topics.standby import ReportArchive
 
@@ -56,13 +56,13 @@ class PostgresDatabases:
     """The streamed databases that this node owns, as the feature `backup` uses them."""
 
     def __init__(
-        self, agent: Agent, servers: PostgresServers, rows: Callable[[], Mapping[str, VolumeSet]]
+        self, agent: Agent, servers: PostgresServers, rows: Callable[[], Mapping[str, VolumeGroup]]
     ) -> None:
         self._agent, self._servers, self._rows = agent, servers, rows
         self._containers, self._pool = servers.containers, servers.pool
         self._do = servers.containers.calls.finish
 
-    def row_of(self, volume: str) -> VolumeSet:
+    def row_of(self, volume: str) -> VolumeGroup:
         """Return the group of a volume. Raises `Unavailable` unless this node serves it."""
         for row in self._rows().values():
             is_own = row.owner == self._agent.identity.node_id and row.policy.streams
@@ -70,7 +70,7 @@ class PostgresDatabases:
                 return row
         raise Unavailable(f"{volume} is being moved or set up")
 
-    async def report(self, row: VolumeSet, archive: Archive) -> None:
+    async def report(self, row: VolumeGroup, archive: Archive) -> None:
         """Record the state of the archive, and wait until `row_of` shows it."""
         report = ReportArchive(id=row.id, node_id=row.owner, revision=row.revision, archive=archive)
         try:
@@ -83,7 +83,7 @@ class PostgresDatabases:
             await asyncio.sleep(0.1)
         raise Unavailable("the managers have not confirmed the state of the archive")
 
-    async def server_of(self, row: VolumeSet) -> Server | None:
+    async def server_of(self, row: VolumeGroup) -> Server | None:
         """Return the server that runs on the volume group; None if no task runs."""
         primary = self._servers.primary(row.id)
         if not primary.runs(row):
@@ -97,7 +97,7 @@ class PostgresDatabases:
         is_pure = not await self._do(data.stranger)
         return source.server if is_pure else evolve(source.server, files=secrets.token_hex(8))
 
-    async def commits(self, row: VolumeSet) -> str:
+    async def commits(self, row: VolumeGroup) -> str:
         """Return a text that changes with each commit."""
         primary = self._servers.primary(row.id)
         if not primary.runs(row):
@@ -105,22 +105,22 @@ class PostgresDatabases:
         async with primary.session(is_sender=True) as psql:
             return str(await psql.ask(statements.COMMITS))
 
-    async def mark(self, row: VolumeSet) -> Mark:
+    async def mark(self, row: VolumeGroup) -> Mark:
         """Return a position after all confirmed commits."""
         return await self._servers.primary(row.id).mark("meshswarm")
 
-    def batch_of(self, row: VolumeSet) -> Path:
+    def batch_of(self, row: VolumeGroup) -> Path:
         """Return the folder for the WAL that is being sent."""
         return self._pool.folder(row.id, "wal").path
 
-    async def fill_batch(self, row: VolumeSet, start: int, mark: Mark) -> int:
+    async def fill_batch(self, row: VolumeGroup, start: int, mark: Mark) -> int:
         """Add the WAL from `start` on to the batch. Return the position that the batch reaches."""
         data = await self._do(self._pool.folder(row.id, "live").data)
         return await self._do(copy_wal, data, self.batch_of(row), start, mark)
 
     @asynccontextmanager
     async def basing(
-        self, row: VolumeSet
+        self, row: VolumeGroup
     ) -> AsyncIterator[tuple[Path, int, Callable[[], Awaitable[str]]]]:
         """Yield the volume's folder, the start of its WAL, and the call that ends the base."""
         data = await self._do(self._pool.folder(row.id, "live").data)
@@ -189,7 +189,9 @@ class PostgresDatabases:
         async with containers.passing(config) as name:
             await finish_recovery(containers, name, data)
 
-    async def stage_snapshot(self, row: VolumeSet, name: str, volume: Path, server: Server) -> None:
+    async def stage_snapshot(
+        self, row: VolumeGroup, name: str, volume: Path, server: Server
+    ) -> None:
         """Copy a replayed database into the pool, so that the volume group can return to it."""
         pool, (own_name,) = self._pool, row.names
         if all(one.name != name for one in row.kept):

@@ -47,7 +47,7 @@ async def examine(containers: Containers, pool: Folders, asked: Examination) -> 
     volume = await do(engine.volume, asked.volume)
     if volume is None:
         return ""
-    data = DataFolder(folders.in_set(volume) or Path(volume["Mountpoint"]), launch.folder)
+    data = DataFolder(folders.in_group(volume) or Path(volume["Mountpoint"]), launch.folder)
     if not await do(_check_data, data, version):
         return ""
     former = asked.former

@@ -19,7 +19,7 @@ from meshswarm.features.standby.agent.btrfs import system
 from meshswarm.features.standby.agent.btrfs.live_volumes import LiveVolume
 from meshswarm.features.standby.agent.btrfs.pool_health import PoolHealth
 from meshswarm.features.standby.agent.postgres.containers import Containers
-from meshswarm.features.standby.agent.postgres.set_folder import SetFolder
+from meshswarm.features.standby.agent.postgres.group_folder import GroupFolder
 
 
 class Folders:
@@ -41,19 +41,19 @@ class Folders:
                 await self._do(lambda: self.root.parent.mkdir(0o700, parents=True, exist_ok=True))
             yield
 
-    def folder(self, set_id: str, name: str) -> SetFolder:
+    def folder(self, group_id: str, name: str) -> GroupFolder:
         """Return one of a volume group's folders."""
-        return SetFolder(self.root / "sets" / set_id / name)
+        return GroupFolder(self.root / "sets" / group_id / name)
 
-    def volume(self, set_id: str, name: str) -> LiveVolume:
+    def volume(self, group_id: str, name: str) -> LiveVolume:
         """Return a volume of the live data."""
-        live = self.folder(set_id, "live").path
+        live = self.folder(group_id, "live").path
         return LiveVolume(self._containers.engine, self._containers.calls, live, name)
 
-    async def hide(self, set_id: str) -> None:
+    async def hide(self, group_id: str) -> None:
         """Remove the engine's volume that shows the live data. Raises while a task uses it."""
-        for volume in await self._do(self.folder(set_id, "live").volumes):
-            await self._do(self.volume(set_id, volume.name).hide)
+        for volume in await self._do(self.folder(group_id, "live").volumes):
+            await self._do(self.volume(group_id, volume.name).hide)
 
     def room_bytes(self) -> int:
         """Return how many bytes fit before the disk is low. The call blocks."""
@@ -85,18 +85,18 @@ class Folders:
         """Delete a folder, if it exists. It disappears in one step."""
         if await self._do(path.exists):
             async with self._trash() as trash:
-                await self._do(SetFolder(path).move, trash)
+                await self._do(GroupFolder(path).move, trash)
 
-    async def set_aside(self, folder: SetFolder) -> None:
+    async def set_aside(self, folder: GroupFolder) -> None:
         """Retain a folder of a volume group as old data."""
         await self._do(self._move_aside, folder)
 
-    def _move_aside(self, folder: SetFolder) -> None:
+    def _move_aside(self, folder: GroupFolder) -> None:
         parts = folder.path.parent.name, folder.text("epoch") or 0, time.time_ns() // 10**6
         folder.move(self.root / "asides" / ".".join(map(str, parts)))
 
     async def give_up(
-        self, copy: SetFolder, system_id: int | None = None, successor: SetFolder | None = None
+        self, copy: GroupFolder, system_id: int | None = None, successor: GroupFolder | None = None
     ) -> None:
         """Delete a copy. Retain it if it has files outside `PGDATA`, or another database.
 
@@ -128,9 +128,9 @@ class Folders:
         async with self._trash() as trash:
             await self._do(replace, trash)
 
-    def finish_replacing(self, set_id: str) -> None:
+    def finish_replacing(self, group_id: str) -> None:
         """Put the new copy in place if a process was killed within `give_up`. The call blocks."""
-        copy, incoming = self.folder(set_id, "copy"), self.folder(set_id, "incoming")
+        copy, incoming = self.folder(group_id, "copy"), self.folder(group_id, "incoming")
         if incoming.text("name") and not copy.path.exists():  # only a complete copy has a name
             incoming.move(copy.path)
 

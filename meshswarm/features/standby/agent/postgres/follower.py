@@ -31,7 +31,7 @@ from meshswarm.features.standby.synchrony import link_name, wal_to_keep
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId, digest_id
 from meshswarm.model.postgres import HELP, Server, Source
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.store.assignments import Assignment
 
 log = logging.getLogger(__name__)
@@ -63,10 +63,13 @@ SILENT_COPY_S = 30
 class CopyServer:
     """The `Follower` of one volume group."""
 
-    def __init__(self, me: NodeId, containers: Containers, pool: Folders, set_id: str) -> None:
-        self._me, self._containers, self._pool, self._set_id = me, containers, pool, set_id
-        self._do, self._name = containers.calls.finish, f"meshswarm-standby-{set_id}-{me}"
-        self._copy, self._incoming = pool.folder(set_id, "copy"), pool.folder(set_id, "incoming")
+    def __init__(self, me: NodeId, containers: Containers, pool: Folders, group_id: str) -> None:
+        self._me, self._containers, self._pool, self._group_id = me, containers, pool, group_id
+        self._do, self._name = containers.calls.finish, f"meshswarm-standby-{group_id}-{me}"
+        self._copy, self._incoming = (
+            pool.folder(group_id, "copy"),
+            pool.folder(group_id, "incoming"),
+        )
         self._turn = asyncio.Lock()
         self.files = self._purpose = ""
         self._is_reload_due = True
@@ -87,7 +90,7 @@ class CopyServer:
 
     async def demote(self, name: str) -> None:
         """Turn the live data into the copy `name`, if its server has shut down cleanly."""
-        live = self._pool.folder(self._set_id, "live")
+        live = self._pool.folder(self._group_id, "live")
 
         def prepare() -> bool:
             try:
@@ -101,11 +104,11 @@ class CopyServer:
             return True
 
         with translated(WHERE):
-            await self._pool.hide(self._set_id)
+            await self._pool.hide(self._group_id)
             if await self._do(prepare):
                 await self._pool.give_up(self._copy, successor=live)
 
-    async def inherit(self, row: VolumeSet, source: Source) -> bool:
+    async def inherit(self, row: VolumeGroup, source: Source) -> bool:
         """Reuse a demoted copy for the row's revision, if the source has all of the copy's WAL."""
         with translated(WHERE):
             control = await self._do(lambda: self._copy.data().control())
@@ -115,7 +118,7 @@ class CopyServer:
             await self._do(self._copy.save, "name", copy_name(row).encode())
             return True
 
-    async def copy(self, row: VolumeSet, source: Source) -> None:
+    async def copy(self, row: VolumeGroup, source: Source) -> None:
         """Make a new copy. Keep the old copy meanwhile, unless the disk runs out of space."""
         server, incoming, containers = source.server, self._incoming, self._containers
         address = f"{self._address(row, source)} options=-ctcp_user_timeout={SILENT_COPY_S}s"
@@ -140,7 +143,7 @@ class CopyServer:
                 await self._pool.discard(incoming.path)
         self._crashes = 0
 
-    async def _fetch(self, row: VolumeSet, source: Source, argv: Sequence[str]) -> None:
+    async def _fetch(self, row: VolumeGroup, source: Source, argv: Sequence[str]) -> None:
         """Run a client of the primary that writes to the new copy."""
         server, containers = source.server, self._containers
         mounts = {VOLUME: self._incoming.path / "volumes" / row.names[0]}
@@ -152,7 +155,7 @@ class CopyServer:
                 await asyncio.sleep(5 * own.LOOK_S)
             await containers.ended(name)
 
-    async def _add_earlier_wal(self, row: VolumeSet, source: Source, address: str) -> None:
+    async def _add_earlier_wal(self, row: VolumeGroup, source: Source, address: str) -> None:
         """Fetch the WAL that the archive lacks. The new copy is complete without it."""
         data, room_bytes = await self._do(lambda: (self._incoming.data(), self._pool.room_bytes()))
         lacking = await self._do(earlier_wal.lacking, data, row.stream.archive, source)
@@ -186,7 +189,7 @@ class CopyServer:
 
     # --- following --------------------------------------------------------------------------------
 
-    def _place(self, row: VolumeSet, source: Source) -> Assignment:
+    def _place(self, row: VolumeGroup, source: Source) -> Assignment:
         """Return a task like the primary's that has only this standby's address."""
         assert source.task is not None, "only a running server is followed"
         name = row.stream.network
@@ -194,14 +197,14 @@ class CopyServer:
         task = evolve(source.task, addresses={name: row.stream.addresses[self._me]})
         return Assignment(task=task, spec=evolve(source.server.image.spec, networks=uses))
 
-    def _address(self, row: VolumeSet, source: Source) -> str:
+    def _address(self, row: VolumeGroup, source: Source) -> str:
         host = source.task.addresses.get(row.stream.network) if source.task else None
         if host is None or self._me not in row.stream.addresses:
             raise Conflict("it has no network across hosts with the database", hint=HELP)
         timeouts = "connect_timeout=10 tcp_user_timeout=10000 keepalives_idle=5"
         return f"host={host} port={source.port} user={ROLE} {timeouts}"
 
-    async def follow(self, row: VolumeSet, source: Source) -> None:
+    async def follow(self, row: VolumeGroup, source: Source) -> None:
         """Let the server run and receive WAL."""
         archive, primary = row.stream.archive, ""
         if source.task is not None:

@@ -32,8 +32,8 @@ from meshswarm.features.standby.agent.postgres.containers import (
     write_settings,
 )
 from meshswarm.features.standby.agent.postgres.data_folder import SHUT_DOWN, digest_of
+from meshswarm.features.standby.agent.postgres.group_folder import GroupFolder
 from meshswarm.features.standby.agent.postgres.psql import Psql, session
-from meshswarm.features.standby.agent.postgres.set_folder import SetFolder
 from meshswarm.features.standby.launch import Launch, unsafe_among
 from meshswarm.features.standby.synchrony import Link, Sight, Waiting, wal_to_keep
 from meshswarm.formats import codec
@@ -42,7 +42,7 @@ from meshswarm.formats.plain_text import plain_line
 from meshswarm.ids import digest_id
 from meshswarm.model.postgres import Mark, Server, Source
 from meshswarm.model.registry import images_needed
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import VolumeGroup
 
 MOUNTED = "/etc/meshswarm-postgres"
 """Where a task has the node's settings."""
@@ -61,7 +61,7 @@ WHERE = "PostgreSQL"
 class TaskServer:
     """The `Primary` on the live data in `live`."""
 
-    def __init__(self, agent: Agent, containers: Containers, live: SetFolder) -> None:
+    def __init__(self, agent: Agent, containers: Containers, live: GroupFolder) -> None:
         self._agent, self._containers, self._live = agent, containers, live
         self._do, self._settings = containers.calls.finish, live.path / "settings"
         self._waiting: Waiting | None = None
@@ -139,15 +139,18 @@ class TaskServer:
 
     # --- watching ---------------------------------------------------------------------------------
 
-    def _record(self, row: VolumeSet) -> TaskRecord | None:
+    def _record(self, row: VolumeGroup) -> TaskRecord | None:
         for record in self._agent.records.values():
             own = record.assignment
-            is_own = own and (own.volume_set, own.task.service_name) == (row.id, row.stream.service)
+            is_own = own and (own.volume_group, own.task.service_name) == (
+                row.id,
+                row.stream.service,
+            )
             if record.runs and is_own:
                 return record
         return None
 
-    def runs(self, row: VolumeSet) -> bool:
+    def runs(self, row: VolumeGroup) -> bool:
         """Return whether the server's task runs."""
         return self._record(row) is not None
 
@@ -156,7 +159,7 @@ class TaskServer:
         self._psql, self._loaded, self._role = None, "", 0
         await self._open.aclose()
 
-    async def look(self, row: VolumeSet) -> Sight | None:
+    async def look(self, row: VolumeGroup) -> Sight | None:
         """Return the server's state; None unless it takes connections."""
         record = self._record(row)
         container = record.held.runtime_id if record and record.held else ""
@@ -284,7 +287,7 @@ class TaskServer:
                 mark = codec.structure(await psql.ask(statements.MARK.format(name=name)), Mark)
         return evolve(mark, forks=forks, system=control.system)
 
-    async def source(self, row: VolumeSet) -> Source | None:
+    async def source(self, row: VolumeGroup) -> Source | None:
         """Return how to follow the server."""
         if (source := self._source) is None:
             return None

@@ -14,9 +14,9 @@ from meshswarm.features.standby.agent.pool import Contents, LivePool
 from meshswarm.features.standby.agent.postgres.containers import Containers
 from meshswarm.features.standby.agent.postgres.folders import Folders
 from meshswarm.features.standby.agent.postgres.follower import CopyServer
+from meshswarm.features.standby.agent.postgres.group_folder import GroupFolder
 from meshswarm.features.standby.agent.postgres.primary import TaskServer
-from meshswarm.features.standby.agent.postgres.set_folder import SetFolder
-from meshswarm.model.standby import ASIDE_PREFIX, KEPT_PREFIX, PoolFacts, TakeoverKind, VolumeSet
+from meshswarm.model.standby import ASIDE_PREFIX, KEPT_PREFIX, PoolFacts, TakeoverKind, VolumeGroup
 from meshswarm.model.standby_messages import Aside
 
 log = logging.getLogger(__name__)
@@ -46,22 +46,22 @@ class PostgresServers:
         self._followers: dict[str, CopyServer] = {}
         self._locks = defaultdict[str, asyncio.Lock](asyncio.Lock)
 
-    def primary(self, set_id: str) -> TaskServer:
+    def primary(self, group_id: str) -> TaskServer:
         """Return the server of a volume group that this node owns."""
-        if set_id not in self._primaries:
-            live = self.pool.folder(set_id, "live")
-            self._primaries[set_id] = TaskServer(self._agent, self.containers, live)
-        return self._primaries[set_id]
+        if group_id not in self._primaries:
+            live = self.pool.folder(group_id, "live")
+            self._primaries[group_id] = TaskServer(self._agent, self.containers, live)
+        return self._primaries[group_id]
 
-    def follower(self, set_id: str) -> CopyServer:
+    def follower(self, group_id: str) -> CopyServer:
         """Return the server of a volume group whose standby this node is."""
-        if set_id not in self._followers:
+        if group_id not in self._followers:
             me = self._agent.identity.node_id
-            self._followers[set_id] = CopyServer(me, self.containers, self.pool, set_id)
-        return self._followers[set_id]
+            self._followers[group_id] = CopyServer(me, self.containers, self.pool, group_id)
+        return self._followers[group_id]
 
-    async def _forget_primary(self, set_id: str) -> None:
-        if (primary := self._primaries.pop(set_id, None)) is not None:
+    async def _forget_primary(self, group_id: str) -> None:
+        if (primary := self._primaries.pop(group_id, None)) is not None:
             await primary.close()
 
     async def run(self) -> None:
@@ -85,28 +85,28 @@ class PostgresServers:
                 except MeshswarmError as error:  # the node's conditions say that
                     log.debug("%s", error.message)
         finally:
-            for set_id in list(self._primaries):
-                await self._forget_primary(set_id)
+            for group_id in list(self._primaries):
+                await self._forget_primary(group_id)
             self.containers.engine.close()
 
     async def _give_way(self) -> None:
         """Delete spare old data if the disk could not take another copy of it."""
 
-        def in_the_way(set_id: str, epoch: int) -> Path | None:
-            aside = aside_of(folder := self.pool.root / "asides", set_id, epoch)
+        def in_the_way(group_id: str, epoch: int) -> Path | None:
+            aside = aside_of(folder := self.pool.root / "asides", group_id, epoch)
             if aside is None or self.pool.room_bytes() >= max(SPARE_BYTES, aside.size_bytes or 0):
                 return None
             path = folder / aside.id
-            return None if SetFolder(path).data().stranger() else path
+            return None if GroupFolder(path).data().stranger() else path
 
         for key in self.spare():
             if (path := await self._do(in_the_way, *key)) is not None and key in self.spare():
                 log.info("old data without new commits gives way folder=%s", path.name)
                 await self.pool.discard(path)
 
-    async def contents(self, set_id: str) -> Contents:
+    async def contents(self, group_id: str) -> Contents:
         """Return the node's data of a volume group."""
-        live, copy = (self.pool.folder(set_id, name) for name in ("live", "copy"))
+        live, copy = (self.pool.folder(group_id, name) for name in ("live", "copy"))
 
         def look() -> Contents:
             names = {copy.text("name"), *(x.name for x in live.path.parent.glob(f"{KEPT_PREFIX}*"))}
@@ -116,90 +116,90 @@ class PostgresServers:
         async with self.pool.used():
             return await self.containers.calls.run(look)
 
-    async def begin(self, set_id: str, epoch: int, base: str | None) -> None:
+    async def begin(self, group_id: str, epoch: int, base: str | None) -> None:
         """Create the live data: empty, or from the copy, a replayed snapshot or retained data."""
-        pool, copy = self.pool, self.pool.folder(set_id, "copy")
-        await self._forget_primary(set_id)
+        pool, copy = self.pool, self.pool.folder(group_id, "copy")
+        await self._forget_primary(group_id)
         async with pool.used(creates=True):
             if base is not None and base == await self._do(copy.text, "name"):
-                await self.follower(set_id).promote()
+                await self.follower(group_id).promote()
                 source = copy
             else:
-                source = await self._source(set_id, base)
-                await self.follower(set_id).stop()
+                source = await self._source(group_id, base)
+                await self.follower(group_id).stop()
                 await pool.give_up(copy)
             await pool.discard(source.path / "settings")
             await self._do(source.save, "epoch", str(epoch).encode())
-            await self._do(source.move, pool.folder(set_id, "live").path)
+            await self._do(source.move, pool.folder(group_id, "live").path)
 
-    async def _source(self, set_id: str, base: str | None) -> SetFolder:
+    async def _source(self, group_id: str, base: str | None) -> GroupFolder:
         if base is None:
-            await self._do((new := self.pool.folder(set_id, "new")).create)
+            await self._do((new := self.pool.folder(group_id, "new")).create)
             return new
         if not base.startswith(ASIDE_PREFIX):
-            return self.pool.folder(set_id, base)
-        if (aside := await self.aside(set_id, int(base.removeprefix(ASIDE_PREFIX)))) is None:
+            return self.pool.folder(group_id, base)
+        if (aside := await self.aside(group_id, int(base.removeprefix(ASIDE_PREFIX)))) is None:
             raise Conflict("the retained data is gone", hint="meshswarm backup ls")
-        return SetFolder(self.pool.root / "asides" / aside.id)
+        return GroupFolder(self.pool.root / "asides" / aside.id)
 
-    async def retire(self, set_id: str, *, keeps: bool) -> None:
+    async def retire(self, group_id: str, *, keeps: bool) -> None:
         """End the live data, and remove the engine's volume that shows it."""
-        pool, live = self.pool, self.pool.folder(set_id, "live")
-        async with self._locks[set_id], pool.used():
-            await pool.hide(set_id)
+        pool, live = self.pool, self.pool.folder(group_id, "live")
+        async with self._locks[group_id], pool.used():
+            await pool.hide(group_id)
             volumes = await self._do(live.volumes)
             if keeps and volumes:
                 await pool.set_aside(live)
             else:
                 await pool.discard(live.path)
 
-    async def aside(self, set_id: str, epoch: int) -> Aside | None:
+    async def aside(self, group_id: str, epoch: int) -> Aside | None:
         """Return the retained data of this epoch; None if there is none."""
         async with self.pool.used():
-            return await self._do(aside_of, self.pool.root / "asides", set_id, epoch)
+            return await self._do(aside_of, self.pool.root / "asides", group_id, epoch)
 
-    async def attach(self, set_id: str, volume: str, *, adopts: bool, must_exist: bool) -> None:
+    async def attach(self, group_id: str, volume: str, *, adopts: bool, must_exist: bool) -> None:
         """Let the engine's volume show its folder of the live data."""
         labels = {**labels_of(self._agent, volume), **self.containers.engine.own_labels}
-        async with self._locks[set_id], self.pool.used():
-            await self.pool.volume(set_id, volume).attach(
+        async with self._locks[group_id], self.pool.used():
+            await self.pool.volume(group_id, volume).attach(
                 labels, self.pool.require_room, adopts=adopts, must_exist=must_exist
             )
 
-    async def release(self, set_id: str, volume: str, *, keeps: bool) -> None:
+    async def release(self, group_id: str, volume: str, *, keeps: bool) -> None:
         """Take the volume out of the live data."""
 
         async def require(what: str, size_bytes: int) -> None:
             await self._agent.space.require(what, engine_bytes=size_bytes)
 
-        async with self._locks[set_id], self.pool.used():
-            await self.pool.volume(set_id, volume).release(require, keeps=keeps)
+        async with self._locks[group_id], self.pool.used():
+            await self.pool.volume(group_id, volume).release(require, keeps=keeps)
 
-    async def hide(self, set_id: str, volume: str) -> None:
+    async def hide(self, group_id: str, volume: str) -> None:
         """Remove the engine's volume if it points at the live folder, even a missing one."""
         async with self.pool.used():
-            await self._do(self.pool.volume(set_id, volume).hide)
+            await self._do(self.pool.volume(group_id, volume).hide)
 
-    async def check_absent(self, set_id: str, volumes: Collection[str]) -> None:
+    async def check_absent(self, group_id: str, volumes: Collection[str]) -> None:
         """Raise `Conflict` if the engine has other data under one of these names."""
-        await self._volumes.check_absent(set_id, volumes)
+        await self._volumes.check_absent(group_id, volumes)
 
     async def check_unused(self, volumes: Collection[str]) -> None:
         """Raise `Unavailable` if a running container mounts one of these volumes."""
         await self._volumes.check_unused(volumes)
 
-    async def delete(self, set_id: str, snapshots: Collection[str]) -> None:
+    async def delete(self, group_id: str, snapshots: Collection[str]) -> None:
         """Give up the node's copy, and delete the volume group's folder unless it has live data."""
-        copy = self.pool.folder(set_id, "copy")
+        copy = self.pool.folder(group_id, "copy")
         async with self.pool.used():
-            await self.follower(set_id).stop()
+            await self.follower(group_id).stop()
             await self.pool.give_up(copy)
-            if (await self.contents(set_id)).epoch is None:
+            if (await self.contents(group_id)).epoch is None:
                 await self.pool.discard(copy.path.parent)
         for known in (self._followers, self._locks):
-            known.pop(set_id, None)
+            known.pop(group_id, None)
 
-    async def tidy(self, row: VolumeSet) -> None:
+    async def tidy(self, row: VolumeGroup) -> None:
         """Delete unused snapshots, and all but the last old data of takeovers that lost nothing."""
         root, top = self.pool.root, self.pool.folder(row.id, "").path
         is_owner = row.owner == self._agent.identity.node_id and not row.is_ended
@@ -210,7 +210,7 @@ class PostgresServers:
 
         def unused() -> list[Path]:
             asides = [one for epoch in epochs for one in root.glob(f"asides/{row.id}.{epoch}.*")]
-            old = [one for one in asides[:-1] if not SetFolder(one).data().stranger()]
+            old = [one for one in asides[:-1] if not GroupFolder(one).data().stranger()]
             staged = top.glob(f"{KEPT_PREFIX}*")
             return [*old, *(one for one in staged if one.stat().st_ctime < oldest_s)]
 

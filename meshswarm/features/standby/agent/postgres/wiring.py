@@ -22,22 +22,22 @@ from meshswarm.mesh.node_links import serve_call
 from meshswarm.mesh.requests import Reply, Request
 from meshswarm.model.postgres import EXAMINE, Examination
 from meshswarm.model.service import RuntimeKind
-from meshswarm.model.standby import VolumeSet
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import Reason
 from meshswarm.store.assignments import Assignment
 
 log = logging.getLogger(__name__)
 
-Rows = Callable[[], Mapping[str, VolumeSet]]
+Rows = Callable[[], Mapping[str, VolumeGroup]]
 
 
 def add_servers(agent: Agent, servers: PostgresServers, rows: Rows) -> None:
     """Let the agent run the servers, and start the tasks of streamed groups with their settings."""
     docker = cast(DockerRuntime, agent.runtimes[RuntimeKind.DOCKER])
-    show_other = docker.volumes.show_set
+    show_other = docker.volumes.show_group
 
     async def show(assignment: Assignment) -> None:
-        row = rows().get(assignment.volume_set)
+        row = rows().get(assignment.volume_group)
         if row is not None and row.policy.streams:
             with as_failure():
                 for name in row.names:
@@ -51,7 +51,7 @@ def add_servers(agent: Agent, servers: PostgresServers, rows: Rows) -> None:
         except (RuntimeFailure, MeshswarmError) as error:
             log.warning("cannot remove the servers of standbys: %s", error.message)
 
-    docker.volumes.show_set, docker.adjust = show, partial(_wrap, servers, rows)
+    docker.volumes.show_group, docker.adjust = show, partial(_wrap, servers, rows)
     serve_call(agent.endpoint, EXAMINE, partial(_answer, servers))
     agent.symptoms.sources.append(servers.pool.health.ailment)
     agent.parts["PostgreSQL"] = servers.run
@@ -60,7 +60,7 @@ def add_servers(agent: Agent, servers: PostgresServers, rows: Rows) -> None:
 
 async def _wrap(servers: PostgresServers, rows: Rows, assignment: Assignment, config: Json) -> None:
     """Give the node's settings to each container that starts PostgreSQL on a streamed group."""
-    row, containers = rows().get(assignment.volume_set), servers.containers
+    row, containers = rows().get(assignment.volume_group), servers.containers
     if row is None or not row.policy.streams:
         return
     image = await containers.calls.run(containers.engine.image, config["Image"])

@@ -20,7 +20,7 @@ from meshswarm.features.standby.agent.streams.servers import Servers, copy_name
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.model.postgres import FOLLOW, Ask, Source
-from meshswarm.model.standby import CopyState, TakeoverKind, VolumeSet
+from meshswarm.model.standby import CopyState, TakeoverKind, VolumeGroup
 from meshswarm.model.standby_messages import CopyStatus
 from meshswarm.store.topics.standby import ReportStandby
 
@@ -55,7 +55,7 @@ class StreamCopies:
         self,
         me: NodeId,
         servers: Servers,
-        rows: Callable[[], Mapping[str, VolumeSet]],
+        rows: Callable[[], Mapping[str, VolumeGroup]],
         reach: Reach,
         promises: Promises,
         unfit: Callable[[], str],
@@ -64,16 +64,16 @@ class StreamCopies:
         self._promises, self._unfit = promises, unfit
         self._copies: dict[str, _Copy] = {}
 
-    def _copy(self, row: VolumeSet) -> _Copy:
+    def _copy(self, row: VolumeGroup) -> _Copy:
         if row.id not in self._copies or self._copies[row.id].revision != row.revision:
             self._copies[row.id] = _Copy(row.revision)
         return self._copies[row.id]
 
-    def forget(self, set_id: str) -> None:
+    def forget(self, group_id: str) -> None:
         """Forget a volume group of which this node is no longer a standby."""
-        self._copies.pop(set_id, None)
+        self._copies.pop(group_id, None)
 
-    async def status(self, row: VolumeSet) -> CopyStatus:
+    async def status(self, row: VolumeGroup) -> CopyStatus:
         """Return how recent this node's copy is."""
         snapshot = decide.newest_copy(row, (await self._servers.contents(row.id)).snapshots)
         return CopyStatus(
@@ -82,7 +82,7 @@ class StreamCopies:
             received_bytes=await self._servers.follower(row.id).received_bytes(),
         )
 
-    async def drop(self, row: VolumeSet) -> None:
+    async def drop(self, row: VolumeGroup) -> None:
         """Remove this node's copy, but not before the new primary has set its data up."""
         if row.started_epoch < row.epoch and not row.is_ended:
             if decide.unmeasured(row, self._me):  # that primary may be lost too
@@ -91,7 +91,7 @@ class StreamCopies:
         await self._retire(row)
         await self._servers.delete(row.id, (await self._servers.contents(row.id)).snapshots)
 
-    async def _retire(self, row: VolumeSet) -> None:
+    async def _retire(self, row: VolumeGroup) -> None:
         """Retire the live data that is left from this node's time as the primary."""
         servers, found = self._servers, await self._servers.contents(row.id)
         if decide.is_ahead(row, found.epoch, found.snapshots):
@@ -107,7 +107,7 @@ class StreamCopies:
                 await servers.hide(row.id, name)
         await servers.tidy(row)
 
-    async def work(self, row: VolumeSet) -> ReportStandby | None:
+    async def work(self, row: VolumeGroup) -> ReportStandby | None:
         """Return the report on the copy, unless the row says it already."""
         copy, known, snapshot = self._copy(row), row.standby(self._me), ""
         assert known is not None, "only a standby has a copy"
@@ -130,7 +130,7 @@ class StreamCopies:
         is_known = (was_complete, bool(known.obstacle)) == (bool(snapshot), bool(obstacle))
         return None if is_known else report
 
-    async def _can_offer(self, row: VolumeSet) -> bool:
+    async def _can_offer(self, row: VolumeGroup) -> bool:
         takeover = row.takeover
         assert takeover is not None, "an offer belongs to a takeover"
         if row.is_lost:
@@ -144,9 +144,9 @@ class StreamCopies:
                 await self._servers.follower(row.id).note(source)
         return True
 
-    async def keep_following(self, set_id: str, nudge: Callable[[], None]) -> None:
+    async def keep_following(self, group_id: str, nudge: Callable[[], None]) -> None:
         """Keep a server that follows one revision of a volume group, until cancelled."""
-        while (row := self._rows().get(set_id)) is not None and row.standby(self._me):
+        while (row := self._rows().get(group_id)) is not None and row.standby(self._me):
             copy = self._copy(row)
             try:
                 if copy.is_checked and await self._follow(row, copy):
@@ -161,7 +161,7 @@ class StreamCopies:
             nudge()
             await asyncio.sleep(ASK_S if row.stream.sync == self._me else ASK_S / 2)
 
-    async def _follow(self, row: VolumeSet, copy: _Copy) -> bool:
+    async def _follow(self, row: VolumeGroup, copy: _Copy) -> bool:
         """Take the next step. Return whether it has shown that former obstacles are gone."""
         follower = self._servers.follower(row.id)
         if not row.stream.service:
@@ -190,10 +190,10 @@ class StreamCopies:
         await follower.follow(row, source)
         return True
 
-    async def _ask(self, row: VolumeSet) -> Source | None:
+    async def _ask(self, row: VolumeGroup) -> Source | None:
         """Ask the primary. A synchronous copy goes on without an answer."""
         files = self._servers.follower(row.id).files
-        ask = Ask(node_id=self._me, set_id=row.id, revision=row.revision, files=files)
+        ask = Ask(node_id=self._me, group_id=row.id, revision=row.revision, files=files)
         ask = evolve(ask, is_well=not self._copy(row).failures)
         try:
             link = await self._reach(row.owner)

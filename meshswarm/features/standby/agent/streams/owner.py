@@ -15,8 +15,8 @@ from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.mesh.requests import Reply, Request
 from meshswarm.model.postgres import HELP, Ask
-from meshswarm.model.standby import TakeoverKind, VolumeSet
-from meshswarm.store.topics.standby import ReportOwner, ReportServer, ReportSync, SetReport
+from meshswarm.model.standby import TakeoverKind, VolumeGroup
+from meshswarm.store.topics.standby import GroupReport, ReportOwner, ReportServer, ReportSync
 
 log = logging.getLogger(__name__)
 
@@ -64,9 +64,9 @@ class StreamOwner:
         self,
         me: NodeId,
         servers: Servers,
-        rows: Callable[[], Mapping[str, VolumeSet]],
+        rows: Callable[[], Mapping[str, VolumeGroup]],
         boot_ms: Callable[[], int],
-        propose: Callable[[SetReport], Awaitable[None]],
+        propose: Callable[[GroupReport], Awaitable[None]],
     ) -> None:
         self._me, self._servers, self._rows = me, servers, rows
         self._boot_ms, self._propose = boot_ms, propose
@@ -76,11 +76,11 @@ class StreamOwner:
         """Returns whether several other nodes are up, and this host reaches none of them."""
         self._watches: dict[str, _Watch] = {}
 
-    def forget(self, set_id: str) -> None:
+    def forget(self, group_id: str) -> None:
         """Forget a volume group that this node no longer owns."""
-        self.prepared.pop(set_id, None)
+        self.prepared.pop(group_id, None)
 
-    async def work(self, row: VolumeSet) -> ReportOwner | None:
+    async def work(self, row: VolumeGroup) -> ReportOwner | None:
         """Do what the row asks of its primary. Return the report, unless the row has it."""
         if self.prepared.get(row.id) != row.revision:
             await set_up(self._servers, row)
@@ -102,23 +102,23 @@ class StreamOwner:
             raise Conflict(watch.obstacle, hint=HELP)
         return report if row.obstacle else None
 
-    async def keep_watching(self, set_id: str) -> None:
+    async def keep_watching(self, group_id: str) -> None:
         """Watch the server of one revision of a volume group, until cancelled."""
-        watch = self._watches[set_id] = _Watch(self._boot_ms())
+        watch = self._watches[group_id] = _Watch(self._boot_ms())
         try:
             async with asyncio.TaskGroup() as group:
-                while (row := self._rows().get(set_id)) is not None and row.owner == self._me:
+                while (row := self._rows().get(group_id)) is not None and row.owner == self._me:
                     is_urgent = bool(row.stream.held_ms)
                     try:
-                        if self.prepared.get(set_id) == row.revision:
+                        if self.prepared.get(group_id) == row.revision:
                             is_urgent |= await self._round(row, watch, group)
                     except MeshswarmError as error:
                         watch.obstacle = error.message
                     await asyncio.sleep(HURRY_S if is_urgent else LOOK_S)
         finally:
-            del self._watches[set_id]
+            del self._watches[group_id]
 
-    async def _round(self, row: VolumeSet, watch: _Watch, group: asyncio.TaskGroup) -> bool:
+    async def _round(self, row: VolumeGroup, watch: _Watch, group: asyncio.TaskGroup) -> bool:
         """Look at the server, and take the next step. Return whether another step follows soon."""
         primary = self._servers.primary(row.id)
         waiting = await primary.waiting()
@@ -138,7 +138,7 @@ class StreamOwner:
             await self._report_server(row, watch, group)
         return step is not None
 
-    async def _look(self, row: VolumeSet, watch: _Watch, waiting: Waiting) -> list[str]:
+    async def _look(self, row: VolumeGroup, watch: _Watch, waiting: Waiting) -> list[str]:
         """Renew what is known of the server. Return the standbys that make no progress."""
         names = sorted({*waiting.names, *(link_name(row, one.node_id) for one in row.standbys)})
         before, watch.sight = watch.sight, None
@@ -166,7 +166,9 @@ class StreamOwner:
             stalled.remove(sync)
         return stalled
 
-    async def _report_server(self, row: VolumeSet, watch: _Watch, group: asyncio.TaskGroup) -> None:
+    async def _report_server(
+        self, row: VolumeGroup, watch: _Watch, group: asyncio.TaskGroup
+    ) -> None:
         if self._boot_ms() >= watch.remark_at_ms and not row.stream.held_ms:
             watch.remark_at_ms = self._boot_ms() + REMARKS_MS
             group.create_task(_remark(self._servers.primary(row.id), watch), name="remarks")
@@ -179,7 +181,7 @@ class StreamOwner:
     async def answer(self, request: Request) -> Reply:
         """Tell a standby how to follow the server."""
         ask: Ask = codec.structure(request.body, Ask, lenient=True)
-        row, watch = self._rows().get(ask.set_id), self._watches.get(ask.set_id)
+        row, watch = self._rows().get(ask.group_id), self._watches.get(ask.group_id)
         if row is None or watch is None or row.standby(ask.node_id) is None or not row.is_ready:
             return Reply()
         if not ask.revision == row.revision == self.prepared.get(row.id):
@@ -200,7 +202,7 @@ class StreamOwner:
         return Reply(None, (codec.encode(source),))
 
 
-def _lag_bytes(row: VolumeSet, watch: _Watch, sight: Sight) -> int | None:
+def _lag_bytes(row: VolumeGroup, watch: _Watch, sight: Sight) -> int | None:
     """Return how far the slowest standby or the archive lags; None if that is not known."""
     positions = [watch.flushed.get(link_name(row, one.node_id)) for one in row.standbys]
     positions += [row.stream.archive.position] if row.stream.archive.line else []

@@ -8,10 +8,10 @@ from typing import Protocol
 from meshswarm.features.standby.agent.pool import LivePool
 from meshswarm.features.standby.synchrony import Sight, Waiting
 from meshswarm.model.postgres import Mark, Source
-from meshswarm.model.standby import VolumeSet, snapshot_name
+from meshswarm.model.standby import VolumeGroup, snapshot_name
 
 
-def copy_name(row: VolumeSet) -> str:
+def copy_name(row: VolumeGroup) -> str:
     """Return the name under which a pool lists a complete copy of the row's revision."""
     return snapshot_name(row.revision, 0, 0)
 
@@ -28,7 +28,7 @@ class Primary(Protocol):
     async def keep_wal(self, lag_bytes: int | None) -> None:
         """Keep the WAL for a reader with this lag, or an unknown one, as far as there is space."""
 
-    async def look(self, row: VolumeSet) -> Sight | None:
+    async def look(self, row: VolumeGroup) -> Sight | None:
         """Return the server's state; None unless it takes connections. Raises if a query fails."""
 
     async def is_bypassed(self) -> bool:
@@ -40,7 +40,7 @@ class Primary(Protocol):
     async def mark(self, name: str) -> Mark:
         """Return a position after all confirmed commits, at which a recovery can stop."""
 
-    async def source(self, row: VolumeSet) -> Source | None:
+    async def source(self, row: VolumeGroup) -> Source | None:
         """Return how to follow the server; None if this process has not seen it yet."""
 
     async def remarks(self) -> tuple[str, ...]:
@@ -56,16 +56,16 @@ class Follower(Protocol):
     async def demote(self, name: str) -> None:
         """Turn the live data into the copy `name`, if its server has shut down cleanly."""
 
-    async def inherit(self, row: VolumeSet, source: Source) -> bool:
+    async def inherit(self, row: VolumeGroup, source: Source) -> bool:
         """Reuse a demoted copy for the row's revision, if the source has all of the copy's WAL."""
 
-    async def copy(self, row: VolumeSet, source: Source) -> None:
+    async def copy(self, row: VolumeGroup, source: Source) -> None:
         """Replace the copy by a new one. The server must be stopped."""
 
     async def note(self, source: Source) -> None:
         """Store what a takeover needs besides the WAL."""
 
-    async def follow(self, row: VolumeSet, source: Source) -> None:
+    async def follow(self, row: VolumeGroup, source: Source) -> None:
         """Let the server run and receive WAL. Raises `Corrupt` if only a new copy can do that."""
 
     async def stop(self) -> None:
@@ -78,11 +78,11 @@ class Follower(Protocol):
 class Servers(LivePool, Protocol):
     """The pool of streamed volume groups. Given a copy, `begin` promotes it to be the live data."""
 
-    def primary(self, set_id: str) -> Primary:
+    def primary(self, group_id: str) -> Primary:
         """Return the server of a volume group that this node owns."""
 
-    def follower(self, set_id: str) -> Follower:
+    def follower(self, group_id: str) -> Follower:
         """Return the server of a volume group whose standby this node is."""
 
-    async def tidy(self, row: VolumeSet) -> None:
+    async def tidy(self, row: VolumeGroup) -> None:
         """Delete the volume group's data that nobody needs any more."""

@@ -1,4 +1,4 @@
-"""A `ModelWorld` whose nodes have volume pools, and whose agents report on volume sets."""
+"""A `ModelWorld` whose nodes have volume pools, and whose agents report on volume groups."""
 
 from typing import Any
 
@@ -8,19 +8,19 @@ from meshswarm.ids import NodeId
 from meshswarm.model.ailment import Ailment, AilmentKind, Symptoms
 from meshswarm.model.node import Node
 from meshswarm.model.service import RuntimeKind, ServiceSpec
-from meshswarm.model.standby import CopyState, PoolFacts, StandbyPolicy, VolumeSet
+from meshswarm.model.standby import CopyState, PoolFacts, StandbyPolicy, VolumeGroup
 from meshswarm.model.task import Task, TaskState
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.commands import Command, PutService
-from meshswarm.store.lookups.standby import set_of, sorted_sets
+from meshswarm.store.lookups.standby import sorted_groups, volume_group_of
 from meshswarm.store.lookups.volume_transfers import tasks_using
 from meshswarm.store.topics.nodes import ReportSymptoms
 from meshswarm.store.topics.standby import (
+    GroupReport,
     ReportDropped,
     ReportOwner,
     ReportStandby,
     ReportStartCheck,
-    SetReport,
 )
 from tests.support.builders import node, service_spec
 from tests.support.model_world import ModelWorld
@@ -49,16 +49,16 @@ def stateful(
 A, B, C = (pooled(name) for name in "abc")
 
 
-class SetWorld(ModelWorld):
-    """Agents do all their work on sets at once. Only a test makes offers and last snapshots."""
+class StandbyWorld(ModelWorld):
+    """Agents do all their work on groups at once. Only a test makes offers and last snapshots."""
 
     def __init__(self, *nodes: Node) -> None:
         super().__init__(*(nodes or (A, B, C)))
         self.slow: set[NodeId] = set()
-        """The nodes that do no work on sets."""
+        """The nodes that do no work on volume groups."""
 
     @classmethod
-    def with_db(cls, policy: StandbyPolicy = ONE_COPY) -> SetWorld:
+    def with_db(cls, policy: StandbyPolicy = ONE_COPY) -> StandbyWorld:
         """Return a world at rest, in which `db` runs on `a`, and `b` is the first standby."""
         world = cls()
         world.deploy(stateful("db", "data", standby=policy))
@@ -66,8 +66,8 @@ class SetWorld(ModelWorld):
         return world
 
     @property
-    def row(self) -> VolumeSet:
-        """The only set."""
+    def row(self) -> VolumeGroup:
+        """The only volume group."""
         (row,) = self.view.volume_sets.values()
         return row
 
@@ -87,7 +87,7 @@ class SetWorld(ModelWorld):
         self.do(symptoms_report(one, *kinds))
 
     def check(self, one: Node, obstacle: str = "db: there is no /etc/site.conf") -> None:
-        """Let the node report the result of its check whether it could start the only set."""
+        """Let the node report the result of its check whether it could start the only group."""
         self.do(ReportStartCheck(id=self.row.id, node_id=one.id, obstacle=obstacle))
 
     def wait(self, duration_ms: int) -> None:
@@ -113,16 +113,16 @@ class SetWorld(ModelWorld):
         raise AssertionError("the cluster does not settle")
 
     def movable(self) -> list[Task]:
-        """Return the tasks with work to do. As on real nodes, they wait for their sets."""
+        """Return the tasks with work to do. As on real nodes, they wait for their volume groups."""
         return [task for task in super().movable() if not self._waits(task)]
 
     def _waits(self, task: Task) -> bool:
-        row = set_of(self.view, task)
+        row = volume_group_of(self.view, task)
         return task.is_live and row is not None and (not row.is_ready or bool(row.takeover))
 
-    def _reports(self) -> list[SetReport]:
-        found: list[SetReport] = []
-        for row in sorted_sets(self.view):
+    def _reports(self) -> list[GroupReport]:
+        found: list[GroupReport] = []
+        for row in sorted_groups(self.view):
             found += [ReportDropped(id=row.id, node_id=one) for one in row.dropped]
             users = tasks_using(self.view, row.owner, row.changes)
             is_used = any(task.status.state is TaskState.RUNNING for task in users)
@@ -165,17 +165,17 @@ class SetWorld(ModelWorld):
         }
 
     def standbys(self) -> str:
-        """Return the names of the only set's standbys, as one word."""
+        """Return the names of the only volume group's standbys, as one word."""
         return "".join(self.view.nodes[one.node_id].name for one in self.row.standbys)
 
 
-def owner_report(row: VolumeSet, **fields: Any) -> ReportOwner:
+def owner_report(row: VolumeGroup, **fields: Any) -> ReportOwner:
     """Return the owner's report on the row's revision."""
     return ReportOwner(id=row.id, node_id=row.owner, revision=row.revision, **fields)
 
 
 def standby_report(
-    row: VolumeSet, node_id: NodeId, state: CopyState = CopyState.WHOLE, **fields: Any
+    row: VolumeGroup, node_id: NodeId, state: CopyState = CopyState.WHOLE, **fields: Any
 ) -> ReportStandby:
     """Return a standby's report on the row's revision."""
     return ReportStandby(id=row.id, node_id=node_id, revision=row.revision, state=state, **fields)

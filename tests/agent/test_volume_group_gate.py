@@ -1,4 +1,4 @@
-"""A task of a volume set starts only when the set's keeper agrees, and has the set's lease."""
+"""A task of a group starts only when the group's keeper agrees, and has the group's lease."""
 
 from collections.abc import Sequence
 
@@ -10,33 +10,33 @@ from meshswarm.agent.task_record import Fetch, Held, Prepare, Report, Start, Tas
 from meshswarm.agent.volumes.standby import task_lease_age_ms, why_held_back
 from meshswarm.model.task import Reason
 from meshswarm.store.assignments import AssignmentChange, assignments_of
-from meshswarm.store.set_assignments import SetAssignment
-from tests.support.set_world import A, SetWorld, stateful
+from meshswarm.store.group_assignments import GroupAssignment
+from tests.support.standby_world import A, StandbyWorld, stateful
 
 
 @frozen
 class Keeper:
-    """Has the set `s`, whose standbys have promised `promised_ms` ago."""
+    """Has the volume group `s`, whose standbys have promised `promised_ms` ago."""
 
     promised_ms: int | None = None
 
-    def take(self, sets: Sequence[SetAssignment]) -> None:
+    def take(self, groups: Sequence[GroupAssignment]) -> None:
         raise AssertionError("no manager speaks here")
 
-    def why_wait(self, set_id: str) -> str:
-        return f"{set_id} is not ready"
+    def why_wait(self, group_id: str) -> str:
+        return f"{group_id} is not ready"
 
-    def alone_ms(self, set_id: str) -> int | None:
-        return self.promised_ms if set_id == "s" else None
+    def alone_ms(self, group_id: str) -> int | None:
+        return self.promised_ms if group_id == "s" else None
 
 
-def _record(volume_set: str = "s") -> TaskRecord:
+def _record(volume_group: str = "s") -> TaskRecord:
     """Return the record of a task that has just been assigned."""
-    world = SetWorld()
+    world = StandbyWorld()
     world.slow = {A.id}
     world.deploy(stateful("db", "data"))
     (assignment,) = assignments_of(world.view, A.id).values()
-    upserts = (evolve(assignment, volume_set=volume_set),)
+    upserts = (evolve(assignment, volume_group=volume_group),)
     change = AssignmentChange(full=True, index=world.view.index, upserts=upserts)
     (record,) = plan.assigned({}, change, 0).values()
     return plan.seen(record, None)
@@ -65,7 +65,7 @@ def test_neither_the_container_nor_its_start_comes_before_the_volumes(gated: typ
     assert isinstance(plan.next_step(waiting, {}, 0, held_back="not yet"), Wait)
 
 
-def test_only_tasks_of_sets_wait_for_the_keeper_and_never_start_without_one() -> None:
+def test_only_tasks_of_volume_groups_wait_for_the_keeper_and_never_start_without_one() -> None:
     assert "s is not ready" == why_held_back(Keeper(), _record())
     assert why_held_back(None, _record())
     assert "" == why_held_back(None, _record(""))

@@ -13,7 +13,7 @@ from meshswarm.model.standby import StandbyPolicy
 from meshswarm.store.lookups import backups
 from meshswarm.store.topics import backups as commands
 from tests.features.backup.test_decisions import World
-from tests.support.set_world import stateful
+from tests.support.standby_world import stateful
 
 BOTH = {"shop_rows", "shop_files"}
 

@@ -17,15 +17,15 @@ from meshswarm.model.standby import (
     KeptSnapshot,
     Standby,
     TakeoverKind,
-    VolumeSet,
+    VolumeGroup,
     is_snapshot_name,
 )
 from meshswarm.store.lookups.standby import (
-    find_set,
+    find_volume_group,
+    groups_by_volume,
     is_switching,
     members_of,
-    sets_by_volume,
-    sorted_sets,
+    sorted_groups,
 )
 from meshswarm.store.lookups.streams import is_archiving, newest_base, streamed
 from meshswarm.store.lookups.volume_transfers import name_of
@@ -38,12 +38,12 @@ from meshswarm.store.topics.standby import (
     ReportStandby,
     ReportStartCheck,
     SetStandbys,
-    ShapeSet,
+    ShapeVolumeGroup,
 )
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
 
-MAX_SETS = 500
+MAX_VOLUME_GROUPS = 500
 """How many volume groups a cluster may have."""
 
 MAX_VOLUMES = 64
@@ -64,7 +64,7 @@ NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}")
 """The names of volume groups and of their volumes. Nodes use both as names of folders."""
 
 
-def put_set(transaction: Transaction, row: VolumeSet) -> Effects:
+def put_group(transaction: Transaction, row: VolumeGroup) -> Effects:
     """Write the row. A group without volumes drops all copies, and goes once they are removed."""
     if row.is_ended:
         if row.spare_epoch != row.epoch:  # its primary has not released or deleted the volumes
@@ -78,14 +78,14 @@ def put_set(transaction: Transaction, row: VolumeSet) -> Effects:
     return ()
 
 
-def _with_stranded(row: VolumeSet, snapshots: Iterable[KeptSnapshot]) -> VolumeSet:
+def _with_stranded(row: VolumeGroup, snapshots: Iterable[KeptSnapshot]) -> VolumeGroup:
     """Return the row that asks the nodes to retain these snapshots."""
     if not row.notes_stranded or row.policy.streams:
         return row
     return evolve(row, stranded=(*row.stranded, *snapshots)[-MAX_STRANDED:])
 
 
-def with_standbys(view: View, row: VolumeSet, node_ids: Iterable[NodeId]) -> VolumeSet:
+def with_standbys(view: View, row: VolumeGroup, node_ids: Iterable[NodeId]) -> VolumeGroup:
     """Return the row with these standbys. The former ones are dropped."""
     chosen = sorted(set(node_ids))
     now = (row.standby(one) or Standby(node_id=one, since_ms=view.clock_ms) for one in chosen)
@@ -95,7 +95,7 @@ def with_standbys(view: View, row: VolumeSet, node_ids: Iterable[NodeId]) -> Vol
     return row if row.stream.sync in (None, *chosen) else with_sync(view, row, None)
 
 
-def with_sync(view: View, row: VolumeSet, sync: NodeId | None) -> VolumeSet:
+def with_sync(view: View, row: VolumeGroup, sync: NodeId | None) -> VolumeGroup:
     """Return a streamed group in its next round. Only the synchronous copy counts as whole."""
     if not row.policy.streams:
         return row
@@ -111,7 +111,7 @@ def with_sync(view: View, row: VolumeSet, sync: NodeId | None) -> VolumeSet:
     return evolve(row, standbys=tuple(standbys))
 
 
-def streamed_state(row: VolumeSet, copy: Standby | ReportStandby) -> CopyState:
+def streamed_state(row: VolumeGroup, copy: Standby | ReportStandby) -> CopyState:
     """Return the state of a streamed copy. Its node only knows whether it is complete."""
     if copy.state is CopyState.COPYING:
         return copy.state
@@ -119,39 +119,41 @@ def streamed_state(row: VolumeSet, copy: Standby | ReportStandby) -> CopyState:
     return CopyState.WHOLE if is_fit else CopyState.BEHIND
 
 
-def revised(view: View, row: VolumeSet) -> VolumeSet:
+def revised(view: View, row: VolumeGroup) -> VolumeGroup:
     """Return the row in its next revision, of which no standby has a copy yet."""
     standbys = tuple(Standby(node_id=one.node_id, since_ms=view.clock_ms) for one in row.standbys)
     row = evolve(row, revision=row.revision + 1, is_ready=False, obstacle="", standbys=standbys)
     return with_sync(view, row, None)
 
 
-def shape(transaction: Transaction, command: ShapeSet) -> Effects:
+def shape(transaction: Transaction, command: ShapeVolumeGroup) -> Effects:
     """Create a volume group or change it."""
     view = transaction.view
     row = view.volume_sets.get(command.id)
     _check_shape(view, row, command)
     if row is None:
-        row = VolumeSet(id=command.id, names=(), owner=command.node_id, revision=0)
+        row = VolumeGroup(id=command.id, names=(), owner=command.node_id, revision=0)
         row = evolve(row, former_switches=command.former_switches)
     row = evolve(row, policy=command.policy, services=command.services)
     row = evolve(row, notes_stranded=row.notes_stranded or command.notes_stranded)
     if row.policy.streams:
         service = next((spec.name for spec in streamed(members_of(view, row))), "")
         row = evolve(row, stream=evolve(row.stream, service=service))
-    return put_set(transaction, _changed(view, row, command.changes) if command.changes else row)
+    return put_group(transaction, _changed(view, row, command.changes) if command.changes else row)
 
 
-def _check_shape(view: View, row: VolumeSet | None, command: ShapeSet) -> None:
-    if row is None and len(view.volume_sets) >= MAX_SETS:
-        raise Invalid(f"the cluster has {MAX_SETS} volume groups with a standby, the limit")
+def _check_shape(view: View, row: VolumeGroup | None, command: ShapeVolumeGroup) -> None:
+    if row is None and len(view.volume_sets) >= MAX_VOLUME_GROUPS:
+        raise Invalid(
+            f"the cluster has {MAX_VOLUME_GROUPS} volume groups with a standby, the limit"
+        )
     if len({*(row.volumes if row else ()), *command.changes}) > MAX_VOLUMES:
         raise Invalid(f"at most {MAX_VOLUMES} volumes can have a standby together")
     for name in (command.id, *sorted(command.changes)):
         if not NAME.fullmatch(name):
             raise Invalid(f"{name!r:.100} is not a valid name of a volume")
     for name in sorted(command.changes):
-        if (other := sets_by_volume(view).get(name)) is not None and other.id != command.id:
+        if (other := groups_by_volume(view).get(name)) is not None and other.id != command.id:
             raise Conflict(f"{name} has a standby together with {other.title} already")
     if row is not None and (row.is_ended or row.owner != command.node_id):
         raise Conflict(f"{name_of(view, command.node_id)} is not the primary of {row.title}")
@@ -161,7 +163,7 @@ def _check_shape(view: View, row: VolumeSet | None, command: ShapeSet) -> None:
         raise Conflict(f"a takeover of {row.title} is under way")
 
 
-def _changed(view: View, row: VolumeSet, changes: Mapping[str, Change]) -> VolumeSet:
+def _changed(view: View, row: VolumeGroup, changes: Mapping[str, Change]) -> VolumeGroup:
     names = {*row.names} - changes.keys() | {name for name in changes if changes[name].joins}
     return evolve(
         revised(view, row),
@@ -176,19 +178,19 @@ def _changed(view: View, row: VolumeSet, changes: Mapping[str, Change]) -> Volum
 def set_standbys(transaction: Transaction, command: SetStandbys) -> Effects:
     """Replace the standbys."""
     view = transaction.view
-    row = find_set(view, command.id)
+    row = find_volume_group(view, command.id)
     if row.takeover is not None or not {row.owner, *row.dropped}.isdisjoint(command.node_ids):
         raise Conflict(f"the standbys of {row.title} cannot change now")
-    return put_set(transaction, with_standbys(view, row, command.node_ids))
+    return put_group(transaction, with_standbys(view, row, command.node_ids))
 
 
 def report_owner(transaction: Transaction, command: ReportOwner) -> Effects:
     """Record the primary's work on the present revision."""
-    row = find_set(transaction.view, command.id)
+    row = find_volume_group(transaction.view, command.id)
     if row.is_ended or (row.owner, row.revision) != (command.node_id, command.revision):
         raise Conflict(f"this report on {row.title} is outdated")
     if command.obstacle:
-        return put_set(transaction, evolve(row, obstacle=command.obstacle[:MAX_MESSAGE]))
+        return put_group(transaction, evolve(row, obstacle=command.obstacle[:MAX_MESSAGE]))
     kept = [evolve(one, is_taken=True) if one.name in command.kept else one for one in row.kept]
     kept = [
         evolve(one, position=one.position or command.positions.get(one.name, 0)) for one in kept
@@ -208,29 +210,29 @@ def report_owner(transaction: Transaction, command: ReportOwner) -> Effects:
     row = evolve(row, is_ready=True, started_epoch=row.epoch)
     if row.is_ended:  # each volume has left the group, or was deleted
         row = evolve(row, spare_epoch=row.epoch, dropped=(*row.dropped, row.owner))
-    return put_set(transaction, row)
+    return put_group(transaction, row)
 
 
 def report_start_check(transaction: Transaction, command: ReportStartCheck) -> Effects:
     """Record why a node could not start the volume group's services, or that it could."""
     view = transaction.view
-    row = find_set(view, command.id)
+    row = find_volume_group(view, command.id)
     found = {**row.start_obstacles, command.node_id: command.obstacle[:MAX_MESSAGE]}
     obstacles = {one: why for one, why in sorted(found.items()) if why and one in view.nodes}
-    return put_set(transaction, evolve(row, start_obstacles=obstacles))
+    return put_group(transaction, evolve(row, start_obstacles=obstacles))
 
 
 def report_dropped(transaction: Transaction, command: ReportDropped) -> Effects:
     """Record that a node no longer has a copy."""
-    row = find_set(transaction.view, command.id)
+    row = find_volume_group(transaction.view, command.id)
     dropped = tuple(one for one in row.dropped if one != command.node_id)
-    return put_set(transaction, evolve(row, dropped=dropped))
+    return put_group(transaction, evolve(row, dropped=dropped))
 
 
 def keep_snapshot(transaction: Transaction, command: KeepSnapshot) -> Effects:
     """Ask the primary for a snapshot. That of a release replaces the oldest of its kind."""
     view = transaction.view
-    row = find_set(view, command.id)
+    row = find_volume_group(view, command.id)
     if row.is_ended or row.takeover is not None or not row.is_ready:
         raise Conflict(f"{row.title} is being moved or set up", hint="meshswarm volume ls")
     if max(len(command.label), len(command.stack)) > MAX_LABEL:
@@ -252,11 +254,11 @@ def keep_snapshot(transaction: Transaction, command: KeepSnapshot) -> Effects:
     )
     kept = [*(one for one in row.kept if one.name != new.name), new]
     old = [one for one in kept if one.stack_revision][:-KEPT_RELEASES]
-    put_set(transaction, evolve(row, kept=tuple(one for one in kept if one not in old)))
+    put_group(transaction, evolve(row, kept=tuple(one for one in kept if one not in old)))
     return ((new.name, "requested"),)
 
 
-def _base_of(view: View, row: VolumeSet) -> str:
+def _base_of(view: View, row: VolumeGroup) -> str:
     """Return the backup from which a new snapshot of a streamed volume group can be reached."""
     said = "a snapshot of PostgreSQL is a point in its archived WAL"
     if not is_archiving(view):
@@ -268,7 +270,7 @@ def _base_of(view: View, row: VolumeSet) -> str:
     return base[0].id
 
 
-def find_kept(row: VolumeSet, name: str) -> KeptSnapshot:
+def find_kept(row: VolumeGroup, name: str) -> KeptSnapshot:
     """Return the kept snapshot with this name. Raises `NotFound`."""
     for one in row.kept:
         if one.name == name:
@@ -278,17 +280,17 @@ def find_kept(row: VolumeSet, name: str) -> KeptSnapshot:
 
 def drop_snapshot(transaction: Transaction, command: DropSnapshot) -> Effects:
     """Let the nodes delete a kept snapshot."""
-    row = find_set(transaction.view, command.id)
+    row = find_volume_group(transaction.view, command.id)
     gone = find_kept(row, command.name)
     if row.takeover is not None and row.takeover.snapshot == gone.name:
         raise Conflict(f"{row.title} is returning to that snapshot")
-    put_set(transaction, evolve(row, kept=tuple(one for one in row.kept if one != gone)))
+    put_group(transaction, evolve(row, kept=tuple(one for one in row.kept if one != gone)))
     return ((gone.name, "removed"),)
 
 
 def without_volumes(
     view: View, node_id: NodeId, names: Set[str], *, deletes: bool, force: bool
-) -> list[VolumeSet]:
+) -> list[VolumeGroup]:
     """Return the changed groups after a user has removed (`deletes`) or forgotten these volumes.
 
     The primary retains forgotten data.
@@ -296,7 +298,7 @@ def without_volumes(
     :raises Conflict: if that would give up data for which a standby can take over.
     """
     found = []
-    for row in sorted_sets(view):
+    for row in sorted_groups(view):
         own = row.volumes & names if row.owner == node_id else frozenset()
         if own and deletes:
             if is_switching(row):
@@ -308,7 +310,7 @@ def without_volumes(
     return found
 
 
-def _check_forgetting(view: View, row: VolumeSet, names: Set[str], *, force: bool) -> None:
+def _check_forgetting(view: View, row: VolumeGroup, names: Set[str], *, force: bool) -> None:
     whole = [one.node_id for one in row.standbys if one.state is not CopyState.COPYING]
     if whole and not force:
         raise Conflict(

@@ -1,22 +1,22 @@
-"""Check the invariants of a volume set after any sequence of commands, sensible or not."""
+"""Check the invariants of a volume group after any sequence of commands, sensible or not."""
 
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshswarm.model.standby import Change, CopyState, TakeoverKind, VolumeSet
+from meshswarm.model.standby import Change, CopyState, TakeoverKind, VolumeGroup
 from meshswarm.store.command_text import MAX_LENGTH, in_words
 from meshswarm.store.commands import Command, decode_command, encode_command
-from meshswarm.store.topics import standby as sets
+from meshswarm.store.topics import standby as standby_commands
 from meshswarm.store.topics.volumes import ForgetVolumes
 from meshswarm.store.view_encoding import decode_view, encode_view
 from tests.support.builders import commit
-from tests.support.set_world import TWO_COPIES, A, B, C, SetWorld
+from tests.support.standby_world import TWO_COPIES, A, B, C, StandbyWorld
 
-AT_REST = SetWorld.with_db(TWO_COPIES).view
+AT_REST = StandbyWorld.with_db(TWO_COPIES).view
 
 
-def _commands(row: VolumeSet) -> tuple[st.SearchStrategy[Command], ...]:
-    """Return the kinds of commands about this set. Most are of its present revision and takeover.
+def _commands(row: VolumeGroup) -> tuple[st.SearchStrategy[Command], ...]:
+    """Return the kinds of commands about this group. Most are of its present revision and takeover.
 
     A test picks one kind first: `one_of` would examine all of them anew at each step.
     """
@@ -26,22 +26,31 @@ def _commands(row: VolumeSet) -> tuple[st.SearchStrategy[Command], ...]:
     changes = st.dictionaries(st.sampled_from(["data", "wal"]), st.sampled_from(Change))
     report = {"id": key, "node_id": nodes, "revision": revision, "takeover": number}
     return (
-        st.builds(sets.BeginTakeover, id=key, kind=st.sampled_from(TakeoverKind), target=nodes),
-        st.builds(sets.ReportStandby, **report, snapshot=names, state=st.sampled_from(CopyState)),
-        st.builds(sets.SwitchOwner, id=key, takeover=number, node_id=nodes),
-        st.builds(sets.ReportOwner, **report, snapshot=names, kept=st.tuples(names)),
-        st.builds(sets.NoteStopped, id=key, takeover=number),
-        st.builds(sets.CancelTakeover, id=key, takeover=number),
-        st.builds(sets.AcceptLoss, id=key, takeover=number),
-        st.builds(sets.MoveSet, id=key, node_id=st.none() | nodes),
-        st.builds(sets.KeepSnapshot, id=key),
-        st.builds(sets.DropSnapshot, id=key, name=names),
-        st.builds(sets.RestoreSnapshot, id=key, name=names),
-        st.builds(sets.SetStandbys, id=key, node_ids=st.lists(nodes, max_size=2).map(tuple)),
-        st.builds(sets.ReportStartCheck, id=key, node_id=nodes, obstacle=names),
-        st.builds(sets.ReportDropped, id=key, node_id=nodes),
         st.builds(
-            sets.ShapeSet,
+            standby_commands.BeginTakeover, id=key, kind=st.sampled_from(TakeoverKind), target=nodes
+        ),
+        st.builds(
+            standby_commands.ReportStandby,
+            **report,
+            snapshot=names,
+            state=st.sampled_from(CopyState),
+        ),
+        st.builds(standby_commands.SwitchOwner, id=key, takeover=number, node_id=nodes),
+        st.builds(standby_commands.ReportOwner, **report, snapshot=names, kept=st.tuples(names)),
+        st.builds(standby_commands.NoteStopped, id=key, takeover=number),
+        st.builds(standby_commands.CancelTakeover, id=key, takeover=number),
+        st.builds(standby_commands.AcceptLoss, id=key, takeover=number),
+        st.builds(standby_commands.MoveVolumeGroup, id=key, node_id=st.none() | nodes),
+        st.builds(standby_commands.KeepSnapshot, id=key),
+        st.builds(standby_commands.DropSnapshot, id=key, name=names),
+        st.builds(standby_commands.RestoreSnapshot, id=key, name=names),
+        st.builds(
+            standby_commands.SetStandbys, id=key, node_ids=st.lists(nodes, max_size=2).map(tuple)
+        ),
+        st.builds(standby_commands.ReportStartCheck, id=key, node_id=nodes, obstacle=names),
+        st.builds(standby_commands.ReportDropped, id=key, node_id=nodes),
+        st.builds(
+            standby_commands.ShapeVolumeGroup,
             id=key,
             node_id=nodes,
             policy=st.just(row.policy),
@@ -52,7 +61,7 @@ def _commands(row: VolumeSet) -> tuple[st.SearchStrategy[Command], ...]:
     )
 
 
-def _check(before: VolumeSet, after: VolumeSet) -> None:
+def _check(before: VolumeGroup, after: VolumeGroup) -> None:
     standbys = {one.node_id for one in after.standbys}
     assert after.owner not in standbys
     assert standbys.isdisjoint(after.dropped)

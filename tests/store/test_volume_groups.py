@@ -1,4 +1,4 @@
-"""Late and repeated commands about volume sets, and what nodes are told of their sets."""
+"""Late and repeated commands about volume groups, and what nodes are told of their groups."""
 
 import pytest
 from attrs import evolve
@@ -12,24 +12,24 @@ from meshswarm.model.standby import LEASE_S, CopyState, TakeoverKind
 from meshswarm.model.volume_transfer import TransferKind
 from meshswarm.store.assignments import AssignmentChange, Encoder, SentAssignments
 from meshswarm.store.commands import Command, RemoveService
-from meshswarm.store.handlers.standby.volume_sets import KEPT_RELEASES, MAX_KEPT
+from meshswarm.store.handlers.standby.volume_groups import KEPT_RELEASES, MAX_KEPT
 from meshswarm.store.topics.standby import (
     AcceptLoss,
     BeginTakeover,
     CancelTakeover,
     KeepSnapshot,
-    MoveSet,
+    MoveVolumeGroup,
     NoteStopped,
     RestoreSnapshot,
     SetStandbys,
     SwitchOwner,
 )
 from meshswarm.store.topics.volume_transfers import BeginTransfer
-from tests.support.set_world import (
+from tests.support.standby_world import (
     A,
     B,
     C,
-    SetWorld,
+    StandbyWorld,
     owner_report,
     pooled,
     standby_report,
@@ -37,34 +37,34 @@ from tests.support.set_world import (
 )
 
 
-def _refuses(world: SetWorld, command: Command) -> bool:
+def _refuses(world: StandbyWorld, command: Command) -> bool:
     return isinstance(world.propose(command).error, Conflict)
 
 
-def _lost(world: SetWorld) -> SetWorld:
+def _lost(world: StandbyWorld) -> StandbyWorld:
     assert world.propose(BeginTakeover(id=world.row.id, kind=TakeoverKind.LOST)).error is None
     return world
 
 
-def _switched(world: SetWorld) -> SetWorld:
+def _switched(world: StandbyWorld) -> StandbyWorld:
     _lost(world).propose(standby_report(world.row, B.id, takeover=1, snapshot="1-7-0"))
     assert world.propose(SwitchOwner(id=world.row.id, takeover=1, node_id=B.id)).error is None
     return world
 
 
 def test_a_switch_needs_the_offer_of_the_new_owner() -> None:
-    world = _lost(SetWorld.with_db())
+    world = _lost(StandbyWorld.with_db())
     assert _refuses(world, SwitchOwner(id=world.row.id, takeover=1, node_id=B.id))
     assert _refuses(world, standby_report(world.row, C.id, takeover=1, snapshot="1-7-0"))
 
 
 def test_a_switch_gives_up_the_tasks_and_binds_the_slots_in_the_same_entry() -> None:
-    world = _switched(SetWorld.with_db())
+    world = _switched(StandbyWorld.with_db())
     assert ({}, B.id) == (world.running(), world.view.held_volumes["db.1"].node_id)
 
 
 def test_nothing_of_a_cancelled_takeover_counts_in_the_next() -> None:
-    world = _lost(SetWorld.with_db())
+    world = _lost(StandbyWorld.with_db())
     key, offer = world.row.id, standby_report(world.row, B.id, takeover=1, snapshot="1-7-0")
     world.propose(offer)
     world.propose(CancelTakeover(id=key, takeover=1))
@@ -77,13 +77,13 @@ def test_nothing_of_a_cancelled_takeover_counts_in_the_next() -> None:
 
 @pytest.mark.parametrize("snapshot", ["0-7-0", "2-7-0", "kept-1-1", "../1-7-0", ""])
 def test_only_a_snapshot_of_the_present_data_is_an_offer(snapshot: str) -> None:
-    world = _lost(SetWorld.with_db())
+    world = _lost(StandbyWorld.with_db())
     world.propose(standby_report(world.row, B.id, takeover=1, snapshot=snapshot))
     assert world.row.standbys[0].offer is None
 
 
 def test_a_repeated_or_later_report_leaves_the_first_offer() -> None:
-    world = _lost(SetWorld.with_db())
+    world = _lost(StandbyWorld.with_db())
     offer = standby_report(world.row, B.id, takeover=1, snapshot="1-7-0", age_ms=2_000)
     world.propose(offer)
     first = world.row.standbys[0].offer
@@ -95,7 +95,7 @@ def test_a_repeated_or_later_report_leaves_the_first_offer() -> None:
 
 
 def test_reports_from_before_a_switch_are_refused() -> None:
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     before = world.row
     _switched(world)
     assert _refuses(world, owner_report(before))
@@ -104,7 +104,7 @@ def test_reports_from_before_a_switch_are_refused() -> None:
 
 
 def test_the_last_snapshot_counts_only_after_the_stop_and_only_once() -> None:
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     key = world.row.id
     world.propose(BeginTakeover(id=key, kind=TakeoverKind.PLANNED, target=B.id))
     world.propose(owner_report(world.row, takeover=1, snapshot="1-6-0"))
@@ -118,18 +118,18 @@ def test_the_last_snapshot_counts_only_after_the_stop_and_only_once() -> None:
 
 
 def test_a_user_cannot_call_off_the_takeover_from_a_lost_owner() -> None:
-    world = _lost(SetWorld.with_db())
-    assert _refuses(world, MoveSet(id=world.row.id, node_id=None))
+    world = _lost(StandbyWorld.with_db())
+    assert _refuses(world, MoveVolumeGroup(id=world.row.id, node_id=None))
 
 
 def test_a_node_that_has_yet_to_remove_its_copy_cannot_be_a_standby() -> None:
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.propose(SetStandbys(id=world.row.id, node_ids=(C.id,)))
     assert _refuses(world, SetStandbys(id=world.row.id, node_ids=(B.id, C.id)))
 
 
 def test_a_snapshot_that_the_new_owner_may_lack_is_not_restored() -> None:
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.do(KeepSnapshot(id=world.row.id))
     (kept,) = _switched(world).row.kept
     assert _refuses(world, RestoreSnapshot(id=world.row.id, name=kept.name))
@@ -138,7 +138,7 @@ def test_a_snapshot_that_the_new_owner_may_lack_is_not_restored() -> None:
 
 
 def test_releases_replace_their_oldest_snapshot_and_users_have_a_limit() -> None:
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     for _ in range(MAX_KEPT):
         world.propose(KeepSnapshot(id=world.row.id))
     assert _refuses(world, KeepSnapshot(id=world.row.id))
@@ -152,17 +152,17 @@ def test_releases_replace_their_oldest_snapshot_and_users_have_a_limit() -> None
 
 
 def test_the_owner_gets_a_task_with_a_lease_and_the_standby_gets_the_images() -> None:
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     owner, standby, other = (SentAssignments(one.id).all(world.view) for one in (A, B, C))
     (task,) = owner.upserts
-    assert (world.row.id, LEASE_S) == (task.volume_set, task.spec.stop_after_s)
-    assert [(world.row, ())] == [(one.row, one.images) for one in owner.volume_sets or ()]
-    assert ["db"] == [image.image for one in standby.volume_sets or () for image in one.images]
-    assert other.volume_sets is None
+    assert (world.row.id, LEASE_S) == (task.volume_group, task.spec.stop_after_s)
+    assert [(world.row, ())] == [(one.row, one.images) for one in owner.volume_groups or ()]
+    assert ["db"] == [image.image for one in standby.volume_groups or () for image in one.images]
+    assert other.volume_groups is None
 
 
-def test_sets_are_sent_only_when_they_change_and_their_end_is_sent_too() -> None:
-    world, sent = SetWorld.with_db(), SentAssignments(B.id)
+def test_volume_groups_are_sent_only_when_they_change_and_their_end_is_sent_too() -> None:
+    world, sent = StandbyWorld.with_db(), SentAssignments(B.id)
     sent.all(world.view)
     assert sent.next(world.view, None) is None
     world.deploy(stateful("db", "data", standby=None))
@@ -170,20 +170,20 @@ def test_sets_are_sent_only_when_they_change_and_their_end_is_sent_too() -> None
     for part in sent.next_in_parts(world.view, None):
         encoder.add(part)
     change = codec.decode(encoder.whole(), AssignmentChange)
-    assert evolve(change, upserts=(), removed=(), volume_sets=()) == change
+    assert evolve(change, upserts=(), removed=(), volume_groups=()) == change
 
 
-def test_a_task_that_waits_for_its_volume_to_go_back_is_sent_again_without_a_set() -> None:
-    world, sent = SetWorld.with_db(), SentAssignments(A.id)
+def test_a_task_that_waits_for_its_volume_to_go_back_is_sent_again_without_a_volume_group() -> None:
+    world, sent = StandbyWorld.with_db(), SentAssignments(A.id)
     world.slow = {A.id}
     world.deploy(stateful("db", "data", standby=None))
     (waiting,) = (one for one in sent.all(world.view).upserts if one.task.is_live)
-    assert world.row.id == waiting.volume_set
+    assert world.row.id == waiting.volume_group
     world.propose(owner_report(world.row))
     change = sent.next(world.view, None)
     assert change is not None
     (free,) = (one for one in change.upserts if one.task.is_live)
-    assert ("", None) == (free.volume_set, free.spec.stop_after_s)
+    assert ("", None) == (free.volume_group, free.spec.stop_after_s)
 
 
 def _restore(on: NodeId, replaces: NodeId | None = None) -> BeginTransfer:
@@ -194,8 +194,8 @@ def _restore(on: NodeId, replaces: NodeId | None = None) -> BeginTransfer:
 
 
 def test_a_backup_is_restored_neither_beside_a_lost_set_nor_during_a_takeover() -> None:
-    world = SetWorld.with_db()
-    world.do(MoveSet(id=world.row.id, node_id=B.id))
+    world = StandbyWorld.with_db()
+    world.do(MoveVolumeGroup(id=world.row.id, node_id=B.id))
     assert _refuses(world, _restore(A.id))
     for lost in (A, B):
         world.kill(lost)
@@ -205,18 +205,18 @@ def test_a_backup_is_restored_neither_beside_a_lost_set_nor_during_a_takeover() 
     assert "meshswarm volume forget data --node a --force" == error.hint
 
 
-def test_a_set_stays_as_it_is_while_a_backup_is_restored_into_it() -> None:
-    world = SetWorld.with_db()
+def test_a_volume_group_stays_as_it_is_while_a_backup_is_restored_into_it() -> None:
+    world = StandbyWorld.with_db()
     world.do(KeepSnapshot(id=world.row.id))
     world.do(_restore(A.id))
     assert _refuses(world, RestoreSnapshot(id=world.row.id, name=world.row.kept[0].name))
-    world.do(MoveSet(id=world.row.id, node_id=B.id))
+    world.do(MoveVolumeGroup(id=world.row.id, node_id=B.id))
     world.deploy(stateful("db", "data", standby=None))
     assert (None, ("data",)) == (world.row.takeover, world.row.names)
 
 
-def test_a_dead_worker_with_the_set_of_a_removed_service_is_not_forgotten() -> None:
-    world = SetWorld(pooled("a", role=NodeRole.WORKER))
+def test_a_dead_worker_with_the_volume_group_of_a_removed_service_is_not_forgotten() -> None:
+    world = StandbyWorld(pooled("a", role=NodeRole.WORKER))
     world.deploy(stateful("db", "data"))
     world.do(RemoveService(service_id=world.view.service_ids["db"]))
     world.kill(A)

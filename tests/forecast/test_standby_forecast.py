@@ -1,4 +1,4 @@
-"""Forecasts get through volume sets, and say what a takeover would lose."""
+"""Forecasts get through volume groups, and say what a takeover would lose."""
 
 import pytest
 
@@ -6,7 +6,7 @@ from meshswarm.forecast.forecast import Managers, Question, forecast_with_view
 from meshswarm.model.node import Availability
 from meshswarm.model.standby import CopyState
 from meshswarm.store.commands import PutService, UpdateNode
-from tests.support.set_world import A, B, C, SetWorld, stateful
+from tests.support.standby_world import A, B, C, StandbyWorld, stateful
 
 
 def foreseen(world, **asked):
@@ -16,7 +16,7 @@ def foreseen(world, **asked):
 
 
 def test_a_standby_takes_over_with_its_present_lag():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     db, found, end = foreseen(world, killed=(A.id,), lags={(world.row.id, B.id): 7_000})
     assert db.standby[0].startswith("b has taken data over from a, with a loss of at most 20 s")
     assert "the service is back after about 1" in db.standby[0]
@@ -28,14 +28,14 @@ def test_a_standby_takes_over_with_its_present_lag():
 
 @pytest.mark.parametrize("lag_ms", [90_000, None])
 def test_an_old_copy_would_wait_for_a_person(lag_ms):
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     db, _, _ = foreseen(world, killed=(A.id,), lags={(world.row.id, B.id): lag_ms})
     assert db.is_out
     assert db.standby[0].endswith("`meshswarm volume takeover data`")
 
 
 def test_a_takeover_under_way_does_not_count_the_silence_as_a_loss():
-    world = SetWorld.with_db()
+    world = StandbyWorld.with_db()
     world.kill(A)
     world.wait(8_000)
     db, _, _ = foreseen(world, lags={(world.row.id, B.id): 10_000})
@@ -44,7 +44,7 @@ def test_a_takeover_under_way_does_not_count_the_silence_as_a_loss():
 
 
 def test_a_first_copy_saves_nothing():
-    world = SetWorld()
+    world = StandbyWorld()
     world.slow.add(B.id)
     world.deploy(stateful("db", "data"))
     db, _, _ = foreseen(world, killed=(A.id,))
@@ -53,27 +53,27 @@ def test_a_first_copy_saves_nothing():
 
 
 def test_a_lost_standby_harms_nothing_while_a_manager_leads():
-    db, _, _ = foreseen(SetWorld.with_db(), killed=(B.id,))
+    db, _, _ = foreseen(StandbyWorld.with_db(), killed=(B.id,))
     assert (0, ()) == (db.longest_outage_ms, db.standby)
 
 
 @pytest.mark.parametrize(("dead", "words"), [(A, "no standby takes"), (B, "stop after 10 s")])
 def test_the_loss_of_the_majority_is_told(dead, words):
     managers = Managers(voters=frozenset((A.id, B.id, C.id)), leader=A.id)
-    db, _, _ = foreseen(SetWorld.with_db(), killed=(dead.id, C.id), managers=managers)
+    db, _, _ = foreseen(StandbyWorld.with_db(), killed=(dead.id, C.id), managers=managers)
     assert words in db.standby[0]
 
 
 def test_an_owner_that_also_leads_is_replaced_after_the_election():
     managers = Managers(voters=frozenset((A.id, B.id, C.id)), leader=A.id)
-    db, _, _ = foreseen(SetWorld.with_db(), killed=(A.id,), managers=managers)
+    db, _, _ = foreseen(StandbyWorld.with_db(), killed=(A.id,), managers=managers)
     assert "a loss of at most 15 s" in db.standby[0]
     assert 14_500 < db.longest_outage_ms < 20_000
 
 
-def test_a_drain_moves_the_set_without_loss():
+def test_a_drain_moves_the_volume_group_without_loss():
     drain = UpdateNode(node_id=A.id, availability=Availability.DRAIN)
-    db, _, _ = foreseen(SetWorld.with_db(), commands=(drain,))
+    db, _, _ = foreseen(StandbyWorld.with_db(), commands=(drain,))
     assert db.standby[0].startswith("b has taken data over from a, without loss; the service is")
     assert 1 == db.serving
     assert db.longest_outage_ms < 5_000
@@ -81,7 +81,11 @@ def test_a_drain_moves_the_set_without_loss():
 
 @pytest.mark.parametrize("before", [None, "plain", "standby"])
 def test_a_deploy_begins_and_ends_a_standby(before):
-    world, plain, kept = SetWorld(), stateful("db", "data", standby=None), stateful("db", "data")
+    world, plain, kept = (
+        StandbyWorld(),
+        stateful("db", "data", standby=None),
+        stateful("db", "data"),
+    )
     world.deploy(*{None: [], "plain": [plain], "standby": [kept]}[before])
     db, _, end = foreseen(
         world, commands=(PutService(spec=plain if before == "standby" else kept),)

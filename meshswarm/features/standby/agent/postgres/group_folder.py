@@ -24,7 +24,7 @@ from meshswarm.model.postgres import HELP, Server
 
 
 @frozen
-class SetFolder:
+class GroupFolder:
     """The folder `path`, which may not exist."""
 
     path: Path
